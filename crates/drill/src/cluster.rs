@@ -15,7 +15,7 @@ use crate::plan::{Fault, Step};
 use crate::server::{Server, only};
 
 /// Between two looks.
-pub const LOOK: Duration = Duration::from_millis(100);
+pub(crate) const LOOK: Duration = Duration::from_millis(100);
 /// Longest that a planned switchover may take to begin.
 const SWITCHOVER_LIMIT: Duration = Duration::from_secs(60);
 /// Longest that a login to a cluster that is whole may take.
@@ -54,15 +54,12 @@ impl Cluster {
     ///
     /// # Errors
     /// When no agent answers.
-    pub async fn status(&self) -> Result<Status, ClientError> {
+    pub(crate) async fn status(&self) -> Result<Status, ClientError> {
         self.client.best(endpoints::status(), |s| (s.term, s.revision)).await
     }
 
     /// Looks at everything that could forbid a drill, and changes nothing.
-    ///
-    /// # Errors
-    /// `Cluster`, `NotWhole`, `Another`.
-    pub async fn survey(&self) -> Result<Survey, DrillError> {
+    pub(crate) async fn survey(&self) -> Result<Survey, DrillError> {
         let status = self.status().await?;
         if let Some(why) = missing(&status, status.sync.names.len()) {
             return Err(DrillError::NotWhole(why));
@@ -76,8 +73,7 @@ impl Cluster {
         }
         let mut abilities = BTreeMap::new();
         for member in &status.members {
-            let told = self.only(member).call(endpoints::list_faults()).await;
-            let told = match told {
+            let told = match self.only(member).call(endpoints::list_faults()).await {
                 Ok(all) => Ok(all),
                 // Without the token nothing of a drill can be done.
                 Err(ClientError::Refused(p)) if p.code == "TAN0615" => {
@@ -95,7 +91,7 @@ impl Cluster {
 
     /// From now on speaks to every agent that may hurt its host, whichever were named: a guard
     /// that does not hear of the drill ends its fault.
-    pub fn meet(&mut self, survey: &Survey) {
+    pub(crate) fn meet(&mut self, survey: &Survey) {
         let able = |m: &&MemberStatus| survey.abilities.get(&m.name).is_some_and(Result::is_ok);
         for member in survey.status.members.iter().filter(able) {
             let urls = self.only(member).urls;
@@ -106,10 +102,7 @@ impl Cluster {
     }
 
     /// Logs in wherever the drill will: where clients write and read, and at every member.
-    ///
-    /// # Errors
-    /// `NoWrites`, `Unread`.
-    pub async fn try_logins(&self, status: &Status) -> Result<(), DrillError> {
+    pub(crate) async fn try_logins(&self, status: &Status) -> Result<(), DrillError> {
         for url in [&self.write_url, &self.read_url] {
             log_in(url).await.map_err(DrillError::NoWrites)?;
         }
@@ -122,14 +115,12 @@ impl Cluster {
     }
 
     /// Asks this member's agent and no other.
-    #[must_use]
-    pub fn only(&self, member: &MemberStatus) -> Client {
+    pub(crate) fn only(&self, member: &MemberStatus) -> Client {
         self.client.only(self.client.url_of(&member.api))
     }
 
     /// Where this member's server is, whatever its role.
-    #[must_use]
-    pub fn server_of(&self, member: &MemberStatus) -> String {
+    pub(crate) fn server_of(&self, member: &MemberStatus) -> String {
         only(&self.direct_url, &member.postgres)
     }
 
@@ -137,7 +128,7 @@ impl Cluster {
     ///
     /// # Errors
     /// What was missing when `limit` had passed.
-    pub async fn wait_whole(&self, before: &Survey, limit: Duration) -> Result<Instant, String> {
+    pub(crate) async fn wait_whole(&self, before: &Survey, limit: Duration) -> Result<Instant, String> {
         let (began, mut since) = (Instant::now(), None);
         loop {
             let status = self.status().await;
@@ -163,7 +154,7 @@ impl Cluster {
 
     /// Waits until a planned switchover has begun a new term, or is planned no longer: until
     /// then the cluster is as whole as before.
-    pub async fn wait_handed_over(&self, before: &Status) {
+    pub(crate) async fn wait_handed_over(&self, before: &Status) {
         let began = Instant::now();
         while began.elapsed() < SWITCHOVER_LIMIT {
             let now = self.status().await;
@@ -198,8 +189,7 @@ impl Survey {
     }
 
     /// Why a step can't be done on this cluster, if it can't.
-    #[must_use]
-    pub fn obstacle(&self, cluster: &Cluster, step: &Step) -> Option<String> {
+    pub(crate) fn obstacle(&self, cluster: &Cluster, step: &Step) -> Option<String> {
         let Some(node) = Survey::aim(&self.status, step) else {
             return Some(format!("there is no '{}' in this cluster", step.on));
         };
@@ -234,8 +224,7 @@ async fn log_in(url: &str) -> Result<(), String> {
 }
 
 /// What keeps a cluster from being whole, in words; commits waited for `names` standbys before.
-#[must_use]
-pub fn missing(status: &Status, names: usize) -> Option<String> {
+pub(crate) fn missing(status: &Status, names: usize) -> Option<String> {
     if !status.writable {
         return Some(format!("no writes are taken (term {}, {})", status.term, status.phase));
     }

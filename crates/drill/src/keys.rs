@@ -115,7 +115,6 @@ impl Keys {
     }
 }
 
-/// One client.
 struct KeyClient {
     server: Server,
     stop: Arc<AtomicBool>,

@@ -159,14 +159,6 @@ pub(crate) fn fate_of(e: &tokio_postgres::Error) -> CommitOutcome {
     }
 }
 
-/// What the server at `url` holds.
-///
-/// # Errors
-/// PostgreSQL's own words.
-pub async fn read_back(url: &str) -> Result<BTreeSet<(u32, u64)>, String> {
-    read_back_of(url, 0..=i32::MAX.unsigned_abs()).await
-}
-
 /// What the server at `url` holds of some clients.
 ///
 /// # Errors
@@ -176,8 +168,10 @@ pub async fn read_back_of(url: &str, clients: RangeInclusive<u32>) -> Result<BTr
     let (first, last) = clients.into_inner();
     let all = format!("SELECT client, seq FROM ledger WHERE client BETWEEN {first} AND {last}");
     let rows = client.query(&all, &[]).await.map_err(|e| e.to_string())?;
-    let key = |r: &tokio_postgres::Row| {
-        Some((u32::try_from(r.get::<_, i32>(0)).ok()?, u64::try_from(r.get::<_, i64>(1)).ok()?))
-    };
-    Ok(rows.iter().filter_map(key).collect())
+    Ok(rows.iter().filter_map(row_key).collect())
+}
+
+/// The client and the sequence number, from the first two columns of a row.
+pub(crate) fn row_key(row: &tokio_postgres::Row) -> Option<(u32, u64)> {
+    Some((u32::try_from(row.get::<_, i32>(0)).ok()?, u64::try_from(row.get::<_, i64>(1)).ok()?))
 }

@@ -26,7 +26,6 @@ const HEARD: Duration = Duration::from_millis(900);
 pub struct Sample {
     /// Milliseconds since the load began.
     pub at_ms: u64,
-    /// The term.
     pub term: u64,
     /// Its leader; none while one is chosen.
     pub leader: Option<String>,
@@ -49,14 +48,11 @@ impl Drop for Monitor {
 
 impl Monitor {
     /// Begins, for a load that began at `began`.
-    #[must_use]
     pub fn begin(cluster: &Cluster, notice: Notice, began: Instant) -> Monitor {
         let (notice, looks) = (Arc::new(Mutex::new(notice)), Arc::new(Mutex::new(Vec::new())));
         // One that stands still holds up nobody else's.
-        let mut tasks: Vec<JoinHandle<()>> = Vec::new();
-        for one in each_agent(&cluster.client) {
-            tasks.push(tokio::spawn(herald(one, notice.clone())));
-        }
+        let heralds = each_agent(&cluster.client).map(|one| tokio::spawn(herald(one, notice.clone())));
+        let mut tasks: Vec<_> = heralds.collect();
         tasks.push(tokio::spawn(look(cluster.clone(), looks.clone(), began)));
         Monitor { notice, looks, client: cluster.client.clone(), tasks }
     }

@@ -15,13 +15,13 @@ use crate::error::DrillError;
 /// Most clients of one drill.
 pub const CLIENTS_MAX: u32 = 1000;
 /// Longest that one fault may last: a guard ends any that lasts longer.
-pub const FAULT_S_MAX: f64 = 60.0;
+pub(crate) const FAULT_S_MAX: f64 = 60.0;
 /// Shortest that a killed node is away, in seconds.
 const DOWN_S_MIN: f64 = 2.0;
 /// Longest that anything else in a plan may take, in seconds.
 pub const TIME_S_MAX: f64 = 86_400.0;
 /// Most steps.
-pub const STEPS_MAX: usize = 100;
+pub(crate) const STEPS_MAX: usize = 100;
 
 /// A plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -135,8 +135,7 @@ pub enum Fault {
 
 impl Fault {
     /// What a host's guard calls it; `None` for what no guard makes.
-    #[must_use]
-    pub fn by_guard(self) -> Option<GuardFault> {
+    pub(crate) fn by_guard(self) -> Option<GuardFault> {
         match self {
             Fault::Switchover | Fault::JumpClock => None,
             Fault::KillPostmaster => Some(GuardFault::KillPostmaster),
@@ -180,8 +179,7 @@ impl Step {
     }
 
     /// How long the fault lasts; a killed node stays away for two seconds at least.
-    #[must_use]
-    pub fn lasts(&self) -> Duration {
+    pub(crate) fn lasts(&self) -> Duration {
         // Its start is ordered before it is killed, and must not come first.
         let least = if self.fault == Fault::KillNode { DOWN_S_MIN } else { 0.0 };
         Duration::from_secs_f64(self.for_s.max(least))
@@ -219,10 +217,7 @@ impl Step {
 
 impl Plan {
     /// Reads one from a file.
-    ///
-    /// # Errors
-    /// `Unreadable`, `Wrong`.
-    pub fn load(path: &Path) -> Result<Plan, DrillError> {
+    pub(crate) fn load(path: &Path) -> Result<Plan, DrillError> {
         let file = path.display().to_string();
         let text = text_file::read(path);
         let text = text.map_err(|e| DrillError::Unreadable { path: file.clone(), why: e.to_string() })?;
@@ -233,7 +228,7 @@ impl Plan {
     ///
     /// # Errors
     /// What is wrong, and in which line.
-    pub fn parse(text: &str) -> Result<Plan, String> {
+    pub(crate) fn parse(text: &str) -> Result<Plan, String> {
         let plan: Plan = toml::from_str(text).map_err(|e| text_file::toml_error(text, &e))?;
         plan.check()?;
         Ok(plan)

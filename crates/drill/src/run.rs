@@ -18,7 +18,7 @@ use crate::traffic::Load;
 use crate::traffic::transport::Transport;
 
 /// Longest that a cluster may take to be whole after a fault.
-pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
+pub(crate) const HEAL_LIMIT: Duration = Duration::from_secs(90);
 /// Load alone after the last step.
 const TAIL: Duration = Duration::from_secs(2);
 /// Longest that tidying up after a drill that was broken off may take.

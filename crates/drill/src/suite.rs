@@ -9,8 +9,7 @@ use crate::plan::Plan;
 pub const DEFAULT: &str = "default";
 
 /// The whole suite.
-#[must_use]
-pub fn default() -> Plan {
+pub(crate) fn default() -> Plan {
     Plan::parse(include_str!("default.toml")).expect("a test reads it")
 }
 
@@ -32,10 +31,9 @@ pub fn all() -> Vec<Plan> {
 /// # Errors
 /// `NoPlan`, `Unreadable`, `Wrong`.
 pub fn find(asked: &str) -> Result<Plan, DrillError> {
-    let named = all().into_iter().find(|p| p.name == asked);
     let path = Path::new(asked);
     let is_path = path.exists() || asked.contains('/') || asked.ends_with(".toml");
-    match named {
+    match all().into_iter().find(|p| p.name == asked) {
         Some(plan) => Ok(plan),
         None if is_path => Plan::load(path),
         None => {

@@ -7,7 +7,7 @@ use checker::invariant::{ack_durable, no_resurrect};
 use checker::{CommitOutcome, History};
 use playground::LocalCluster;
 
-use crate::load::read_back;
+use crate::load::read_back_of;
 
 /// Longest that a member may take to hold all that was acknowledged.
 pub const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);
@@ -68,17 +68,15 @@ pub async fn examine(stage: &LocalCluster, history: &History) -> Result<Findings
         let url = stage.url_of(node);
         let began = Instant::now();
         let (lost, back) = loop {
-            let found = read_back(&url).await;
+            let found = read_back_of(&url, 0..=i32::MAX.unsigned_abs()).await;
             let late = began.elapsed() > CATCH_UP_LIMIT;
             match found {
-                Ok(held) => {
-                    if late || has_caught_up(history, &held) {
-                        let lost = ack_durable::lost(history, &held).len();
-                        break (lost, no_resurrect::resurrected(history, &held).len());
-                    }
+                Ok(held) if late || has_caught_up(history, &held) => {
+                    let lost = ack_durable::lost(history, &held).len();
+                    break (lost, no_resurrect::resurrected(history, &held).len());
                 }
                 Err(why) if late => return Err(format!("{}: {why}", node.name)),
-                Err(_) => {}
+                Ok(_) | Err(_) => {}
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         };

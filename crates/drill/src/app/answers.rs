@@ -15,7 +15,6 @@ use super::records::{Records, Refusal};
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Longest that a body may take to come: who sends none must not keep a place for ever.
 const BODY_LIMIT: Duration = Duration::from_secs(10);
-/// Longest key.
 pub const KEY_BYTES_MAX: usize = 255;
 /// Under which name a client sends it.
 pub const KEY_HEADER: &str = "idempotency-key";

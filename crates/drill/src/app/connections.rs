@@ -23,7 +23,7 @@ pub struct Connection {
 
 /// Those that nobody uses now, and a place for each that there may be.
 pub struct Connections {
-    server: Server,
+    pub(super) server: Server,
     sql: &'static [&'static str],
     idle: Mutex<Vec<Connection>>,
     places: Semaphore,
@@ -43,19 +43,13 @@ impl Connections {
     /// # Errors
     /// What is wrong with the URL.
     pub fn to(url: &str, most: usize, sql: &'static [&'static str]) -> Result<Connections, String> {
-        let server = Server::new(url)?;
         Ok(Connections {
-            server,
+            server: Server::new(url)?,
             sql,
             idle: Mutex::default(),
             places: Semaphore::new(most.max(1)),
             logins: Semaphore::new(LOGINS_MAX),
         })
-    }
-
-    /// The server, for what is done once.
-    pub fn server(&self) -> &Server {
-        &self.server
     }
 
     /// Waits for a place, and gives an idle connection or a new one; `None` if nobody can be reached now.

@@ -24,11 +24,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
-pub use answers::KEY_HEADER;
-pub use records::{Refusal, TABLE, WAIT_LIMIT};
+pub(crate) use answers::KEY_HEADER;
+pub use records::Refusal;
+pub(crate) use records::TABLE;
 
 /// Most clients at once; more wait to be accepted.
-pub const CLIENTS_MAX: u32 = 4096;
+pub(crate) const CLIENTS_MAX: u32 = 4096;
 /// Longest that a client may be silent between two requests.
 const IDLE_LIMIT: Duration = Duration::from_secs(300);
 /// Longest that requests may take to end when the application is told to.

@@ -97,7 +97,7 @@ impl Records {
     /// # Errors
     /// At once where nobody will ever let us in; else after the usual time.
     pub async fn prepare(&self) -> Result<(), Refusal> {
-        let (server, end) = (self.connections.server(), Instant::now() + WAIT_LIMIT);
+        let (server, end) = (&self.connections.server, Instant::now() + WAIT_LIMIT);
         if let Some(why) = server.refusal().await {
             return Err(Refusal::Sql(why));
         }
@@ -113,18 +113,12 @@ impl Records {
     }
 
     /// The number of the newest write; 0 before the first.
-    ///
-    /// # Errors
-    /// `Refusal`.
     pub async fn newest(&self) -> Result<i64, Refusal> {
         let row = self.ask(NEWEST, &[]).await?;
         Ok(row.map_or(0, |r| r.get(0)))
     }
 
     /// The number of the write under `key`.
-    ///
-    /// # Errors
-    /// `Refusal`.
     pub async fn find(&self, key: &str) -> Result<Option<i64>, Refusal> {
         Ok(self.ask(FIND, &[&key]).await?.map(|r| r.get(0)))
     }

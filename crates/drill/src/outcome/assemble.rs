@@ -50,7 +50,6 @@ pub struct Recording {
 }
 
 /// Processor time that this process has used.
-#[must_use]
 pub fn cpu_time() -> Duration {
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return Duration::ZERO };
     let time = |t: nix::sys::time::TimeVal| {
@@ -61,7 +60,6 @@ pub fn cpu_time() -> Duration {
 }
 
 /// The whole document, but for the command and the terms.
-#[must_use]
 pub fn assemble(
     cluster: &Cluster,
     status: &Status,
@@ -76,8 +74,8 @@ pub fn assemble(
     let mut gaps_ms = BTreeMap::new();
     for step in &steps {
         // A plan may break one thing twice.
-        let again = |n: &u32| if *n == 1 { step.name.clone() } else { format!("{}-{n}", step.name) };
-        let name = (1..).map(|n| again(&n)).find(|name| !gaps_ms.contains_key(name)).unwrap_or_default();
+        let again = |n: u32| if n == 1 { step.name.clone() } else { format!("{}-{n}", step.name) };
+        let name = (1..).map(again).find(|name| !gaps_ms.contains_key(name)).unwrap_or_default();
         gaps_ms.insert(name, step.gap_ms);
     }
     if steps.is_empty() {

@@ -96,13 +96,10 @@ impl Errors {
 /// One step, as it went.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Played {
-    /// Its name.
     pub name: String,
     /// What was done, in words.
     pub what: String,
-    /// To whom.
     pub node: String,
-    /// Who did it.
     pub by: String,
     /// When, milliseconds since the load began.
     pub at_ms: u64,
@@ -121,15 +118,12 @@ pub struct Played {
 /// A step that was not done.
 #[derive(Clone, Debug, Serialize)]
 pub struct LeftOut {
-    /// Its name.
     pub name: String,
-    /// Why.
     pub why: String,
 }
 
 impl LeftOut {
     /// A step, and why it is left out.
-    #[must_use]
     pub fn new(step: &Step, why: &str) -> LeftOut {
         LeftOut { name: step.title(), why: why.to_string() }
     }
@@ -140,11 +134,8 @@ impl LeftOut {
 pub struct Event {
     /// When, milliseconds since the load began, by the cluster's clock.
     pub at_ms: i64,
-    /// The term.
     pub term: u64,
-    /// Who asked for it.
     pub by: String,
-    /// What and why.
     pub what: String,
 }
 
@@ -163,7 +154,6 @@ pub struct Environment {
     pub tanist: String,
     /// Where clients wrote, without the password.
     pub write_url: String,
-    /// Where they read.
     pub read_url: String,
     /// The machine that the drill ran on.
     pub machine: String,

@@ -11,11 +11,9 @@ use crate::traffic::request::{Kind, Request};
 
 /// Slices of a drill's time, at most.
 pub const SLICES: u32 = 240;
-/// Shortest slice.
 const SLICE_MIN: Duration = Duration::from_millis(100);
 
 /// The value below which this part of a sorted list is.
-#[must_use]
 pub fn percentile(sorted: &[Duration], part: f64) -> Duration {
     // Nearest rank: a value that was measured, not one between two.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
@@ -30,7 +28,6 @@ pub struct Latency {
     pub p50_ms: f64,
     /// All but one in a hundred were.
     pub p99_ms: f64,
-    /// The slowest.
     pub max_ms: f64,
 }
 
@@ -42,14 +39,12 @@ fn latency(mut all: Vec<Duration>) -> Latency {
 }
 
 /// Of all requests that were answered and that `counts` chooses.
-#[must_use]
 pub fn latency_of(requests: &[Request], counts: impl Fn(&Kind) -> bool) -> Latency {
     let good = requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && counts(&r.kind));
     latency(good.map(|r| r.ended.saturating_sub(r.sent)).collect())
 }
 
 /// Requests that were not answered as they should be, by SQLSTATE.
-#[must_use]
 pub fn errors(requests: &[Request]) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
     for r in requests.iter().filter(|r| r.fate != CommitOutcome::Acknowledged) {
@@ -74,7 +69,6 @@ pub struct Slice {
 }
 
 /// The whole time in slices of one length; requests must be in the order of their end.
-#[must_use]
 pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
     let width = (total / SLICES).max(SLICE_MIN);
     // What is left over belongs to the last: a short slice would show a rate that nobody saw.

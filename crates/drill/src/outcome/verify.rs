@@ -9,6 +9,7 @@ use checker::{CommitOutcome, History};
 use serde::Serialize;
 
 use crate::cluster::{Cluster, LOOK};
+use crate::load::row_key;
 use crate::server::Server;
 use crate::time::millis;
 use crate::traffic::request::{Kind, Request};
@@ -22,7 +23,6 @@ type Key = (u32, u64);
 /// What a member holds, and how that differs from what clients were told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct MemberFindings {
-    /// Whose.
     pub member: String,
     /// Rows of this drill.
     pub rows: usize,
@@ -40,7 +40,7 @@ pub struct MemberFindings {
 
 impl MemberFindings {
     /// Whether every invariant held here.
-    #[must_use]
+    #[cfg(test)]
     pub fn is_clean(&self) -> bool {
         self.unread.is_none() && self.lost + self.duplicated + self.reordered + self.resurrected == 0
     }
@@ -85,10 +85,7 @@ pub async fn read_back(
 async fn rows(url: &str, ask: &str) -> Result<Vec<Key>, String> {
     let client = Server::new(url)?.connect().await.ok_or("its server can't be reached")?;
     let rows = client.query(ask, &[]).await.map_err(|e| words(&e))?;
-    let key = |r: &tokio_postgres::Row| {
-        Some((u32::try_from(r.get::<_, i32>(0)).ok()?, u64::try_from(r.get::<_, i64>(1)).ok()?))
-    };
-    Ok(rows.iter().filter_map(key).collect())
+    Ok(rows.iter().filter_map(row_key).collect())
 }
 
 fn compare(history: &History, rows: &[Key]) -> MemberFindings {
@@ -111,7 +108,6 @@ fn compare(history: &History, rows: &[Key]) -> MemberFindings {
 }
 
 /// How old what reads showed was: since the first write that one lacked had been acknowledged.
-#[must_use]
 pub fn stale(requests: &[Request]) -> Stale {
     let written = |r: &Request| match r.kind {
         Kind::Write(seq) if r.fate == CommitOutcome::Acknowledged => Some(((r.client, seq), r.ended)),

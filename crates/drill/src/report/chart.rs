@@ -26,7 +26,6 @@ const ERRORS: (f64, f64) = (414.0, 34.0);
 const GAP_MS: u64 = 100;
 
 /// The drawing, as SVG.
-#[must_use]
 pub fn ribbon(o: &Outcome) -> String {
     let total = number(o.took_ms.max(1));
     let x = |ms: f64| LEFT + (RIGHT - LEFT) * (ms / total).clamp(0.0, 1.0);

@@ -16,7 +16,6 @@ const SLOWEST: f64 = 4.0;
 const DRAWN_MAX: usize = 1500;
 
 /// The drawing, as SVG.
-#[must_use]
 pub fn close_up(c: &CloseUp, step: &Played) -> String {
     let (from, to) = c.window_ms;
     let long = (to - from).max(1.0);

@@ -24,7 +24,6 @@ pub struct Endpoint {
     host: String,
 }
 
-/// One connection to it.
 pub struct Connection {
     host: String,
     sender: SendRequest<Full<Bytes>>,
@@ -54,7 +53,6 @@ impl Endpoint {
 }
 
 impl Connection {
-    /// Writes under `key`.
     pub async fn write(&mut self, key: &str) -> (CommitOutcome, [u8; 5]) {
         self.ask(Method::POST, "/api", key).await
     }

@@ -37,8 +37,6 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts the clients.
-    #[must_use]
     pub fn start(transport: &Transport, traffic: &Traffic) -> Load {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
@@ -67,13 +65,11 @@ impl Load {
     }
 
     /// Requests that were answered so far.
-    #[must_use]
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
     }
 
     /// The longest time without an acknowledged write since a moment, until now.
-    #[must_use]
     pub fn gap_since(&self, from: Duration) -> Duration {
         let recent = |b: &Arc<Mutex<Vec<Request>>>| {
             let book = b.lock().unwrap_or_else(PoisonError::into_inner);
@@ -98,7 +94,6 @@ impl Load {
 }
 
 /// The writes, as the checker takes them.
-#[must_use]
 pub fn writes(requests: &[Request]) -> History {
     let write = |r: &Request| match r.kind {
         Kind::Write(seq) => {

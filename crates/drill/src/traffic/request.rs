@@ -7,24 +7,19 @@ use checker::CommitOutcome;
 /// Longest that one request may hang before its fate is unknown.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
-/// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Whose.
     pub client: u32,
-    /// What it was.
     pub kind: Kind,
     /// When it was sent, since the load began.
     pub sent: Duration,
     /// When its fate was known.
     pub ended: Duration,
-    /// Its fate.
     pub fate: CommitOutcome,
     /// What the error was: an SQLSTATE, or `H-` and an HTTP status.
     pub code: [u8; 5],
 }
 
-/// What was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The client's row of this number.

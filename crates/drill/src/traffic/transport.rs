@@ -7,8 +7,7 @@ use checker::CommitOutcome;
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::http;
-use super::http::Endpoint;
+use super::http::{self, Endpoint};
 use super::request::{Kind, REQUEST_LIMIT, SILENT};
 use crate::app::TABLE;
 use crate::cluster::Cluster;
@@ -34,7 +33,6 @@ pub struct Transport {
     endpoint: Option<Endpoint>,
 }
 
-/// One connection.
 pub enum Connection {
     /// To a server, or a proxy.
     Sql(Client),
@@ -114,7 +112,6 @@ impl Transport {
     }
 
     /// Asks for client and number of each row, in the order in which they were written.
-    #[must_use]
     pub fn rows(&self) -> String {
         let name = &self.name;
         match self.endpoint {
