@@ -33,7 +33,6 @@ pub struct Host {
 /// A member whose server answered.
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
-    /// Its name.
     pub name: &'a str,
     /// What its agent found.
     pub checkup: &'a Checkup,
@@ -42,39 +41,32 @@ pub struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// What is known of a setting.
-    #[must_use]
     pub fn setting(&self, name: &str) -> Option<&Setting> {
         self.server.settings.get(name)
     }
 
     /// The value that the next start takes, in lower case.
-    #[must_use]
     pub fn next(&self, name: &str) -> Option<String> {
         self.setting(name).map(|s| s.next.to_ascii_lowercase())
     }
 
     /// Whether ALTER SYSTEM set it here.
-    #[must_use]
     pub fn has_own(&self, name: &str) -> bool {
         self.setting(name).is_some_and(|s| s.file.ends_with("postgresql.auto.conf"))
     }
 
     /// A command for a shell on this host that runs each statement by itself.
-    #[must_use]
     pub fn sql(&self, database: &str, statements: &[String]) -> String {
         let each = statements.iter().map(|s| format!(" -c {}", shell_word(s)));
         format!("{} -d {}{}", self.checkup.psql, shell_word(database), each.collect::<String>())
     }
 
     /// The command that takes back what ALTER SYSTEM set.
-    #[must_use]
     pub fn reset(&self, setting: &str) -> String {
         self.set(&format!("RESET {setting}"))
     }
 
     /// `ALTER SYSTEM` and a reload.
-    #[must_use]
     pub fn set(&self, what: &str) -> String {
         self.sql("postgres", &[format!("ALTER SYSTEM {what}"), "SELECT pg_reload_conf()".to_string()])
     }
@@ -82,7 +74,7 @@ impl Member<'_> {
 
 impl Facts {
     /// Members whose server answered.
-    pub fn members(&self) -> impl Iterator<Item = Member<'_>> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = Member<'_>> {
         self.hosts.iter().filter_map(|(name, host)| {
             let server = host.checkup.server.as_ref()?;
             Some(Member { name, checkup: &host.checkup, server })
@@ -90,30 +82,26 @@ impl Facts {
     }
 
     /// The leader, if its server answered.
-    #[must_use]
-    pub fn leader(&self) -> Option<Member<'_>> {
+    pub(crate) fn leader(&self) -> Option<Member<'_>> {
         self.members().find(|m| self.leads(m.name))
     }
 
     /// The others with a server that answered.
-    pub fn standbys(&self) -> impl Iterator<Item = Member<'_>> {
+    pub(crate) fn standbys(&self) -> impl Iterator<Item = Member<'_>> {
         self.members().filter(|m| !self.leads(m.name))
     }
 
-    /// Whether `name` leads.
-    #[must_use]
-    pub fn leads(&self, name: &str) -> bool {
+    pub(crate) fn leads(&self, name: &str) -> bool {
         self.status.leader.as_deref() == Some(name)
     }
 
     /// The standbys in the status, whether they answered or not.
-    pub fn followers(&self) -> impl Iterator<Item = &MemberStatus> {
+    pub(crate) fn followers(&self) -> impl Iterator<Item = &MemberStatus> {
         self.status.members.iter().filter(|m| m.role == "standby")
     }
 
     /// What members could not find out, and who did not answer at all.
-    #[must_use]
-    pub fn unchecked(&self) -> Vec<Unchecked> {
+    pub(crate) fn unchecked(&self) -> Vec<Unchecked> {
         let silent = self.silent.iter().map(|(n, why)| Unchecked { what: n.clone(), why: why.clone() });
         let parts = self.hosts.iter().flat_map(|(name, host)| {
             let named =
@@ -125,7 +113,6 @@ impl Facts {
 }
 
 /// `n1`, `n1 and n2`, `n1, n2 and n3`.
-#[must_use]
 pub fn names<S: AsRef<str>>(all: &[S]) -> String {
     match all {
         [] => String::new(),

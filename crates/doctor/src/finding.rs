@@ -35,7 +35,6 @@ pub struct Finding {
 
 impl Finding {
     /// One without a command.
-    #[must_use]
     pub fn new(
         code: &str,
         level: Level,
@@ -55,7 +54,6 @@ impl Finding {
     }
 
     /// Adds the command that mends it, to be run by root or the server's user on the host `on`.
-    #[must_use]
     pub fn run(self, on: &str, command: String) -> Finding {
         // Names in a database may hold anything; what a terminal would not show as it is, nobody should paste.
         if command.chars().any(char::is_control) {
@@ -70,13 +68,11 @@ fn printable(text: &str) -> String {
 }
 
 /// A name as an SQL identifier.
-#[must_use]
 pub fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// A string as an SQL literal.
-#[must_use]
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

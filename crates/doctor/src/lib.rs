@@ -8,9 +8,9 @@
 //! Never asks anybody, reads no clock and changes nothing.
 #![forbid(unsafe_code)]
 
-pub mod check;
-pub mod facts;
-pub mod finding;
+mod check;
+mod facts;
+mod finding;
 #[cfg(test)]
 mod sample;
 

@@ -25,7 +25,7 @@ use crate::Steered;
 
 pub use server::{Sockets, Unbound};
 pub use update::{DnsUpdate, Key, update};
-pub use zone::{Hosts, Zone};
+use zone::{Hosts, Zone};
 
 /// Longest that an answer may be told to hold: somebody else may lead in a second.
 const TTL_S_MAX: u32 = 60;

@@ -29,12 +29,6 @@ pub struct Listeners {
     pub socket: Option<String>,
 }
 
-/// Name of the section for those who write; `steer` is told it.
-#[must_use]
-pub fn write_section(cluster: &str) -> String {
-    format!("{cluster}_write")
-}
-
 /// Checks the name of a section or a server. HAProxy has no way to quote other characters in one.
 ///
 /// # Errors
@@ -69,7 +63,8 @@ pub fn config(
 ) -> Result<String, String> {
     check_name(cluster)?;
     servers.iter().try_for_each(|server| check_name(&server.name))?;
-    let write = write_section(cluster);
+    // The section for those who write; `steer` is told its name.
+    let write = format!("{cluster}_write");
     let mut out = format!(
         "# Clients of the cluster {cluster}: {} for those who write, {} for those who read.\n",
         listeners.write, listeners.read

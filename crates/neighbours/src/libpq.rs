@@ -30,7 +30,7 @@ pub struct ConnectionString {
 /// For `user` and `database` on `servers`, in each driver's words.
 #[must_use]
 pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Vec<ConnectionString> {
-    let hosts = list(servers, ToString::to_string);
+    let hosts = servers.iter().map(|s| s.postgres.to_string()).collect::<Vec<_>>().join(",");
     let uri_hosts = hosts.replace('%', "%25");
     let (user_part, name) = (encoded(user), encoded(database));
     let (user, database) = (ado_net(user), ado_net(database));
@@ -74,10 +74,6 @@ pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Ve
             ),
         ),
     ]
-}
-
-fn list(servers: &[Server], text: impl Fn(&crate::Address) -> String) -> String {
-    servers.iter().map(|s| text(&s.postgres)).collect::<Vec<_>>().join(",")
 }
 
 /// A value in a connection string of .NET.

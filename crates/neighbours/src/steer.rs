@@ -36,8 +36,7 @@ pub struct Standing {
 
 impl Topology {
     /// Who leads, among the servers.
-    #[must_use]
-    pub fn leading(&self) -> Option<&Standing> {
+    pub(crate) fn leading(&self) -> Option<&Standing> {
         let (leader, _) = self.leader.as_ref()?;
         self.servers.iter().find(|s| s.name == *leader)
     }

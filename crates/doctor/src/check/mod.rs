@@ -38,7 +38,6 @@ pub enum Needs {
 
 impl Needs {
     /// Why the check can't be done; `None`: it can.
-    #[must_use]
     pub fn missing(self, facts: &Facts) -> Option<String> {
         match self {
             Needs::Logins if facts.status.source.is_some() => {
@@ -55,7 +54,6 @@ impl Needs {
     }
 }
 
-/// One check.
 pub struct Check {
     /// What it looks at, in few words.
     pub about: &'static str,
@@ -69,7 +67,6 @@ const fn check(about: &'static str, needs: Needs, run: fn(&Facts) -> Vec<Finding
     Check { about, needs, run }
 }
 
-/// All of them.
 pub const ALL: [Check; 35] = [
     check("problems that 'tanist status' shows", Needs::Status, margin::known),
     check("somebody who could lead next", Needs::Status, margin::successor),

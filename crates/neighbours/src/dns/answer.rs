@@ -20,12 +20,8 @@ const DATAGRAM_OLD: u16 = 512;
 
 /// The answer to `asked`, or nothing to what is no question. `turn` grows with every
 /// question, and says which of several servers stands first.
-#[must_use]
 pub fn reply(zone: &Zone, asked: &[u8], over_udp: bool, turn: usize) -> Option<Vec<u8>> {
-    let message = match Message::from_vec(asked) {
-        Ok(message) => message,
-        Err(_) => return encode(&garbled(asked)?, DATAGRAM_OLD),
-    };
+    let Ok(message) = Message::from_vec(asked) else { return encode(&garbled(asked)?, DATAGRAM_OLD) };
     // Two servers that answer each other's answers would never end.
     if message.metadata.message_type == MessageType::Response {
         return None;

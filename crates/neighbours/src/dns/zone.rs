@@ -50,7 +50,6 @@ pub struct Zone {
 
 impl Zone {
     /// The zone as it follows from the scene; `serial` must grow whenever it changes.
-    #[must_use]
     pub fn of(dns: &Dns, scene: &Topology, hosts: &Hosts, serial: u32) -> Zone {
         let mut zone = Zone {
             apex: dns.zone.0.clone(),
