@@ -11,12 +11,11 @@ use api::requests::SwitchoverBody;
 use checker::{History, gap};
 use drill::load::{CLIENTS, Load, prepare};
 use drill::verdict::{Findings, examine};
-use playground::LocalCluster;
-use playground::fault;
 use playground::layout::{DEMO_MARK, Options, PlannedNode};
+use playground::{LocalCluster, fault};
 
 use crate::globals::Globals;
-use crate::output;
+use crate::output::{self, millis};
 
 /// Load runs alone before, between and after the events.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -67,10 +66,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         wal_witness: args.wal_witness,
         base_port: Some(args.base_port),
         pg_bin: args.pg_bin.clone(),
-        durability: None,
-        binary: None,
-        isolate: false,
-        store: None,
+        ..Options::default()
     };
     log(&format!("Making a cluster of {} nodes...", args.nodes));
     clear_away_former(&args.dir)?;
@@ -85,9 +81,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     log(&format!("It is whole after {}.", output::span(millis(began.elapsed()))));
     // Clients come in by the front door, as an application does.
     let url = stage.document().write_url;
-    prepare(&url).await.map_err(|e| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs"))?;
-    let load = Load::start(&url, CLIENTS)
-        .map_err(|e| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs"))?;
+    let no_writes = |e: String| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs");
+    prepare(&url).await.map_err(no_writes)?;
+    let load = Load::start(&url, CLIENTS).map_err(no_writes)?;
     let mut demo = Demo { stage, load, json: globals.json, events: Vec::new() };
     demo.play().await?;
     let Demo { stage, load, events, .. } = demo;
@@ -97,7 +93,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         .await
         .map_err(|e| anyhow!("TAN0709: a member could not be read back: {e}"))?;
     let entries = stage.client().history_since(0).await.unwrap_or_default();
-    let pass = report(&events, &history, &findings, healed, &entries, globals.json)?;
+    let pass = report(&events, &history, &findings, healed, &entries, globals.json);
     if !args.keep {
         stage.down(true)?;
         let _ = std::fs::remove_dir_all(&args.dir);
@@ -116,10 +112,6 @@ fn clear_away_former(dir: &Path) -> Result<()> {
         );
     }
     Ok(former.down(true)?)
-}
-
-fn millis(d: Duration) -> u64 {
-    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Demo {
@@ -200,7 +192,7 @@ fn report(
     healed: bool,
     entries: &[Entry],
     json: bool,
-) -> Result<bool> {
+) -> bool {
     let gaps: Vec<(&str, u64)> =
         events.iter().map(|(name, from, to)| (*name, millis(gap::longest(history, *from, *to)))).collect();
     let pass = healed && findings.is_clean() && findings.acknowledged > 0;
@@ -213,8 +205,8 @@ fn report(
             "errors": { "unknown": findings.unknown, "failed": findings.failed },
             "healed": healed, "verdict": verdict,
         });
-        output::print(&serde_json::to_string(&document)?);
-        return Ok(pass);
+        output::print(&document.to_string());
+        return pass;
     }
     output::print("\nWhat the cluster says happened:");
     for e in entries {
@@ -241,5 +233,5 @@ fn report(
         "\nVerdict: {}",
         if pass { "PASS, no acknowledged write was lost and the cluster healed" } else { "FAIL" }
     ));
-    Ok(pass)
+    pass
 }

@@ -108,7 +108,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let cluster = find_cluster(args, globals.client()?, globals.has_token_file()).await?;
     let stand = ready(cluster, plan, args.plan.is_some()).await?;
     if args.dry_run {
-        print_dry_run(&stand, globals.json)?;
+        print_dry_run(&stand, globals.json);
         return Ok(ExitCode::SUCCESS);
     }
     confirm(&stand, globals.yes)?;
@@ -122,7 +122,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         outcome = play(stand, command(), &on_progress) => outcome?,
         () = termination() => return Ok(abort(&cluster, &table).await),
     };
-    let written = write_reports(args, &outcome);
+    let written = files(args).try_for_each(|(path, text)| report::write(path, &text(&outcome)));
     // A disk that is full by now takes nobody's verdict away.
     if globals.json {
         output::print(&serde_json::to_string(&outcome)?);
@@ -153,10 +153,6 @@ async fn abort(cluster: &Cluster, table: &str) -> ExitCode {
         eprintln!("the table of the drill is left: DROP TABLE {table}");
     }
     ExitCode::from(1)
-}
-
-fn write_reports(args: &Args, outcome: &Outcome) -> Result<(), DrillError> {
-    files(args).try_for_each(|(path, text)| report::write(path, &text(outcome)))
 }
 
 fn can_be_written(args: &Args) -> Result<(), DrillError> {
@@ -252,11 +248,10 @@ fn hits(stand: &PreparedDrill) -> Vec<String> {
     stand.plan.steps.iter().map(words).collect()
 }
 
-fn print_dry_run(stand: &PreparedDrill, json: bool) -> Result<()> {
+fn print_dry_run(stand: &PreparedDrill, json: bool) {
     if json {
         let document = serde_json::json!({ "dry_run": true, "plan": stand.plan, "left_out": stand.left_out });
-        output::print(&serde_json::to_string(&document)?);
-        return Ok(());
+        return output::print(&document.to_string());
     }
     output::print(&format!(
         "On {}, with {} clients at work:",
@@ -265,7 +260,6 @@ fn print_dry_run(stand: &PreparedDrill, json: bool) -> Result<()> {
     hits(stand).iter().for_each(|line| output::print(&format!("  {line}")));
     stand.left_out.iter().for_each(|l| output::print(&format!("  left out: {}: {}", l.name, l.why)));
     output::print("Nothing was touched.");
-    Ok(())
 }
 
 /// Somebody's own cluster is only hurt when a person, or --yes, says so.

@@ -29,7 +29,7 @@ enum Command {
     /// A patroni.yml for this host, with the cluster's settings and without passwords.
     PatroniYaml(patroni_yaml::Args),
     /// Where PgBouncer's databases are, for '%include' in its pgbouncer.ini.
-    Pgbouncer(routers::PgbouncerArgs),
+    Pgbouncer,
     /// Connection strings that name every server: for psql, JDBC, .NET and Go.
     Libpq(routers::LibpqArgs),
     /// A unit for systemd, as the package has it.
@@ -42,7 +42,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Command::Prometheus(args) => prometheus::text(client, args, globals.json).await?,
         Command::Haproxy(args) => routers::haproxy(client, args, globals.json).await?,
         Command::PatroniYaml(args) => patroni_yaml::text(client, args, globals.json).await?,
-        Command::Pgbouncer(args) => routers::pgbouncer(client, args, globals.json).await?,
+        Command::Pgbouncer => routers::pgbouncer(client, globals.json).await?,
         Command::Libpq(args) => routers::libpq(client, args, globals.json).await?,
         Command::Systemd(args) => systemd::text(args, globals.json)?,
     };

@@ -44,8 +44,6 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.dry_run || args.no_wait {
         return print_done(&done, globals.json);
     }
-    print_done(
-        &wait_for_leader(client, &before, LeaderChange::Failover, args.to.as_ref()).await?,
-        globals.json,
-    )
+    let done = wait_for_leader(client, &before, LeaderChange::Failover, args.to.as_ref()).await?;
+    print_done(&done, globals.json)
 }

@@ -32,15 +32,12 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     loop {
-        let clock = Clock::local();
-        if globals.json {
-            entries
-                .iter()
-                .filter_map(|e| serde_json::to_string(e).ok())
-                .for_each(|line| output::print(&line));
+        let lines = if globals.json {
+            entries.iter().filter_map(|e| serde_json::to_string(e).ok()).collect()
         } else {
-            printer.lines(&entries, &clock).iter().for_each(|line| output::print(line));
-        }
+            printer.lines(&entries, &Clock::local())
+        };
+        lines.iter().for_each(|line| output::print(line));
         if !args.follow {
             return Ok(ExitCode::SUCCESS);
         }

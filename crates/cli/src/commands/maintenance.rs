@@ -9,7 +9,7 @@ use api::requests::Done;
 use api::{Client, Status, endpoints};
 use cluster::NodeId;
 
-use crate::args::{duration_ms, future_time};
+use crate::args::{WhenArgs, duration_ms};
 use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::print_done;
@@ -26,9 +26,8 @@ pub struct Args {
     /// Whether it begins or ends.
     #[arg(value_enum, id = "deed", value_name = "DEED")]
     state: OnOff,
-    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
-    #[arg(long, value_name = "TIME", value_parser = future_time)]
-    at: Option<u64>,
+    #[command(flatten)]
+    when: WhenArgs,
     /// It ends by itself after so long: 90s, 10m, 2h.
     #[arg(long = "for", value_name = "TIME", value_parser = duration_ms)]
     lasts: Option<u64>,
@@ -49,9 +48,9 @@ enum OnOff {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let on = args.state == OnOff::On;
-    let body = MaintenanceBody { on, at_ms: args.at, for_ms: args.lasts, dry_run: args.dry_run };
+    let body = MaintenanceBody { on, at_ms: args.when.at, for_ms: args.lasts, dry_run: args.dry_run };
     let mut done = client.call(endpoints::maintenance(&args.node, &body)).await?;
-    if on && !args.dry_run && !args.no_wait && args.at.is_none() {
+    if on && !args.dry_run && !args.no_wait && args.when.at.is_none() {
         done = wait_until_begun(client, &args.node).await?;
     }
     print_done(&done, globals.json)

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use cluster::Durability;
 use host_config::store::Store;
-use playground::LocalCluster;
-use playground::PlaygroundError;
-use playground::layout::{DEMO_MARK, Options};
+use playground::layout::{DEMO_MARK, Options, PlannedNode};
+use playground::{LocalCluster, PlaygroundError};
 
 use crate::globals::Globals;
 use crate::output;
@@ -119,18 +118,18 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Command::Start { node, at } => {
             let stage = LocalCluster::open(&at.dir)?;
             adopt(&stage);
-            for node in chosen(&stage, node.as_deref())? {
-                stage.start(&node)?;
+            match node {
+                Some(name) => stage.start(named(&stage, name)?)?,
+                None => stage.plan.nodes.iter().try_for_each(|node| stage.start(node))?,
             }
             stage.start_proxy()?;
             show(&stage, globals.json)?;
         }
         Command::Stop { node, at } => {
             let stage = LocalCluster::open(&at.dir)?;
-            if node.is_none() {
-                stage.stop_all();
-            } else {
-                chosen(&stage, node.as_deref())?.iter().for_each(|node| stage.stop(node));
+            match node {
+                Some(name) => stage.stop(named(&stage, name)?),
+                None => stage.stop_all(),
             }
             show(&stage, globals.json)?;
         }
@@ -138,11 +137,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             match LocalCluster::open(&at.dir) {
                 Ok(stage) => stage.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
-                Err(why) => {
-                    if !LocalCluster::clear_away(&at.dir, *wipe)? {
-                        return Err(why.into());
-                    }
-                }
+                Err(_) if LocalCluster::clear_away(&at.dir, *wipe)? => {}
+                Err(why) => return Err(why.into()),
             }
             if globals.json {
                 output::print(&serde_json::json!({ "down": true, "wiped": wipe }).to_string());
@@ -157,12 +153,8 @@ fn adopt(stage: &LocalCluster) {
     let _ = std::fs::remove_file(stage.plan.dir.join(DEMO_MARK));
 }
 
-fn chosen(stage: &LocalCluster, name: Option<&str>) -> Result<Vec<playground::layout::PlannedNode>> {
-    let Some(name) = name else { return Ok(stage.plan.nodes.clone()) };
-    match stage.plan.node(name) {
-        Some(node) => Ok(vec![node.clone()]),
-        None => bail!(PlaygroundError::NoNode(name.to_string())),
-    }
+fn named<'a>(stage: &'a LocalCluster, name: &str) -> Result<&'a PlannedNode, PlaygroundError> {
+    stage.plan.node(name).ok_or_else(|| PlaygroundError::NoNode(name.to_string()))
 }
 
 fn show(stage: &LocalCluster, json: bool) -> Result<()> {

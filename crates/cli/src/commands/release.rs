@@ -121,7 +121,7 @@ fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
 /// The pause keeps the streams as they are; the tags hold even if somebody ends it.
 async fn forbid_failover(client: &Client, status: &Status) -> Result<()> {
     if !status.paused {
-        client.call(endpoints::pause(&WhenBody { at_ms: None, for_ms: None })).await?;
+        client.call(endpoints::pause(&WhenBody::default())).await?;
     }
     let tags = TagsBody { no_failover: Some(true), ..TagsBody::default() };
     for standby in successors(status) {

@@ -11,7 +11,7 @@ use api::requests::Done;
 use api::{Client, endpoints};
 use cluster::{NodeId, Reason};
 
-use crate::args::future_time;
+use crate::args::WhenArgs;
 use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::{self, print_done};
@@ -26,9 +26,8 @@ const NEWS_LIMIT: Duration = Duration::from_secs(600);
 pub struct Args {
     /// Whose servers; all if none is named.
     nodes: Vec<NodeId>,
-    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
-    #[arg(long, value_name = "TIME", value_parser = future_time)]
-    at: Option<u64>,
+    #[command(flatten)]
+    when: WhenArgs,
     /// The leader's first: where a limit such as max_connections falls.
     #[arg(long)]
     leader_first: bool,
@@ -53,11 +52,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         nodes: args.nodes.iter().cloned().collect(),
         leader_first: args.leader_first,
         anyway: globals.yes,
-        at_ms: args.at,
+        at_ms: args.when.at,
         dry_run: args.dry_run,
     };
     let done = client.call(endpoints::restart(&body)).await?;
-    if args.dry_run || args.no_wait || args.at.is_some() {
+    if args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }
     if !globals.json {
@@ -97,10 +96,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
             );
         }
         let names = done.into_iter().collect::<Vec<String>>().join(", ");
-        let said = format!(
-            "restarted {names} in {}",
-            output::span(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX))
-        );
+        let said = format!("restarted {names} in {}", output::span(output::millis(began.elapsed())));
         return Ok(Done { said, term: now.term, dry_run: false });
     }
     bail!(

@@ -278,8 +278,7 @@ async fn lines(
 
 fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
     let known = now.old.iter().map(|old| (old.since, &old.settings));
-    let found = known.chain([(now.since, &now.settings)]).find(|(since, _)| *since == revision);
-    match found {
+    match known.chain([(now.since, &now.settings)]).find(|(since, _)| *since == revision) {
         Some((_, settings)) => Ok(settings),
         None => bail!(
             "TAN0032: no settings of revision {revision} are kept. 'tanist settings history' lists them"

@@ -143,10 +143,8 @@ async fn exchange(
     }
     let what = format!("{} become the first site, {} the second", names(&second), names(&first));
     if dry_run {
-        return print_done(
-            &Done { said: format!("it would be done: {what}"), term: before.term, dry_run },
-            json,
-        );
+        let said = format!("it would be done: {what}");
+        return print_done(&Done { said, term: before.term, dry_run }, json);
     }
     let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
     let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
@@ -191,11 +189,8 @@ fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<St
 /// One of `second` leads, if none does yet.
 async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<Done> {
     if let Some(m) = second.iter().find(|m| m.role == "leader") {
-        return Ok(Done {
-            said: format!("{} leads there already", m.name),
-            term: before.term,
-            dry_run: false,
-        });
+        let said = format!("{} leads there already", m.name);
+        return Ok(Done { said, term: before.term, dry_run: false });
     }
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };

@@ -14,8 +14,7 @@ use crate::output::{self, Clock, summary, terminal};
 pub struct Args {}
 
 pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
-    let client = &globals.client()?;
-    let status = current_status(client).await?;
+    let status = current_status(&globals.client()?).await?;
     if globals.json {
         output::print(&serde_json::to_string(&status)?);
     } else {

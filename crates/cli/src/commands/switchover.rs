@@ -7,7 +7,7 @@ use api::endpoints;
 use api::requests::SwitchoverBody;
 use cluster::NodeId;
 
-use crate::args::future_time;
+use crate::args::WhenArgs;
 use crate::client::current_status;
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
@@ -18,9 +18,8 @@ pub struct Args {
     /// To whom; without it the leader chooses.
     #[arg(long)]
     to: Option<NodeId>,
-    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
-    #[arg(long, value_name = "TIME", value_parser = future_time)]
-    at: Option<u64>,
+    #[command(flatten)]
+    when: WhenArgs,
     /// Call the planned one off.
     #[arg(long)]
     cancel: bool,
@@ -38,13 +37,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return print_done(&client.call(endpoints::cancel_switchover()).await?, globals.json);
     }
     let before = current_status(client).await?;
-    let body = SwitchoverBody { to: args.to.clone(), at_ms: args.at, dry_run: args.dry_run };
+    let body = SwitchoverBody { to: args.to.clone(), at_ms: args.when.at, dry_run: args.dry_run };
     let done = client.call(endpoints::switchover(&body)).await?;
-    if args.dry_run || args.no_wait || args.at.is_some() {
+    if args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }
-    print_done(
-        &wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?,
-        globals.json,
-    )
+    let done = wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?;
+    print_done(&done, globals.json)
 }

@@ -15,7 +15,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
 pub use api::units::{bytes, span};
-pub use clock::{Clock, lasted, now_ms, time_of_day};
+pub use clock::{Clock, lasted, millis, now_ms, time_of_day};
 pub use text::{sentence, sparkline, table, wrap};
 
 /// Prints a line. A closed pipe is ignored, so that an operation in progress continues.
@@ -37,11 +37,7 @@ pub async fn stdout_closed() {
 
 /// Prints the result of a mutating request, as text or JSON.
 pub fn print_done(done: &Done, json: bool) -> Result<ExitCode> {
-    if json {
-        print(&serde_json::to_string(done)?);
-    } else {
-        print(&format!("{}.", done.said));
-    }
+    print(&if json { serde_json::to_string(done)? } else { format!("{}.", done.said) });
     Ok(ExitCode::SUCCESS)
 }
 

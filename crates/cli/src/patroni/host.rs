@@ -6,8 +6,7 @@ use agent::host::{HostLayout, Ports};
 use api::checkup::shell_word;
 use cluster::NodeId;
 use cluster::command::Kind;
-use host_config::HostConfig;
-use host_config::{check_address, host_port};
+use host_config::{HostConfig, check_address, host_port};
 use serde_json::Value;
 
 use super::document::{Document, Refusal, scalar, truth};

@@ -9,7 +9,6 @@ use super::secrets;
 
 const FORM: &str = "TYPE DATABASE USER [ADDRESS] METHOD";
 
-/// The cluster's `hba`.
 pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
     let mut rules = lines(document, "postgresql.pg_hba", File::Hba)?;
     if rules.is_some() || document.has_dynamic {
@@ -47,7 +46,6 @@ pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
     Ok(rules)
 }
 
-/// The cluster's `ident`.
 pub fn ident(document: &mut Document) -> Result<Vec<String>, Refusal> {
     Ok(lines(document, "postgresql.pg_ident", File::Ident)?.unwrap_or_default())
 }

@@ -13,7 +13,6 @@ const FILES_MAX: usize = 32;
 /// A local or a dynamic configuration.
 #[derive(Debug, Default)]
 pub struct Configuration {
-    /// Its content.
     pub value: Map<String, Value>,
     /// The line of each key, by its path with dots, and its file if that is in a directory.
     pub places: BTreeMap<String, (usize, Option<String>)>,

@@ -21,7 +21,6 @@ const REPARSE_BYTES_MAX: usize = 2 << 20;
 /// A YAML document that is a mapping.
 #[derive(Debug, Default)]
 pub struct Source {
-    /// Its content.
     pub value: Map<String, Value>,
     /// The line of each key, by its path with dots.
     pub lines: BTreeMap<String, usize>,

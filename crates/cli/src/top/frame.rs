@@ -37,7 +37,6 @@ const OPERATIONS_MAX: usize = 3;
 /// All that a frame shows.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// Now, and the zone.
     pub clock: Clock,
     /// What was told last, and when it was, Unix milliseconds.
     pub status: Option<Status>,
@@ -46,9 +45,7 @@ pub struct State {
     pub error: String,
     /// What happened, oldest first.
     pub events: Vec<Entry>,
-    /// How it is doing.
     pub rates: Rates,
-    /// A running drill.
     pub drill: Option<Notice>,
     /// So many of the newest events are scrolled past.
     pub scroll: usize,
@@ -176,12 +173,8 @@ fn answers(state: &State, status: &Status, width: usize, compaction: u8) -> Vec<
     let style = if status.writable { STRONG } else { ALARM };
     lines.extend(paragraph(&summary::headline(status, clock), width, 2, style));
     if compaction < 3 && !status.why.is_empty() {
-        lines.extend(paragraph(
-            &format!("Why: {}.", status.why),
-            width,
-            if compaction == 0 { 2 } else { 1 },
-            FAINT,
-        ));
+        let tall = if compaction == 0 { 2 } else { 1 };
+        lines.extend(paragraph(&format!("Why: {}.", status.why), width, tall, FAINT));
     }
     let at_risk = status.outlook.at_risk_bytes > 0;
     if let Some(words) = summary::outlook(status) {
@@ -242,11 +235,13 @@ fn footer(state: &State, width: usize) -> Vec<Line<'static>> {
         return lines;
     }
     let paused = state.status.as_ref().is_some_and(|s| s.paused);
+    let pause = if paused { "resume" } else { "pause" };
     let keys: &[(&str, &str)] = match (&state.prompt, state.help) {
         (Some(_), _) => &[("y", "do it"), ("any other key", "leave it")],
         (None, true) => &[("?", "back"), ("q", "quit")],
-        (None, false) if paused => &KEYS_PAUSED,
-        (None, false) => &KEYS,
+        (None, false) => {
+            &[("q", "quit"), ("up/down", "history"), ("s", "switch over"), ("p", pause), ("?", "help")]
+        }
     };
     let add = |line: Line<'static>, (key, action): &(&str, &str)| {
         line.append(&format!(" {key}"), ACCENT).append(&format!(" {action} "), FAINT)
@@ -254,11 +249,6 @@ fn footer(state: &State, width: usize) -> Vec<Line<'static>> {
     lines.push(keys.iter().fold(Line::default(), add));
     lines
 }
-
-const KEYS: [(&str, &str); 5] =
-    [("q", "quit"), ("up/down", "history"), ("s", "switch over"), ("p", "pause"), ("?", "help")];
-const KEYS_PAUSED: [(&str, &str); 5] =
-    [("q", "quit"), ("up/down", "history"), ("s", "switch over"), ("p", "resume"), ("?", "help")];
 
 fn help() -> Vec<Line<'static>> {
     const ROWS: [(&str, &str); 10] = [

@@ -22,19 +22,15 @@ pub const ROUND: Duration = Duration::from_secs(1);
 const VITALS_LIMIT: Duration = Duration::from_millis(800);
 /// Rounds that may wait to be shown.
 const ROUNDS_MAX: usize = 4;
-/// Most agents asked.
 const AGENTS_MAX: usize = 64;
 
 /// What one round of questions brought.
 #[derive(Debug)]
 pub struct Round {
-    /// How things are.
     pub status: Result<Status, ClientError>,
     /// Events that are new.
     pub events: Vec<Entry>,
-    /// What members measured.
     pub vitals: VitalsByName,
-    /// A drill that runs.
     pub drill: Option<Notice>,
 }
 

@@ -48,11 +48,9 @@ pub async fn run(client: Client) -> Result<ExitCode> {
             "TAN0020: there is no terminal here that 'tanist top' could draw on. 'tanist top --once' prints one frame as text"
         );
     }
-    let mut top = Top::new(client);
-    let mut screen = Screen::take()?;
-    let ended = top.live(&mut screen).await;
-    drop(screen);
-    ended?;
+    let state = State::new(Clock::local(), screen::is_plain());
+    let mut top = Top { client, state, pending: None, message_ms: 0, replies: mpsc::channel(REPLIES_MAX) };
+    top.live(&mut Screen::take()?).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -115,11 +113,6 @@ struct Top {
 }
 
 impl Top {
-    fn new(client: Client) -> Top {
-        let state = State::new(Clock::local(), screen::is_plain());
-        Top { client, state, pending: None, message_ms: 0, replies: mpsc::channel(REPLIES_MAX) }
-    }
-
     /// Until somebody has seen enough, or the terminal is gone.
     async fn live(&mut self, screen: &mut Screen) -> Result<()> {
         let mut keys = screen::keys();

@@ -66,7 +66,6 @@ pub fn is_plain() -> bool {
 }
 
 impl Screen {
-    /// Takes the terminal.
     pub fn take() -> io::Result<Screen> {
         let before = std::panic::take_hook();
         // A message on the other screen would vanish with it.

@@ -11,7 +11,6 @@ use crate::output::{self, summary};
 
 /// Blocks of the longest bar.
 const BAR: usize = 8;
-/// Widest name.
 const NAME_MAX: usize = 16;
 /// From this width on there is room for the bar and for who acknowledges.
 const WITH_BAR: usize = 72;

@@ -26,9 +26,6 @@ pub struct HaproxyArgs {
 }
 
 #[derive(clap::Args)]
-pub struct PgbouncerArgs {}
-
-#[derive(clap::Args)]
 pub struct LibpqArgs {
     /// Who connects.
     #[arg(long, default_value = "app")]
@@ -109,7 +106,7 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
     Ok(if json { serde_json::to_string(&text)? } else { text })
 }
 
-pub async fn pgbouncer(client: &Client, _: &PgbouncerArgs, json: bool) -> Result<String> {
+pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
     let status = current_status(client).await?;
     let servers = servers(&status)?;
     let Some(leader) = servers.iter().find(|s| s.leads) else {

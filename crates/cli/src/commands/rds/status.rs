@@ -87,12 +87,12 @@ async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<Row>, Vec<St
         .iter()
         .filter_map(|(id, found)| Some(format!("{id} is left out: {}", found.as_ref().err()?)))
         .collect();
-    let row = |(described, aws): (Description, Aws)| async move {
+    let row = |described: Description, aws: Aws| async move {
         let lag_seconds =
             if described.source.is_some() { lag_seconds(&aws, &described.instance.id).await } else { None };
         Row { described, lag_seconds }
     };
-    let asked: JoinSet<Row> = all.into_values().flatten().map(|d| row((d, aws.clone()))).collect();
+    let asked: JoinSet<Row> = all.into_values().flatten().map(|d| row(d, aws.clone())).collect();
     let mut rows = asked.join_all().await;
     rows.sort_by_key(|Row { described: d, .. }| {
         d.source.iter().chain([&d.instance.id]).cloned().collect::<Vec<_>>()

@@ -14,7 +14,6 @@ use cluster::Settings;
 
 /// Settings from a text.
 pub struct EditedSettings {
-    /// What it says.
     pub settings: Settings,
     /// The revision that it was made from.
     pub from: u64,

@@ -126,12 +126,8 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
     let done = loop {
         match client.call(endpoints::promote_site(&body)).await {
             Err(ClientError::Refused(p))
-                if NOT_YET.contains(&p.code.as_str()) && began.elapsed() < CATCH_UP_LIMIT =>
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            Err(ClientError::Refused(p))
-                if p.what.contains(UNCONFIRMED) && began.elapsed() < CONFIRM_LIMIT =>
+                if (NOT_YET.contains(&p.code.as_str()) && began.elapsed() < CATCH_UP_LIMIT)
+                    || (p.what.contains(UNCONFIRMED) && began.elapsed() < CONFIRM_LIMIT) =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -156,10 +152,8 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
         );
     }
     let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
-    print_done(
-        &Done { said: format!("{leader} leads and takes writes; {loss}"), term: now.term, ..done },
-        json,
-    )
+    let said = format!("{leader} leads and takes writes; {loss}");
+    print_done(&Done { said, term: now.term, ..done }, json)
 }
 
 async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {
