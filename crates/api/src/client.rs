@@ -24,7 +24,7 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Longest that connecting and the TLS handshake may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// Once one agent has answered, the others get so long.
-pub const OTHERS_LIMIT: Duration = Duration::from_millis(300);
+const OTHERS_LIMIT: Duration = Duration::from_millis(300);
 /// Longest answer that is read.
 pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 

@@ -16,7 +16,7 @@ use crate::units::bytes;
 
 /// From the election to the first acknowledged write, where nothing is left to replay (docs/benchmarks.md: the
 /// leader's processes killed, less the silence until it is missed).
-pub const PROMOTION_MS: u64 = 380;
+const PROMOTION_MS: u64 = 380;
 
 /// What the next failure costs then.
 const PAUSED: &str = "Failover is paused: if the leader is lost, writes stop until it is back or somebody asks for a failover.";

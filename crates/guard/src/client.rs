@@ -42,7 +42,7 @@ type Result<T> = std::result::Result<T, Error>;
 /// Longest that the guard may take to answer; killing a tree takes longest.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 /// Most requests that wait for their answers, those that were given up among them.
-pub const WAITING_MAX: usize = 256;
+const WAITING_MAX: usize = 256;
 
 /// A connection to the guard.
 #[derive(Clone)]
@@ -111,6 +111,16 @@ impl Client {
         }
     }
 
+    /// For a request whose only answer is `Done`.
+    async fn perform(&self, operation: &'static str, ask: &Ask) -> Result<()> {
+        match self.ask(operation, ask).await? {
+            Answer::Done => Ok(()),
+            Answer::Started(_) | Answer::Status(_) | Answer::Failed(_) => {
+                Err(failed(operation, "it said something else"))
+            }
+        }
+    }
+
     /// A guard that does not know numbers refuses a numbered request, without one.
     async fn greet(&self) -> Result<bool> {
         let reply = self.send("be greeted", |number| Request { number, ask: Ask::Hello }).await?;
@@ -163,11 +173,10 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn arm(&self, deadline_ms: Option<u64>) -> Result<()> {
-        let operation = "arm its deadline";
         if let Some(until) = deadline_ms {
             self.intend(until);
         }
-        done(operation, &self.ask(operation, &Ask::Arm { deadline_ms }).await?)
+        self.perform("arm its deadline", &Ask::Arm { deadline_ms }).await
     }
 
     /// The virtual addresses are ours for so long.
@@ -175,8 +184,7 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn hold(&self, hold: Hold) -> Result<()> {
-        let operation = "hold the virtual address";
-        done(operation, &self.ask(operation, &Ask::Hold(hold)).await?)
+        self.perform("hold the virtual address", &Ask::Hold(hold)).await
     }
 
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
@@ -219,8 +227,7 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn signal(&self, signal: i32) -> Result<()> {
-        let operation = "signal the server";
-        done(operation, &self.ask(operation, &Ask::Signal { signal }).await?)
+        self.perform("signal the server", &Ask::Signal { signal }).await
     }
 
     /// Kills the server's whole tree; returns when nothing of it is left.
@@ -228,8 +235,7 @@ impl Client {
     /// # Errors
     /// [`Error`], also when something would not die.
     pub async fn kill_tree(&self) -> Result<()> {
-        let operation = "kill the server";
-        done(operation, &self.ask(operation, &Ask::Kill).await?)
+        self.perform("kill the server", &Ask::Kill).await
     }
 
     /// Has a fault made, for a drill; it begins a moment after the answer.
@@ -237,8 +243,7 @@ impl Client {
     /// # Errors
     /// [`Error`], also where drills are not allowed.
     pub async fn fault(&self, order: Order) -> Result<()> {
-        let operation = "make a fault";
-        done(operation, &self.ask(operation, &Ask::Fault(order)).await?)
+        self.perform("make a fault", &Ask::Fault(order)).await
     }
 
     /// Tells that a drill runs, or is over.
@@ -246,8 +251,7 @@ impl Client {
     /// # Errors
     /// [`Error`], also by one that does not know of drills.
     pub async fn drill(&self, runs: bool) -> Result<()> {
-        let operation = "hear of a drill";
-        done(operation, &self.ask(operation, &Ask::Drill { runs }).await?)
+        self.perform("hear of a drill", &Ask::Drill { runs }).await
     }
 
     /// Tells a guard that is stopping what to wait for.
@@ -255,8 +259,7 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn wait_for(&self, what: WaitFor) -> Result<()> {
-        let operation = "delay its stop";
-        done(operation, &self.ask(operation, &Ask::WaitFor(what)).await?)
+        self.perform("delay its stop", &Ask::WaitFor(what)).await
     }
 
     /// What is.
@@ -269,16 +272,6 @@ impl Client {
             Answer::Done | Answer::Started(_) | Answer::Failed(_) => {
                 Err(failed("tell how things are", "it said something else"))
             }
-        }
-    }
-}
-
-/// The answer to a request that has no other than this.
-fn done(operation: &'static str, answer: &Answer) -> Result<()> {
-    match answer {
-        Answer::Done => Ok(()),
-        Answer::Started(_) | Answer::Status(_) | Answer::Failed(_) => {
-            Err(failed(operation, "it said something else"))
         }
     }
 }

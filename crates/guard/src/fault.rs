@@ -21,9 +21,9 @@ use crate::protocol::{Fault, Order};
 use crate::server::Server;
 
 /// Longest that a fault may last.
-pub const TIME_MS_MAX: u64 = 60_000;
+const TIME_MS_MAX: u64 = 60_000;
 /// A drill that was not heard of for so long is over, and so is what it had done.
-pub const DRILL_SILENCE: Duration = Duration::from_secs(5);
+const DRILL_SILENCE: Duration = Duration::from_secs(5);
 /// Between the answer and the fault.
 const NOTICE: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,7 @@ struct ActiveFault {
 enum Effect {
     /// Who stands still: at most agent and postmaster.
     Frozen(i32),
-    Cut(network::Cut),
+    Cut,
     Slow(throttle::Slow),
 }
 
@@ -126,7 +126,9 @@ impl Faults {
                 server.strike();
                 let _ = kill(Pid::this(), Signal::SIGKILL);
             }
-            Fault::CutNetwork => self.hold(&order, network::cut(order.ms, order.spared).map(Effect::Cut)),
+            Fault::CutNetwork => {
+                self.hold(&order, network::cut(order.ms, order.spared).map(|()| Effect::Cut))
+            }
             Fault::SlowDisk => {
                 let slow = server.postmaster().ok_or("no postmaster is running".to_string());
                 let slow = slow.and_then(|pid| throttle::slow(pgdata, pid, &server.pids()));
@@ -157,7 +159,7 @@ impl ActiveFault {
             Effect::Frozen(pid) => {
                 let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
             }
-            Effect::Cut(cut) => cut.mend(),
+            Effect::Cut => network::mend(),
             Effect::Slow(slow) => slow.end(),
         }
     }

@@ -15,7 +15,7 @@ use crate::error::GuardError;
 /// The file, in the node's directory.
 pub const LOCK_FILE: &str = "guard.lock";
 /// How long a guard that is just ending is waited for.
-pub const LOCK_LIMIT: Duration = Duration::from_secs(1);
+const LOCK_LIMIT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Takes the lock of `dir`; it is held until the file is closed.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use os::RunAs;
 
 /// Longest request.
-pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// A request and its number, by which its answer is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

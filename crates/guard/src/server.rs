@@ -99,7 +99,7 @@ impl Server {
     pub fn pids(&self) -> Vec<i32> {
         let mut all = tree::pids(&self.pgdata);
         all.extend(self.cgroup.iter().flat_map(Cgroup::pids));
-        all.extend(self.postmaster.filter(|p| tree::state_of(*p).is_some_and(|s| s != 'Z' && s != 'X')));
+        all.extend(self.postmaster.filter(|p| !tree::is_zombie(*p)));
         all.sort_unstable();
         all.dedup();
         all

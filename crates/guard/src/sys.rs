@@ -75,7 +75,7 @@ const AGENT_OOM: &str = "-900";
 /// Makes the guard hard to stop and easy to forget: locked in memory, the last
 /// to be killed for memory and the first to run, each where the system lets it;
 /// and it adopts orphans.
-pub fn harden() {
+pub(crate) fn harden() {
     let _ = prctl::set_child_subreaper(true);
     let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
     // What was touched stays; the rest of this large program is not brought in for it.
@@ -100,7 +100,7 @@ fn run_in_real_time() -> bool {
 ///
 /// # Errors
 /// When the system has no descriptor left.
-pub fn take_signals() -> std::io::Result<SignalFd> {
+pub(crate) fn take_signals() -> std::io::Result<SignalFd> {
     let mut set = SigSet::empty();
     let ends = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGHUP];
     for signal in ends.into_iter().chain([Signal::SIGCHLD, Signal::SIGUSR2]) {
@@ -130,18 +130,12 @@ pub fn die_with_parent(command: &mut Command, signal: Signal) {
 }
 
 /// Starts the agent: `command` is program and arguments.
-///
-/// # Errors
-/// What the system says.
-pub fn spawn_agent(command: &[String]) -> std::io::Result<i32> {
+pub(crate) fn spawn_agent(command: &[String]) -> std::io::Result<i32> {
     spawn_program(command, NICE, Signal::SIGKILL, AGENT_OOM)
 }
 
 /// Starts the proxy, which ends with us: the next guard starts its own.
-///
-/// # Errors
-/// What the system says.
-pub fn spawn_proxy(command: &[String]) -> std::io::Result<i32> {
+pub(crate) fn spawn_proxy(command: &[String]) -> std::io::Result<i32> {
     spawn_program(command, 0, Signal::SIGTERM, "0")
 }
 
@@ -162,10 +156,7 @@ fn spawn_program(command: &[String], nice: i32, end: Signal, oom: &str) -> std::
 /// Starts a postmaster in a session of its own, as its user, with nothing of
 /// our environment, in the cgroup behind `cgroup_procs`. PDEATHSIG is set after the
 /// change of user, which clears it.
-///
-/// # Errors
-/// What the system says.
-pub fn spawn_postmaster(start: &Start, cgroup_procs: Option<File>) -> std::io::Result<i32> {
+pub(crate) fn spawn_postmaster(start: &Start, cgroup_procs: Option<File>) -> std::io::Result<i32> {
     // The directory is the server's user's: a link in it must not lead us to a file of root's.
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);

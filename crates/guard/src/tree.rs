@@ -83,13 +83,13 @@ pub(super) fn is_child(pid: i32) -> bool {
 
 /// Whether /proc shows processes at all, without which nothing here means anything.
 #[must_use]
-pub fn can_see() -> bool {
+pub(crate) fn can_see() -> bool {
     // A link takes no descriptor, and a listing does.
     fs::read_link("/proc/self/cwd").is_ok() && fs::read_dir("/proc").is_ok()
 }
 
 /// A zombie has no working directory to read, but be sure.
-fn is_zombie(pid: i32) -> bool {
+pub(super) fn is_zombie(pid: i32) -> bool {
     state_of(pid).is_none_or(|s| s == 'Z' || s == 'X')
 }
 

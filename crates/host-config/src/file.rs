@@ -5,8 +5,7 @@ use std::fmt::Write as _;
 use cluster::Durability;
 use cluster::command::Kind;
 
-use crate::host::HostConfig;
-use crate::host::{Postgres, ProxyPorts};
+use crate::host::{HostConfig, Postgres, ProxyPorts};
 use crate::store::Store;
 
 /// A string, a list, a path or a number as TOML has it.

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
 
 use crate::certs::{Authority, read, write};
-use crate::error::PeersError;
+use crate::error::{PeersError, material_error};
 
 /// SHA-256 of a certificate, lower-case hexadecimal: its name among people and members.
 pub type Print = String;
@@ -35,10 +35,6 @@ pub struct Known {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Authorities(BTreeMap<Print, Known>);
 
-fn material(why: impl ToString) -> PeersError {
-    PeersError::Material(why.to_string())
-}
-
 /// The print of a certificate.
 #[must_use]
 pub fn print(certificate: &CertificateDer<'_>) -> Print {
@@ -47,7 +43,7 @@ pub fn print(certificate: &CertificateDer<'_>) -> Print {
 
 /// Where the keys are that belong to the certificates in `ca`.
 #[must_use]
-pub fn keys_beside(ca: &Path) -> PathBuf {
+fn keys_beside(ca: &Path) -> PathBuf {
     ca.with_extension("key")
 }
 
@@ -58,7 +54,7 @@ pub(crate) fn sections(text: &str, label: &str) -> Vec<String> {
     parts.filter_map(|p| p.split_once(&end)).map(|(body, _)| format!("{begin}{body}{end}\n")).collect()
 }
 
-fn milliseconds(at: i64) -> u64 {
+pub(crate) fn milliseconds(at: i64) -> u64 {
     u64::try_from(at).unwrap_or(0).saturating_mul(1000)
 }
 
@@ -70,12 +66,14 @@ impl Authorities {
     pub fn parse(certificates: &str, keys: &str) -> Result<Authorities, PeersError> {
         let keys: Vec<(Vec<u8>, String)> = sections(keys, "PRIVATE KEY")
             .into_iter()
-            .map(|pem| KeyPair::from_pem(&pem).map(|k| (k.subject_public_key_info(), pem)).map_err(material))
+            .map(|pem| {
+                KeyPair::from_pem(&pem).map(|k| (k.subject_public_key_info(), pem)).map_err(material_error)
+            })
             .collect::<Result<_, _>>()?;
         let mut all = BTreeMap::new();
         for certificate in sections(certificates, "CERTIFICATE") {
-            let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(material)?;
-            let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(material)?;
+            let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(material_error)?;
+            let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(material_error)?;
             let key = keys.iter().find(|(public, _)| parsed.public_key().raw == public.as_slice());
             let known = Known {
                 key: key.map(|(_, pem)| pem.clone()),

@@ -18,20 +18,20 @@ use rcgen::{
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 
-use crate::error::PeersError;
+use crate::error::{PeersError, material_error};
 
 /// The name that every node certificate has.
 pub const COMMON_NAME: &str = "peer.tanist";
 /// What follows the node's own name.
-pub const NODE_SUFFIX: &str = ".node.tanist";
+pub(crate) const NODE_SUFFIX: &str = ".node.tanist";
 /// What follows a proxy's own name.
-pub const PROXY_SUFFIX: &str = ".proxy.tanist";
+pub(crate) const PROXY_SUFFIX: &str = ".proxy.tanist";
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// How long an authority is good.
-pub const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
+const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
 /// How long a certificate is good that it gives out; its bearer renews it before that.
-pub const LIFE: Duration = DAY.saturating_mul(365);
+const LIFE: Duration = DAY.saturating_mul(365);
 /// It is good since so long ago: the bearer's clock may be behind ours.
 const BEFORE: Duration = DAY;
 
@@ -51,10 +51,6 @@ pub struct Issued {
     pub key: String,
 }
 
-fn failed(why: impl ToString) -> PeersError {
-    PeersError::Material(why.to_string())
-}
-
 /// Good from a day ago on, for `life`.
 fn set_validity(params: &mut CertificateParams, life: Duration) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -69,10 +65,10 @@ fn set_validity(params: &mut CertificateParams, life: Duration) {
 /// # Errors
 /// When the library can't make one.
 pub fn request(node: &NodeId) -> Result<(String, String), PeersError> {
-    let key = KeyPair::generate().map_err(failed)?;
-    let mut params = CertificateParams::new(Vec::<String>::new()).map_err(failed)?;
+    let key = KeyPair::generate().map_err(material_error)?;
+    let mut params = CertificateParams::new(Vec::<String>::new()).map_err(material_error)?;
     params.distinguished_name.push(DnType::CommonName, node.to_string());
-    let asked = params.serialize_request(&key).and_then(|r| r.pem()).map_err(failed)?;
+    let asked = params.serialize_request(&key).and_then(|r| r.pem()).map_err(material_error)?;
     Ok((key.serialize_pem(), asked))
 }
 
@@ -88,15 +84,15 @@ impl Authority {
     /// # Errors
     /// When the library can't make one.
     pub fn create(cluster: &str) -> Result<Authority, PeersError> {
-        let key = KeyPair::generate().map_err(failed)?;
-        let mut params = CertificateParams::new(Vec::<String>::new()).map_err(failed)?;
+        let key = KeyPair::generate().map_err(material_error)?;
+        let mut params = CertificateParams::new(Vec::<String>::new()).map_err(material_error)?;
         // Each has a name of its own: certificates name by it who signed them.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         params.distinguished_name.push(DnType::CommonName, format!("tanist {cluster} {since:x}"));
         set_validity(&mut params, AUTHORITY_LIFE);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = params.self_signed(&key).map_err(failed)?.pem();
+        let certificate = params.self_signed(&key).map_err(material_error)?.pem();
         Ok(Authority { certificate, key: key.serialize_pem() })
     }
 
@@ -117,8 +113,8 @@ impl Authority {
     /// # Errors
     /// When the library can't make one.
     pub fn issue(&self, node: &NodeId, hosts: &[String]) -> Result<Issued, PeersError> {
-        let key = KeyPair::generate().map_err(failed)?;
-        let certificate = self.sign(node, node_names(node, hosts), both_uses(), &key, LIFE)?;
+        let key = KeyPair::generate().map_err(material_error)?;
+        let certificate = self.sign(node, node_names(node, hosts), both_uses(), &key)?;
         Ok(Issued { certificate, key: key.serialize_pem() })
     }
 
@@ -128,22 +124,8 @@ impl Authority {
     /// # Errors
     /// `Material` when it is no request, or not signed with the key that it names.
     pub fn answer(&self, node: &NodeId, hosts: &[String], asked: &str) -> Result<String, PeersError> {
-        self.answer_for(node, hosts, asked, LIFE)
-    }
-
-    /// The same, good for `life`.
-    ///
-    /// # Errors
-    /// As `answer`.
-    pub fn answer_for(
-        &self,
-        node: &NodeId,
-        hosts: &[String],
-        asked: &str,
-        life: Duration,
-    ) -> Result<String, PeersError> {
-        let asked = CertificateSigningRequestParams::from_pem(asked).map_err(failed)?;
-        self.sign(node, node_names(node, hosts), both_uses(), &asked.public_key, life)
+        let asked = CertificateSigningRequestParams::from_pem(asked).map_err(material_error)?;
+        self.sign(node, node_names(node, hosts), both_uses(), &asked.public_key)
     }
 
     /// Gives `proxy` a certificate with which it may subscribe to agents, and no more.
@@ -152,8 +134,8 @@ impl Authority {
     /// When the library can't make one.
     pub fn issue_to_proxy(&self, proxy: &NodeId) -> Result<Issued, PeersError> {
         let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
-        let key = KeyPair::generate().map_err(failed)?;
-        let certificate = self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key, LIFE)?;
+        let key = KeyPair::generate().map_err(material_error)?;
+        let certificate = self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key)?;
         Ok(Issued { certificate, key: key.serialize_pem() })
     }
 
@@ -163,15 +145,14 @@ impl Authority {
         names: Vec<String>,
         uses: Vec<ExtendedKeyUsagePurpose>,
         key: &impl PublicKeyData,
-        life: Duration,
     ) -> Result<String, PeersError> {
-        let mut params = CertificateParams::new(names).map_err(failed)?;
+        let mut params = CertificateParams::new(names).map_err(material_error)?;
         params.distinguished_name.push(DnType::CommonName, who.to_string());
         params.extended_key_usages = uses;
-        set_validity(&mut params, life);
-        let own = KeyPair::from_pem(&self.key).map_err(failed)?;
-        let issuer = Issuer::from_ca_cert_pem(&self.certificate, own).map_err(failed)?;
-        Ok(params.signed_by(key, &issuer).map_err(failed)?.pem())
+        set_validity(&mut params, LIFE);
+        let own = KeyPair::from_pem(&self.key).map_err(material_error)?;
+        let issuer = Issuer::from_ca_cert_pem(&self.certificate, own).map_err(material_error)?;
+        Ok(params.signed_by(key, &issuer).map_err(material_error)?.pem())
     }
 
     /// Writes `ca.crt` (readable) and `ca.key` (0600) into `dir`.
@@ -181,14 +162,6 @@ impl Authority {
     pub fn save(&self, dir: &Path) -> Result<(), PeersError> {
         write(&dir.join("ca.crt"), &self.certificate, 0o644)?;
         write(&dir.join("ca.key"), &self.key, 0o600)
-    }
-
-    /// Reads what `save` wrote.
-    ///
-    /// # Errors
-    /// `File`.
-    pub fn load(dir: &Path) -> Result<Authority, PeersError> {
-        Ok(Authority { certificate: read(&dir.join("ca.crt"))?, key: read(&dir.join("ca.key"))? })
     }
 }
 

@@ -14,20 +14,20 @@ use tokio::time::{Instant, timeout};
 
 use crate::dial::{CONNECT_LIMIT, USER_TIMEOUT, connect};
 use crate::error::PeersError;
-use crate::frame::Frame;
+use crate::frame::{self, Frame};
 use crate::identity::Identity;
-use crate::{frame, throttled_log};
+use crate::throttled_log;
 
 /// Messages that may wait for one peer; more are dropped (Raft sends again).
 pub const QUEUE_MAX: usize = 512;
 /// First and longest wait between two tries to connect.
 pub const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(150));
 /// Messages that wait are written together, up to about so much (one TLS record).
-pub const WRITE_BYTES: usize = 16 << 10;
+const WRITE_BYTES: usize = 16 << 10;
 /// What may go along with something else does so while the last word to that node is younger than
 /// this. The store's heartbeats are made as often, so up to 300 ms pass between two on the wire, and
 /// another leader of its group is looked for after 450 ms without one.
-pub const ALONG: Duration = Duration::from_millis(150);
+const ALONG: Duration = Duration::from_millis(150);
 /// So many may wait for that.
 const ALONG_MAX: usize = 8;
 

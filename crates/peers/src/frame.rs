@@ -13,56 +13,38 @@ const HEADER_BYTES: usize = 6;
 /// Bytes taken from the network at a time: a length field allocates nothing.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// What a body is.
+/// What a body is. The numbers are those on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A message of the store's Raft group.
-    Raft,
+    Raft = 1,
     /// An agent's report.
-    Report,
+    Report = 2,
     /// A question with one answer.
-    Request,
+    Request = 3,
     /// That answer.
-    Answer,
+    Answer = 4,
     /// A question for WAL, with one answer as well.
-    Wal,
+    Wal = 5,
     /// "Tell me where clients may go": said once, on a connection of its own.
-    Watch,
+    Watch = 6,
     /// Where clients may go, to whoever watches.
-    Routes,
+    Routes = 7,
     /// "No transaction of mine runs any more", from whoever watches.
-    Drained,
+    Drained = 8,
     /// A proxy's question for a user's verifier, with one answer.
-    Verifier,
+    Verifier = 9,
     /// "How long may I give reads of your server?", from whoever watches.
-    LeaseAsk,
+    LeaseAsk = 10,
     /// "For so long", to whoever asked.
-    Lease,
+    Lease = 11,
     /// What one agent asks of another about that one's host, with one answer.
-    Call,
+    Call = 12,
     /// How its clients fare, from a proxy that watches.
-    Presence,
+    Presence = 13,
 }
 
 impl Kind {
-    fn to_byte(self) -> u8 {
-        match self {
-            Kind::Raft => 1,
-            Kind::Report => 2,
-            Kind::Request => 3,
-            Kind::Answer => 4,
-            Kind::Wal => 5,
-            Kind::Watch => 6,
-            Kind::Routes => 7,
-            Kind::Drained => 8,
-            Kind::Verifier => 9,
-            Kind::LeaseAsk => 10,
-            Kind::Lease => 11,
-            Kind::Call => 12,
-            Kind::Presence => 13,
-        }
-    }
-
     fn from_byte(byte: u8) -> Option<Kind> {
         const ALL: [Kind; 13] = [
             Kind::Raft,
@@ -79,7 +61,7 @@ impl Kind {
             Kind::Call,
             Kind::Presence,
         ];
-        ALL.into_iter().find(|k| k.to_byte() == byte)
+        ALL.into_iter().find(|k| *k as u8 == byte)
     }
 
     /// Whether an answer is owed to it.
@@ -126,7 +108,7 @@ pub fn append(out: &mut Vec<u8>, frame: &Frame) -> std::io::Result<()> {
         return Err(too_long());
     }
     out.extend(length.to_be_bytes());
-    out.extend([VERSION, frame.kind.to_byte()]);
+    out.extend([VERSION, frame.kind as u8]);
     out.extend_from_slice(&frame.body);
     Ok(())
 }

@@ -11,11 +11,11 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::certs::{NODE_SUFFIX, PROXY_SUFFIX};
+use crate::authorities::{self, milliseconds};
+use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
 use crate::error::{PeersError, material_error};
 use crate::resolver::{CertResolver, Material, WithAuthorities};
 use crate::server_ca::{Either, ServerCa};
-use crate::{authorities, certs};
 
 /// The protocol that a host without a certificate asks for (ALPN).
 pub(crate) const WELCOME: &[u8] = b"tanist-welcome/1";
@@ -182,9 +182,8 @@ fn bearer_in(material: &Material, path: &Path) -> Result<Bearer, PeersError> {
 pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
     let first = chain(path)?.swap_remove(0);
     let (_, parsed) = x509_parser::parse_x509_certificate(&first).map_err(material_error)?;
-    let at = |t: i64| u64::try_from(t).unwrap_or(0).saturating_mul(1000);
     let validity = parsed.validity();
-    Ok((at(validity.not_before.timestamp()), at(validity.not_after.timestamp())))
+    Ok((milliseconds(validity.not_before.timestamp()), milliseconds(validity.not_after.timestamp())))
 }
 
 /// When the first of the certificates in the file `path` ends, Unix milliseconds.
@@ -194,7 +193,7 @@ pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
 pub fn ends_ms(path: &Path) -> Result<u64, PeersError> {
     let ends = |c: &CertificateDer<'_>| -> Result<u64, PeersError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(c).map_err(material_error)?;
-        Ok(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000))
+        Ok(milliseconds(parsed.validity().not_after.timestamp()))
     };
     let all: Result<Vec<u64>, PeersError> = chain(path)?.iter().map(ends).collect();
     Ok(all?.into_iter().min().unwrap_or(0))

@@ -27,11 +27,11 @@ pub const SUBSCRIBERS_MAX: usize = 64;
 /// A subscriber is told the newest picture at least this often, changed or not.
 pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// A picture that nobody has confirmed for so long is not told again.
-pub const PICTURE_AGE_MAX: Duration = Duration::from_secs(1);
+const PICTURE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Questions for leases that may wait for this agent to look at them; more are lost, and asked again.
-pub const LEASE_ASKS_MAX: usize = 256;
+const LEASE_ASKS_MAX: usize = 256;
 /// Answers to them that may wait for one subscriber; more are lost.
-pub const LEASES_MAX: usize = 16;
+const LEASES_MAX: usize = 16;
 /// Longest word of a subscriber.
 pub const WORD_BYTES_MAX: usize = 4096;
 

@@ -18,15 +18,15 @@ use crate::admission::{Admission, Slot};
 use crate::connection::{PeerConnection, QUEUE_MAX, RECONNECT};
 use crate::dial::{CONNECT_LIMIT, connect, tune};
 use crate::error::{PeersError, of_handshake, unreachable_at};
-use crate::frame::{Frame, Kind};
+use crate::frame::{self, Frame, Kind};
 use crate::identity::{Bearer, Identity, WELCOME, bearer_of};
 use crate::metered::{Metered, established, limit_handshake};
 use crate::subscribers::Subscribers;
+use crate::throttled_log;
 use crate::welcome::{Guest, GuestQueue};
-use crate::{frame, throttled_log};
 
 /// Connections that may be coming in at a time.
-pub const INCOMING_MAX: usize = 256;
+const INCOMING_MAX: usize = 256;
 /// Whoever has a connection open says something many times a second; one that is silent
 /// for so long lost its other end in a cut, which nothing else tells this one.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
@@ -150,7 +150,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        self.ask_as(Kind::Request, address, body).await
+        ask(&self.identity, Kind::Request, address, body).await
     }
 
     /// Asks for WAL, over a connection of its own, so that it delays no heartbeat.
@@ -158,7 +158,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask_for_wal(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        self.ask_as(Kind::Wal, address, body).await
+        ask(&self.identity, Kind::Wal, address, body).await
     }
 
     /// Asks the agent at `address` about its host, over a connection of its own.
@@ -166,11 +166,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn call(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        self.ask_as(Kind::Call, address, body).await
-    }
-
-    async fn ask_as(&self, kind: Kind, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, kind, address, body).await
+        ask(&self.identity, Kind::Call, address, body).await
     }
 }
 

@@ -36,9 +36,9 @@ pub const QUESTION_BYTES_MAX: u64 = 8 << 10;
 /// Longest answer.
 pub const ANSWER_BYTES_MAX: u64 = 64 << 10;
 /// Longest that a question and its answer may take: the store is asked meanwhile.
-pub const WELCOME_LIMIT: Duration = Duration::from_secs(10);
+const WELCOME_LIMIT: Duration = Duration::from_secs(10);
 /// Who may ask at a time.
-pub const GUESTS_MAX: usize = 4;
+const GUESTS_MAX: usize = 4;
 /// Each place is free again only after so long: at most eight questions a second.
 pub const REST: Duration = Duration::from_millis(500);
 

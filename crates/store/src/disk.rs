@@ -1,5 +1,6 @@
 //! The log on disk: one redb file, every write fsynced before it is promised.
 
+use std::error::Error;
 use std::fs::{File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -95,10 +96,10 @@ impl Disk {
         let db = Database::create(&path).map_err(|e| bad(e.to_string()))?;
         File::open(dir).and_then(|d| d.sync_all()).map_err(|e| bad(e.to_string()))?;
         let disk = Disk { db: Some(db), path: path.clone() };
-        match disk.get("format").map_err(bad)? {
+        match disk.get("format").map_err(|e| disk.bad(e))? {
             Some(FORMAT) => {}
             Some(found) => return Err(DiskError::OtherFormat { path, found }),
-            None => disk.put("format", &FORMAT).map_err(bad)?,
+            None => disk.put("format", &FORMAT).map_err(|e| disk.bad(e))?,
         }
         Ok(disk)
     }
@@ -112,9 +113,6 @@ impl Disk {
     }
 
     /// Whose log this is; `None` for an empty one.
-    ///
-    /// # Errors
-    /// `Unusable`.
     pub fn identity(&self) -> Result<Option<Identity>, DiskError> {
         self.get("identity").map_err(|e| self.bad(e))
     }
@@ -132,9 +130,6 @@ impl Disk {
     }
 
     /// Makes this the log of `identity`, with a first snapshot where it makes the group.
-    ///
-    /// # Errors
-    /// `Unusable`.
     pub fn begin(&mut self, identity: &Identity, first: Option<&Snapshot>) -> Result<(), DiskError> {
         if let Some(s) = first {
             let hard = HardState { term: s.term, vote: 0, commit: s.index };
@@ -146,9 +141,6 @@ impl Disk {
     }
 
     /// Everything, as it was promised.
-    ///
-    /// # Errors
-    /// `Unusable`.
     pub fn load(&self) -> Result<Log, DiskError> {
         let mut log = Log {
             snapshot: self.get("snapshot").map_err(|e| self.bad(e))?.unwrap_or_default(),
@@ -179,50 +171,47 @@ impl Disk {
         if written.is_err() {
             self.db = None;
         }
-        written
+        written.map_err(|e| e.to_string())
     }
 
-    fn write_all(&self, step: &Step<'_>) -> Result<(), String> {
-        let text = |e: &dyn ToString| e.to_string();
-        let write = self.db()?.begin_write().map_err(|e| text(&e))?;
+    fn write_all(&self, step: &Step<'_>) -> Result<(), Box<dyn Error>> {
+        let write = self.db()?.begin_write()?;
         {
-            let mut meta = write.open_table(META).map_err(|e| text(&e))?;
-            let mut log = write.open_table(LOG).map_err(|e| text(&e))?;
+            let mut meta = write.open_table(META)?;
+            let mut log = write.open_table(LOG)?;
             if let Some(snapshot) = step.snapshot {
-                meta.insert("snapshot", encode(snapshot)?.as_slice()).map_err(|e| text(&e))?;
-                log.retain(|index, _| index > snapshot.index).map_err(|e| text(&e))?;
+                meta.insert("snapshot", postcard::to_allocvec(snapshot)?.as_slice())?;
+                log.retain(|index, _| index > snapshot.index)?;
             }
             if let Some(first) = step.entries.first() {
-                log.retain(|index, _| index < first.index).map_err(|e| text(&e))?;
+                log.retain(|index, _| index < first.index)?;
             }
             for e in step.entries {
-                log.insert(e.index, encode(e)?.as_slice()).map_err(|e| text(&e))?;
+                log.insert(e.index, postcard::to_allocvec(e)?.as_slice())?;
             }
             if let Some(hard) = step.hard {
-                meta.insert("hard", encode(hard)?.as_slice()).map_err(|e| text(&e))?;
+                meta.insert("hard", postcard::to_allocvec(hard)?.as_slice())?;
             }
             if let Some(voters) = step.voters {
-                meta.insert("voters", encode(voters)?.as_slice()).map_err(|e| text(&e))?;
+                meta.insert("voters", postcard::to_allocvec(voters)?.as_slice())?;
             }
         }
-        write.commit().map_err(|e| text(&e))
+        Ok(write.commit()?)
     }
 
-    fn put(&self, key: &str, value: &impl Serialize) -> Result<(), String> {
-        let text = |e: &dyn ToString| e.to_string();
-        let write = self.db()?.begin_write().map_err(|e| text(&e))?;
+    fn put(&self, key: &str, value: &impl Serialize) -> Result<(), Box<dyn Error>> {
+        let write = self.db()?.begin_write()?;
         {
-            let mut meta = write.open_table(META).map_err(|e| text(&e))?;
-            meta.insert(key, encode(value)?.as_slice()).map_err(|e| text(&e))?;
+            let mut meta = write.open_table(META)?;
+            meta.insert(key, postcard::to_allocvec(value)?.as_slice())?;
         }
-        write.commit().map_err(|e| text(&e))
+        Ok(write.commit()?)
     }
 
-    fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, String> {
-        let read = self.db()?.begin_read().map_err(|e| e.to_string())?;
+    fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Box<dyn Error>> {
+        let read = self.db()?.begin_read()?;
         let Ok(table) = read.open_table(META) else { return Ok(None) };
-        let found = table.get(key).map_err(|e| e.to_string())?;
-        found.map(|v| postcard::from_bytes(v.value()).map_err(|e| e.to_string())).transpose()
+        Ok(table.get(key)?.map(|v| postcard::from_bytes(v.value())).transpose()?)
     }
 }
 
@@ -250,7 +239,7 @@ impl Step<'_> {
 /// The file after a failed write, copied and opened. The library takes no more writes until the
 /// file is opened again; and what the kernel could not write it may call clean and never write
 /// (PostgreSQL's wiki, "Fsync Errors"), so every page goes into a new file, which is then synced.
-fn mended(path: &Path) -> Result<Database, Box<dyn std::error::Error>> {
+fn mended(path: &Path) -> Result<Database, Box<dyn Error>> {
     let copy = path.with_extension("redb.new");
     // Read and written, not cloned: a clone would share what is on disk, not what should be.
     let written = std::fs::read(path).and_then(|bytes| {
@@ -277,10 +266,6 @@ pub(crate) fn open_private(path: &Path) -> std::io::Result<File> {
         file.set_permissions(Permissions::from_mode(0o600))?;
     }
     Ok(file)
-}
-
-fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
-    postcard::to_allocvec(value).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

@@ -69,8 +69,7 @@ pub fn found(
     level: u32,
 ) -> Result<(), DiskError> {
     let mut disk = Disk::open(dir)?;
-    let voters = Voters { voters: vec![raft_id], learners: Vec::new() };
-    let first = Snapshot { data: RecordCodec { level }.fold(state), index: 1, term: 1, voters };
+    let first = first_snapshot(raft_id, RecordCodec { level }.fold(state));
     begin(&mut disk, cluster, raft_id, Some(first)).map(drop)
 }
 
@@ -101,7 +100,7 @@ pub fn open(
         (Some(identity), _) => identity,
         (None, Start::Join(raft_id)) => begin(&mut disk, cluster, *raft_id, None)?,
         (None, Start::Bootstrap | Start::Again | Start::Restored) => {
-            begin(&mut disk, cluster, 1, Some(first_snapshot()))?
+            begin(&mut disk, cluster, 1, Some(first_snapshot(1, Vec::new())))?
         }
     };
     disk.check(&identity, cluster)?;
@@ -140,8 +139,8 @@ fn begin(
     Ok(identity)
 }
 
-/// A group begins with a snapshot of nothing that names its one voter, so that
+/// A group begins with a snapshot that names its one voter, so that
 /// whoever joins learns of that voter before any change of voters.
-fn first_snapshot() -> Snapshot {
-    Snapshot { data: Vec::new(), index: 1, term: 1, voters: Voters { voters: vec![1], learners: Vec::new() } }
+fn first_snapshot(voter: u64, data: Vec<u8>) -> Snapshot {
+    Snapshot { data, index: 1, term: 1, voters: Voters { voters: vec![voter], learners: Vec::new() } }
 }

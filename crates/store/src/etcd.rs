@@ -92,5 +92,5 @@ pub fn open(
 pub async fn look(config: &Config, cluster: &str, limit: Duration) -> Result<Option<String>, Lost> {
     let client = EtcdClient::new(config, cluster);
     let found = client.read(None, Instant::now() + limit).await?;
-    Ok(matches!(found, Answer::Other(Some(_))).then(|| client.key().to_string()))
+    Ok(matches!(found, Answer::Other(Some(_))).then(|| client.key.clone()))
 }

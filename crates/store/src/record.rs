@@ -46,7 +46,7 @@ pub enum Unfit {
 
 /// What every build can read of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub(crate) struct Head {
     /// The process that asked.
     pub boot: u64,
     /// Its number for it.
@@ -64,13 +64,13 @@ struct Proposal<C> {
 
 /// How one build reads and writes.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordCodec {
+pub(crate) struct RecordCodec {
     /// What it understands.
     pub level: u32,
 }
 
 /// What became of an entry: whose it was, and the state after it or why it was refused.
-pub type Applied = (Head, Result<ClusterState, Refused>);
+pub(crate) type Applied = (Head, Result<ClusterState, Refused>);
 
 impl RecordCodec {
     /// A command for the log.
@@ -101,9 +101,6 @@ impl RecordCodec {
     }
 
     /// What a snapshot says; the first of a group says nothing yet.
-    ///
-    /// # Errors
-    /// `Unfit`.
     pub fn unfold(self, bytes: &[u8]) -> Result<ClusterState, Unfit> {
         #[derive(Deserialize)]
         struct Level {

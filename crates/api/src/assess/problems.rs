@@ -109,7 +109,7 @@ pub(crate) fn stall(state: &ClusterState, leads: &Leading, stalls: &Stalls) -> O
         stalls.of_commits().map(|_| (what, advice))
     };
     let (what, advice) = silent.or_else(stuck)?;
-    Some(Problem { code: "TAN0626".to_string(), what, advice: advice.to_string() })
+    Some(problem("TAN0626", what, advice))
 }
 
 /// What is known of writes where none are seen to be taken.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use cluster::NodeId;
-use cluster::rds::Observers;
 use cluster::rds::observation::REACH_MS;
-use cluster::rds::{Instance, InstanceMembership, OBSERVERS_MIN};
+use cluster::rds::{Instance, InstanceMembership, OBSERVERS_MIN, Observers};
 use cluster::state::Phase;
 
+use super::problems::problem;
 use crate::outlook::Outlook;
 use crate::requests::Problem;
 use crate::status::{MemberStatus, Status};
@@ -46,10 +46,6 @@ pub(crate) fn complete(status: &mut Status, panel: &Observers<'_>) {
     status
         .members
         .splice(..0, fleet.instances.iter().map(|(name, i)| member(panel, name, i, leader == Some(name))));
-}
-
-fn problem(code: &str, what: String, advice: &str) -> Problem {
-    Problem { code: code.into(), what, advice: advice.into() }
 }
 
 fn outlook(panel: &Observers<'_>) -> Outlook {

@@ -59,7 +59,7 @@ pub fn from_text(text: &str) -> Result<Lines, String> {
 ///
 /// # Errors
 /// As for `from_text`, or an entry has no name or the name of another.
-pub fn from_table(mut table: Table) -> Result<Lines, String> {
+pub(crate) fn from_table(mut table: Table) -> Result<Lines, String> {
     let mut lines = Lines::new();
     for section in NAMED {
         for (name, entry) in entries(section, table.remove(section))? {
@@ -132,7 +132,7 @@ pub fn set(lines: &mut Lines, key: &str, value: &str) -> Result<(), String> {
 
 /// Whether only the databases that have an entry can be reached.
 #[must_use]
-pub fn restricts_databases(lines: &Lines) -> bool {
+pub(crate) fn restricts_databases(lines: &Lines) -> bool {
     let table = parse(&to_text(lines)).unwrap_or_default();
     table.get("database").and_then(Value::as_table).is_some_and(|all| !all.contains_key(ANY))
 }

@@ -17,7 +17,7 @@ use nix::sys::stat::{major, minor};
 use crate::cgroup::{locate, locate_v1};
 
 /// Writes that the disk still does in a second: a commit takes two or three.
-pub const WRITES_A_SECOND: u32 = 25;
+const WRITES_A_SECOND: u32 = 25;
 /// The limit of v1, and that of v2.
 const LIMITS: (&str, &str) = ("blkio.throttle.write_iops_device", "io.max");
 
@@ -83,7 +83,7 @@ impl Slow {
 
 /// Lifts what a guard that was killed has left on the server's own cgroup, which outlives it.
 /// A limit that is not ours stays.
-pub fn lift_left(group: &Path) {
+pub(crate) fn lift_left(group: &Path) {
     let path = group.join(LIMITS.1);
     let ours = format!("wiops={WRITES_A_SECOND}");
     let limits = fs::read_to_string(&path).unwrap_or_default();

@@ -18,23 +18,17 @@ const TABLE: &str = "tanist_drill";
 /// Whoever looks after the host comes by this.
 const SSH: u16 = 22;
 
-/// A cut that lasts.
-#[derive(Debug)]
-pub struct Cut(());
-
 /// Drops what comes and goes for `ms`, but for what goes by the port `spared`.
 ///
 /// # Errors
 /// When nftables can't be run.
-pub fn cut(ms: u64, spared: Option<u16>) -> Result<Cut, String> {
-    begin(&["-f", "-"], &script(ms, spared)).map(|_| Cut(()))
+pub(super) fn cut(ms: u64, spared: Option<u16>) -> Result<(), String> {
+    begin(&["-f", "-"], &script(ms, spared)).map(drop)
 }
 
-impl Cut {
-    /// Ends it before its time.
-    pub fn mend(&mut self) {
-        let _ = begin(&["-f", "-"], &reset_table());
-    }
+/// Ends a cut before its time.
+pub(super) fn mend() {
+    let _ = begin(&["-f", "-"], &reset_table());
 }
 
 /// Why this host can't be cut off, if it can't. Asks nftables, and changes nothing.

@@ -9,9 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub type Mac = [u8; 6];
 
 /// What a frame carries.
-pub const ARP: u16 = 0x0806;
+const ARP: u16 = 0x0806;
 /// See `ARP`.
-pub const IPV6: u16 = 0x86dd;
+const IPV6: u16 = 0x86dd;
 
 const EVERYBODY: Mac = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);

@@ -51,9 +51,6 @@ const HEADER: usize = 16;
 const QUESTIONS: (u32, Duration) = (2, Duration::from_millis(80));
 
 /// Gives the interface this address for so many seconds; again: for so many from now on.
-///
-/// # Errors
-/// What the kernel says.
 pub fn add(interface: &str, net: Net, seconds: u32) -> Result<()> {
     // Not preferred: whatever this host sends by itself has another sender.
     let times = [0, seconds, 0, 0].iter().flat_map(|t: &u32| t.to_ne_bytes()).collect::<Vec<u8>>();
@@ -62,9 +59,6 @@ pub fn add(interface: &str, net: Net, seconds: u32) -> Result<()> {
 }
 
 /// Takes it away; nothing is wrong where it is not there.
-///
-/// # Errors
-/// What the kernel says.
 pub fn remove(interface: &str, net: Net) -> Result<()> {
     let gone =
         |e: &Error| [Errno::EADDRNOTAVAIL, Errno::ENODEV].iter().any(|n| e.raw_os_error() == Some(*n as i32));
@@ -75,9 +69,6 @@ pub fn remove(interface: &str, net: Net) -> Result<()> {
 }
 
 /// Whether this host has the address, on any interface, and if so, whether for good.
-///
-/// # Errors
-/// What the kernel says.
 pub fn find(ip: IpAddr) -> Result<Option<bool>> {
     let line = talk(GET_ADDRESS, LIST, &[0; 8])?;
     let mut answer = vec![0; ANSWER_BYTES];
@@ -197,17 +188,11 @@ impl Segment {
     }
 
     /// Tells everybody that it is ours.
-    ///
-    /// # Errors
-    /// What the system says.
     pub fn announce(&self, ip: IpAddr) -> Result<()> {
         frame::announcements(self.card, ip).iter().try_for_each(|frame| self.send(frame))
     }
 
     /// Asks who has it; somebody else's card, if there is one.
-    ///
-    /// # Errors
-    /// What the system says.
     pub fn ask(&self, ip: IpAddr) -> Result<Option<Mac>> {
         let (times, pause) = QUESTIONS;
         for _ in 0..times {

@@ -34,6 +34,8 @@ const REPLAY_LIMIT: Duration = Duration::from_secs(1);
 
 /// The form of messages between members, which is their first byte.
 const FORM: u8 = 1;
+/// The library's number of a snapshot message (MsgSnapshot in eraftpb).
+const SNAPSHOT_KIND: i32 = 7;
 
 enum Input {
     Message(NodeId, Box<Message>),
@@ -359,7 +361,7 @@ impl Member {
             let Some(to) = known.or_else(|| self.addresses.get(&m.to).cloned()) else { continue };
             let Some(bytes) = write_message(m) else { continue };
             (self.say)(Outgoing { to, body: bytes.into(), idle: m.is_idle() });
-            if m.kind == raft_snapshot() {
+            if m.kind == SNAPSHOT_KIND {
                 self.machine.report_snapshot_sent(m.to);
             }
         }
@@ -458,11 +460,6 @@ fn read_message(body: &[u8]) -> Option<Message> {
     let (mut message, behind) = postcard::take_from_bytes::<Message>(rest).ok().filter(|_| *form == FORM)?;
     message.held = postcard::from_bytes(behind).unwrap_or_default();
     Some(message)
-}
-
-/// The library's number of a snapshot message (MsgSnapshot in eraftpb).
-fn raft_snapshot() -> i32 {
-    7
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::value::Mark;
 use crate::handle::process_number;
 
 /// Longest that one endpoint may take to answer before the next is asked.
-pub const TRY: Duration = Duration::from_millis(500);
+const TRY: Duration = Duration::from_millis(500);
 /// How long one endpoint may take to report its version.
 const VERSION_LIMIT: Duration = Duration::from_secs(2);
 /// After every endpoint has failed in a row.
@@ -91,7 +91,8 @@ pub struct Lost {
 /// The connections.
 pub struct EtcdClient {
     config: Config,
-    key: String,
+    /// The key that holds the cluster.
+    pub key: String,
     endpoints: Vec<Endpoint>,
     /// Whom we ask now.
     turn: watch::Sender<usize>,
@@ -112,12 +113,6 @@ impl EtcdClient {
         EtcdClient { config: config.clone(), key, endpoints, turn: watch::Sender::new(first) }
     }
 
-    /// The key that holds the cluster.
-    #[must_use]
-    pub fn key(&self) -> &str {
-        &self.key
-    }
-
     /// Another key of the same cluster.
     fn beside(&self, name: &str) -> String {
         format!("{}/{name}", self.key.trim_end_matches("/state"))
@@ -132,7 +127,7 @@ impl EtcdClient {
     /// What the endpoint of `turn` did not do.
     #[must_use]
     pub fn lost(&self, turn: usize, why: String) -> Lost {
-        Lost { endpoint: self.endpoint(turn).url().to_string(), why }
+        Lost { endpoint: self.endpoint(turn).url.clone(), why }
     }
 
     fn endpoint(&self, turn: usize) -> &Endpoint {
@@ -140,9 +135,6 @@ impl EtcdClient {
     }
 
     /// Reads linearizably, and only what is not known already.
-    ///
-    /// # Errors
-    /// `Lost`.
     pub async fn read(&self, known: Option<Base>, until: Instant) -> Result<Answer, Lost> {
         self.transact(known, None, until).await
     }
@@ -218,9 +210,6 @@ impl EtcdClient {
     }
 
     /// What was last written down for this member, if anything.
-    ///
-    /// # Errors
-    /// `Lost`.
     pub async fn remembered(&self, node: &str, until: Instant) -> Result<Option<Vec<u8>>, Lost> {
         let body = json!({ "key": encode(self.beside(&format!("member/{node}")).as_bytes()) });
         let (turn, answer) = self.ask("/v3/kv/range", &body, until).await?;
@@ -243,9 +232,6 @@ impl EtcdClient {
 
     /// Every change of the key from now on, and whose turn it was; what was before has to be read once it has
     /// begun.
-    ///
-    /// # Errors
-    /// `Lost`.
     pub async fn watch(&self, until: Instant) -> Result<(usize, Watch), Lost> {
         let body = json!({ "create_request": { "key": encode(self.key.as_bytes()) } });
         self.in_turn(until, |turn| self.begin_watch(turn, &body)).await

@@ -78,7 +78,7 @@ type Connection = SendRequest<Full<Bytes>>;
 
 /// One of them.
 pub struct Endpoint {
-    url: String,
+    pub url: String,
     idle: Mutex<Vec<Connection>>,
     /// One at a time.
     login: tokio::sync::Mutex<Login>,
@@ -119,12 +119,6 @@ impl Endpoint {
         Endpoint { url: url.to_string(), idle: Mutex::default(), login: tokio::sync::Mutex::default() }
     }
 
-    /// Its address.
-    #[must_use]
-    pub fn url(&self) -> &str {
-        &self.url
-    }
-
     /// Asks, and reads the whole answer.
     ///
     /// # Errors
@@ -140,9 +134,6 @@ impl Endpoint {
     }
 
     /// Asks for what comes in pieces, on a connection of its own.
-    ///
-    /// # Errors
-    /// As `ask`.
     pub async fn follow(&self, config: &Config, path: &str, body: &Value) -> Result<Pieces, Failure> {
         let (ask, answer) = self.send(config, path, body).await?;
         let token = self.login.lock().await.token.clone();
@@ -150,9 +141,6 @@ impl Endpoint {
     }
 
     /// The version of the etcd server. It needs no login.
-    ///
-    /// # Errors
-    /// As `ask`.
     pub async fn version(&self, config: &Config) -> Result<String, Failure> {
         let mut ask = self.connection(config).await?;
         let request = Request::get("/version").header("Host", self.host()).body(Full::default());

@@ -103,9 +103,6 @@ pub fn read(dir: &Path, cluster: &str, codec: RecordCodec) -> Result<(Membership
 }
 
 /// Writes both, whole or not at all.
-///
-/// # Errors
-/// `Unusable`.
 pub fn write(
     dir: &Path,
     membership: &Membership,

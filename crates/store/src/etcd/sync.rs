@@ -27,23 +27,14 @@ const QUIET: Duration = Duration::from_secs(30);
 const VERSIONS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
 /// Why there is no answer.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Stop {
-    Lost(Lost),
+    #[error(transparent)]
+    Lost(#[from] Lost),
+    #[error(transparent)]
     Broken(Broken),
-    Unfit(Unfit),
-}
-
-impl From<Lost> for Stop {
-    fn from(why: Lost) -> Stop {
-        Stop::Lost(why)
-    }
-}
-
-impl From<Unfit> for Stop {
-    fn from(why: Unfit) -> Stop {
-        Stop::Unfit(why)
-    }
+    #[error(transparent)]
+    Unfit(#[from] Unfit),
 }
 
 /// A state's place among others: founded anew it is later than all before.
@@ -122,7 +113,7 @@ impl EtcdSync {
             Ok(value) => Ok((value, held.at)),
             // All members see the same: if it stopped them, one stray write would end every server at once.
             Err(Unfit::Unreadable { why, .. }) if !is_newer(&held.value) => {
-                Err(Stop::Broken(Broken::Unreadable { key: self.client.key().to_string(), why }))
+                Err(Stop::Broken(Broken::Unreadable { key: self.client.key.clone(), why }))
             }
             Err(why) => Err(why.into()),
         }
@@ -136,7 +127,7 @@ impl EtcdSync {
         let value = known.write(self.codec);
         let written = self.client.swap(base, (mark, &value), Instant::now() + READ_LIMIT).await;
         let mended = matches!(written, Ok(Answer::Stands(_)));
-        tracing::warn!(key = self.client.key(), mended, "somebody wrote over the state in etcd");
+        tracing::warn!(key = self.client.key.as_str(), mended, "somebody wrote over the state in etcd");
     }
 
     /// Takes in what was found by a question that was asked when `before` was known.
@@ -146,7 +137,7 @@ impl EtcdSync {
         let judged = if ours {
             continues(before, &value)
         } else {
-            Err(Broken::Foreign { key: self.client.key().to_string() })
+            Err(Broken::Foreign { key: self.client.key.clone() })
         };
         if let Err(why) = judged {
             self.trouble(&why.to_string());
@@ -206,8 +197,7 @@ impl EtcdSync {
 
     fn stopped(&self, why: &Stop) {
         match why {
-            Stop::Lost(why) => self.trouble(&why.to_string()),
-            Stop::Broken(why) => self.trouble(&why.to_string()),
+            Stop::Lost(_) | Stop::Broken(_) => self.trouble(&why.to_string()),
             Stop::Unfit(why) => {
                 tracing::error!(%why, "the store of this node has stopped");
                 self.health.send_modify(|h| h.unfit = Some(why.clone()));
