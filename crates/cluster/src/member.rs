@@ -94,20 +94,7 @@ impl Tags {
     pub fn leads(&self) -> bool {
         !self.no_failover && !self.no_vote && self.delay_s == 0
     }
-}
 
-impl fmt::Display for Tags {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = self.named();
-        if all.is_empty() {
-            return f.write_str("with nothing");
-        }
-        let each: Vec<String> = all.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        f.write_str(&each.join(" "))
-    }
-}
-
-impl Tags {
     /// Those that are set, with their values, as people and scripts read them.
     #[must_use]
     pub fn named(&self) -> Vec<(&'static str, String)> {
@@ -124,6 +111,17 @@ impl Tags {
             ("moving_to", (!moving_to.is_empty()).then(|| moving_to.join(","))),
         ];
         all.into_iter().filter_map(|(name, value)| value.map(|v| (name, v))).collect()
+    }
+}
+
+impl fmt::Display for Tags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = self.named();
+        if all.is_empty() {
+            return f.write_str("with nothing");
+        }
+        let each: Vec<String> = all.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        f.write_str(&each.join(" "))
     }
 }
 

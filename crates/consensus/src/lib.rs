@@ -8,10 +8,10 @@
 #![forbid(unsafe_code)]
 
 mod abstention;
-pub mod log;
-pub mod machine;
-pub mod message;
+mod log;
+mod machine;
+mod message;
 
 pub use log::Log;
-pub use machine::{Committed, Machine, ReadId, Rest, Tuning, Work};
+pub use machine::{Committed, Dropped, Machine, ReadId, Rest, Tuning, Work};
 pub use message::{Entry, HardState, Message, Snapshot, Voters};

@@ -98,8 +98,6 @@ pub struct Rest {
     pub messages: Vec<Message>,
     /// To be applied.
     pub committed: Vec<Committed>,
-    /// The commit index moved to here.
-    pub commit: Option<u64>,
 }
 
 /// A committed entry.
@@ -307,11 +305,6 @@ impl Machine {
         self.raw.transfer_leader(id);
     }
 
-    /// A peer could not be reached: probe it again instead of streaming.
-    pub fn report_unreachable(&mut self, id: u64) {
-        self.raw.report_unreachable(id);
-    }
-
     /// A snapshot was sent: go on as if it had arrived; a lost one is asked for again.
     pub fn report_snapshot_sent(&mut self, id: u64) {
         self.raw.report_snapshot(id, raft::SnapshotStatus::Finish);
@@ -356,14 +349,13 @@ impl Machine {
         let mut light = self.raw.advance(ready);
         messages.extend(light.take_messages());
         let messages = self.outgoing(&messages);
-        let commit = light.commit_index();
-        if let Some(commit) = commit {
+        if let Some(commit) = light.commit_index() {
             self.raw.mut_store().hard.commit = commit;
         }
         let committed = light.take_committed_entries();
         let committed = self.apply_voters(committed);
         self.raw.advance_apply();
-        Rest { messages, committed, commit }
+        Rest { messages, committed }
     }
 
     fn apply_voters(&mut self, entries: Vec<eraftpb::Entry>) -> Vec<Committed> {

@@ -23,7 +23,7 @@ use cluster::{ActiveRule, Durability, MemberId, Term, Time, Timing};
 use crate::state::{LeaseExpiry, View};
 
 /// Questions that may wait for a lease at a time; the oldest are dropped, and asked again.
-pub const REQUESTS_MAX: usize = 256;
+const REQUESTS_MAX: usize = 256;
 /// Of these, of one subscriber.
 const REQUESTS_EACH_MAX: usize = 8;
 

@@ -105,11 +105,6 @@ pub enum Waiting {
     Source,
     /// The successor of a switchover must take over.
     Successor(NodeId),
-    /// The leader is silent, and others must agree.
-    OthersToMiss {
-        /// Who is silent.
-        leader: NodeId,
-    },
 }
 
 impl fmt::Display for Waiting {
@@ -145,11 +140,11 @@ impl fmt::Display for Waiting {
             Waiting::Source => f.write_str("for the cluster that it follows"),
             Waiting::Rebuilt(node) => write!(f, "for {node} to be rebuilt first"),
             Waiting::Successor(node) => write!(f, "for {node} to take over"),
-            Waiting::OthersToMiss { leader } => write!(f, "for others to say whether they miss {leader} too"),
         }
     }
 }
 
-fn list(nodes: &BTreeSet<NodeId>) -> String {
-    nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(",")
+/// Node names with commas between, as the command line takes them.
+pub(crate) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(",")
 }

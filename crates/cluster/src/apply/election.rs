@@ -37,6 +37,10 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
     Ok(())
 }
 
+pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<(), Refused> {
+    if asked == s.ctl.term { Ok(()) } else { Err(Refused::WrongTerm { asked, current: s.ctl.term }) }
+}
+
 /// Whether `node` may lead at all. An operator may name one that is tagged.
 pub(super) fn check_fit(s: &ClusterState, node: &NodeId, named: bool) -> Result<(), Refused> {
     let unfit = |why: &'static str| Err(Refused::CandidateUnfit { node: node.clone(), why: why.into() });
@@ -75,9 +79,7 @@ pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot
 }
 
 pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool) -> Result<(), Refused> {
-    if b.term != s.ctl.term {
-        return Err(Refused::WrongTerm { asked: b.term, current: s.ctl.term });
-    }
+    check_term(s, b.term)?;
     if s.ctl.phase != Phase::Revoking {
         return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
@@ -216,9 +218,7 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
     let Change::Opened { term, sysid, timeline, switch_lsn, next_xid, sub } = &c.change else {
         return Err(Refused::NothingToDo("not an opening".into()));
     };
-    if *term != s.ctl.term {
-        return Err(Refused::WrongTerm { asked: *term, current: s.ctl.term });
-    }
+    check_term(s, *term)?;
     if s.ctl.phase != Phase::Elected {
         return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }

@@ -1,8 +1,9 @@
 //! One-time tokens: given by name, good once, and for a while.
 
+use super::operations::current_member;
 use crate::command::Command;
 use crate::history::reason::Reason;
-use crate::member::{Addresses, Invitation, MemberState};
+use crate::member::{Addresses, Invitation};
 use crate::refused::Refused;
 use crate::state::ClusterState;
 use crate::types::NodeId;
@@ -13,8 +14,7 @@ pub(super) fn invite(
     node: &NodeId,
     ticket: &Invitation,
 ) -> Result<(), Refused> {
-    let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
-    let Some(m) = found else { return Err(Refused::NoSuchNode(node.clone())) };
+    let m = current_member(s, node)?;
     m.ticket = Some(ticket.clone());
     s.note(c, Reason::Invited(node.clone()));
     Ok(())
@@ -29,8 +29,7 @@ pub(super) fn redeem(
     addresses: &Addresses,
 ) -> Result<(), Refused> {
     let bad = |why: &'static str| Err(Refused::BadTicket { node: node.clone(), why: why.into() });
-    let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
-    let Some(m) = found else { return Err(Refused::NoSuchNode(node.clone())) };
+    let m = current_member(s, node)?;
     match &m.ticket {
         None => return bad("no token of its name is open: each is good once"),
         Some(t) if t.sha256 != sha256 => return bad("another one was given since"),

@@ -22,7 +22,7 @@ pub const DELAY_MAX_S: u32 = 24 * 86_400;
 /// Longest name of a zone.
 const ZONE_BYTES_MAX: usize = 40;
 
-fn current_member<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
+pub(super) fn current_member<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
     let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
     found.ok_or_else(|| Refused::NoSuchNode(node.clone()))
 }

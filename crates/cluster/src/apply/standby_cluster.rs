@@ -6,7 +6,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use super::election::{check_fit, check_opening_rule, push_rule};
+use super::election::{check_fit, check_opening_rule, check_term, push_rule};
 use crate::apply::new_store::TIMELINES_APART;
 use crate::command::{Change, Command, StandbyChange};
 use crate::history::reason::Reason;
@@ -45,10 +45,6 @@ pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> R
         }
         StandbyChange::TakeOver { leader, rule } => take_over(s, c, leader, rule),
     }
-}
-
-fn check_term(s: &ClusterState, asked: Term) -> Result<(), Refused> {
-    if asked == s.ctl.term { Ok(()) } else { Err(Refused::WrongTerm { asked, current: s.ctl.term }) }
 }
 
 /// Each stage has a term of its own, so that what was promised or cut in one counts in no other.

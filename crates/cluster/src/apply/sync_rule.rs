@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
-use super::election::{may_be_leader_only, push_rule};
+use super::election::{check_term, may_be_leader_only, push_rule};
 use crate::command::Command;
 use crate::history::reason::Reason;
 use crate::member::Member;
@@ -52,9 +52,7 @@ fn bad(rule: &SyncRule, why: &'static str) -> Refused {
 }
 
 fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId, Refused> {
-    if term != s.ctl.term {
-        return Err(Refused::WrongTerm { asked: term, current: s.ctl.term });
-    }
+    check_term(s, term)?;
     if s.ctl.phase == Phase::Revoking {
         return Err(Refused::WrongPhase { term, phase: s.ctl.phase });
     }

@@ -103,11 +103,7 @@ impl MemberId {
     /// Slot names admit no dash, node names no underscore, so this is one-to-one.
     #[must_use]
     pub fn slot_name(&self) -> String {
-        let mut s = String::from("tanist_");
-        s.extend(self.node.as_str().chars().map(|c| if c == '-' { '_' } else { c }));
-        s.push('_');
-        s.push_str(&self.incarnation.to_string());
-        s
+        alloc::format!("tanist_{}_{}", self.node.as_str().replace('-', "_"), self.incarnation)
     }
 }
 

@@ -146,12 +146,6 @@ impl Facts {
         }
     }
 
-    /// Why the last try of `kind` failed, if it did.
-    #[must_use]
-    pub fn last_failure(&self, kind: &str) -> Option<&String> {
-        self.failures.get(kind).map(|f| &f.why)
-    }
-
     /// Why we killed our server in `term`, if we did.
     pub(crate) fn killed_because(&self, term: Term) -> Option<String> {
         let unclean = self.vows.resigned >= term && !self.vows.resigned_clean;

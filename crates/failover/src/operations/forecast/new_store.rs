@@ -14,6 +14,7 @@ use super::failover::{Forecast, absent, chosen, fast_forwarded};
 use super::loss;
 use super::refusal::{Absent, ForecastError};
 use crate::state::{ALIVE_MS, ClusterSnapshot};
+use crate::verdict::list;
 
 /// An agent that has run for less has not heard everybody who could be heard.
 const LISTENED_MS: u64 = 5_000;
@@ -97,11 +98,6 @@ impl NewStoreError {
             NewStoreError::Unwise(why) => why.advice(),
         }
     }
-}
-
-fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-    let all: Vec<&str> = nodes.into_iter().map(NodeId::as_str).collect();
-    all.join(",")
 }
 
 impl fmt::Display for NewStoreError {

@@ -9,7 +9,7 @@ use cluster::{Durability, NodeId, Refused};
 
 use super::refusal::ForecastError;
 use crate::operations::restart::{AckShortfall, missing};
-use crate::state::{ALIVE_MS, ClusterSnapshot};
+use crate::state::ClusterSnapshot;
 
 /// A restart, as asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,8 +67,7 @@ pub fn restart(
 }
 
 fn pid(scene: ClusterSnapshot<'_>, node: &NodeId) -> u32 {
-    let heard = scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS);
-    heard.and_then(|(r, _)| r.server.as_ref()).map_or(0, |s| s.postmaster_pid)
+    scene.alive(node).and_then(|r| r.server.as_ref()).map_or(0, |s| s.postmaster_pid)
 }
 
 fn must_not_be_awaited(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), ForecastError> {
