@@ -80,19 +80,7 @@ impl Requester {
     /// Whether the client gets the answer.
     #[must_use]
     pub fn is_client(self) -> bool {
-        match self {
-            Requester::Client(_) => true,
-            Requester::Begin
-            | Requester::Xid
-            | Requester::Commit
-            | Requester::Apply
-            | Requester::Ask
-            | Requester::Probe
-            | Requester::Pins
-            | Requester::Restore
-            | Requester::Unchecked
-            | Requester::Prove => false,
-        }
+        matches!(self, Requester::Client(_))
     }
 }
 
@@ -137,7 +125,6 @@ pub enum Expect {
     Query(Requester),
     /// To Parse; `shown` if the client sent it.
     Parse {
-        /// Whether the client gets the answer.
         shown: bool,
         /// What is taken back if it fails.
         undo: Vec<Undo>,
@@ -165,16 +152,12 @@ pub enum Expect {
     },
     /// To Close; `shown` if the client sent it.
     Close {
-        /// Whether the client gets the answer.
         shown: bool,
         /// The statement of ours that is closed; 0 for a portal of the client's.
         id: u64,
     },
     /// To Sync; `shown` if the client sent it.
-    Sync {
-        /// Whether the client gets the answer.
-        shown: bool,
-    },
+    Sync { shown: bool },
     /// Nothing, but a COPY of the client's ends here if there is one.
     CopyEnd,
     /// Nothing from the server: this message without a body is ours to say when its turn has come.
@@ -208,17 +191,6 @@ impl Expect {
     /// Whether ReadyForQuery is what ends it.
     #[must_use]
     pub fn ends_ready(&self) -> bool {
-        match self {
-            Expect::Query(_) | Expect::Sync { .. } => true,
-            Expect::Parse { .. }
-            | Expect::Bind { .. }
-            | Expect::Describe { .. }
-            | Expect::Execute { .. }
-            | Expect::Close { .. }
-            | Expect::Shape(_)
-            | Expect::CopyEnd
-            | Expect::Said { .. }
-            | Expect::Refused(_) => false,
-        }
+        matches!(self, Expect::Query(_) | Expect::Sync { .. })
     }
 }

@@ -9,7 +9,7 @@
 //! | Layer | Modules |
 //! |---|---|
 //! | Client state machine | [`session`] |
-//! | State of a server connection | [`backend`] ([`Backend`]), [`expect`] (the answers that it owes) |
+//! | State of a server connection | [`backend`] ([`Backend`]), `expect` (the answers that it owes) |
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
 //! | Building blocks | [`sql`] (statement classification), [`pin`] (why a client keeps its server), [`plan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads) |
@@ -18,7 +18,7 @@
 extern crate alloc;
 
 pub mod backend;
-pub mod expect;
+mod expect;
 pub mod lease;
 pub mod merge;
 pub mod pin;

@@ -10,8 +10,8 @@
 //!   transaction lost with it ─▶ aborted.rs answers until the client ends it
 //! ```
 //!
-//! The state lives in the types under `state/`, which have private fields and do not know [`Session`]. The other
-//! modules each handle one kind of event by coordinating those types.
+//! The state lives in the types under `state/`, which do not know [`Session`]. The other modules
+//! each handle one kind of event by coordinating those types.
 //!
 //! While a server is linked, the caller lends its `Backend` to each call. It must send the output of a call before
 //! it makes the next.
@@ -157,7 +157,7 @@ impl Session {
     }
 
     fn replay(&self) -> Replay<'_> {
-        Replay::new(&self.retry, &self.statements)
+        Replay { retry: &self.retry, statements: &self.statements }
     }
 
     /// How long it keeps its server.
@@ -169,10 +169,7 @@ impl Session {
     /// Whether the server can be given back: nothing is owed, and nothing is left behind in it.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        self.rules.mode != Mode::Session
-            && self.is_between()
-            && self.pins.is_empty()
-            && !self.settings.is_stale()
+        self.rules.mode != Mode::Session && self.is_between() && self.pins.is_empty() && !self.settings.stale
     }
 
     /// Whether it is between two requests, with no transaction open.
@@ -187,7 +184,7 @@ impl Session {
     /// Whether something is owed to the client.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        !self.owed.is_empty() || self.pipeline.is_open()
+        !self.owed.is_empty() || self.pipeline.open
     }
 
     /// Whether no transaction is open and no answer is outstanding.

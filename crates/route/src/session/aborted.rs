@@ -8,7 +8,6 @@ use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
 use super::message::{Message, Next, Step, dropped};
-use super::state::AbortedTransaction;
 use super::verdict::describe_nothing;
 use crate::expect::Ends;
 use crate::plan::Out;
@@ -58,11 +57,11 @@ impl Session {
             front::EXECUTE => self.aborted_error(out),
             front::FUNCTION_CALL => {
                 self.aborted_error(out);
-                self.pipeline.set_skipping(false);
+                self.pipeline.skipping = false;
                 out.to_client.make(|to| back::ready(to, Transaction::Failed));
             }
             front::SYNC => {
-                self.pipeline.set_skipping(false);
+                self.pipeline.skipping = false;
                 let transaction = self.transaction();
                 out.to_client.make(|to| back::ready(to, transaction));
             }
@@ -84,7 +83,7 @@ impl Session {
         } else {
             self.aborted_error(out);
         }
-        self.pipeline.set_skipping(false);
+        self.pipeline.skipping = false;
         let transaction = self.transaction();
         out.to_client.make(|to| back::ready(to, transaction));
     }
@@ -115,7 +114,7 @@ impl Session {
 
     /// The client ends its transaction. Who COMMITs and was told nothing yet must not take it for done.
     fn aborted_end(&mut self, out: &mut Out) {
-        let told = self.aborted.as_ref().is_none_or(AbortedTransaction::is_reported);
+        let told = self.aborted.as_ref().is_none_or(|aborted| aborted.reported);
         if told || self.statements.portal().verb == Verb::Rollback {
             out.to_client.make(|to| back::command_complete(to, b"ROLLBACK"));
         } else {
@@ -129,7 +128,7 @@ impl Session {
             out.to_client.make(|to| aborted.put_error(to));
         }
         // Of an extended batch nothing more is read.
-        self.pipeline.set_skipping(true);
+        self.pipeline.skipping = true;
     }
 }
 

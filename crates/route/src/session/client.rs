@@ -40,11 +40,10 @@ impl Session {
     fn read(
         &mut self,
         statement_cache: &mut StatementCache,
-        backend: Option<&mut Backend>,
+        mut backend: Option<&mut Backend>,
         buf: &[u8],
         out: &mut Out,
     ) -> Taken {
-        let mut backend = backend;
         let mut at = 0;
         loop {
             if self.from_client.is_mid_message() {
@@ -80,8 +79,7 @@ impl Session {
     /// `Step::Link`, at more cost.
     #[must_use]
     pub fn asks_for_server(&self, buf: &[u8]) -> bool {
-        let plain =
-            !self.from_client.is_mid_message() && !self.pipeline.is_skipping() && self.aborted.is_none();
+        let plain = !self.from_client.is_mid_message() && !self.pipeline.skipping && self.aborted.is_none();
         let Ok(Some(header)) = Header::read(buf) else { return false };
         let asks = matches!(header.tag, front::QUERY | front::PARSE | front::BIND);
         plain && self.refusal.is_empty() && asks && header.body(buf).is_some()
@@ -106,7 +104,7 @@ impl Session {
         if message.header.tag == front::TERMINATE {
             return Next::Stop(Step::End);
         }
-        if self.pipeline.is_skipping() && message.header.tag != front::SYNC {
+        if self.pipeline.skipping && message.header.tag != front::SYNC {
             return dropped(message);
         }
         if self.aborted.is_some() {
@@ -122,7 +120,7 @@ impl Session {
         if self.reset == Reset::Due {
             self.send_reset(backend, out);
         }
-        if let Some(invalidation) = self.statements.take_invalidation() {
+        if let Some(invalidation) = self.statements.invalidation.take() {
             self.fail_batch(invalidation.error(), out);
         }
         let cx = &mut Context { statement_cache, backend, out };
@@ -139,16 +137,16 @@ impl Session {
             }
             front::COPY_DONE | front::COPY_FAIL => {
                 self.retry.record(None, message.at);
-                self.pipeline.set_copying(false);
+                self.pipeline.copying = false;
                 self.owed.push_back(Expect::CopyEnd);
                 passed(message, &mut cx.out.to_server)
             }
-            front::FLUSH if self.owed.is_empty() && !self.pipeline.is_open() => dropped(message),
+            front::FLUSH if self.owed.is_empty() && !self.pipeline.open => dropped(message),
             front::FLUSH => {
-                if self.pipeline.is_open() {
+                if self.pipeline.open {
                     self.record_for_retry(message);
                 }
-                self.pipeline.note_flush();
+                self.pipeline.flushed = true;
                 self.send_local_replies(cx.out);
                 passed(message, &mut cx.out.to_server)
             }
@@ -162,10 +160,10 @@ impl Session {
         let barred = self.pipeline.check_barrier(&self.owed);
         // What a COPY needs is part of what is under way.
         let goes_on = matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
-        let awaits = self.settings.is_applying()
+        let awaits = self.settings.applying
             || self.commit.is_proving()
             || self.commit.is_deferred()
-            || self.statements.is_verifying();
+            || self.statements.verifying;
         awaits || self.owed.len() >= OWED_MAX || barred && !goes_on
     }
 
@@ -184,8 +182,8 @@ impl Session {
                 back::ready(to, transaction);
             }
         });
-        self.pipeline
-            .set_skipping(!matches!(message.header.tag, front::QUERY | front::FUNCTION_CALL | front::SYNC));
+        self.pipeline.skipping =
+            !matches!(message.header.tag, front::QUERY | front::FUNCTION_CALL | front::SYNC);
         dropped(message)
     }
 
@@ -194,7 +192,7 @@ impl Session {
         match message.header.tag {
             // After an error: its end. Alone: it asks whether we are there.
             front::SYNC => {
-                self.pipeline.set_skipping(false);
+                self.pipeline.skipping = false;
                 let transaction = self.transaction();
                 out.to_client.make(|to| back::ready(to, transaction));
                 dropped(message)
@@ -216,13 +214,13 @@ impl Session {
 
     /// A request begins: one that begins when nothing is owed may be run again.
     pub(super) fn begin_request(&mut self) {
-        if self.owed.is_empty() && !self.pipeline.is_open() {
+        if self.owed.is_empty() && !self.pipeline.open {
             self.pipeline.restart();
             self.retry.begin(self.rules.rides && self.transaction == Transaction::Idle);
             if self.transaction == Transaction::Idle {
-                self.commit.forget_xid();
+                self.commit.xid = None;
             }
-        } else if !self.pipeline.is_open()
+        } else if !self.pipeline.open
             && (self.pipeline.number() != self.pipeline.completed() || self.commit.is_proxy_driven())
         {
             self.retry.begin_next();
@@ -233,7 +231,7 @@ impl Session {
     pub(super) fn request_over(&mut self) {
         self.counts.answers = self.counts.answers.wrapping_add(1);
         self.retry.complete_first();
-        self.pipeline.set_answered(false);
+        self.pipeline.answered = false;
     }
 
     /// A request ends here: a query, a call, a Sync.
@@ -266,12 +264,12 @@ impl Session {
             return self.no_blocks(cx.out);
         }
         if let Some(words) =
-            self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
+            self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.open)
         {
             return self.reject_query(message, words, cx);
         }
         let names = whole.is_some() && sql_prepared::may_name(&traits);
-        let busy = !self.owed.is_empty() && !self.pipeline.is_open();
+        let busy = !self.owed.is_empty() && !self.pipeline.open;
         if names && busy && sql::prepared_name(text).is_some() {
             // Which statement it means, and whether it succeeds, hangs on what is under way.
             return Next::Stop(Step::Wait);
@@ -279,14 +277,14 @@ impl Session {
         let named = if names { self.with_our_name(text) } else { None };
         self.begin_request();
         self.record_for_retry(message);
-        let in_batch = self.pipeline.is_open();
+        let in_batch = self.pipeline.open;
         self.drop_unnamed();
         self.end_request();
         cx.backend.unnamed = 0;
         self.note_statement(text, &traits, cx);
         if whole.is_none() {
             self.note_unread(text, cx);
-            self.scanner.set_active(true);
+            self.scanner.active = true;
         }
         if let Some(named) = named {
             self.query_by_name(&named, &traits, in_batch, cx);
@@ -356,7 +354,7 @@ impl Session {
         self.record_for_retry(message);
         self.end_request();
         // Large objects are written so.
-        self.commit.note_write(true);
+        self.commit.wrote = true;
         self.runs_code(false, cx);
         let function = wire::frame::int32(message.beginning()).map(|(oid, _)| oid);
         if function == Some(SET_CONFIG_FUNCTION) {
@@ -367,11 +365,11 @@ impl Session {
     }
 
     fn sync(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
-        self.pipeline.set_skipping(false);
+        self.pipeline.skipping = false;
         self.begin_request();
         // PostgreSQL reads over a Sync in the middle of a COPY (`CopyGetData` in commands/copyfromparse.c).
         // Were it sent, and the COPY had just failed, it would be answered after all.
-        if self.pipeline.is_copying() {
+        if self.pipeline.copying {
             return dropped(message);
         }
         self.record_for_retry(message);

@@ -17,8 +17,8 @@ impl Session {
             self.tag(message.body().unwrap_or_default(), backend);
         }
         if message.header.tag == back::PORTAL_SUSPENDED {
-            self.settings.mark_dirty(self.effects.sets());
-            self.commit.set_snapshot(Snapshot::Taken);
+            self.settings.dirty |= self.effects.sets;
+            self.commit.snapshot = Snapshot::Taken;
         }
         let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
         let ends = match self.owed.front() {
@@ -27,7 +27,7 @@ impl Session {
                 self.done();
                 ends
             }
-            Some(Expect::Query(Requester::Client(ends))) if self.progress.ended() == Ends::No => *ends,
+            Some(Expect::Query(Requester::Client(ends))) if self.progress.ended == Ends::No => *ends,
             _ => Ends::No,
         };
         self.progress.note_statement(simple);
@@ -50,15 +50,15 @@ impl Session {
     /// What a statement has left behind, by its tag.
     fn tag(&mut self, tag: &[u8], backend: &mut Backend) {
         let tag = tag.strip_suffix(b"\0").unwrap_or(tag);
-        self.settings.mark_dirty(self.effects.sets());
+        self.settings.dirty |= self.effects.sets;
         self.commit.note_tag(tag);
         if !self.pins.is_empty() {
             self.inspection.recheck_after(self.pins, tag);
         }
         match tag {
             // Which setting it was is not known.
-            b"SET" | b"RESET" | b"DO" if self.effects.has_unread() => self.pins.add(Pin::Settings),
-            b"RESET" => self.settings.mark_dirty(true),
+            b"SET" | b"RESET" | b"DO" if self.effects.unread => self.pins.add(Pin::Settings),
+            b"RESET" => self.settings.dirty = true,
             b"LISTEN" => self.pins.add(Pin::Listen),
             b"PREPARE" => self.pins.add(Pin::SqlPrepared),
             b"LOAD" => self.pins.add(Pin::Loaded),
@@ -70,7 +70,7 @@ impl Session {
                 backend.forget_prepared();
                 self.statements.clear_named();
                 self.discarded();
-                self.settings.mark_dirty(true);
+                self.settings.dirty = true;
             }
             _ => {}
         }

@@ -11,7 +11,7 @@ use crate::plan::Out;
 impl Session {
     /// A cancel for what is under way was passed on: a success that comes now may be one that did not wait.
     pub fn cancelled(&mut self) {
-        self.commit.set_cancelled(self.rules.rides);
+        self.commit.cancelled = self.rules.rides;
     }
 
     /// Whether what is under way may be stopped when its client has gone: where that can't make a commit
@@ -39,16 +39,16 @@ impl Session {
         };
         if self.rules.rides
             && commits
-            && (self.commit.is_cancelled() || self.settings.hides_warnings())
+            && (self.commit.cancelled || self.settings.hides_warnings())
             && !self.replay().only_reads()
         {
-            self.commit.set_cancelled(false);
-            self.commit.mark_in_doubt();
+            self.commit.cancelled = false;
+            self.commit.in_doubt = true;
         }
     }
 
     fn commits_now(&self, ends: Ends) -> bool {
-        self.transaction == Transaction::Idle && !self.progress.has_begun() || ends != Ends::No
+        self.transaction == Transaction::Idle && !self.progress.begun || ends != Ends::No
     }
 
     /// The block ended in a rollback that its client did not ask for: a question of ours had failed in it.
@@ -63,7 +63,7 @@ impl Session {
         }
         if matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)))
             && !self.held.has_error()
-            && !self.progress.has_failed()
+            && !self.progress.failed
         {
             self.held.replace_with_error(&self.commit.take_error());
         }
@@ -82,7 +82,7 @@ impl Session {
             return false;
         }
         let words = self.commit.take_error();
-        self.pipeline.set_answered(true);
+        self.pipeline.answered = true;
         out.to_client.make(|to| to.extend_from_slice(&words));
         true
     }

@@ -16,10 +16,9 @@ impl Session {
     #[inline]
     pub(super) fn note_statement(&mut self, text: &[u8], traits: &Traits, cx: &mut Context<'_>) {
         // The first of many words says nothing of the others.
-        self.commit.note_write(
-            traits.many || matches!(traits.verb, Verb::Write | Verb::With | Verb::Copy | Verb::Other),
-        );
-        self.pipeline.raise_barrier(matches!(traits.verb, Verb::Deallocate | Verb::Discard) || traits.many);
+        self.commit.wrote |=
+            traits.many || matches!(traits.verb, Verb::Write | Verb::With | Verb::Copy | Verb::Other);
+        self.pipeline.barrier |= matches!(traits.verb, Verb::Deallocate | Verb::Discard) || traits.many;
         if *traits == (Traits { verb: Verb::Select, ..Traits::default() }) {
             return;
         }
@@ -38,15 +37,15 @@ impl Session {
     /// Notes a statement of which only `beginning` is known. The rest goes through the `Scanner`.
     #[cold]
     pub(super) fn note_unread(&mut self, beginning: &[u8], cx: &mut Context<'_>) {
-        self.effects.note_unread();
-        self.commit.note_write(true);
-        self.pipeline.raise_barrier(true);
+        self.effects.unread = true;
+        self.commit.wrote = true;
+        self.pipeline.barrier = true;
         self.scanner.start(beginning, &mut self.pins);
         self.note_session_state(&Traits::default().unread(), cx);
     }
 
     fn note_session_state(&mut self, traits: &Traits, cx: &mut Context<'_>) {
-        self.effects.note_input_change(traits.block);
+        self.effects.changes_input |= traits.block;
         let pins = [
             (traits.temporary, Pin::Temporary),
             (traits.holds, Pin::HeldCursor),
@@ -62,7 +61,7 @@ impl Session {
         if traits.block {
             self.inspection.check_all();
         }
-        self.inspection.request_probe(traits.calls && self.rules.mode != Mode::Session);
+        self.inspection.probe |= traits.calls && self.rules.mode != Mode::Session;
         if traits.opaque {
             self.runs_code(traits.reads_sequence, cx);
         }
@@ -71,14 +70,14 @@ impl Session {
     #[cold]
     fn note_settings(&mut self, text: &[u8], traits: &Traits) {
         self.settings.note_assignments(text, traits, &mut self.effects);
-        self.pipeline.raise_barrier(self.settings.has_restores());
-        self.effects.note_input_change(sql::may_change_input(text));
+        self.pipeline.barrier |= self.settings.has_restores();
+        self.effects.changes_input |= sql::may_change_input(text);
         if !traits.sets {
             return;
         }
-        self.effects.note_set();
+        self.effects.sets = true;
         // RESET goes back to the startup message's values, which are set again before anything else runs.
-        self.pipeline.raise_barrier(self.settings.has_startup_values());
+        self.pipeline.barrier |= self.settings.has_startup_values();
         if !self.settings.track(text) {
             self.pins.add(Pin::Settings);
         }

@@ -16,10 +16,9 @@ impl Session {
             return Reply::Stop(ServerStep::Fatal(message.there()));
         }
         self.send_local_replies(out);
-        self.pipeline.set_copying(false);
-        self.progress.note_failure(
-            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Requester::Commit))),
-        );
+        self.pipeline.copying = false;
+        self.progress.failed |=
+            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)));
         if matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_))))
             && self.report_deferred_error(body, out)
         {
@@ -38,7 +37,7 @@ impl Session {
                 if self.holds_answers() {
                     self.held.push(&bytes);
                 } else {
-                    self.pipeline.set_answered(true);
+                    self.pipeline.answered = true;
                     out.to_client.make(|to| to.extend_from_slice(&bytes));
                 }
                 self.batch_failed(backend);
@@ -79,9 +78,9 @@ impl Session {
     fn query_failed(&mut self, asker: Requester, message: &Message<'_>, backend: &mut Backend) {
         let (error, code) = (&message.bytes[..message.there()], back::field(message.beginning(), b'C'));
         match asker {
-            Requester::Apply => self.settings.fail_apply(error),
+            Requester::Apply => self.settings.apply_error = error.to_vec(),
             // Cancelled: it is asked for again.
-            Requester::Prove if code == Some(b"57014") => self.commit.mark_in_doubt(),
+            Requester::Prove if code == Some(b"57014") => self.commit.in_doubt = true,
             Requester::Ask | Requester::Prove => backend.clean = false,
             // The block had failed before, and its client knows.
             Requester::Xid if code == Some(b"25P02") => {}
@@ -101,7 +100,7 @@ impl Session {
         backend: &mut Backend,
         out: &mut Out,
     ) -> Reply {
-        self.progress.note_failure(true);
+        self.progress.failed = true;
         let told = self.report_deferred_error(body, out);
         self.batch_failed(backend);
         if let Some(id) = taken {

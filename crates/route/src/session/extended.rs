@@ -20,7 +20,7 @@ use crate::pin::Pin;
 use crate::plan::Out;
 use crate::prepared::{PARSE_BYTES_MAX, Statement, StatementCache};
 use crate::read_after;
-use crate::sql::{self};
+use crate::sql;
 
 /// Names in Bind that are not whole after so much are no names of anybody's.
 const NAMES_BYTES_MAX: u64 = 8 << 10;
@@ -61,11 +61,11 @@ impl Session {
             return Next::Stop(Step::Wait);
         }
         self.begin_request();
-        if !self.pipeline.is_open() && self.owed.is_empty() && self.is_one_write(message.bytes) {
+        if !self.pipeline.open && self.owed.is_empty() && self.is_one_write(message.bytes) {
             self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
         self.record_for_retry(message);
-        self.pipeline.open_batch();
+        self.pipeline.open = true;
         match message.header.tag {
             front::PARSE => self.parse(message, cx),
             front::BIND => self.bind(message, names, cx),
@@ -134,7 +134,7 @@ impl Session {
                 cx.backend.unnamed = 0;
             }
             self.note_unread(message.beginning(), cx);
-            self.scanner.set_active(message.body().is_none());
+            self.scanner.active = message.body().is_none();
             self.owed.push_back(Expect::Parse { shown: true, undo: Vec::new() });
             return passed(message, &mut cx.out.to_server);
         };
@@ -292,7 +292,7 @@ impl Session {
         if ends == Ends::Commit {
             self.ask_xid(true, cx.out);
         }
-        self.pipeline.note_execute(ends);
+        self.pipeline.may_end |= ends != Ends::No;
         if unnamed && self.statements.portal_deallocates() {
             self.pipeline.note_deallocation();
         }

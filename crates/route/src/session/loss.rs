@@ -87,7 +87,7 @@ impl Session {
             _ => false,
         };
         // While only a query of ours has begun, no statement of the client's can have been meant.
-        let ours = self.settings.is_applying() || self.reset == Reset::Sent || self.is_inspecting();
+        let ours = self.settings.applying || self.reset == Reset::Sent || self.is_inspecting();
         self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
@@ -97,12 +97,12 @@ impl Session {
         self.from_server = Stream::default();
         // The rest of a message that was on its way to the server goes nowhere.
         self.from_client.stop_forwarding();
-        self.scanner.set_active(false);
+        self.scanner.active = false;
         self.reset = Reset::None;
         if cut_short {
             return Outcome::End;
         }
-        if self.settings.is_stale() {
+        if self.settings.stale {
             // It has set something, and was told so, and nobody can say what any more.
             self.pins.add(Pin::Settings);
         }
@@ -111,8 +111,8 @@ impl Session {
             out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
             return Outcome::End;
         }
-        self.settings.set_applying(false);
-        self.pipeline.set_copying(false);
+        self.settings.applying = false;
+        self.pipeline.copying = false;
         let requests = self.requests();
         let Some(first) = requests.first() else {
             // A batch that has failed and has no Sync yet is owed nothing but its error.
@@ -128,7 +128,7 @@ impl Session {
             Known::RolledBack => self.settled(Fate::NotCommitted, out),
             Known::Nothing => self.settled(Fate::Unknown, out),
             Known::Told => {
-                let sets = self.settings.is_dirty() && self.progress.ended() == Ends::Commit;
+                let sets = self.settings.dirty && self.progress.ended == Ends::Commit;
                 self.first_is_over(&requests, Verdict::Told, !sets, out)
             }
         }
@@ -138,8 +138,8 @@ impl Session {
     pub fn settled(&mut self, fate: Fate, out: &mut Out) -> Outcome {
         let requests = self.requests();
         let first = requests.first().copied().unwrap_or_default();
-        let retry = !self.pipeline.is_answered() && self.may_retry(&requests, false);
-        let sets = self.settings.is_dirty();
+        let retry = !self.pipeline.answered && self.may_retry(&requests, false);
+        let sets = self.settings.dirty;
         match fate {
             Fate::Committed if self.can_answer_success() => {
                 return self.first_is_over(&requests, Verdict::Done, !sets, out);
@@ -189,8 +189,7 @@ impl Session {
         leaves: bool,
         out: &mut Out,
     ) -> Outcome {
-        let retry =
-            leaves && requests.len() > 1 && !self.progress.has_begun() && self.may_retry(requests, true);
+        let retry = leaves && requests.len() > 1 && !self.progress.begun && self.may_retry(requests, true);
         if !retry {
             self.answer_lost(requests, first, out);
             return Outcome::Goes;
@@ -283,7 +282,7 @@ impl Session {
     /// Whether it said that it gives up: then all that it had said was read, and it began nothing more.
     /// It does not do so once it has committed (syncrep.c warns instead, and says nothing more).
     fn gave_up(&self, fatal_body: Option<&[u8]>) -> bool {
-        let Some(words) = fatal_body.filter(|_| !self.commit.is_in_doubt()) else { return false };
+        let Some(words) = fatal_body.filter(|_| !self.commit.in_doubt) else { return false };
         let severity = back::field(words, b'V').or_else(|| back::field(words, b'S'));
         let code = back::field(words, b'C').unwrap_or_default();
         // A crash of another backend (57P02) may come at any time; a PANIC may come while a commit is written.
@@ -296,11 +295,11 @@ impl Session {
         if self.commit.is_proving() {
             return self.known_by_xid(false);
         }
-        let ended = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
-        let done = ended && !self.progress.ran_after_end() && self.has_run_all();
-        let said = done || first.simple && self.progress.ended() == first.ends && first.ends != Ends::No;
-        if self.progress.has_failed()
-            || said && !self.commit.is_in_doubt() && !self.commit.is_wrapped() && first.ends != Ends::Maybe
+        let ended = matches!(self.progress.ended, Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
+        let done = ended && !self.progress.ran_after_end && self.has_run_all();
+        let said = done || first.simple && self.progress.ended == first.ends && first.ends != Ends::No;
+        if self.progress.failed
+            || said && !self.commit.in_doubt && !self.commit.is_wrapped() && first.ends != Ends::Maybe
         {
             return Known::Told;
         }
@@ -317,11 +316,11 @@ impl Session {
         if self.commit.begin_failed() {
             return Known::Nothing;
         }
-        if self.commit.is_wrapped() || self.progress.ended().then(first.ends) == Ends::Commit {
+        if self.commit.is_wrapped() || self.progress.ended.then(first.ends) == Ends::Commit {
             let unsent = self.commit.is_deferred() || self.commit.is_wrapping();
             return self.known_by_xid(gave_up || unsent || self.only_first && first.asked);
         }
-        let undone = match (self.progress.ended(), first.ends) {
+        let undone = match (self.progress.ended, first.ends) {
             (Ends::No, Ends::No) if self.transaction != Transaction::Idle => !self.may_commit_later(requests),
             (Ends::No, Ends::No) => {
                 let surely = || self.replay().first_only_reads() || !self.may_commit_later(requests);
@@ -350,7 +349,7 @@ impl Session {
     }
 
     fn known_by_xid(&self, never_begun: bool) -> Known {
-        match self.commit.xid() {
+        match self.commit.xid {
             Some(Some(xid)) => Known::Ask(xid),
             Some(None) => Known::Done,
             None if never_begun => Known::RolledBack,
@@ -403,7 +402,7 @@ impl Session {
                 any = false;
             }
         }
-        if any || self.pipeline.is_open() && !self.pipeline.is_skipping() {
+        if any || self.pipeline.open && !self.pipeline.skipping {
             requests.push(now);
         }
         requests

@@ -7,7 +7,7 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
-use wire::back::{self};
+use wire::back;
 use wire::front::{self, Parse};
 
 use super::Session;
@@ -36,7 +36,7 @@ impl Session {
 
     /// Whether constants are read as the tracked settings say.
     fn knows_settings(&self) -> bool {
-        !(self.effects.changes_input()
+        !(self.effects.changes_input
             || self.reported.changed_in_transaction()
             || self.pins.has(Pin::Settings))
     }
@@ -85,7 +85,7 @@ impl Session {
         let parsed = cx.statement_cache.tick();
         self.prepare(statement, parsed, None, cx);
         if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
-            self.statements.invalidate(Invalidation::Syntax);
+            self.statements.invalidation = Some(Invalidation::Syntax);
             return cx.backend.spoil(statement.id);
         }
         match (&statement.shape, cx.backend.copy_of(statement.id)) {
@@ -94,7 +94,7 @@ impl Session {
                 self.describe(statement, name, parsed, cx);
                 // The Execute that follows waits for the answer.
                 cx.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
-                self.statements.begin_verification();
+                self.statements.verifying = true;
             }
             (None, _) => self.describe(statement, name, parsed, cx),
         }

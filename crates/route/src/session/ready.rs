@@ -17,7 +17,7 @@ impl Session {
         backend: &mut Backend,
         out: &mut Out,
     ) -> Result<bool, ServerStep> {
-        let transaction = Session::state_of(message).ok_or(ServerStep::Broken)?;
+        let transaction = message.body().and_then(Transaction::read).ok_or(ServerStep::Broken)?;
         while let Some(Expect::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
@@ -30,21 +30,21 @@ impl Session {
             self.pipeline.complete(1);
         }
         if asker.is_some() {
-            self.pipeline.set_copying(false);
+            self.pipeline.copying = false;
         }
         let clients = matches!(asker, Some(Requester::Client(_) | Requester::Commit));
-        let failed = self.progress.has_failed();
+        let failed = self.progress.failed;
         self.update_transaction(transaction, clients);
         let shown = match asker {
             None => false,
             Some(Requester::Client(_)) if self.commit.is_wrapped() => false,
-            Some(Requester::Client(_) | Requester::Commit) if self.commit.is_in_doubt() => {
+            Some(Requester::Client(_) | Requester::Commit) if self.commit.in_doubt => {
                 self.prove(message, backend, out);
                 false
             }
             Some(Requester::Client(_)) => {
                 self.answered_request();
-                self.commit.set_cancelled(false);
+                self.commit.cancelled = false;
                 true
             }
             Some(Requester::Commit) => {
@@ -99,12 +99,12 @@ impl Session {
             self.statements.close_portals();
             // A function may have changed a reported setting for good.
             let reported = self.reported.end_transaction();
-            self.settings.end_transaction(reported && self.effects.is_opaque());
+            self.settings.end_transaction(reported && self.effects.opaque);
         }
         if transaction == Transaction::Idle {
-            self.commit.set_snapshot(Snapshot::None);
+            self.commit.snapshot = Snapshot::None;
         }
-        if self.progress.has_failed() {
+        if self.progress.failed {
             self.inspection.recheck_all(self.pins);
         }
     }
@@ -112,8 +112,9 @@ impl Session {
     /// A request of the client's has its answer; a number that was known is of no use after its transaction.
     pub(super) fn answered_request(&mut self) {
         self.request_over();
-        self.effects.request_answered(self.is_busy());
-        if self.transaction == Transaction::Idle || self.progress.ended() != Ends::No {
+        // An unread text may still be among the requests pipelined behind it.
+        self.effects.unread &= self.is_busy();
+        if self.transaction == Transaction::Idle || self.progress.ended != Ends::No {
             self.commit.transaction_ended(self.is_busy());
         }
         self.progress = Progress::default();
@@ -131,7 +132,7 @@ impl Session {
 
     /// Says what was held until the commit was certain.
     fn finish_commit(&mut self, out: &mut Out) {
-        self.commit.set_cancelled(false);
+        self.commit.cancelled = false;
         self.commit.finish();
         self.progress = Progress::default();
         self.held.release(out);
@@ -141,7 +142,7 @@ impl Session {
     /// A commit's wait was cut short: one of ours that waits shows that all before it is safe as well.
     /// Where that can't be done, for the client has gone on, nobody can say it.
     fn prove(&mut self, ready: &Message<'_>, backend: &mut Backend, out: &mut Out) {
-        self.commit.take_doubt();
+        self.commit.in_doubt = false;
         if !self.is_idle() {
             self.unproven(out);
             return;
@@ -163,7 +164,7 @@ impl Session {
     }
 
     fn proved(&mut self, backend: &mut Backend, out: &mut Out) {
-        let cut_short = self.commit.take_doubt();
+        let cut_short = core::mem::take(&mut self.commit.in_doubt);
         if cut_short && self.commit.may_prove_again() {
             self.commit.send_proof(&mut self.owed, backend, out);
             return;

@@ -36,7 +36,7 @@ impl Session {
     /// until then `front` answers `Step::Wait`.
     pub fn attach(&mut self, backend: &mut Backend, out: &mut Out) {
         backend.unnamed = 0;
-        self.commit.attach(backend);
+        self.commit.on_standby = backend.on_standby();
         self.reset = Reset::None;
         let same = self.settings.share(backend);
         if same && !self.is_foreign(backend) {
@@ -138,7 +138,7 @@ impl Session {
 
     /// A statement that may run code is about to be sent.
     pub(super) fn runs_code(&mut self, reads_sequence: bool, cx: &mut Context<'_>) {
-        self.effects.note_opaque();
+        self.effects.opaque = true;
         if cx.backend.has_residue() {
             return;
         }

@@ -35,8 +35,8 @@ impl Session {
                     return (at, ServerStep::More);
                 }
             }
-            if !self.pipeline.is_answered() && !self.holds_answers() && is_cut_short(&buf[at..]) {
-                self.pipeline.set_interrupted(self.rules.rides && self.is_retryable_read());
+            if !self.pipeline.answered && !self.holds_answers() && is_cut_short(&buf[at..]) {
+                self.pipeline.interrupted = self.rules.rides && self.is_retryable_read();
             }
             if self.shows_rows() {
                 at += self.pass_rows(&buf[at..], at, out);
@@ -71,7 +71,7 @@ impl Session {
                 }
                 Reply::Show => {
                     // What comes after the end of a request belongs to the next.
-                    self.pipeline.set_answered(header.tag != back::READY);
+                    self.pipeline.answered = header.tag != back::READY;
                     self.release_held(out);
                     out.to_client.pass(at..at + message.there());
                     true
@@ -83,7 +83,7 @@ impl Session {
             at += message.there();
             // What belongs to the next request need not be said before its server says something, unless the client
             // asks for it.
-            let next = header.tag == back::READY && !self.pipeline.is_flushed();
+            let next = header.tag == back::READY && !self.pipeline.flushed;
             if !next && (answers || header.tag == back::READY) {
                 self.send_local_replies(out);
             }
@@ -100,13 +100,13 @@ impl Session {
 
     /// Whether answers are held back so that the request can still be run again.
     pub(super) fn holds_answers(&self) -> bool {
-        (self.commit.is_wrapped() || self.pipeline.is_interrupted()) && !self.pipeline.is_answered()
+        (self.commit.is_wrapped() || self.pipeline.interrupted) && !self.pipeline.answered
     }
 
     /// Takes the partial answer that was held back. The caller sends it before the error of a backend that was
     /// terminated on purpose.
     pub fn take_interrupted_answer(&mut self) -> Vec<u8> {
-        if self.pipeline.is_interrupted() { self.held.take() } else { Vec::new() }
+        if self.pipeline.interrupted { self.held.take() } else { Vec::new() }
     }
 
     /// Whether the answer to a statement can still be kept back as a whole.
@@ -181,10 +181,10 @@ impl Session {
     fn drain_local_replies(&mut self, out: &mut Out) {
         while let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
             if let Some(Expect::Said { tag, .. }) = self.owed.pop_front() {
-                if self.commit.is_in_doubt() || self.holds_answers() {
+                if self.commit.in_doubt || self.holds_answers() {
                     self.held.push_bare(tag);
                 } else {
-                    self.pipeline.set_answered(true);
+                    self.pipeline.answered = true;
                     out.to_client.make(|to| back::bare(to, tag));
                 }
             }
@@ -218,16 +218,16 @@ impl Session {
             }
             // Then the one that ends its batch is still to come.
             if read_over && !self.owed.iter().any(Expect::ends_ready) {
-                self.pipeline.open_batch();
+                self.pipeline.open = true;
             }
-            self.pipeline.set_copying(self.owed.len() == 1);
+            self.pipeline.copying = self.owed.len() == 1;
         }
         Session::show_if(self.is_for_client())
     }
 
     fn function_result(&mut self, message: &Message<'_>) -> Reply {
         if !matches!(self.owed.front(), Some(Expect::Query(Requester::Xid))) {
-            self.commit.set_snapshot(Snapshot::Taken);
+            self.commit.snapshot = Snapshot::Taken;
             return Session::show_if(self.is_for_client());
         }
         let body = message.body().unwrap_or_default();
@@ -238,7 +238,7 @@ impl Session {
         // 'None' counts for what came before the question: if it is asked again, that answer counts.
         let again = self.owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Requester::Xid)));
         if xid.is_some() || !again {
-            self.commit.set_xid(xid);
+            self.commit.xid = Some(xid);
         }
         Reply::Swallow
     }
@@ -247,7 +247,7 @@ impl Session {
         let body = message.body().unwrap_or_default();
         // syncrep.c: somebody cancelled the wait, or ended this backend, after it had committed on its own disk.
         if back::field(body, b'R') == Some(b"SyncRepWaitForLSN") {
-            self.commit.mark_in_doubt();
+            self.commit.in_doubt = true;
             return Session::show_if(!self.rules.rides && self.is_for_client());
         }
         // What triggers say while a commit of ours goes on is for the client.
@@ -261,10 +261,10 @@ impl Session {
         };
         backend.report(name, value);
         // Promoted, if it was a standby.
-        self.commit.note_promotion(backend);
+        self.commit.on_standby &= backend.on_standby();
         let name = core::str::from_utf8(name).unwrap_or_default();
         let restoring = matches!(self.owed.front(), Some(Expect::Query(Requester::Restore)));
-        if self.settings.is_applying() || restoring || self.settings.will_restore(name) {
+        if self.settings.applying || restoring || self.settings.will_restore(name) {
             // Told together once all of them are applied.
             return Reply::Swallow;
         }
@@ -285,11 +285,6 @@ impl Session {
             self.reported.set(name, value);
         }
         Reply::Show
-    }
-
-    /// State of the transaction after a message of type `READY`.
-    pub(super) fn state_of(message: &Message<'_>) -> Option<Transaction> {
-        message.body().and_then(Transaction::read)
     }
 }
 

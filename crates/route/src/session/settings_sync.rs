@@ -12,13 +12,13 @@ use crate::backend::Backend;
 use crate::expect::Requester;
 use crate::pin::Pin;
 use crate::plan::Out;
-use crate::settings::{self};
+use crate::settings;
 
 impl Session {
     /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
     pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
         self.send_own(Requester::Apply, query, backend, out);
-        self.settings.set_applying(true);
+        self.settings.applying = true;
         // Until the answer has come nobody else may believe anything of it.
         backend.clean = false;
     }
@@ -40,15 +40,15 @@ impl Session {
 
     /// Sets the startup values that the request which is now over has reset, unless it `failed`.
     pub(super) fn restore(&mut self, failed: bool, backend: &mut Backend, out: &mut Out) {
-        if !self.settings.has_restores() || !self.owed.is_empty() || self.pipeline.is_open() {
+        if !self.settings.has_restores() || !self.owed.is_empty() || self.pipeline.open {
             return;
         }
         let in_block = self.transaction == Transaction::Open;
-        let may_query = self.transaction == Transaction::Idle || self.commit.snapshot() == Snapshot::Taken;
+        let may_query = self.transaction == Transaction::Idle || self.commit.snapshot == Snapshot::Taken;
         let query = self.settings.restore_query(failed, in_block, may_query, &mut self.reported, out);
         if !query.is_empty() {
             self.send_own(Requester::Restore, &query, backend, out);
-        } else if !(self.settings.is_stale() && self.is_idle()) {
+        } else if !(self.settings.stale && self.is_idle()) {
             // Otherwise `settings_refreshed` reports, after it has restored what was reset and committed before the error.
             self.reported.sync(backend, out);
         }
@@ -60,7 +60,7 @@ impl Session {
             return;
         }
         let effects = core::mem::take(&mut self.effects);
-        if !self.settings.is_stale() {
+        if !self.settings.stale {
             return;
         }
         let question = self.settings.begin_refresh(effects, self.pins, backend);

@@ -1,5 +1,5 @@
-//! The parts of a session's state. Each keeps its fields private, and takes what it needs of another part as an
-//! argument.
+//! The parts of a session's state. Fields that must change together are private. Each part takes what it needs of
+//! another as an argument.
 
 mod aborted;
 mod commit;

@@ -10,11 +10,10 @@
 //! early only after a statement of the client's has taken that already.
 
 use wire::back::Transaction;
-use wire::frame::Header;
 use wire::front::{self, BindNames, Parse};
 
 use super::Session;
-use super::state::{Snapshot, XID_FUNCTION};
+use super::state::{Snapshot, XID_FUNCTION, split_messages};
 use crate::expect::{Expect, Requester};
 use crate::plan::Out;
 use crate::sql::{self, Traits, Verb};
@@ -31,8 +30,8 @@ impl Session {
             return;
         }
         // One that had none may have one by now.
-        self.commit.forget_xid();
-        let first = self.pipeline.requests() == 0 && !self.pipeline.may_end() && !self.commit.is_wrapped();
+        self.commit.xid = None;
+        let first = self.pipeline.requests() == 0 && !self.pipeline.may_end && !self.commit.is_wrapped();
         let open = self.transaction == Transaction::Open && first;
         if !self.rules.settle_commits || self.transaction == Transaction::Failed || in_batch && !open {
             return;
@@ -40,10 +39,10 @@ impl Session {
         // In a DEFERRABLE transaction, taking the snapshot would make the COMMIT wait.
         let runs = |e: &Expect| matches!(e, Expect::Query(Requester::Client(_)) | Expect::Execute { .. });
         if self.transaction == Transaction::Open
-            && self.commit.snapshot() == Snapshot::None
+            && self.commit.snapshot == Snapshot::None
             && !self.owed.iter().any(runs)
         {
-            self.commit.set_xid(None);
+            self.commit.xid = Some(None);
             return;
         }
         out.to_server.make(|to| front::call(to, XID_FUNCTION));
@@ -52,8 +51,8 @@ impl Session {
 
     /// Something was written in a block, and its client has the answer: asks for the number meanwhile.
     pub(super) fn ask_xid_early(&mut self, out: &mut Out) {
-        let rests = self.owed.is_empty() && !self.pipeline.is_open() && !self.commit.is_wrapped();
-        let open = self.transaction == Transaction::Open && self.commit.snapshot() == Snapshot::Taken;
+        let rests = self.owed.is_empty() && !self.pipeline.open && !self.commit.is_wrapped();
+        let open = self.transaction == Transaction::Open && self.commit.snapshot == Snapshot::Taken;
         if self.rules.settle_commits && rests && self.commit.needs_xid() && open {
             self.commit.request_xid_early(&mut self.owed, out);
         }
@@ -71,11 +70,10 @@ impl Session {
         {
             return false;
         }
-        let (mut rest, mut writes, mut binds, mut executes) = (bytes, false, 0, 0);
+        let (mut writes, mut binds, mut executes) = (false, 0, 0);
         let mut parsed = None;
-        while let Ok(Some(header)) = Header::read(rest) {
-            let Some(body) = header.body(rest) else { return false };
-            match header.tag {
+        for (tag, body) in split_messages(bytes) {
+            match tag {
                 front::SYNC => return writes && binds == 1 && executes == 1,
                 front::PARSE => parsed = Parse::read(body),
                 front::BIND => {
@@ -91,7 +89,6 @@ impl Session {
                 front::DESCRIBE | front::FLUSH => {}
                 _ => return false,
             }
-            rest = &rest[wire::frame::HEADER_BYTES + body.len()..];
         }
         false
     }

@@ -51,12 +51,12 @@ impl Snapshot {
 #[derive(Debug, Default)]
 pub struct Commit {
     /// The transaction's ID once the server has answered; `Some(None)` if it has written nothing and so has none.
-    xid: Option<Option<u64>>,
-    snapshot: Snapshot,
+    pub xid: Option<Option<u64>>,
+    pub snapshot: Snapshot,
     /// Judging by its statements, the open transaction has written.
-    wrote: bool,
+    pub wrote: bool,
     /// The server is a standby.
-    on_standby: bool,
+    pub on_standby: bool,
     /// A single statement runs in a transaction that the proxy has begun.
     wrapped: bool,
     /// That transaction ends with the client's next Sync.
@@ -68,9 +68,9 @@ pub struct Commit {
     /// The error of a query of the proxy's that has failed the transaction, until the client is told.
     error: Vec<u8>,
     /// A cancel was forwarded for the running request.
-    cancelled: bool,
+    pub cancelled: bool,
     /// A commit's wait for its standbys may have been cut short.
-    in_doubt: bool,
+    pub in_doubt: bool,
     /// `BARRIER` is running to show that such a commit is safe.
     proving: bool,
     /// How often it was sent.
@@ -78,14 +78,6 @@ pub struct Commit {
 }
 
 impl Commit {
-    pub fn xid(&self) -> Option<Option<u64>> {
-        self.xid
-    }
-
-    pub fn snapshot(&self) -> Snapshot {
-        self.snapshot
-    }
-
     pub fn is_wrapped(&self) -> bool {
         self.wrapped
     }
@@ -100,14 +92,6 @@ impl Commit {
 
     pub fn begin_failed(&self) -> bool {
         self.begin_failed
-    }
-
-    pub fn is_cancelled(&self) -> bool {
-        self.cancelled
-    }
-
-    pub fn is_in_doubt(&self) -> bool {
-        self.in_doubt
     }
 
     pub fn is_proving(&self) -> bool {
@@ -139,14 +123,6 @@ impl Commit {
         self.on_standby && !self.wrote && !self.has_xid()
     }
 
-    pub fn set_xid(&mut self, xid: Option<u64>) {
-        self.xid = Some(xid);
-    }
-
-    pub fn forget_xid(&mut self) {
-        self.xid = None;
-    }
-
     /// Asks for the ID before the client commits.
     pub fn request_xid_early(&mut self, owed: &mut Owed, out: &mut Out) {
         self.wrote = false;
@@ -155,33 +131,15 @@ impl Commit {
         owed.push_back(Expect::Query(Requester::Xid));
     }
 
-    pub fn set_snapshot(&mut self, snapshot: Snapshot) {
-        self.snapshot = snapshot;
-    }
-
     /// A statement has completed with this command tag.
     pub fn note_tag(&mut self, tag: &[u8]) {
         self.snapshot = self.snapshot.after(tag);
-    }
-
-    pub fn note_write(&mut self, writes: bool) {
-        self.wrote |= writes;
     }
 
     /// The transaction has ended. Requests that were `pipelined` behind it may have written as well.
     pub fn transaction_ended(&mut self, pipelined: bool) {
         self.xid = None;
         self.wrote &= pipelined;
-    }
-
-    /// The session has got a server.
-    pub fn attach(&mut self, backend: &Backend) {
-        self.on_standby = backend.on_standby();
-    }
-
-    /// The server has reported a parameter, which may show a promotion.
-    pub fn note_promotion(&mut self, backend: &Backend) {
-        self.on_standby &= backend.on_standby();
     }
 
     pub fn begin_wrap(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
@@ -231,18 +189,6 @@ impl Commit {
 
     pub fn clear_error(&mut self) {
         self.error.clear();
-    }
-
-    pub fn set_cancelled(&mut self, cancelled: bool) {
-        self.cancelled = cancelled;
-    }
-
-    pub fn mark_in_doubt(&mut self) {
-        self.in_doubt = true;
-    }
-
-    pub fn take_doubt(&mut self) -> bool {
-        core::mem::take(&mut self.in_doubt)
     }
 
     pub fn may_prove_again(&self) -> bool {

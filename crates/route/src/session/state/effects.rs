@@ -4,60 +4,13 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// A statement was sent that sets something if it succeeds.
-    sets: bool,
+    pub sets: bool,
     /// A setting that decides how constants are read may differ from the tracked one.
-    changes_input: bool,
+    pub changes_input: bool,
     /// Whether the last statement that named the role set it, as opposed to resetting it.
-    sets_role: Option<bool>,
+    pub sets_role: Option<bool>,
     /// A statement was sent that may run code.
-    opaque: bool,
+    pub opaque: bool,
     /// A text was sent that was not read completely or reliably.
-    unread: bool,
-}
-
-impl Effects {
-    pub fn sets(&self) -> bool {
-        self.sets
-    }
-
-    pub fn changes_input(&self) -> bool {
-        self.changes_input
-    }
-
-    pub fn sets_role(&self) -> Option<bool> {
-        self.sets_role
-    }
-
-    pub fn is_opaque(&self) -> bool {
-        self.opaque
-    }
-
-    pub fn has_unread(&self) -> bool {
-        self.unread
-    }
-
-    pub fn note_set(&mut self) {
-        self.sets = true;
-    }
-
-    pub fn note_input_change(&mut self, changes: bool) {
-        self.changes_input |= changes;
-    }
-
-    pub fn note_role(&mut self, sets: bool) {
-        self.sets_role = Some(sets);
-    }
-
-    pub fn note_opaque(&mut self) {
-        self.opaque = true;
-    }
-
-    pub fn note_unread(&mut self) {
-        self.unread = true;
-    }
-
-    /// A request is answered. An unread text may still be among those `pipelined` behind it.
-    pub fn request_answered(&mut self, pipelined: bool) {
-        self.unread &= pipelined;
-    }
+    pub unread: bool,
 }

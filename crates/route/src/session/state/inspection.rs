@@ -41,7 +41,7 @@ const REASONS: [(Pin, &str); 6] = [
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inspection {
     /// The probe is due.
-    probe: bool,
+    pub probe: bool,
     /// The pins to check, whether the client has them or not.
     to_check: Pins,
     /// The running query has returned its row.
@@ -51,10 +51,6 @@ pub struct Inspection {
 impl Inspection {
     pub fn is_due(self) -> bool {
         self.probe || !self.to_check.is_empty()
-    }
-
-    pub fn request_probe(&mut self, needed: bool) {
-        self.probe |= needed;
     }
 
     /// Anything may have been left in the session.
@@ -135,7 +131,7 @@ impl Inspection {
         let expected =
             tracked("search_path").map(String::as_bytes).or(backend.default_search_path.as_deref());
         if !same_role || expected != Some(path) {
-            settings.mark_stale();
+            settings.stale = true;
             // A reload of the server's configuration may have changed it.
             backend.default_search_path = None;
         }
@@ -158,7 +154,7 @@ impl Inspection {
         let answered = core::mem::take(&mut self.answered);
         if asker == Requester::Probe {
             if !answered {
-                settings.mark_stale();
+                settings.stale = true;
             }
             return;
         }

@@ -2,7 +2,7 @@
 
 use wire::front;
 
-use crate::expect::{Ends, Expect, Owed};
+use crate::expect::{Expect, Owed};
 use crate::plan::Out;
 
 /// The progress of a DEALLOCATE or DISCARD in the open batch. The rest of the batch waits for its outcome, which
@@ -19,7 +19,7 @@ enum Deallocation {
 #[derive(Debug, Default)]
 pub struct Pipeline {
     /// An extended batch is open: messages were sent, and no Sync.
-    open: bool,
+    pub open: bool,
     /// Requests (simple queries, or batches up to Sync) since nothing was owed.
     requests: u32,
     /// The number of the request that is being sent. Wraps around.
@@ -27,27 +27,23 @@ pub struct Pipeline {
     /// The number of the first request that is not complete.
     completed: u32,
     /// The client has received a part of the first answer that is owed.
-    answered: bool,
+    pub answered: bool,
     /// The first request only reads, and the server exits before it ends. Its partial answer is held back.
-    interrupted: bool,
+    pub interrupted: bool,
     /// The client has asked for answers before the end of a request.
-    flushed: bool,
+    pub flushed: bool,
     /// Something in the open batch may end the transaction.
-    may_end: bool,
+    pub may_end: bool,
     deallocation: Deallocation,
     /// COPY FROM STDIN is running.
-    copying: bool,
+    pub copying: bool,
     /// Messages are dropped until Sync.
-    skipping: bool,
+    pub skipping: bool,
     /// The next request must wait until nothing is owed.
-    barrier: bool,
+    pub barrier: bool,
 }
 
 impl Pipeline {
-    pub fn is_open(&self) -> bool {
-        self.open
-    }
-
     pub fn requests(&self) -> u32 {
         self.requests
     }
@@ -60,30 +56,6 @@ impl Pipeline {
         self.completed
     }
 
-    pub fn is_answered(&self) -> bool {
-        self.answered
-    }
-
-    pub fn is_interrupted(&self) -> bool {
-        self.interrupted
-    }
-
-    pub fn is_flushed(&self) -> bool {
-        self.flushed
-    }
-
-    pub fn may_end(&self) -> bool {
-        self.may_end
-    }
-
-    pub fn is_copying(&self) -> bool {
-        self.copying
-    }
-
-    pub fn is_skipping(&self) -> bool {
-        self.skipping
-    }
-
     /// Whether request `number` is completely answered.
     pub fn is_complete(&self, number: u32) -> bool {
         self.completed.wrapping_sub(number).wrapping_sub(1) < u32::MAX / 2
@@ -94,10 +66,6 @@ impl Pipeline {
         self.requests = 0;
         self.answered = false;
         self.flushed = false;
-    }
-
-    pub fn open_batch(&mut self) {
-        self.open = true;
     }
 
     /// A query, a function call or a Sync was sent.
@@ -123,14 +91,6 @@ impl Pipeline {
         self.open = true;
     }
 
-    pub fn note_flush(&mut self) {
-        self.flushed = true;
-    }
-
-    pub fn note_execute(&mut self, ends: Ends) {
-        self.may_end |= ends != Ends::No;
-    }
-
     pub fn note_deallocation(&mut self) {
         self.deallocation = Deallocation::Sent;
     }
@@ -148,27 +108,6 @@ impl Pipeline {
         }
         self.deallocation = if waits { Deallocation::Flushed } else { Deallocation::None };
         waits
-    }
-
-    pub fn set_answered(&mut self, answered: bool) {
-        self.answered = answered;
-    }
-
-    pub fn set_interrupted(&mut self, interrupted: bool) {
-        self.interrupted = interrupted;
-    }
-
-    pub fn set_copying(&mut self, copying: bool) {
-        self.copying = copying;
-    }
-
-    pub fn set_skipping(&mut self, skipping: bool) {
-        self.skipping = skipping;
-    }
-
-    /// Makes the next request wait for this one, if `needed`.
-    pub fn raise_barrier(&mut self, needed: bool) {
-        self.barrier |= needed;
     }
 
     /// Lifts the barrier if nothing is owed, and returns whether it still blocks the next request.

@@ -5,36 +5,16 @@ use crate::expect::Ends;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     /// It has failed, and the client was told.
-    failed: bool,
+    pub failed: bool,
     /// How its completed statements have ended the transaction.
-    ended: Ends,
+    pub ended: Ends,
     /// A statement ran after that end, and commits with the Sync.
-    ran_after_end: bool,
+    pub ran_after_end: bool,
     /// It has begun a transaction block.
-    begun: bool,
+    pub begun: bool,
 }
 
 impl Progress {
-    pub fn has_failed(&self) -> bool {
-        self.failed
-    }
-
-    pub fn ended(&self) -> Ends {
-        self.ended
-    }
-
-    pub fn ran_after_end(&self) -> bool {
-        self.ran_after_end
-    }
-
-    pub fn has_begun(&self) -> bool {
-        self.begun
-    }
-
-    pub fn note_failure(&mut self, failed: bool) {
-        self.failed |= failed;
-    }
-
     /// A statement has stopped running; `simple` if it is part of a simple query.
     pub fn note_statement(&mut self, simple: bool) {
         self.ran_after_end |= self.ended != Ends::No && !simple;

@@ -14,15 +14,11 @@ use crate::sql::{self, Verb};
 
 /// The buffered requests, with the prepared statements that they refer to.
 pub struct Replay<'a> {
-    retry: &'a RetryBuffer,
-    statements: &'a Statements,
+    pub retry: &'a RetryBuffer,
+    pub statements: &'a Statements,
 }
 
-impl<'a> Replay<'a> {
-    pub fn new(retry: &'a RetryBuffer, statements: &'a Statements) -> Self {
-        Replay { retry, statements }
-    }
-
+impl Replay<'_> {
     /// Whether all that is kept of the first request surely leaves nothing behind: it only reads, or
     /// begins a transaction and does not end it.
     pub fn only_reads(&self) -> bool {

@@ -10,7 +10,7 @@ pub struct Scanner {
     /// The length of the prefix of `SET_CONFIG` that ends the text scanned so far.
     matched: u8,
     /// The rest of the current message belongs to the text.
-    active: bool,
+    pub active: bool,
 }
 
 impl Scanner {
@@ -18,11 +18,6 @@ impl Scanner {
     pub fn start(&mut self, beginning: &[u8], pins: &mut Pins) {
         self.matched = 0;
         self.scan(beginning, pins);
-    }
-
-    /// Sets whether the rest of the current message is scanned.
-    pub fn set_active(&mut self, active: bool) {
-        self.active = active;
     }
 
     /// Scans the next part of the current message, if active. `more` says whether another part follows.

@@ -60,17 +60,17 @@ pub struct TrackedSettings {
     /// Settings with a startup value that the last request resets, and whether only for the transaction.
     restores: Vec<(String, bool)>,
     /// The open transaction has set something.
-    dirty: bool,
+    pub dirty: bool,
     /// A finished transaction has set something, so `current` must be read from the server.
-    stale: bool,
+    pub stale: bool,
     /// The rows that were read so far.
     answer: Settings,
     /// One of those rows could not be kept.
     answer_is_partial: bool,
     /// The settings are being applied, and the client's messages wait.
-    applying: bool,
+    pub applying: bool,
     /// The error with which that has failed.
-    apply_error: Vec<u8>,
+    pub apply_error: Vec<u8>,
     /// How many servers in a row were replaced because it failed.
     unfit: u8,
 }
@@ -90,18 +90,6 @@ impl TrackedSettings {
 
     pub fn role_first(&self) -> bool {
         self.role_first
-    }
-
-    pub fn is_dirty(&self) -> bool {
-        self.dirty
-    }
-
-    pub fn is_stale(&self) -> bool {
-        self.stale
-    }
-
-    pub fn is_applying(&self) -> bool {
-        self.applying
     }
 
     pub fn has_startup_values(&self) -> bool {
@@ -124,14 +112,6 @@ impl TrackedSettings {
     pub fn hides_warnings(&self) -> bool {
         let set = self.current.get("client_min_messages").map(String::as_str);
         matches!(set, Some("error" | "fatal" | "panic"))
-    }
-
-    pub fn mark_dirty(&mut self, dirty: bool) {
-        self.dirty |= dirty;
-    }
-
-    pub fn mark_stale(&mut self) {
-        self.stale = true;
     }
 
     /// The transaction has ended; `changed` if it changed a setting without a statement that says so.
@@ -163,7 +143,7 @@ impl TrackedSettings {
         for assignment in sql::assignments(text) {
             let restored = assignment.resets && restores && self.startup.contains_key(ROLE);
             if assignment.name == ROLE && !assignment.local && !restored {
-                effects.note_role(!assignment.resets);
+                effects.sets_role = Some(!assignment.resets);
             }
             if !restores {
                 continue;
@@ -219,7 +199,7 @@ impl TrackedSettings {
         let inherits =
             self.startup.contains_key(ROLE) || backend.base.iter().any(|base| base.contains_key(ROLE));
         let chose_none =
-            effects.sets_role().unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
+            effects.sets_role.unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
         let lists_no_role = backend.default_role.is_some() || inherits && chose_none;
         settings::question(self.custom.iter().chain(theirs), lists_no_role)
     }
@@ -279,14 +259,6 @@ impl TrackedSettings {
         right.remove(READ_AFTER);
         right.extend(self.current.get(READ_AFTER).map(|before| (READ_AFTER.into(), before.clone())));
         (Arc::new(right), true)
-    }
-
-    pub fn set_applying(&mut self, applying: bool) {
-        self.applying = applying;
-    }
-
-    pub fn fail_apply(&mut self, error: &[u8]) {
-        self.apply_error = error.to_vec();
     }
 
     /// The query that applies the settings is over. `replaceable` says that the server holds nothing of the client's.

@@ -74,9 +74,9 @@ pub struct Statements {
     named_ends: bool,
     deallocating: Vec<DeallocatingPortal>,
     /// The description of a statement that was prepared again is awaited.
-    verifying: bool,
+    pub verifying: bool,
     /// The statement that was just bound must not run.
-    invalidation: Option<Invalidation>,
+    pub invalidation: Option<Invalidation>,
 }
 
 impl Statements {
@@ -131,13 +131,13 @@ impl Statements {
             return;
         }
         // A query takes it away, whatever it was.
-        let until_query = owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Requester::Client(_))));
-        let later = until_query.filter_map(|expect| match expect {
+        let mut until_query =
+            owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Requester::Client(_))));
+        let later = until_query.find_map(|expect| match expect {
             Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
             Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),
             _ => None,
         });
-        let later = later.into_iter().next();
         if let Some(later) = later {
             *later = old;
         }
@@ -164,10 +164,6 @@ impl Statements {
 
     pub fn portal(&self) -> &Traits {
         &self.portal
-    }
-
-    pub fn is_verifying(&self) -> bool {
-        self.verifying
     }
 
     pub fn note_unnamed_change(&mut self, pipeline: &Pipeline) {
@@ -246,20 +242,8 @@ impl Statements {
         self.deallocating.clear();
     }
 
-    pub fn begin_verification(&mut self) {
-        self.verifying = true;
-    }
-
     pub fn cancel_verification(&mut self) {
         (self.verifying, self.invalidation) = (false, None);
-    }
-
-    pub fn invalidate(&mut self, why: Invalidation) {
-        self.invalidation = Some(why);
-    }
-
-    pub fn take_invalidation(&mut self) -> Option<Invalidation> {
-        self.invalidation.take()
     }
 
     /// Records the shape of a new statement, or verifies that of one that was prepared again.
