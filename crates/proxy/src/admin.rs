@@ -41,7 +41,6 @@ use crate::reactor::{Console, Interrupt, Reactor};
 
 /// Consoles that may be open at a time.
 pub(crate) const CONSOLES_MAX: usize = 100;
-/// The words of SHOW VERSION.
 pub(crate) const VERSION: &str =
     concat!("Tanist ", env!("CARGO_PKG_VERSION"), " (console of PgBouncer 1.25)");
 

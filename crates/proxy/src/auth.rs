@@ -22,7 +22,7 @@ use wire::scram::server::{Offer, Server};
 use wire::scram::{Keys, Mechanism, Verifier};
 use wire::start::Startup;
 
-use self::auth_query::{Found, LookupRequest};
+use self::auth_query::Found;
 use self::secrets::{Secret, SecretSource, Secrets, SharedSecrets};
 use crate::config::Config;
 use crate::config::hba::{Method, Rule};
@@ -108,12 +108,9 @@ impl Denied {
     }
 }
 
-/// Who asks to come in.
 #[derive(Clone, Copy, Debug)]
 pub struct AuthRequest<'a> {
-    /// Where it is.
     pub origin: &'a Origin,
-    /// Who it says it is.
     pub user: &'a str,
     /// What it wants, in the words of clients.
     pub database: &'a str,
@@ -143,9 +140,6 @@ pub async fn check_cluster_hba(
 }
 
 /// Lets a client prove who it is. Gives what the proxy needs to be that user at a server.
-///
-/// # Errors
-/// Why not.
 pub async fn authenticate(
     auth: &Authenticator,
     socket: &mut BufferedSocket,
@@ -265,9 +259,8 @@ async fn find(auth: &Authenticator, secrets: &Secrets, request: AuthRequest<'_>)
             })
         }
         SecretSource::Query => {
-            let AuthRequest { user, database, target, .. } = request;
             let SharedSecrets { list, answers, .. } = &secrets.common;
-            answers.get(&auth.pooler, list, LookupRequest { user, database, target }).await
+            answers.get(&auth.pooler, list, request).await
         }
     }
 }
@@ -281,7 +274,7 @@ async fn password(
     let mut out = Vec::new();
     Authentication::Cleartext.put(&mut out);
     socket.write_all(&out).await?;
-    let body = password_message(socket).await?;
+    let body = expect(socket, "password", PASSWORD_BYTES_MAX).await?;
     let said = body.strip_suffix(b"\0").filter(|p| !p.is_empty() && !p.contains(&0));
     match said.filter(|said| secret.is_some_and(|s| s.is_password(user, said))) {
         Some(right) => Ok(Some(ServerCredential::Password(right.to_vec()))),
@@ -296,7 +289,7 @@ async fn md5(socket: &mut BufferedSocket, stored: &str, user: &str) -> Result<()
     let mut out = Vec::new();
     Authentication::Md5(salt).put(&mut out);
     socket.write_all(&out).await?;
-    let body = password_message(socket).await?;
+    let body = expect(socket, "password", PASSWORD_BYTES_MAX).await?;
     let is_right = body.strip_suffix(b"\0").is_some_and(|said| wire::md5::is_right(stored, salt, said));
     if is_right { Ok(()) } else { Err(failed(user)) }
 }
@@ -309,29 +302,7 @@ async fn by_scram(
 ) -> Result<Option<ServerCredential>, Denied> {
     let known = secret.and_then(Secret::verifier).cloned();
     let verifier = known.unwrap_or_else(|| Verifier::mock(request.user.as_bytes(), &secrets.mock));
-    match scram(socket, &verifier, request.origin.end_point.as_deref()).await {
-        Ok(keys) => Ok(Some(ServerCredential::Keys(keys))),
-        Err(Failed::Denied(denied)) => Err(denied),
-        Err(Failed::Scram(wire::scram::Error::Proof)) => Err(failed(request.user)),
-        Err(Failed::Scram(e)) => Err(Denied::Rejected(e.sqlstate(), e.to_string())),
-    }
-}
-
-enum Failed {
-    Denied(Denied),
-    Scram(wire::scram::Error),
-}
-
-impl From<io::Error> for Failed {
-    fn from(e: io::Error) -> Failed {
-        Failed::Denied(e.into())
-    }
-}
-
-impl From<Denied> for Failed {
-    fn from(e: Denied) -> Failed {
-        Failed::Denied(e)
-    }
+    scram(socket, &verifier, request).await.map(|keys| Some(ServerCredential::Keys(keys)))
 }
 
 /// One exchange. With an `end_point` the client may bind it to the TLS connection, and may not say that it was
@@ -339,12 +310,17 @@ impl From<Denied> for Failed {
 async fn scram(
     socket: &mut BufferedSocket,
     verifier: &Verifier,
-    end_point: Option<&[u8]>,
-) -> Result<Keys, Failed> {
+    request: AuthRequest<'_>,
+) -> Result<Keys, Denied> {
+    let end_point = request.origin.end_point.as_deref();
+    let denied = |e| match e {
+        wire::scram::Error::Proof => failed(request.user),
+        e => Denied::Rejected(e.sqlstate(), e.to_string()),
+    };
     let mut out = Vec::new();
     Authentication::Sasl(if end_point.is_some() { OFFER_PLUS } else { OFFER_PLAIN }).put(&mut out);
     socket.write_all(&out).await?;
-    let body = sasl_message(socket).await?;
+    let body = expect(socket, "SASL", SASL_BYTES_MAX).await?;
     let malformed = || Denied::Rejected("08P01", "malformed SASL message".to_string());
     let (name, rest) = wire::frame::cstr(&body).ok_or_else(malformed)?;
     let offered = |m: &Mechanism| *m == Mechanism::Plain || end_point.is_some();
@@ -354,24 +330,16 @@ async fn scram(
     let (_, client_first) = wire::frame::int32(rest).ok_or_else(malformed)?;
     let nonce = nonce().map_err(|r| Denied::Rejected("58000", r.message))?;
     let offer = Offer { chosen, end_point };
-    let (server, first) = Server::begin(verifier, offer, &nonce, client_first).map_err(Failed::Scram)?;
+    let (server, first) = Server::begin(verifier, offer, &nonce, client_first).map_err(denied)?;
     out.clear();
     Authentication::SaslContinue(first.as_bytes()).put(&mut out);
     socket.write_all(&out).await?;
-    let body = sasl_message(socket).await?;
-    let accepted = server.finish(&body).map_err(Failed::Scram)?;
+    let body = expect(socket, "SASL", SASL_BYTES_MAX).await?;
+    let accepted = server.finish(&body).map_err(denied)?;
     out.clear();
     Authentication::SaslFinal(accepted.server_final.as_bytes()).put(&mut out);
     socket.write_all(&out).await?;
     Ok(accepted.keys)
-}
-
-async fn password_message(socket: &mut BufferedSocket) -> Result<Vec<u8>, Denied> {
-    expect(socket, "password", PASSWORD_BYTES_MAX).await
-}
-
-async fn sasl_message(socket: &mut BufferedSocket) -> Result<Vec<u8>, Denied> {
-    expect(socket, "SASL", SASL_BYTES_MAX).await
 }
 
 async fn expect(socket: &mut BufferedSocket, what: &str, bytes_max: u64) -> Result<Vec<u8>, Denied> {

@@ -49,7 +49,6 @@ const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
 /// PostgreSQL's own words (`ProcessInterrupts` in tcop/postgres.c).
 const TOLD_TO_END: &str = "terminating connection due to administrator command";
 
-/// One client.
 pub struct Client {
     ctx: Rc<ClientContext>,
     pool: Rc<Pool>,
@@ -274,11 +273,7 @@ impl Client {
         let to_client = self.socket.send(cx, &out.to_client, came_in);
         let last_words = match heard {
             ServerStep::Fatal(n) => Some(came_in[bytes + HEADER_BYTES..bytes + n].to_vec()),
-            ServerStep::More
-            | ServerStep::Whole(_)
-            | ServerStep::Broken
-            | ServerStep::Unfit
-            | ServerStep::End => None,
+            _ => None,
         };
         server.socket.input.consume(bytes);
         self.pool.totals.add(Count::Sent, bytes as u64);

@@ -37,7 +37,6 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// Takes the connections of one listening socket on one thread.
 #[derive(Clone)]
 pub struct Acceptor {
-    /// The thread's.
     pub reactor: Rc<Reactor>,
     /// How clients come in by it.
     pub options: ListenerOptions,
@@ -48,7 +47,6 @@ pub struct Acceptor {
 /// The options of one listening socket; the same on all threads.
 #[derive(Clone)]
 pub struct ListenerOptions {
-    /// What they want.
     pub target: Target,
     /// Who connects from there is a balancer: it says first who its client is.
     pub balancers: Arc<[Network]>,

@@ -61,17 +61,12 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 /// Whose connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PoolKey {
-    /// Database.
     pub database: String,
-    /// User.
     pub user: String,
-    /// What for.
     pub target: Target,
 }
 
-/// One pool.
 pub struct Pool {
-    /// Whose.
     pub key: PoolKey,
     /// Where they lead.
     pub wants: Cell<RouteRequest>,
@@ -111,7 +106,6 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// An empty one.
     #[must_use]
     pub fn new(ctx: &Rc<PoolContext>, key: PoolKey) -> Rc<Pool> {
         let config: &Config = &ctx.config;
@@ -154,12 +148,6 @@ impl Pool {
     #[must_use]
     pub fn counts(&self) -> (usize, usize, usize) {
         (self.total.get(), self.idle.count(), self.waiters.borrow().len())
-    }
-
-    /// Logins at servers that are under way.
-    #[must_use]
-    pub fn logins(&self) -> usize {
-        self.opening.get()
     }
 
     /// How long the first in the queue waits.
@@ -215,9 +203,6 @@ impl Pool {
     }
 
     /// A connection, as soon as there is one, in the order of the queue.
-    ///
-    /// # Errors
-    /// Why there is none.
     pub async fn get(self: &Rc<Pool>) -> Result<Box<PooledServer>, Refusal> {
         if let Some(server) = self.try_get(None) {
             return Ok(server);
@@ -237,10 +222,7 @@ impl Pool {
     /// Gives a connection back. It goes to the next in the queue, or rests.
     pub fn give_back(self: &Rc<Pool>, mut server: Box<PooledServer>) {
         let Some(ctx) = self.ctx.upgrade() else { return };
-        let admitted = {
-            let routing = ctx.routing.borrow();
-            routing.admits(self.wants.get(), &server.address)
-        };
+        let admitted = ctx.routing.borrow().admits(self.wants.get(), &server.address);
         server.in_use = None;
         let old = self.age.get().is_old(server.opened, ctx.now.get());
         server.info.client.set(0);
@@ -275,12 +257,6 @@ impl Pool {
         }
     }
 
-    /// Takes one that rests.
-    pub(crate) fn pop_idle(&self) -> Option<Box<PooledServer>> {
-        self.idle.pop()
-    }
-
-    /// Whether anybody waits.
     pub(crate) fn has_waiters(&self) -> bool {
         !self.waiters.borrow().is_empty()
     }
@@ -453,13 +429,13 @@ impl Pool {
     /// There is one connection more, or it is about to be opened, to a server at `address`.
     pub(crate) fn slot_taken(&self, address: &Rc<str>) {
         self.total.set(self.total.get() + 1);
-        self.share.spread.taken(address);
+        self.share.spread.change(address, 1);
     }
 
     /// A connection is gone, or went to another thread.
     pub(crate) fn slot_freed(&self, address: &Rc<str>) {
         self.total.set(self.total.get() - 1);
-        self.share.spread.free(address);
+        self.share.spread.change(address, -1);
         let Some(ctx) = self.ctx.upgrade() else { return };
         ctx.global.emptied.notify_waiters();
         ctx.pump_soon();
@@ -474,12 +450,6 @@ impl Pool {
         self.idle.oldest().is_some()
     }
 
-    /// Closes an idle one that leads to `address`; whether there was one.
-    pub(crate) fn close_one_at(&self, address: &Rc<str>) -> bool {
-        self.idle.one_at(address).is_some()
-    }
-
-    /// Closes all that are idle.
     pub fn close_idle(&self) {
         self.warm.close();
         drop(self.idle.take());

@@ -50,7 +50,6 @@ pub type Interrupt = Rc<Notify>;
 pub struct Console {
     /// Its administrator.
     pub user: String,
-    /// What is told of it.
     pub info: Rc<ClientInfo>,
     pub secret: [u8; 4],
     pub interrupt: Interrupt,
@@ -128,7 +127,7 @@ impl Reactor {
                 consoles: RefCell::default(),
                 follower,
                 started: SystemTime::now(),
-                lifecycle: Lifecycle::new(stops),
+                lifecycle: Lifecycle { stops, ..Lifecycle::default() },
                 reachability: Reachability::default(),
                 staleness: RefCell::default(),
             }
@@ -178,7 +177,7 @@ impl Reactor {
                         self.follow(&followed);
                     }
                 }
-                () = self.pooler.pump_requested() => self.pooler.pump_all(),
+                () = self.pooler.pumps.notified() => self.pooler.pump_all(),
                 _ = pool_inbox.recv_many(&mut pool_jobs, JOBS_AT_ONCE) => {
                     pool_jobs.drain(..).for_each(|job| job(&self.pooler));
                 }

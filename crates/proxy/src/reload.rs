@@ -19,9 +19,6 @@ use crate::server::tls::Connector;
 
 /// Reads the configuration, passwords and certificates anew: all of them, or, if one can't be used, none. As a
 /// signal may ask, too.
-///
-/// # Errors
-/// What can't be used.
 pub fn reload(reactor: &Rc<Reactor>) -> Result<(), String> {
     apply(reactor).inspect_err(|why| tracing::warn!(%why, "RELOAD was refused, nothing has changed"))
 }

@@ -63,9 +63,7 @@ impl Refusal {
 
 /// A connection that has logged in.
 pub struct Connection {
-    /// Its socket.
     pub socket: BufferedSocket,
-    /// What is known of it.
     pub backend: Backend,
     /// Where it leads, `host:port`.
     pub address: Rc<str>,
@@ -73,7 +71,6 @@ pub struct Connection {
     pub is_local: bool,
     /// Process and secret, for cancelling.
     pub key: (u32, Vec<u8>),
-    /// When it was opened.
     pub opened: Instant,
 }
 
@@ -148,9 +145,6 @@ impl Connection {
     }
 
     /// The timeline that it writes on; `None` while it is in recovery, and 0 where its user may not ask.
-    ///
-    /// # Errors
-    /// What the socket says.
     pub async fn timeline(&mut self) -> io::Result<Option<u32>> {
         let rows = match self.query(TIMELINE).await {
             Ok(rows) => rows,

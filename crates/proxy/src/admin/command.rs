@@ -3,6 +3,7 @@
 use wire::back::Diagnostic;
 
 use super::set;
+use crate::config::auth::unquote;
 use crate::pool::gates::ShutdownMode;
 
 /// What can be looked at.
@@ -240,7 +241,10 @@ fn split(text: &str) -> Option<Vec<String>> {
     let mut rest = text.trim().trim_end_matches(';').trim();
     while !rest.is_empty() {
         if let Some(quoted) = rest.strip_prefix('"') {
-            let (word, behind) = unquote(quoted)?;
+            let (word, behind) = unquote(quoted, '"')?;
+            if behind.starts_with(|c: char| !c.is_whitespace()) {
+                return None;
+            }
             words.push(word);
             rest = behind;
         } else {
@@ -255,25 +259,6 @@ fn split(text: &str) -> Option<Vec<String>> {
         rest = rest.trim_start();
     }
     Some(words)
-}
-
-fn unquote(quoted: &str) -> Option<(String, &str)> {
-    let mut word = String::new();
-    let mut rest = quoted;
-    loop {
-        let end = rest.find('"')?;
-        word.push_str(&rest[..end]);
-        rest = &rest[end + 1..];
-        match rest.strip_prefix('"') {
-            Some(more) => {
-                word.push('"');
-                rest = more;
-            }
-            None => {
-                return (rest.is_empty() || rest.starts_with(char::is_whitespace)).then_some((word, rest));
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use crate::config::Config;
 use crate::config::schema::value::Value;
 use crate::config::schema::{self, order};
 
-/// Its columns.
 pub const COLUMNS: [Column; 4] =
     [("key", Kind::Text), ("value", Kind::Text), ("default", Kind::Text), ("changeable", Kind::Text)];
 

@@ -30,17 +30,7 @@ pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), Refused> {
         // The texts of statements may tell more than figures do.
         Command::Show(show) => *show != Show::Prepared,
         Command::Empty | Command::Setting(..) | Command::One | Command::Ignored(_) => true,
-        Command::Pause(_)
-        | Command::Resume(_)
-        | Command::Disable(_)
-        | Command::Enable(_)
-        | Command::Kill(_)
-        | Command::KillClient(_)
-        | Command::Reconnect(_)
-        | Command::WaitClose(_)
-        | Command::Reload
-        | Command::Set(..)
-        | Command::Shutdown(_) => false,
+        _ => false,
     };
     if looks || may == ConsoleRole::All {
         return Ok(());
@@ -49,9 +39,6 @@ pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), Refused> {
 }
 
 /// Does what a command changes, and gives its tag.
-///
-/// # Errors
-/// Why it was not done.
 pub async fn run(
     reactor: &Rc<Reactor>,
     command: &Command,
@@ -189,7 +176,6 @@ pub async fn set_paused(reactor: &Reactor, paused: bool) {
     }
 }
 
-/// Why waiting ended in vain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitError {
     Late,

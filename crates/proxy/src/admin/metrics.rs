@@ -127,7 +127,6 @@ async fn sums(threads: &Threads) -> Sums {
     })
 }
 
-/// The whole page.
 pub async fn text(reactor: &Rc<Reactor>) -> String {
     let threads = &reactor.threads;
     let (sums, object_counts) = (sums(threads).await, show::object_counts(threads).await);

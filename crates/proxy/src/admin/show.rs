@@ -336,7 +336,6 @@ pub struct ObjectCounts {
     buffers: usize,
 }
 
-/// Counts them.
 pub async fn object_counts(threads: &Threads) -> ObjectCounts {
     let here = |reactor: &Rc<Reactor>| ObjectCounts {
         clients: reactor.frontend.clients.borrow().len(),

@@ -93,7 +93,6 @@ fn row(info: &ClientInfo, user: &str, database: &str, state: &str, target: &str)
     ]
 }
 
-/// Rows of connections to servers.
 #[must_use]
 pub fn servers(reactor: &Rc<Reactor>) -> Vec<Row> {
     reactor.pooler.servers().iter().map(|s| server(reactor, s)).collect()

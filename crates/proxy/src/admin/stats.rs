@@ -61,7 +61,6 @@ const ALL: [Named; COUNTS] = [
     ),
 ];
 
-/// Their columns.
 #[must_use]
 pub fn columns(show: Show) -> Vec<Column> {
     let number = |name: &'static str| (name, Kind::Numeric);
@@ -77,7 +76,6 @@ pub fn columns(show: Show) -> Vec<Column> {
     }
 }
 
-/// Their rows.
 pub async fn rows(show: Show, reactor: &Reactor) -> Vec<Row> {
     let all = by_database(&reactor.threads).await;
     let period = reactor.pooler.now.get().saturating_duration_since(reactor.pooler.periods.get().1);

@@ -2,10 +2,8 @@
 
 use wire::{back, put};
 
-/// Type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// `text`.
     Text,
     /// `int4`.
     Int,
@@ -30,10 +28,8 @@ impl Kind {
 /// Name and type of a column.
 pub type Column = (&'static str, Kind);
 
-/// What stands in a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// Nothing.
     Null,
     /// In a column of type text.
     Text(String),
@@ -83,7 +79,6 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// One row.
 pub type Row = Vec<Value>;
 
 /// In which format each column is wanted, as Bind says it: none is text, one is for all.

@@ -10,7 +10,6 @@ use crate::reactor::{Reactor, Threads};
 /// Of one pool, or of several together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Clients.
     pub clients: usize,
     /// Of those, who waits for a server.
     pub waiting: usize,
@@ -32,12 +31,10 @@ pub struct Tally {
     pub size: usize,
     /// How long the first of those who wait does.
     pub longest_wait_ms: u64,
-    /// An administrator has paused it.
     pub paused: bool,
 }
 
 impl Tally {
-    /// Connections to servers.
     #[must_use]
     pub fn servers(&self) -> usize {
         self.active + self.idle + self.active_cancel + self.being_canceled
@@ -77,7 +74,7 @@ fn here(reactor: &Reactor) -> BTreeMap<PoolKey, Tally> {
     let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
     for pool in reactor.pooler.pools() {
         let tally = all.entry(pool.key.clone()).or_default();
-        tally.logins = pool.logins();
+        tally.logins = pool.opening.get();
         tally.size = pool.share.size();
         tally.longest_wait_ms = pool.longest_wait_ms();
         tally.paused = pool.paused.get();

@@ -24,13 +24,12 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use wire::front;
 
-use super::Denied;
 use super::secrets::Secret;
 use super::verifiers::KEPT;
+use super::{AuthRequest, Denied};
 use crate::base::lock;
 use crate::config::auth_query::AuthQuery;
 use crate::config::is_console;
-use crate::config::target::Target;
 use crate::pool::PoolKey;
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PooledServer;
@@ -44,17 +43,6 @@ pub const LOOKUPS_MAX: usize = 1_000;
 pub const ANSWERS_MAX: usize = 10_000;
 /// What the query is called while it runs. Clients' statements are called otherwise, and theirs stay as they are.
 const STATEMENT: &[u8] = b"tanist_auth_query";
-
-/// Who is asked for.
-#[derive(Clone, Copy, Debug)]
-pub struct LookupRequest<'a> {
-    /// The user.
-    pub user: &'a str,
-    /// What it wants, in the words of clients.
-    pub database: &'a str,
-    /// Whether it wants to write or to read.
-    pub target: Target,
-}
 
 /// In which database a user was looked up, and its name.
 type CacheKey = (String, String);
@@ -87,7 +75,7 @@ impl LookupCache {
         &self,
         ctx: &Rc<PoolContext>,
         listed: &BTreeMap<String, Secret>,
-        request: LookupRequest<'_>,
+        request: AuthRequest<'_>,
     ) -> Result<Found, Denied> {
         let Some(plan) = ctx.config.lookup(request.database) else { return Ok(None) };
         if is_console(plan.database.as_bytes()) {
@@ -134,7 +122,7 @@ async fn ask(
     ctx: &Rc<PoolContext>,
     plan: AuthQuery<'_>,
     proof: Option<ServerCredential>,
-    request: LookupRequest<'_>,
+    request: AuthRequest<'_>,
 ) -> Result<Found, String> {
     if !ctx.config.has_database(plan.database) {
         return Err(format!("database \"{}\" does not exist in this proxy", plan.database));
@@ -184,7 +172,6 @@ fn messages(query: &str, user: &str) -> Vec<u8> {
     out
 }
 
-/// The secret in an answer.
 fn secret_in(rows: &[Vec<Option<String>>], user: &str) -> Result<Option<Secret>, String> {
     let row = match rows {
         [] => return Ok(None),

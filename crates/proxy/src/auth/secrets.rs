@@ -121,7 +121,6 @@ pub enum SecretSource {
     Query,
 }
 
-/// How users prove themselves.
 pub struct Secrets {
     /// What all threads have in common.
     pub common: SharedSecrets,
@@ -133,9 +132,6 @@ pub struct Secrets {
 
 impl SecretSource {
     /// As configured, for a cluster that is asked by `cluster`.
-    ///
-    /// # Errors
-    /// What is missing.
     pub fn of(kind: AuthKind, cluster: Option<Verifiers>) -> Result<SecretSource, String> {
         match (kind, cluster) {
             (AuthKind::Trust | AuthKind::File, _) => Ok(SecretSource::Nobody),
@@ -152,13 +148,10 @@ impl Secrets {
     /// The same with what was read anew. A cluster is asked if that was so from the start, and else never.
     #[must_use]
     pub fn with(&self, kind: AuthKind, common: SharedSecrets) -> Secrets {
-        let asks = match (&self.asks, kind) {
-            (SecretSource::Cluster(cluster), _) => SecretSource::Cluster(cluster.clone()),
-            (SecretSource::Nobody | SecretSource::Query, AuthKind::Query) => SecretSource::Query,
-            (
-                SecretSource::Nobody | SecretSource::Query,
-                AuthKind::Cluster | AuthKind::File | AuthKind::Trust,
-            ) => SecretSource::Nobody,
+        let asks = match &self.asks {
+            SecretSource::Cluster(cluster) => SecretSource::Cluster(cluster.clone()),
+            _ if kind == AuthKind::Query => SecretSource::Query,
+            _ => SecretSource::Nobody,
         };
         Secrets { common, asks, mock: self.mock }
     }
@@ -166,9 +159,6 @@ impl Secrets {
 
 impl SharedSecrets {
     /// Reads them.
-    ///
-    /// # Errors
-    /// What is wrong with one, in words.
     pub fn load(config: &Config) -> Result<SharedSecrets, String> {
         let auth = &config.auth;
         let (hba, method) = (Hba::load(config.hba_sources())?, auth.method());

@@ -22,7 +22,6 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// Users that are kept at a time.
 const USERS_MAX: usize = 10_000;
 
-/// Asks and keeps.
 #[derive(Clone)]
 pub struct Verifiers {
     identity: peers::Identity,
@@ -34,7 +33,6 @@ pub struct Verifiers {
 }
 
 impl Verifiers {
-    /// Asks these agents.
     #[must_use]
     pub fn new(identity: peers::Identity, agents: Vec<String>) -> Verifiers {
         Verifiers { identity, agents, kept: RefCell::default(), turn: Arc::default() }

@@ -5,14 +5,12 @@
 use std::cell::{Cell, RefCell};
 use std::task::Waker;
 
-/// One client's.
 #[derive(Debug, Default)]
 pub struct Control {
     orders: Cell<u8>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// What can be asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Cancel what is under way.
@@ -34,7 +32,6 @@ pub enum Order {
 }
 
 impl Control {
-    /// Asks.
     pub fn give(&self, order: Order) {
         self.orders.set(self.orders.get() | order as u8);
         if let Some(waker) = self.waker.borrow().as_ref() {

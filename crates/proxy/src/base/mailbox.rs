@@ -31,7 +31,6 @@ impl<T> Mailboxes<T> {
         (Mailboxes(senders.into()), inboxes)
     }
 
-    /// How many there are.
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.len()

@@ -49,7 +49,6 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds.
     #[inline]
     pub fn add(&self, what: Count, n: u64) {
         let cell = &self.counts[what as usize];
@@ -62,7 +61,6 @@ impl Totals {
         self.add(what, micros(time));
     }
 
-    /// As they are.
     #[must_use]
     pub fn now(&self) -> Sample {
         std::array::from_fn(|i| self.counts[i].get())
@@ -80,7 +78,6 @@ impl Totals {
     }
 }
 
-/// A time in microseconds.
 #[must_use]
 pub fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
@@ -91,7 +88,6 @@ pub fn micros(time: Duration) -> u64 {
 pub struct Counters {
     /// Cancels that clients sent and that named one of ours.
     pub cancels: Cell<u64>,
-    /// Logins that were refused.
     pub logins_failed: Cell<u64>,
     /// Changes of the term after the first: elections that clients rode through.
     pub terms: Cell<u64>,
@@ -99,7 +95,6 @@ pub struct Counters {
     pub settled: [Cell<u64>; 3],
 }
 
-/// One more.
 pub fn count(cell: &Cell<u64>) {
     cell.set(cell.get() + 1);
 }

@@ -5,8 +5,7 @@ use std::task::Context;
 use route::read_after::READ_AFTER;
 use wire::back::Diagnostic;
 
-use super::read_after::{self, Verdict};
-use super::{Client, End};
+use super::{Client, End, read_after};
 use crate::base::stats::Count;
 use crate::config::target::Target;
 use crate::pool::pooled::PooledServer;
@@ -54,14 +53,11 @@ impl Client {
             Target::Primary => None,
             Target::Replica | Target::Any => self.session.settings().get(READ_AFTER),
         };
-        let verdict = after.map_or(Verdict::Go, |text| read_after::check(&server, text));
-        match verdict {
-            Verdict::Go => self.attach(cx, server),
-            Verdict::Wait(lsn) => {
-                self.waiting = Some(read_after::begin(&self.ctx.pooler, server, lsn, &self.control));
-                Ok(())
-            }
-        }
+        let Some(lsn) = after.and_then(|text| read_after::awaited(&server, text)) else {
+            return self.attach(cx, server);
+        };
+        self.waiting = Some(read_after::begin(&self.ctx.pooler, server, lsn, &self.control));
+        Ok(())
     }
 
     /// Whether its server led a term that is over: nothing more may reach it.

@@ -43,7 +43,6 @@ pub fn send(server: Box<PooledServer>) {
     });
 }
 
-/// Longest that it may take.
 fn limit(server: &PooledServer) -> Duration {
     server.slot.pool.context().map_or(Duration::ZERO, |ctx| ctx.config.timeouts.cancel)
 }

@@ -23,15 +23,12 @@ use crate::topology::lease_gate::LeaseGate;
 
 /// One client, for whoever wants something of it.
 pub struct ClientEntry {
-    /// Its orders.
     pub control: Rc<Control>,
     /// What a cancel must show.
     pub secret: Vec<u8>,
     /// Its user and database.
     pub key: PoolKey,
-    /// Its pool.
     pub pool: Rc<Pool>,
-    /// What is told of it.
     pub info: Rc<ClientInfo>,
 }
 
@@ -55,23 +52,12 @@ pub struct ClientContext {
     pub(super) forwards: Cell<usize>,
     /// How often any client was polled.
     pub(super) turns: Cell<u64>,
-    rules: Rules,
     told_drained: Cell<bool>,
 }
 
 impl ClientContext {
-    /// A context without clients.
     pub fn new(global: Arc<GlobalClients>, pooler: Rc<PoolContext>) -> ClientContext {
         let config = pooler.config.clone();
-        let rides = config.cluster.is_some();
-        // RDS may restart a server within a term, which then gives a lost transaction's number to another.
-        let settles = rides && config.rds.is_none();
-        let rules = Rules {
-            mode: config.pool.mode.into(),
-            rides,
-            settle_commits: settles && config.pool.settle_commits,
-            settle_autocommit: settles && config.pool.resolve_autocommit,
-        };
         let statement_cache = StatementCache::new(pooler.index as u64, pooler.global.threads.count() as u64);
         ClientContext {
             global,
@@ -85,7 +71,6 @@ impl ClientContext {
             out: RefCell::default(),
             forwards: Cell::new(0),
             turns: Cell::new(0),
-            rules,
             told_drained: Cell::new(false),
         }
     }
@@ -120,7 +105,8 @@ impl ClientContext {
     pub fn check_servers(&self) {
         let now = self.pooler.now.get();
         for entry in self.clients.borrow().values().filter(|entry| entry.info.server.get() != 0) {
-            let waits = entry.info.busy_since().is_some_and(|since| now >= since + liveness::CHECK_INTERVAL);
+            let waits =
+                entry.info.busy_since.get().is_some_and(|since| now >= since + liveness::CHECK_INTERVAL);
             if waits || entry.info.replication.get() != wire::start::Replication::Off {
                 entry.control.give(Order::Check);
             }
@@ -129,21 +115,19 @@ impl ClientContext {
 
     /// What sessions of a user of a database follow.
     #[must_use]
-    pub fn rules_of(&self, database: &str, user: &str) -> route::Rules {
-        let mode = self.config.mode(database, user);
-        let mut rules = route::Rules { mode: mode.into(), ..self.rules };
-        // A reload changes these for new sessions. Commits are never settled over RDS.
-        if rules.rides && self.config.rds.is_none() {
-            rules.settle_commits = self.config.pool.settle_commits;
-            rules.settle_autocommit = self.config.pool.resolve_autocommit;
+    pub fn rules_of(&self, database: &str, user: &str) -> Rules {
+        let rides = self.config.cluster.is_some();
+        // RDS may restart a server within a term, which then gives a lost transaction's number to another.
+        let settles = rides && self.config.rds.is_none();
+        Rules {
+            mode: self.config.mode(database, user).into(),
+            rides,
+            settle_commits: settles && self.config.pool.settle_commits,
+            settle_autocommit: settles && self.config.pool.resolve_autocommit,
         }
-        rules
     }
 
     /// Whether a client that has proven itself may come in, or, if it is `registered`, stay.
-    ///
-    /// # Errors
-    /// Why not.
     pub fn may_enter(&self, database: &str, user: &str, registered: bool) -> Result<(), Denied> {
         if self.pooler.global.gates.stop() != ShutdownMode::No {
             return Err(Denied::Rejected("57P03", "this proxy is shutting down".to_string()));

@@ -24,7 +24,6 @@ struct Drained {
 }
 
 impl GlobalClients {
-    /// For `threads` threads without clients.
     pub fn new(threads: usize, follower: Option<Arc<Follower>>) -> GlobalClients {
         GlobalClients {
             clients: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
@@ -52,12 +51,10 @@ impl GlobalClients {
         self.clients.iter().map(|n| n.load(Ordering::Relaxed)).sum()
     }
 
-    /// A client has come in.
     pub fn entered(&self, thread: usize) {
         self.clients[thread].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A client has left.
     pub fn left(&self, thread: usize) {
         self.clients[thread].fetch_sub(1, Ordering::Relaxed);
     }

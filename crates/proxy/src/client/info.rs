@@ -17,7 +17,6 @@ use crate::net::origin::Origin;
 use crate::pool::Pool;
 use crate::pool::pooled::PooledServer;
 
-/// One client.
 #[derive(Debug)]
 pub struct ClientInfo {
     /// The number by which it cancels, and by which it is named on the console.
@@ -43,9 +42,12 @@ pub struct ClientInfo {
     /// Whether, and what, it replicates.
     pub replication: Cell<Replication>,
     seen: Cell<Counts>,
-    busy_since: Cell<Option<Instant>>,
-    open_since: Cell<Option<Instant>>,
-    rests_since: Cell<Instant>,
+    /// Since when it waits for the answer to a request.
+    pub(super) busy_since: Cell<Option<Instant>>,
+    /// Since when it has a transaction, or a statement, on a server.
+    pub(super) open_since: Cell<Option<Instant>>,
+    /// When its last request was over, or it came in.
+    pub(super) rests_since: Cell<Instant>,
 }
 
 impl ClientInfo {
@@ -69,24 +71,6 @@ impl ClientInfo {
             open_since: Cell::new(None),
             rests_since: Cell::new(now),
         })
-    }
-
-    /// Since when it waits for the answer to a request.
-    #[must_use]
-    pub fn busy_since(&self) -> Option<Instant> {
-        self.busy_since.get()
-    }
-
-    /// Since when it has a transaction, or a statement, on a server.
-    #[must_use]
-    pub fn open_since(&self) -> Option<Instant> {
-        self.open_since.get()
-    }
-
-    /// When its last request was over, or it came in.
-    #[must_use]
-    pub fn rests_since(&self) -> Instant {
-        self.rests_since.get()
     }
 
     /// Notes how it is now, and counts what was done since the last time.

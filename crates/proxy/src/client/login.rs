@@ -75,7 +75,7 @@ impl Login<'_> {
                 let ctx = self.ctx.clone();
                 // A task of its own: this one has room for a login, which an idle client must not keep.
                 let client = Client::new(ctx, pool, socket, session, handles);
-                tokio::task::spawn_local(ClientTask::new(client, slot));
+                tokio::task::spawn_local(ClientTask { client, ends: None, _slot: slot });
                 return;
             }
             Ok(Err(denied)) => {
@@ -174,7 +174,6 @@ impl Login<'_> {
         Ok((handles, secret))
     }
 
-    /// Whether TLS must be spoken.
     #[must_use]
     pub fn tls_required(&self) -> bool {
         self.ctx.config.tls.as_ref().is_some_and(ClientTls::is_required)

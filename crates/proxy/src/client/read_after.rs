@@ -30,27 +30,11 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::fro
 /// Longest that one answer may take.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
-/// What a server that a reader has got is good for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It shows what the reader must see.
-    Go,
-    /// It is not known to have replayed so far.
-    Wait(u64),
-}
-
-/// Whether `server` shows all that was written up to the position that its reader has set to `text`.
+/// The position that a reader has set to `text`, if `server` is not known to have replayed so far.
 #[must_use]
-pub fn check(server: &PooledServer, text: &str) -> Verdict {
-    if text.is_empty() || server.led {
-        return Verdict::Go;
-    }
-    match parse(text) {
-        Some(lsn) if server.replayed >= lsn => Verdict::Go,
-        Some(lsn) => Verdict::Wait(lsn),
-        // Checked where it was set: as good as nothing.
-        None => Verdict::Go,
-    }
+pub fn awaited(server: &PooledServer, text: &str) -> Option<u64> {
+    // Checked where it was set: what is no position is as good as nothing.
+    parse(text).filter(|lsn| !server.led && server.replayed < *lsn)
 }
 
 /// Waits until a server has replayed so far; `control` is told when that, or another one, is there.
@@ -106,13 +90,11 @@ async fn wait(
         return Ok(server);
     }
     let so_far = server.replayed;
-    match ctx.config.pool.read_after_late {
-        Late::Leader => {
-            pool.give_back(server);
-            pool.sibling(ctx, Target::Primary).get().await
-        }
+    let late = ctx.config.pool.read_after_late;
+    pool.give_back(server);
+    match late {
+        Late::Leader => pool.sibling(ctx, Target::Primary).get().await,
         Late::Fail => {
-            pool.give_back(server);
             let message = format!(
                 "no replica has replayed {} within {} ms (it has {}): {READ_AFTER}",
                 shown(lsn),

@@ -16,17 +16,17 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::time::{sleep, timeout, timeout_at};
 use wire::back::Diagnostic;
 use wire::frame::{HEADER_BYTES, Header};
 use wire::start::{Replication, Startup};
 
-use super::cancel;
 use super::context::ClientContext;
 use super::info::ClientInfo;
 use super::login::{ClientSlot, Login, begin, known_code, names};
+use super::{End, LAST_WORDS_LIMIT, TOLD_TO_END, cancel};
 use crate::auth::{self, AuthRequest, Denied};
 use crate::base::control::{Control, Order};
 use crate::base::stats::{Count, count};
@@ -39,8 +39,6 @@ use crate::pool::{Pool, open};
 use crate::server::Refusal;
 use crate::topology::routing::{RouteRequest, Routing};
 
-/// Longest that last words may take to be sent.
-const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
 /// Names of a startup message that the login at a server sets by itself.
 const OURS: [&[u8]; 2] = [b"user", b"database"];
 /// Options of the protocol itself, which are not spoken to servers.
@@ -221,9 +219,6 @@ struct Relay {
     frames: FrameTracker,
 }
 
-/// It is over.
-struct End;
-
 impl Relay {
     async fn run(mut self) {
         let words = poll_fn(|cx| self.poll(cx)).await;
@@ -281,7 +276,7 @@ impl Relay {
         }
         // A stream is never between two transactions: whoever must go goes now.
         if self.control.take(Order::End) | self.control.take(Order::Leave) {
-            return Some(Diagnostic::fatal("57P01", "terminating connection due to administrator command"));
+            return Some(Diagnostic::fatal("57P01", TOLD_TO_END));
         }
         let (routing, wants) = (self.ctx.pooler.routing.borrow(), self.server.info.pool.wants.get());
         leads_elsewhere(&routing, wants, &self.server.address).then(|| {

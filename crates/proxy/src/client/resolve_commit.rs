@@ -61,29 +61,20 @@ async fn ask(ctx: &ClientContext, pool: &Rc<Pool>, ran_in: RanIn, xid: u64) -> F
         let Ok(mut server) = pool.get().await else { return Fate::Unknown };
         let openings = ctx.pooler.routing.borrow().openings.clone();
         // Nobody's while no term is open, or while this is not the server that leads it.
-        if let Some(fate) = routes::fate_of(&openings, ran_in, xid, server.backend.timeline) {
-            match fate {
-                routes::Fate::NotCommitted => {
-                    pool.give_back(server);
-                    return Fate::NotCommitted;
-                }
-                routes::Fate::Unknown => {
-                    pool.give_back(server);
-                    return Fate::Unknown;
-                }
-                routes::Fate::AskXactStatus => {}
+        let fate = match routes::fate_of(&openings, ran_in, xid, server.backend.timeline) {
+            None => Ok(None),
+            Some(routes::Fate::NotCommitted) => Ok(Some(Fate::NotCommitted)),
+            Some(routes::Fate::Unknown) => Ok(Some(Fate::Unknown)),
+            Some(routes::Fate::AskXactStatus) => status(&mut server, xid).await,
+        };
+        match fate {
+            Ok(Some(fate)) => {
+                pool.give_back(server);
+                return fate;
             }
-            match status(&mut server, xid).await {
-                Ok(Some(fate)) => {
-                    pool.give_back(server);
-                    return fate;
-                }
-                // Still under way, or the server went as well.
-                Ok(None) => pool.give_back(server),
-                Err(why) => tracing::debug!(%why, "could not ask for the fate of a commit"),
-            }
-        } else {
-            pool.give_back(server);
+            // Still under way, or the server went as well.
+            Ok(None) => pool.give_back(server),
+            Err(why) => tracing::debug!(%why, "could not ask for the fate of a commit"),
         }
         sleep(LOOK_AGAIN).await;
     }

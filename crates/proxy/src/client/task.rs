@@ -14,19 +14,11 @@ use super::{Client, LAST_WORDS_LIMIT};
 
 /// Serves a client until it leaves.
 pub(crate) struct ClientTask {
-    client: Client,
+    pub(super) client: Client,
     /// Until when its last words must be sent, once it is over.
-    ends: Option<Pin<Box<Sleep>>>,
+    pub(super) ends: Option<Pin<Box<Sleep>>>,
     /// Free again when all the rest is gone.
-    _slot: ClientSlot,
-}
-
-impl ClientTask {
-    /// One that has a slot.
-    #[must_use]
-    pub(crate) fn new(client: Client, client_slot: ClientSlot) -> ClientTask {
-        ClientTask { client, ends: None, _slot: client_slot }
-    }
+    pub(super) _slot: ClientSlot,
 }
 
 impl Future for ClientTask {

@@ -27,7 +27,7 @@ pub fn overdue(limits: &Timeouts, now: Instant, info: &ClientInfo) -> Option<Ove
         (Some(limit), Some(since)) => now.saturating_duration_since(since) > limit,
         _ => false,
     };
-    let (busy, open, rests) = (info.busy_since(), info.open_since(), Some(info.rests_since()));
+    let (busy, open, rests) = (info.busy_since.get(), info.open_since.get(), Some(info.rests_since.get()));
     if over(limits.transaction, open) {
         return Some(Overdue::Transaction);
     }

@@ -14,7 +14,6 @@ use crate::net::certificate::{self, in_file};
 /// TLS towards clients, ready for use.
 #[derive(Clone)]
 pub struct TlsTerminator {
-    /// Takes connections.
     pub acceptor: TlsAcceptor,
     /// What SCRAM-SHA-256-PLUS binds to; `None` if our certificate can't be bound to.
     pub end_point: Option<Arc<[u8]>>,
@@ -22,9 +21,6 @@ pub struct TlsTerminator {
 
 impl TlsTerminator {
     /// Reads the files.
-    ///
-    /// # Errors
-    /// What is wrong with them.
     pub fn load(tls: &ClientTls) -> Result<TlsTerminator, RunError> {
         let provider = Arc::new(tls.policy.provider().map_err(RunError::File)?);
         let own = certificate::read_with_key(&tls.cert, &tls.key, &provider).map_err(RunError::File)?;

@@ -14,7 +14,6 @@ use super::settings::Auth;
 pub enum AuthKind {
     /// With the cluster's servers.
     Cluster,
-    /// In a file.
     File,
     /// With a server, which is asked by a query for those that are not in the file.
     Query,
@@ -24,9 +23,6 @@ pub enum AuthKind {
 
 impl Auth {
     /// What can't be, of the section and of the rules in the same file.
-    ///
-    /// # Errors
-    /// The first, in words.
     pub fn check(&self, config: &Config) -> Result<(), String> {
         match self.kind {
             AuthKind::Cluster if config.cluster.is_none() => {
@@ -70,27 +66,31 @@ impl Auth {
     }
 }
 
+/// What stands before the closing quote, and what behind it. Two quotes are one.
+pub fn unquote(quoted: &str, quote: char) -> Option<(String, &str)> {
+    let mut word = String::new();
+    let mut chars = quoted.chars();
+    loop {
+        match chars.next()? {
+            c if c == quote && chars.as_str().starts_with(quote) => {
+                chars.next();
+                word.push(quote);
+            }
+            c if c == quote => return Some((word, chars.as_str())),
+            c => word.push(c),
+        }
+    }
+}
+
 /// Users and their secrets, as PgBouncer's userlist.txt has them: `"name" "secret"`, one a line.
 /// Comments may be in any encoding.
 ///
 /// # Errors
 /// The number of the first invalid line.
 pub fn userlist(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    let quoted = |rest: &str| -> Option<(String, String)> {
-        let mut chars = rest.trim_start().strip_prefix('"')?.chars();
-        let mut word = String::new();
-        while let Some(c) = chars.next() {
-            match c {
-                '"' if chars.as_str().starts_with('"') => {
-                    chars.next();
-                    word.push('"');
-                }
-                '"' => return Some((word, chars.as_str().to_string())),
-                c => word.push(c),
-            }
-        }
-        None
-    };
+    fn quoted(rest: &str) -> Option<(String, &str)> {
+        unquote(rest.trim_start().strip_prefix('"')?, '"')
+    }
     let mut users = BTreeMap::new();
     for (number, raw) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
         let text = String::from_utf8_lossy(raw);
@@ -98,7 +98,7 @@ pub fn userlist(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
         if line.is_empty() || line.starts_with(';') || line.starts_with('#') {
             continue;
         }
-        let pair = quoted(line).and_then(|(name, rest)| quoted(&rest).map(|(secret, _)| (name, secret)));
+        let pair = quoted(line).and_then(|(name, rest)| quoted(rest).map(|(secret, _)| (name, secret)));
         let (name, secret) =
             pair.ok_or_else(|| format!("line {number} is not of the form \"name\" \"password\""))?;
         if text.as_bytes() != raw && [&name, &secret].iter().any(|w| w.contains(char::REPLACEMENT_CHARACTER))

@@ -11,11 +11,9 @@ pub const DEFAULT_AUTH_QUERY: &str = "SELECT rolname, rolpassword FROM pg_catalo
 /// Whom to ask, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthQuery<'a> {
-    /// As which user.
     pub user: &'a str,
     /// In which database, in the words of clients.
     pub database: &'a str,
-    /// By which query.
     pub query: &'a str,
 }
 
@@ -34,9 +32,6 @@ impl Config {
 }
 
 /// What can't be of looking users up.
-///
-/// # Errors
-/// The first, in words.
 pub fn check(config: &Config) -> Result<(), String> {
     let auth = &config.auth;
     let by_database = || config.databases.iter().any(|d| d.query_user.is_some());

@@ -17,9 +17,6 @@ pub enum Verify {
 
 impl ClientTls {
     /// What can't be.
-    ///
-    /// # Errors
-    /// In words.
     pub fn check(&self) -> Result<(), String> {
         self.policy.provider().map_err(|why| format!("tls.{why}"))?;
         match (self.verify, &self.client_ca) {

@@ -43,16 +43,11 @@ impl<'a> DatabaseEntry<'a> {
         self.0.and_then(|d| d.mode).unwrap_or(config.pool.mode)
     }
 
-    /// What clients of this database may be shown by a leader.
-    #[must_use]
-    pub fn read_consistency(self, config: &Config) -> ReadConsistency {
-        self.0.and_then(|d| d.read_consistency).unwrap_or(config.pool.read_consistency)
-    }
-
     /// Whether its writers' pools need a lease.
     #[must_use]
     pub fn is_strict(self, config: &Config) -> bool {
-        self.read_consistency(config) == ReadConsistency::Strict
+        self.0.and_then(|d| d.read_consistency).unwrap_or(config.pool.read_consistency)
+            == ReadConsistency::Strict
     }
 }
 
@@ -165,9 +160,6 @@ impl Config {
 }
 
 /// What can't be of databases and users.
-///
-/// # Errors
-/// The first, in words.
 pub fn check(config: &Config) -> Result<(), String> {
     if !config.read_suffix.is_empty() && config.read_suffix == config.write_suffix {
         return Err("read_suffix and write_suffix are the same: one of them must go".to_string());
@@ -208,7 +200,6 @@ impl Retention {
     }
 }
 
-/// The reserve of one pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reserve {
     /// Connections on top of the pool's size; 0: none.

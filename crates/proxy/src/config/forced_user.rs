@@ -37,9 +37,6 @@ pub fn check_file(config: &Config, file: &File) -> Result<(), String> {
 }
 
 /// What can't be of a database's user.
-///
-/// # Errors
-/// The first, in words.
 pub fn check(config: &Config) -> Result<(), String> {
     match config.databases.iter().find(|d| d.password.is_some() && d.user.is_none()) {
         Some(d) => Err(format!("the database \"{}\" has a password and no user", d.name)),

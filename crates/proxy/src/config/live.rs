@@ -28,7 +28,6 @@ impl Deref for LiveConfig {
 }
 
 impl LiveConfig {
-    /// The first.
     #[must_use]
     pub fn new(config: Config) -> LiveConfig {
         LiveConfig(Cell::new(Box::leak(Box::new(config))))

@@ -5,9 +5,6 @@ use crate::net::cancel_key::PEER_MAX;
 use crate::net::stream;
 
 /// What can't be of a set.
-///
-/// # Errors
-/// The first, in words.
 pub fn check(own: u8, peers: &[Peer]) -> Result<(), String> {
     if own == 0 && !peers.is_empty() {
         return Err(format!(

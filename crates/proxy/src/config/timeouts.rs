@@ -36,7 +36,6 @@ impl Timeouts {
         }
     }
 
-    /// Whether there is none.
     #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Timeouts::default()

@@ -16,7 +16,6 @@ impl UnixSocket {
         u32::from_str_radix(&self.mode, 8).ok().filter(|mode| *mode <= 0o777)
     }
 
-    /// The sockets' paths.
     #[must_use]
     pub fn paths(&self, config: &Config) -> Vec<(PathBuf, Target)> {
         let port_of =
@@ -29,9 +28,6 @@ impl UnixSocket {
     }
 
     /// What can't be.
-    ///
-    /// # Errors
-    /// The first, in words.
     pub fn check(&self, config: &Config) -> Result<(), String> {
         if !self.dir.is_absolute() {
             return Err(format!("unix_socket.dir = \"{}\": it must begin with /", self.dir.display()));

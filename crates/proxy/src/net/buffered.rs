@@ -98,15 +98,11 @@ impl Input {
     /// Holds what is there in as little memory as it takes, for a long wait.
     pub fn park(&mut self) {
         if self.bytes.len() == BUFFER_BYTES && self.end > self.start {
-            let all = self.filled().to_vec();
-            self.give_back();
-            self.end = all.len();
-            self.bytes = all;
+            self.prepend(&[]);
         }
     }
 }
 
-/// One side.
 pub struct BufferedSocket {
     stream: Stream,
     /// What it said.
@@ -123,7 +119,6 @@ pub struct BufferedSocket {
 }
 
 impl BufferedSocket {
-    /// Of a socket.
     #[must_use]
     pub fn new(stream: Stream) -> BufferedSocket {
         BufferedSocket {
@@ -138,13 +133,11 @@ impl BufferedSocket {
         }
     }
 
-    /// The socket.
     #[must_use]
     pub fn stream(&self) -> &Stream {
         &self.stream
     }
 
-    /// The socket and nothing else.
     #[must_use]
     pub fn into_stream(self) -> Stream {
         self.stream
@@ -360,9 +353,6 @@ impl BufferedSocket {
     }
 
     /// Sends bytes and waits until they are with the kernel.
-    ///
-    /// # Errors
-    /// What the socket says.
     pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut said = false;
         std::future::poll_fn(|cx| {

@@ -144,9 +144,6 @@ pub async fn send_cancel(address: &str, pid: u32, secret: &[u8]) -> io::Result<(
 }
 
 /// As `send_cancel`, on a stream that is already connected.
-///
-/// # Errors
-/// What the socket says.
 pub async fn cancel_on(stream: Stream, pid: u32, secret: &[u8]) -> io::Result<()> {
     let mut socket = BufferedSocket::new(stream);
     let mut bytes = Vec::new();

@@ -12,9 +12,6 @@ pub struct Network(IpNet);
 
 impl Network {
     /// Reads `address/bits`, or an address.
-    ///
-    /// # Errors
-    /// What it is not, in words.
     pub fn parse(text: &str) -> Result<Network, String> {
         let bad = || format!("\"{text}\" is no network such as 10.0.0.0/8");
         // Unlike here, the prefix length is mandatory for the parser of `IpNet`.
@@ -30,9 +27,6 @@ impl Network {
     }
 
     /// An address with a mask, as `255.255.0.0`.
-    ///
-    /// # Errors
-    /// What they are not, in words.
     pub fn masked(address: &str, mask: &str) -> Result<Network, String> {
         let bad = || format!("\"{address} {mask}\" is no address with a mask");
         let (address, mask): (IpAddr, IpAddr) =

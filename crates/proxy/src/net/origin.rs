@@ -5,18 +5,15 @@ use std::sync::Arc;
 
 use super::stream::Stream;
 
-/// Where one comes from.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// The client's address and ours; `None` for unix sockets.
     pub addresses: (Option<SocketAddr>, Option<SocketAddr>),
-    /// It comes by unix socket.
     pub is_unix: bool,
     /// The client's address is what a balancer said.
     pub is_told: bool,
     /// It is for physical replication, so for no database.
     pub is_physical: bool,
-    /// It speaks TLS.
     pub is_tls: bool,
     /// Version and cipher; empty in clear.
     pub tls: String,

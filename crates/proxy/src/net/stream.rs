@@ -17,11 +17,9 @@ use super::{certificate, liveness};
 /// The longest path of a unix socket (`sun_path` without its final zero).
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-/// One socket.
 pub enum Stream {
     /// TCP in clear.
     Tcp(TcpStream),
-    /// A unix socket.
     Unix(UnixStream),
     /// TLS that we accepted.
     Accepted(Box<server::TlsStream<TcpStream>>),
@@ -30,9 +28,6 @@ pub enum Stream {
 }
 
 /// Connects to `host:port`, or to the unix socket of a port in a folder: `/run/postgresql:5432`.
-///
-/// # Errors
-/// What the socket says.
 pub async fn dial(address: &str) -> io::Result<Stream> {
     if let Some(path) = unix_path(address) {
         return Ok(Stream::Unix(UnixStream::connect(path).await?));
@@ -44,9 +39,6 @@ pub async fn dial(address: &str) -> io::Result<Stream> {
 
 /// Small messages go at once. Within a host there is no congestion to control: what does least will do, where the
 /// kernel lets us choose (with bbr, say, 1.5 % of a busy proxy's time went there).
-///
-/// # Errors
-/// What the socket says.
 pub fn tune(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     if socket.peer_addr()?.ip().is_loopback() {
@@ -63,9 +55,6 @@ pub fn unix_path(address: &str) -> Option<PathBuf> {
 }
 
 /// Whether an address is `host:port` or `/folder:port`.
-///
-/// # Errors
-/// What is wrong with it, in words.
 pub fn check_address(address: &str) -> Result<(), &'static str> {
     if !address.starts_with('/') {
         return host_config::check_address(address);
@@ -83,7 +72,6 @@ pub fn check_address(address: &str) -> Result<(), &'static str> {
 pub enum DetachedStream {
     /// TCP in clear.
     Tcp(net::TcpStream),
-    /// A unix socket.
     Unix(unix::net::UnixStream),
 }
 
@@ -99,9 +87,6 @@ impl DetachedStream {
     }
 
     /// Puts it into this thread's poll.
-    ///
-    /// # Errors
-    /// What the system says.
     pub fn into_stream(self) -> io::Result<Stream> {
         match self {
             DetachedStream::Tcp(s) => TcpStream::from_std(s).map(Stream::Tcp),
@@ -183,10 +168,9 @@ impl Stream {
     /// Whether its poll has seen nothing that could be read. What TLS has read already is not known: never quiet.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        let readable = |read: io::Result<()>| read.is_ok();
         match self {
-            Stream::Tcp(s) => !readable(s.try_io(Interest::READABLE, || Ok(()))),
-            Stream::Unix(s) => !readable(s.try_io(Interest::READABLE, || Ok(()))),
+            Stream::Tcp(s) => s.try_io(Interest::READABLE, || Ok(())).is_err(),
+            Stream::Unix(s) => s.try_io(Interest::READABLE, || Ok(())).is_err(),
             Stream::Accepted(_) | Stream::Connected(_) => false,
         }
     }

@@ -51,7 +51,6 @@ impl Backoff {
         pause
     }
 
-    /// A login has succeeded.
     pub fn succeeded(&self, address: &str) {
         self.0.borrow_mut().remove(address);
     }

@@ -25,7 +25,6 @@ use crate::server::Refusal;
 /// Connections of a pool that may be moved to another replica per tick.
 pub const MOVES_MAX: usize = 1;
 
-/// One server's.
 #[derive(Debug, Default)]
 pub struct Load {
     in_use: Cell<u32>,
@@ -81,7 +80,8 @@ pub struct Spread {
 }
 
 impl Spread {
-    fn change(&self, address: &str, by: isize) {
+    /// Counts connections as they begin to be opened, and as they go.
+    pub fn change(&self, address: &str, by: isize) {
         let mut counts = lock(&self.counts);
         let n = counts.get(address).copied().unwrap_or(0).saturating_add_signed(by);
         if n == 0 {
@@ -89,16 +89,6 @@ impl Spread {
         } else {
             counts.insert(address.to_string(), n);
         }
-    }
-
-    /// One more, or it is about to be opened.
-    pub fn taken(&self, address: &str) {
-        self.change(address, 1);
-    }
-
-    /// One less.
-    pub fn free(&self, address: &str) {
-        self.change(address, -1);
     }
 
     /// How many lead there.
@@ -124,7 +114,6 @@ pub struct Loads {
 }
 
 impl Loads {
-    /// One server's.
     #[must_use]
     pub fn of(&self, address: &Rc<str>) -> Rc<Load> {
         self.all.borrow_mut().entry(address.clone()).or_default().clone()
@@ -221,7 +210,8 @@ impl Pool {
             if let Some(slot) = slot {
                 self.open(ctx, &to, PoolSlot::of(self, &to, slot));
             }
-            if !self.has_waiters() && !self.close_one_at(&from) {
+            // Dropping an idle connection closes it.
+            if !self.has_waiters() && self.idle.one_at(&from).is_none() {
                 // All are in use: the next that comes back is not kept.
                 self.shed.replace(Some(from));
             }
@@ -264,11 +254,11 @@ mod tests {
     #[test]
     fn threads_move_connections_one_after_the_other() {
         let spread = Spread::default();
-        spread.taken("a");
-        spread.taken("a");
-        spread.taken("b");
-        spread.free("b");
-        spread.free("b");
+        spread.change("a", 1);
+        spread.change("a", 1);
+        spread.change("b", 1);
+        spread.change("b", -1);
+        spread.change("b", -1);
         assert_eq!((spread.count("a"), spread.count("b")), (2, 0));
         let tick = micros(TICK);
         assert!(spread.may_move(tick) && !spread.may_move(tick + 1) && spread.may_move(2 * tick));

@@ -47,7 +47,8 @@ pub struct PoolContext {
     server_id: Cell<u64>,
     /// Server logins in progress.
     logins: Cell<usize>,
-    pumps: Notify,
+    /// Notified by `pump_soon`.
+    pub pumps: Notify,
 }
 
 /// A login that is under way; over when it is dropped.
@@ -135,11 +136,6 @@ impl PoolContext {
         }
     }
 
-    /// Completes after `pump_soon` was called.
-    pub async fn pump_requested(&self) {
-        self.pumps.notified().await;
-    }
-
     /// Connections to servers that are closed as soon as nobody uses them.
     pub fn close_when_free(&self, which: impl Fn(&ServerInfo) -> bool) {
         self.servers().iter().filter(|server| which(server)).for_each(|server| server.close_needed.set(true));
@@ -150,8 +146,7 @@ impl PoolContext {
     fn refuse_late(&self, pool: &Pool) {
         let limit = self.config.hold.timeout;
         if let Some(query) = pool.timeouts.get().query.filter(|query| *query < limit) {
-            let words = QUERY_TIMEOUT;
-            pool.refuse_late(query, &Refusal { ends: true, ..Refusal::for_now("57014", words) });
+            pool.refuse_late(query, &Refusal { ends: true, ..Refusal::for_now("57014", QUERY_TIMEOUT) });
         }
         let why = if pool.paused.get() {
             format!("database \"{}\" was paused by an administrator", pool.key.database)
@@ -197,7 +192,6 @@ impl PoolContext {
         info
     }
 
-    /// All connections to servers.
     #[must_use]
     pub fn servers(&self) -> Vec<Rc<ServerInfo>> {
         self.servers.borrow().iter().filter_map(Weak::upgrade).collect()
@@ -221,7 +215,6 @@ impl PoolContext {
         self.pools.borrow().get(key).cloned()
     }
 
-    /// All pools.
     #[must_use]
     pub fn pools(&self) -> Vec<Rc<Pool>> {
         self.pools.borrow().values().cloned().collect()

@@ -46,7 +46,6 @@ impl Gates {
         lock(&self.paused).insert(database.to_string())
     }
 
-    /// It goes on.
     pub fn resume(&self, database: &str) {
         lock(&self.paused).remove(database);
     }
@@ -57,7 +56,6 @@ impl Gates {
         lock(&self.paused).contains(database)
     }
 
-    /// Whether a database stands still.
     #[must_use]
     pub fn is_paused(&self, database: &str) -> bool {
         self.all_paused() || self.is_paused_itself(database)

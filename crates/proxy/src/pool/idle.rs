@@ -24,19 +24,16 @@ pub struct Idle {
 }
 
 impl Idle {
-    /// None yet.
     #[must_use]
     pub fn new(share: Arc<SharedPool>, thread: usize) -> Idle {
         Idle { servers: RefCell::default(), share, thread }
     }
 
-    /// How many there are.
     #[must_use]
     pub fn count(&self) -> usize {
         self.servers.borrow().len()
     }
 
-    /// One more.
     pub fn push(&self, server: Box<PooledServer>) {
         self.servers.borrow_mut().push(server);
         self.tell();

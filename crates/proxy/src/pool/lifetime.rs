@@ -37,7 +37,7 @@ impl Pool {
     /// Whether a connection was opened before the last change to its database or role.
     #[inline]
     pub(crate) fn is_retired(&self, server: &PooledServer) -> bool {
-        server.slot.shared.as_ref().is_some_and(|slot| slot.generation() != self.share.access.generation())
+        server.slot.shared.as_ref().is_some_and(|slot| slot.generation != self.share.access.generation())
     }
 
     /// Opens one connection if there are fewer than are to be kept: on each tick one, so that no server is stormed.
@@ -45,7 +45,7 @@ impl Pool {
         let too_few = self.share.taken() < self.age.get().least;
         if too_few
             && self.share.clients() > 0
-            && self.logins() == 0
+            && self.opening.get() == 0
             && let Some(ctx) = self.context()
         {
             self.open_one(&ctx);

@@ -15,6 +15,7 @@ use super::Pool;
 use super::access::{Fingerprint, Reading};
 use super::context::PoolContext;
 use super::pooled::PooledServer;
+use crate::server::login::unreachable_at;
 use crate::server::{QueryError, Refusal};
 
 /// How long one of the pool's own queries may take before its connection is closed.
@@ -90,7 +91,7 @@ impl Pool {
     }
 
     fn open_for_check(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
-        if self.share.access.is_requested() && self.logins() == 0 && self.share.taken() < self.most() {
+        if self.share.access.is_requested() && self.opening.get() == 0 && self.share.taken() < self.most() {
             self.open_one(ctx);
         }
     }
@@ -100,7 +101,7 @@ impl Pool {
     pub(super) fn check_on(self: &Rc<Pool>, ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
         let pool = self.clone();
         tokio::task::spawn_local(async move {
-            let generation = server.slot.shared.as_ref().map_or(0, |slot| slot.generation());
+            let generation = server.slot.shared.as_ref().map_or(0, |slot| slot.generation);
             let answer = pool.query_idle(&ctx, &mut server, CATALOGS).await;
             let changed = matches!(&answer, Ok(Some(rows)) if pool.record(generation, &server.address, rows));
             if changed {
@@ -129,9 +130,8 @@ impl Pool {
         server: &mut PooledServer,
     ) -> Result<(), Refusal> {
         let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
-        let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|why| {
-            Refusal::for_now("08006", format!("no connection to the server at {}: {why}", server.address))
-        })?;
+        let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
         if let Some(rows) = rows {
             let role = rows.first().and_then(|row| row.last()?.clone());
             server.backend.default_role = role.filter(|role| role != route::settings::NO_ROLE);
@@ -146,7 +146,7 @@ impl Pool {
         // PostgreSQL keeps existing sessions when logins are disallowed. Their transactions wait for the remaining
         // connections.
         let disallowed = access.denial().is_some() || is_disallowed(refusal);
-        let has_connections = self.share.taken() > self.logins();
+        let has_connections = self.share.taken() > self.opening.get();
         if disallowed && has_connections {
             return access.set_denial(Some(refusal.clone()));
         }

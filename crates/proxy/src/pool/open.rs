@@ -24,7 +24,7 @@ pub async fn open(
     address: Rc<str>,
     slot: PoolSlot,
 ) -> Result<Box<PooledServer>, Refusal> {
-    let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation());
+    let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation);
     let mut server = open_with(ctx, pool, address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, &mut server).await?;
     let ready = async {

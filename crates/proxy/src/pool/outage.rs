@@ -35,7 +35,7 @@ struct Failures {
 /// A login at `address` that began at `begun` has failed.
 pub fn failed(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
     // A server that only refuses one more connection still serves this pool's clients on the others.
-    let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.logins();
+    let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.opening.get();
     if serves || ctx.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
         return;
     }

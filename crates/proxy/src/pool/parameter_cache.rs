@@ -13,7 +13,6 @@ const SETTINGS_MAX: usize = 64;
 /// What a server reports of itself (ParameterStatus).
 pub type Reported = Arc<BTreeMap<String, String>>;
 
-/// Of one pool.
 #[derive(Debug, Default)]
 pub struct ParameterCache(Mutex<BTreeMap<Settings, Reported>>);
 

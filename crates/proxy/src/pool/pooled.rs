@@ -22,7 +22,6 @@ pub struct PooledServer {
     pub used: Instant,
     /// A cancel for it is under way: until that is over nobody else may get it.
     pub cancels: Rc<Cell<u32>>,
-    /// What is told of it.
     pub info: Rc<ServerInfo>,
     /// What its server has to do.
     pub load: Rc<Load>,
@@ -78,7 +77,6 @@ impl PooledServer {
 
 /// A place among the connections of a pool; free again when it is dropped.
 pub struct PoolSlot {
-    /// Whose.
     pub pool: Rc<Pool>,
     address: Rc<str>,
     /// The place that all threads count; nothing once the connection went to another.
@@ -119,7 +117,6 @@ impl Drop for PoolSlot {
     }
 }
 
-/// One connection to a server.
 pub struct ServerInfo {
     /// Its number, from 1 on.
     pub id: u64,
@@ -156,7 +153,6 @@ pub struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// Whose it is.
     #[must_use]
     pub fn key(&self) -> &PoolKey {
         &self.pool.key

@@ -51,15 +51,8 @@ struct Thread {
 #[derive(Debug)]
 pub struct Permit {
     share: Arc<SharedPool>,
-    generation: u64,
-}
-
-impl Permit {
     /// The pool's generation when the login of the connection began.
-    #[must_use]
-    pub fn generation(&self) -> u64 {
-        self.generation
-    }
+    pub generation: u64,
 }
 
 impl Drop for Permit {
@@ -107,12 +100,10 @@ impl SharedPool {
         self.clients.load(Ordering::Relaxed)
     }
 
-    /// A client came in.
     pub fn entered(&self) {
         self.clients.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A client left.
     pub fn left(&self) {
         self.clients.fetch_sub(1, Ordering::Relaxed);
     }

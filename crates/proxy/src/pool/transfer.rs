@@ -87,7 +87,7 @@ impl Pool {
     fn lend(self: &Rc<Pool>, ctx: &Rc<PoolContext>, asks: usize) {
         let mut served = false;
         while !self.has_waiters() {
-            let Some(server) = self.pop_idle() else { break };
+            let Some(server) = self.idle.pop() else { break };
             match self.share.next_elsewhere(ctx.index, || None) {
                 Some(thread) => {
                     self.hand_over(ctx, server, thread);

@@ -11,13 +11,11 @@ use super::pooled::PooledServer;
 use crate::base::control::{Control, Order};
 use crate::server::Refusal;
 
-/// Somebody who waits.
 pub struct Waiter {
     /// What came of it.
     pub got: RefCell<Option<Result<Box<PooledServer>, Refusal>>>,
     /// Nobody waits here any more.
     pub gone: Cell<bool>,
-    /// Since when.
     pub since: Instant,
     /// It was told that it waits.
     pub(crate) told: Cell<bool>,
@@ -68,7 +66,6 @@ impl Waiter {
         })
     }
 
-    /// Something came of it.
     pub fn give(&self, got: Result<Box<PooledServer>, Refusal>) {
         *self.got.borrow_mut() = Some(got);
         self.control.give(Order::Look);

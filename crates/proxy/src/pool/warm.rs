@@ -34,7 +34,6 @@ pub const CHECK_LIMIT: Duration = Duration::from_millis(500);
 /// Between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(5);
 
-/// One pool's.
 #[derive(Default)]
 pub struct Warm {
     kept: RefCell<Servers>,
@@ -51,10 +50,8 @@ impl Warm {
         self.kept.borrow().len() + self.opening.get()
     }
 
-    /// Closes all.
     pub fn close(&self) {
-        let kept = std::mem::take(&mut *self.kept.borrow_mut());
-        drop(kept);
+        drop(self.kept.take());
     }
 
     /// Closes all connections if they belong to a generation before `current`.

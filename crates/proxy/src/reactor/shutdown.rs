@@ -19,20 +19,17 @@ use crate::pool::gates::ShutdownMode;
 const LEAVE_LIMIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// What a reactor needs to shut down.
+#[derive(Default)]
 pub struct Lifecycle {
     /// Notified when the process is to exit; shared by all threads.
     pub stops: Arc<Notify>,
     /// Makes this thread's event loop return after the current jobs.
     pub over: Cell<bool>,
     /// The accept loops; only the first thread has any.
-    listeners: RefCell<Vec<AbortHandle>>,
+    pub(super) listeners: RefCell<Vec<AbortHandle>>,
 }
 
 impl Lifecycle {
-    pub fn new(stops: Arc<Notify>) -> Lifecycle {
-        Lifecycle { stops, over: Cell::new(false), listeners: RefCell::default() }
-    }
-
     /// Registers an accept loop that a shutdown ends.
     pub fn add_listener(&self, task: AbortHandle) {
         self.listeners.borrow_mut().push(task);

@@ -29,7 +29,6 @@ use crate::reload::reload;
 /// How long a drain waits for open transactions.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(30);
 
-/// The installed signal handlers.
 pub struct Signals {
     term: Signal,
     int: Signal,
@@ -102,9 +101,7 @@ async fn drain(reactor: Rc<Reactor>) {
         // Repeated for clients that were still logging in.
         if told.is_none_or(|told: Instant| told.elapsed() >= TICK) {
             told = Some(Instant::now());
-            threads.post_all(|reactor| {
-                reactor.frontend.order(Order::Leave, |_| true);
-            });
+            threads.post_all(|reactor| reactor.frontend.order(Order::Leave, |_| true));
         }
         if timeout_at(limit, changed).await.is_err() {
             break;

@@ -6,7 +6,6 @@ use wire::scram::client::Credential;
 /// What the proxy can log in to a server with, as one of its clients.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ServerCredential {
-    /// A password.
     Password(Vec<u8>),
     /// What a client's proof by SCRAM has shown.
     Keys(Keys),

@@ -168,9 +168,7 @@ async fn authenticate(
             return Err(no_secret(address));
         }
     }
-    let mut message = Vec::new();
-    front::password(&mut message, &bytes);
-    socket.write_all(&message).await.map_err(broken)
+    say_password(socket, &bytes).await.map_err(broken)
 }
 
 fn no_secret(address: &str) -> Refusal {

@@ -18,7 +18,6 @@ use route::lease::Lease;
 use crate::base::control::{Control, Order};
 use crate::base::stats::count;
 
-/// One thread's.
 #[derive(Debug, Default)]
 pub struct LeaseGate {
     lease: Cell<Lease>,

@@ -12,18 +12,11 @@ use tokio::sync::watch;
 use crate::base::lock;
 
 /// What was asked for and given.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Leases {
     holder: Mutex<Holder>,
     held: watch::Sender<Lease>,
     wanted: watch::Sender<bool>,
-}
-
-impl Default for Leases {
-    fn default() -> Leases {
-        let (held, wanted) = (watch::Sender::new(Lease::default()), watch::Sender::new(false));
-        Leases { holder: Mutex::default(), held, wanted }
-    }
 }
 
 impl Leases {

@@ -23,7 +23,6 @@ use crate::config::target::Target;
 /// What a pool wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteRequest {
-    /// What for.
     pub target: Target,
     /// It puts up with data that are so old, in milliseconds.
     pub lag_ms_max: u64,
@@ -63,13 +62,11 @@ pub enum Location {
 /// Who may be read from with one limit of lag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readers {
-    /// Replicas.
     pub replicas: Vec<Rc<str>>,
     /// The same with the leader, where that takes new work.
     pub any: Vec<Rc<str>>,
 }
 
-/// Where the servers are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routing {
     /// The highest term heard of; 0 for servers that no cluster manages.

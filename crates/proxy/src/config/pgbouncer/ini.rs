@@ -5,6 +5,8 @@ use std::path::Path;
 
 use host_config::ConfigError as FileError;
 
+use crate::config::auth::unquote;
+
 /// The deepest nesting of `%include`, as in PgBouncer.
 pub const INCLUDES_MAX: usize = 10;
 /// The most files that are read for one configuration.
@@ -163,22 +165,6 @@ fn pair(line: &str) -> Option<(String, String)> {
     };
     let value = rest.trim_start().strip_prefix('=')?;
     (!key.is_empty()).then(|| (key, value.trim().to_string()))
-}
-
-/// What stands before the closing quote, and what behind it. Two quotes are one.
-fn unquote(quoted: &str, quote: char) -> Option<(String, &str)> {
-    let mut word = String::new();
-    let mut chars = quoted.chars();
-    loop {
-        match chars.next()? {
-            c if c == quote && chars.as_str().starts_with(quote) => {
-                chars.next();
-                word.push(quote);
-            }
-            c if c == quote => return Some((word, chars.as_str())),
-            c => word.push(c),
-        }
-    }
 }
 
 /// Keys and values of a connection string: `host=db dbname='my shop'`.

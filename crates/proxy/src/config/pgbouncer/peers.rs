@@ -7,7 +7,6 @@ use super::database::address;
 use super::ini::{File, connection};
 use crate::net::cancel_key::PEER_MAX;
 
-/// Translates it.
 pub fn translate(file: &File, draft: &mut Draft) {
     let own = draft.table.get("peer_id").and_then(Value::as_integer).unwrap_or(0);
     let none = own == 0;

@@ -63,7 +63,6 @@ const IDLE: [(&str, &str, &str); 40] = [
 const IDLE_FAMILIES: [(&str, &str); 2] =
     [("dns_", "the system's resolver is asked"), ("tcp_", "sockets are kept alive in a way of their own")];
 
-/// Translates the section.
 pub fn translate(file: &File, draft: &mut Draft) {
     let mut values = BTreeMap::new();
     for entry in file.of("pgbouncer") {
