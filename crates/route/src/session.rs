@@ -46,7 +46,7 @@ use wire::back::{Diagnostic, Transaction};
 
 use crate::backend::Backend;
 use crate::expect::{Ends, Expect, Owed, Requester};
-use crate::pin::{Pin, Pins};
+use crate::pin::Pins;
 use crate::plan::Out;
 use crate::settings::Settings;
 
@@ -202,11 +202,6 @@ impl Session {
     #[must_use]
     pub fn pins(&self) -> Pins {
         self.pins
-    }
-
-    /// It keeps its server from now on.
-    pub fn pin(&mut self, pin: Pin) {
-        self.pins.add(pin);
     }
 
     /// What it has done so far.

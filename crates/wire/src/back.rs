@@ -55,12 +55,6 @@ pub const READY: u8 = b'Z';
 /// Names and types of columns.
 pub const ROW_DESCRIPTION: u8 = b'T';
 
-/// Whether a server may say this to one who has logged in.
-#[must_use]
-pub fn is_known(tag: u8) -> bool {
-    b"R23CWdcGHDIEVnNAtS1sZT".contains(&tag)
-}
-
 /// State of the transaction, as ReadyForQuery says it. Nothing else is the truth about it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Transaction {
@@ -108,8 +102,6 @@ pub enum Severity {
     Error,
     /// The connection ends.
     Fatal,
-    /// It went on.
-    Warning,
     /// It is only said.
     Notice,
 }
@@ -119,7 +111,6 @@ impl Severity {
         match self {
             Severity::Error => b"ERROR",
             Severity::Fatal => b"FATAL",
-            Severity::Warning => b"WARNING",
             Severity::Notice => b"NOTICE",
         }
     }
@@ -169,7 +160,7 @@ impl<'a> Diagnostic<'a> {
     pub fn put(self, out: &mut Vec<u8>) {
         let tag = match self.severity {
             Severity::Error | Severity::Fatal => ERROR,
-            Severity::Warning | Severity::Notice => NOTICE,
+            Severity::Notice => NOTICE,
         };
         put::message(out, tag, |out| {
             let word = self.severity.word();

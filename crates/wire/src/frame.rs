@@ -3,8 +3,6 @@
 //! A proxy hops from header to header and lets the bodies pass. A length is a
 //! claim of whoever sent it: it is kept as a u64, checked, and never allocates.
 
-use core::fmt;
-
 /// Type and length.
 pub const HEADER_BYTES: usize = 5;
 /// What PostgreSQL itself takes at most for one message
@@ -27,12 +25,6 @@ pub struct BadLength {
     pub tag: u8,
     /// The length it claims.
     pub length: u32,
-}
-
-impl fmt::Display for BadLength {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid message length {} of a message of type {}", self.length, self.tag)
-    }
 }
 
 impl Header {

@@ -299,7 +299,7 @@ async fn reconnect(reactor: &Reactor, database: Option<&str>) -> Result<(), Refu
     let here = move |reactor: &Rc<Reactor>| {
         let name = name.as_deref();
         let servers = reactor.pooler.servers().into_iter();
-        let ours = servers.filter(|s| name.is_none_or(|name| s.key().database == name));
+        let ours = servers.filter(|s| name.is_none_or(|name| s.pool.key.database == name));
         ours.for_each(|s| s.close_needed.set(true));
         pools(reactor, name).iter().for_each(|pool| pool.close_idle());
     };
@@ -316,7 +316,7 @@ async fn wait_close(
     let name = database.map(str::to_string);
     let closed = move |reactor: &Rc<Reactor>| {
         let old = |s: &Rc<ServerInfo>| {
-            s.close_needed.get() && name.as_ref().is_none_or(|name| s.key().database == *name)
+            s.close_needed.get() && name.as_ref().is_none_or(|name| s.pool.key.database == *name)
         };
         !reactor.pooler.servers().iter().any(old)
     };

@@ -111,8 +111,8 @@ fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
     };
     vec![
         "S".into(),
-        info.key().user.clone().into(),
-        info.key().database.clone().into(),
+        info.pool.key.user.clone().into(),
+        info.pool.key.database.clone().into(),
         word(info.replication.get()).into(),
         info.state().into(),
         remote.into(),
@@ -131,7 +131,7 @@ fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
         client.map_or(String::new(), |c| c.info.application_name.clone()).into(),
         info.prepared.get().into(),
         info.id.into(),
-        info.key().target.name().into(),
+        info.pool.key.target.name().into(),
         client.map_or(String::new(), |c| pin_words(c.info.pins.get())).into(),
         role.into(),
     ]

@@ -85,7 +85,7 @@ fn here(reactor: &Reactor) -> BTreeMap<PoolKey, Tally> {
         tally.waiting += usize::from(entry.info.waits.get().is_some());
     }
     for server in reactor.pooler.servers() {
-        let Some(tally) = all.get_mut(server.key()) else { continue };
+        let Some(tally) = all.get_mut(&server.pool.key) else { continue };
         let place = match (server.client.get(), server.cancels.get()) {
             (0, 0) if server.warm.get() => &mut tally.warm,
             (0, 0) => &mut tally.idle,
@@ -94,7 +94,7 @@ fn here(reactor: &Reactor) -> BTreeMap<PoolKey, Tally> {
             (_, _) => &mut tally.active_cancel,
         };
         *place += 1;
-        tally.reads += usize::from(server.key().target != Target::Primary);
+        tally.reads += usize::from(server.pool.key.target != Target::Primary);
     }
     all
 }

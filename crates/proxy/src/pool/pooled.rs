@@ -8,10 +8,10 @@ use std::time::{Instant, SystemTime};
 
 use wire::start::Replication;
 
+use super::Pool;
 use super::balance::{Load, LoadGuard};
 use super::context::PoolContext;
 use super::shared::Permit;
-use super::{Pool, PoolKey};
 use crate::base::stats::Count;
 use crate::server::Connection;
 
@@ -153,11 +153,6 @@ pub struct ServerInfo {
 }
 
 impl ServerInfo {
-    #[must_use]
-    pub fn key(&self) -> &PoolKey {
-        &self.pool.key
-    }
-
     /// What it does: the words of PgBouncer's SHOW SERVERS.
     #[must_use]
     pub fn state(&self) -> &'static str {

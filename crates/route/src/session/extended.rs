@@ -12,9 +12,8 @@ use alloc::vec::Vec;
 use wire::back::{self, Diagnostic, Transaction};
 use wire::front::{self, BindNames, Object, Parse};
 
-use super::Session;
 use super::message::{Context, Message, Next, Step, dropped, passed};
-use super::sql_prepared;
+use super::{Session, sql_prepared};
 use crate::expect::{Ends, Expect, Requester, Undo};
 use crate::pin::Pin;
 use crate::plan::Out;
