@@ -8,10 +8,10 @@ use std::time::{Instant, SystemTime};
 
 use wire::start::Replication;
 
+use super::Pool;
 use super::balance::{Load, LoadGuard};
 use super::context::PoolContext;
 use super::shared::Permit;
-use super::{Pool, PoolKey};
 use crate::base::stats::Count;
 use crate::server::Connection;
 
@@ -22,7 +22,6 @@ pub struct PooledServer {
     pub used: Instant,
     /// A cancel for it is under way: until that is over nobody else may get it.
     pub cancels: Rc<Cell<u32>>,
-    /// What is told of it.
     pub info: Rc<ServerInfo>,
     /// What its server has to do.
     pub load: Rc<Load>,
@@ -78,7 +77,6 @@ impl PooledServer {
 
 /// A place among the connections of a pool; free again when it is dropped.
 pub struct PoolSlot {
-    /// Whose.
     pub pool: Rc<Pool>,
     address: Rc<str>,
     /// The place that all threads count; nothing once the connection went to another.
@@ -119,7 +117,6 @@ impl Drop for PoolSlot {
     }
 }
 
-/// One connection to a server.
 pub struct ServerInfo {
     /// Its number, from 1 on.
     pub id: u64,
@@ -156,12 +153,6 @@ pub struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// Whose it is.
-    #[must_use]
-    pub fn key(&self) -> &PoolKey {
-        &self.pool.key
-    }
-
     /// What it does: the words of PgBouncer's SHOW SERVERS.
     #[must_use]
     pub fn state(&self) -> &'static str {
