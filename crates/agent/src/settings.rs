@@ -34,8 +34,8 @@ pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<Shared>, store: St
         let Some(pid) = server.map(|s| s.postmaster_pid).filter(|pid| *pid > 0) else { continue };
         // Some settings are forced on a standby only, so a promotion changes the files too.
         let primary = server.is_some_and(|s| s.state == ServerState::Primary);
-        let now = (local.config(), snapshot.state.reloads, pid, primary);
-        if !snapshot.state.exists() || done.as_ref() == Some(&now) && !local.owes_access() {
+        let now = (local.pg.config(), snapshot.state.reloads, pid, primary);
+        if !snapshot.state.exists() || done.as_ref() == Some(&now) && !local.settings.owes_access() {
             if agreed.borrow().revision == snapshot.state.revision {
                 tokio::select! {
                     () = shared.periodic.rest(LOOK_AT_REST) => rested = true,
@@ -45,7 +45,7 @@ pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<Shared>, store: St
             continue;
         }
         let reloads = done.as_ref().is_some_and(|(_, reloads, ..)| *reloads != now.1);
-        match local.keep_configured(reloads).await {
+        match local.settings.keep_configured(reloads).await {
             Ok(()) => (done, said) = (Some(now), String::new()),
             Err(Error::NotReady(_)) => {}
             Err(why) if why.to_string() == said => {}

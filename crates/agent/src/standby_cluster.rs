@@ -104,16 +104,16 @@ impl StandbyCluster {
             StandbyCall::Look(source, password) => {
                 let (name, password) =
                     (format!("trial-{:x}", random_number()), Password::new(&password).map_err(text)?);
-                let access = local.access(&name, &source, &password).map_err(text)?;
+                let access = local.sources.access(&name, &source, &password).map_err(text)?;
                 let look = look_everywhere(local, &access, &source).await;
                 access.discard();
                 Ok(json!(look))
             }
             StandbyCall::Role { role, verifier, renew } => {
-                let made = local.make_link_role(&role, &verifier, renew).await.map_err(text)?;
+                let made = local.roles.make_link_role(&role, &verifier, renew).await.map_err(text)?;
                 // Or a failover could take the role back after the link was given out.
                 for active in state.rules.iter().filter(|_| made) {
-                    local.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
+                    local.sync.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
                 }
                 Ok(json!(made))
             }
@@ -141,7 +141,7 @@ impl StandbyCluster {
             let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
             if agreed.borrow().standby().is_none() {
                 // Its hosts may join this cluster one day.
-                self.local.set_access(None);
+                self.local.sources.set_access(None);
             }
         }
     }
@@ -169,7 +169,7 @@ async fn look_in_stage(local: &Arc<LocalServer>, follows: &Follows, proxy: Optio
     if follows.stage == Stage::Following {
         return look_again(local, &follows.source, proxy).await;
     }
-    while !local.has_withdrawn().await.unwrap_or(false) {
+    while !local.settings.has_withdrawn().await.unwrap_or(false) {
         tokio::time::sleep(WITHDRAWN).await;
     }
     // Only servers confirm a demotion, and proxies without a leader would keep us waiting.
@@ -178,7 +178,8 @@ async fn look_in_stage(local: &Arc<LocalServer>, follows: &Follows, proxy: Optio
 
 /// A proxy that answered `before` is kept: the stream moves with it.
 async fn look_again(local: &Arc<LocalServer>, source: &Source, before: Option<String>) -> SourceProbe {
-    let access = local.access("source-look", source, &password(local, source)?).map_err(|e| e.to_string())?;
+    let access =
+        local.sources.access("source-look", source, &password(local, source)?).map_err(|e| e.to_string())?;
     if let Some(proxy) = before.filter(|address| source.proxies.contains(address))
         && let Ok(sight) = look_at(local, &access, source.sysid, &proxy).await
     {
@@ -205,7 +206,7 @@ async fn look_everywhere(local: &Arc<LocalServer>, access: &Access, source: &Sou
 }
 
 pub(crate) async fn look_at(local: &LocalServer, access: &Access, sysid: u64, address: &str) -> SourceProbe {
-    match local.sight(access, address).await {
+    match local.sources.sight(access, address).await {
         Ok(sight) if sight.sysid == sysid => Ok(sight),
         Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),
         Err(postgres::Error::ProgramFailed { why, .. }) => {

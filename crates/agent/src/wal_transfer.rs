@@ -126,7 +126,7 @@ pub async fn fetch(
             _ => return Err(unasked()),
         }
     }
-    local.put_in_place(stage, lineage, range.to).await
+    local.lifecycle.put_in_place(stage, lineage, range.to).await
 }
 
 async fn ask(

@@ -1,10 +1,10 @@
 //! Runs a PostgreSQL server on this host: starts, promotes, re-clones, configures and probes it.
 //!
-//! This crate acts and reports; it does not decide. The agent calls a method of [`LocalServer`] for each
+//! This crate acts and reports; it does not decide. The agent calls a part of [`LocalServer`] for each
 //! action that the failover logic chooses, and feeds each [`Probe`] back to that logic. A [`Site`] says where
 //! the server's files ([`NodeDir`]), [`Programs`], passwords ([`Keyring`]) and guard are.
 //!
-//! `LocalServer` forwards to parts that each own their state and locks. A layer uses only those below it:
+//! Each part owns its state and locks. A layer uses only those below it:
 //!
 //! | Layer | Job |
 //! |---|---|
@@ -40,21 +40,25 @@ pub mod sql;
 pub mod version;
 pub mod witness;
 
-pub use archive::{Archived, PausedArchiver};
+pub use archive::{Archived, Archiver, PausedArchiver};
 pub use config::replica::{Method, ReplicaMethods};
 pub use error::{Error, Result};
-pub use instance::Site;
+pub use instance::{Failures, Instance, Site, WalScanner};
 pub use layout::NodeDir;
-pub use lifecycle::PromoteOrder;
-pub use observe::probe::Probe;
+pub use lifecycle::{Follower, Lifecycle, PromoteOrder, Promoter};
+pub use observe::probe::{Probe, Prober};
 pub use observe::{diagnostics, stats, unlogged};
 pub use os::RunAs;
 pub use programs::Programs;
-pub use rebuild::CopyOrder;
-pub use replication::slot_copies::LogicalSlot;
+pub use rebuild::{CopyOrder, Rebuilder};
+pub use replication::failover_slots::FailoverSlots;
+pub use replication::pacing::Pacer;
+pub use replication::slot_copies::{LogicalSlot, SlotCopies};
 pub use replication::slots::SlotNeed;
-pub use replication::source::{Access, split_address};
+pub use replication::source::{Access, Sources, split_address};
+pub use replication::sync_standbys::SyncStandbys;
 pub use secrets::{Keyring, Secrets};
 pub use server::LocalServer;
-pub use settings::roles::Superuser;
+pub use settings::Settings;
+pub use settings::roles::{Roles, Superuser};
 pub use settings::validate::{Validation, Waits};

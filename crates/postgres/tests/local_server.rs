@@ -38,7 +38,7 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     wanted.insert("n2_1".parse().unwrap(), Lsn::ZERO);
     wanted.insert("n3_1".parse().unwrap(), Lsn::ZERO);
     local.keep_slots(&wanted).await.unwrap();
-    let probe = local.probe().await;
+    let probe = local.prober.probe().await;
     assert!(probe.server.state == ServerState::Primary && probe.server.sysid != 0, "{probe:?}");
     assert_eq!(slots(&server), "tanist_n2_1 tanist_n3_1");
     wait_until("an idle server", || ours(&server).iter().all(|l| l.ends_with("idle no snapshot")));
@@ -47,7 +47,7 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     wanted.remove(&"n3_1".parse().unwrap());
     for _ in 0..20 {
         local.keep_slots(&wanted).await.unwrap();
-        assert_eq!(local.probe().await.server.state, ServerState::Primary);
+        assert_eq!(local.prober.probe().await.server.state, ServerState::Primary);
     }
     assert_eq!(slots(&server), "tanist_n2_1");
     wait_until("the same two", || ours(&server) == first);
@@ -57,14 +57,14 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     assert!(local.keep_slots(&wanted).await.is_err());
     server.start_standby(None);
     local.keep_slots(&wanted).await.unwrap();
-    let probe = local.probe().await;
+    let probe = local.prober.probe().await;
     assert_eq!((probe.server.state, probe.server.trouble.clone()), (ServerState::Standby, None), "{probe:?}");
     assert_eq!(probe.server.end, server.replayed());
     // A promotion neither ends them nor waits for them.
     let before = ours(&server);
     assert_eq!(before.len(), 2);
     server.promote();
-    let probe = local.probe().await;
+    let probe = local.prober.probe().await;
     assert_eq!(probe.server.state, ServerState::Primary);
     assert_eq!(probe.leading.unwrap().end, probe.server.end);
     local.keep_slots(&wanted).await.unwrap();
@@ -101,18 +101,18 @@ async fn a_lost_signal_about_overrides_is_sent_again() {
     server.start();
     let local = attach(dir.path(), &server).await;
     // An agent before this one may have died between the file and the signal.
-    assert!(local.take_back_overrides().await.unwrap());
-    assert!(!local.take_back_overrides().await.unwrap());
+    assert!(local.settings.take_back_overrides().await.unwrap());
+    assert!(!local.settings.take_back_overrides().await.unwrap());
     server.sql("alter system set synchronous_standby_names = 'x'");
     server.sql("select pg_reload_conf()");
     let names = || server.sql("show synchronous_standby_names");
     wait_until("the override", || names() == "x");
-    local.take_back_overrides().await.unwrap_err();
+    local.settings.take_back_overrides().await.unwrap_err();
     assert!(!server.pgdata_text("postgresql.auto.conf").contains("synchronous_standby_names"));
     assert_eq!(names(), "x", "on disk only");
-    assert!(local.take_back_overrides().await.unwrap());
+    assert!(local.settings.take_back_overrides().await.unwrap());
     wait_until("the reload", || names().is_empty());
-    assert!(!local.take_back_overrides().await.unwrap());
+    assert!(!local.settings.take_back_overrides().await.unwrap());
 }
 
 /// Ends what a guard has started.
@@ -149,9 +149,9 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     }
     wait_until("it to follow them", || server.log().contains("new target timeline is 3"));
     let order = PromoteOrder { timeline: Timeline(6), rule: SyncRule::leader_only() };
-    local.promote(order, |_| async { Ok(()) }).await.unwrap();
+    local.promoter.promote(order, |_| async { Ok(()) }).await.unwrap();
     let pasts = history::lineage(&pg_wal, Timeline(6)).unwrap();
     assert!(!pasts.contains(Timeline(2)) && !pasts.contains(Timeline(3)), "{pasts:?}");
-    let probe = local.probe().await.server;
+    let probe = local.prober.probe().await.server;
     assert_eq!((probe.state, probe.lineage.timeline), (ServerState::Primary, Timeline(6)));
 }

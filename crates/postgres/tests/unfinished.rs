@@ -156,7 +156,7 @@ async fn it_comes_to(leader: &Server, name: &str, dir: &Path, message: Lsn) {
     wait_until("replay", || follower.replayed() >= flushed);
     assert_eq!(follower.sql("select count(*) from t where v = 'of the next term'"), "1");
     fs::remove_file(follower.dir.join("guard.sock")).unwrap();
-    let probe = attach(&follower.dir, &follower).await.probe().await;
+    let probe = attach(&follower.dir, &follower).await.prober.probe().await;
     assert_eq!(probe.server.streaming, Some(Term(7)), "{probe:?}");
     assert!(probe.server.end >= flushed && probe.wal_silent_ms.is_some(), "{probe:?}");
 }
@@ -171,7 +171,7 @@ async fn gets_nothing(follower: &Server, local: &LocalServer, whole: Lsn) {
     let mut called_streaming = 0;
     for _ in 0..40 {
         called_streaming += usize::from(follower.sql(row) == "streaming");
-        let probe = local.probe().await;
+        let probe = local.prober.probe().await;
         assert_eq!((probe.server.streaming, probe.wal_silent_ms), (None, None), "{probe:?}");
         // And what it holds is what its old leader wrote, no matter what it asks for.
         assert_eq!((probe.server.end, probe.server.lineage.timeline), (whole, Timeline(1)), "{probe:?}");
@@ -193,7 +193,7 @@ async fn a_record_that_goes_on_in_a_later_segment_is_cut_off_before_another_lead
     let whole = fs::read(&own).unwrap();
     let local = attach_stopped(dir.path(), &server).await;
     // The log is looked at first, and then the address is none.
-    let follow = async |term| assert!(local.follow(Term(term), "nowhere").await.is_err());
+    let follow = async |term| assert!(local.follower.follow(Term(term), "nowhere").await.is_err());
 
     let upstream = pgdata.join("tanist.upstream.conf");
     let of_term_7 = "primary_conninfo = 'passfile=''/n1/secrets/repl-t7.pass'''\n";

@@ -42,7 +42,7 @@ pub(crate) fn means(config: &Replica) -> ReplicaMethods {
 pub(crate) async fn keep_position(local: Arc<LocalServer>, shared: Arc<Shared>, me: NodeId) {
     loop {
         shared.periodic.rest(Duration::ZERO).await;
-        local.refresh_archive_gaps();
+        local.archiver.refresh_archive_gaps();
         if let Err(why) = update_position(&local, &shared.snapshot(), &me).await {
             tracing::debug!(%why, "the archived position was not updated");
         }
@@ -58,9 +58,9 @@ async fn update_position(local: &LocalServer, snapshot: &Snapshot, me: &NodeId) 
     if server.state != ServerState::Primary || !(leading.checkpointed || leading.archived.is_some()) {
         Ok(())
     } else if leader == Some(me) {
-        local.track_archiving(timeline, server.end).await
+        local.archiver.track_archiving(timeline, server.end).await
     } else {
-        local.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
+        local.archiver.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
     }
 }
 
@@ -83,7 +83,7 @@ impl ActionContext {
             return;
         }
         let tell = |progress| self.tell(Event::Progress(Some(progress)));
-        if let Err(why) = self.local.catch_up(term, order, tell).await {
+        if let Err(why) = self.local.rebuilder.catch_up(term, order, tell).await {
             tracing::warn!(%why, "the standby could not catch up from the WAL archive");
         }
     }
@@ -94,19 +94,19 @@ impl ActionContext {
         let state = self.view.state();
         let Some(timeline) = state.election().map(|e| e.tli) else { return Ok(()) };
         let mut unarchived = None;
-        if self.local.archives_as_primary().await? {
+        if self.local.archiver.archives_as_primary().await? {
             match self.inherit_archiving(timeline).await {
                 Ok(known) => unarchived = known,
-                Err(why) => self.local.note_unknown_gap(timeline, &why),
+                Err(why) => self.local.archiver.note_unknown_gap(timeline, &why),
             }
         } else {
-            self.local.follow_archiving(None).await?;
+            self.local.archiver.follow_archiving(None).await?;
         }
         let (local, replica, mut agreed) = (self.local.clone(), self.replica.clone(), self.store.watch());
         self.runtime.spawn(async move {
             tokio::select! {
                 _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}
-                closed = local.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
+                closed = local.archiver.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
                     tracing::warn!(%why, "whether the WAL archive has all from before the promotion is not known");
                 },
             }
@@ -130,7 +130,7 @@ impl ActionContext {
             }
         }
         let mut reported: Vec<Archived> = asked.join_all().await.into_iter().flatten().collect();
-        reported.extend(self.local.archived().await);
-        self.local.inherit_archiving(timeline, &reported).await
+        reported.extend(self.local.archiver.archived().await);
+        self.local.archiver.inherit_archiving(timeline, &reported).await
     }
 }

@@ -71,9 +71,9 @@ impl Executor {
                 Ok(_) => tracing::info!(?action, "done"),
                 Err(why) => tracing::warn!(?action, %why, "failed"),
             }
-            context.local.note_action(outcome.as_ref().err());
+            context.local.failures.note_action(outcome.as_ref().err());
             if failover::retry::is_rebuild(&action) {
-                context.local.note_rebuild(outcome.as_ref().err());
+                context.local.failures.note_rebuild(outcome.as_ref().err());
             }
             let setback =
                 |e: PostgresError| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
@@ -92,7 +92,7 @@ impl ActionContext {
                     let probe = self.view.name_upstream(probe);
                     self.tell(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new)));
                 };
-                self.local.probe_in_order(deliver).await;
+                self.local.prober.probe_in_order(deliver).await;
             }
         }
         self.tell(Event::Done(Box::new(action), outcome));
@@ -103,15 +103,15 @@ impl ActionContext {
             return self.perform_on_wal(wal, action).await;
         }
         match action {
-            Action::Initdb => self.local.initdb().await?,
+            Action::Initdb => self.local.rebuilder.initdb().await?,
             Action::StartCut => {
                 self.lower_limits().await;
-                self.local.start_cut().await?;
+                self.local.lifecycle.start_cut().await?;
             }
             Action::Fence { term } => self.fence(*term).await?,
             Action::Recruit { term } => return self.recruit(*term).await.map(Outcome::Recruited),
             Action::HandOver { term } => self.hand_over(*term).await?,
-            Action::Prepare { .. } => self.local.prepare(|p| self.tell(Event::Progress(Some(p)))).await?,
+            Action::Prepare { .. } => self.local.pg.prepare(|p| self.tell(Event::Progress(Some(p)))).await?,
             Action::FastForward { term, holder, timeline, from, to } => {
                 let (holder, timeline) = (holder.clone(), *timeline);
                 let range = WalRange { holder, timeline, from: *from, to: *to };
@@ -121,12 +121,12 @@ impl ActionContext {
             Action::Barrier { rule, .. } => return self.barrier(rule).await.map(Outcome::Proven),
             Action::ChangeRule { term, from, to, sub } => {
                 self.persist(|v| v.last_rule_seen = Some((*term, *sub, to.clone())))?;
-                return self.local.change_rule(from, to).await.map(Outcome::Proven);
+                return self.local.sync.change_rule(from, to).await.map(Outcome::Proven);
             }
             Action::Follow { term, leader, afresh } => {
                 if *afresh {
                     tracing::warn!("the server gets no WAL of {leader} and is restarted");
-                    self.local.stop_and_cut_off().await?;
+                    self.local.lifecycle.stop_and_cut_off().await?;
                 }
                 self.follow(*term, leader).await?;
             }
@@ -138,7 +138,7 @@ impl ActionContext {
                     &self.view.me(),
                 )
                 .await;
-                self.local.stop_that(*pid, |p| self.tell(Event::Progress(Some(p)))).await?;
+                self.local.lifecycle.stop_that(*pid, |p| self.tell(Event::Progress(Some(p)))).await?;
                 self.follow(*term, leader).await?;
             }
             Action::Rewind { leader, .. } => self.rebuild(leader, Rebuild::Rewind).await?,
@@ -146,14 +146,14 @@ impl ActionContext {
             Action::Track { term, address, deed } => self.track(*term, address, *deed).await?,
             Action::Checkpoint { .. } => {
                 // Here, not with the promotion: clients wait for that, and a new agent does this again.
-                self.local.start_as_standby_next()?;
+                self.local.lifecycle.start_as_standby_next()?;
                 // Whoever clones from us waits for the checkpoint, and needs role and slot.
-                self.local.ensure_roles().await?;
+                self.local.roles.ensure_roles().await?;
                 self.local.keep_slots(&self.view.slots()).await?;
                 self.close_archive_gaps().await?;
-                self.local.checkpoint().await?;
+                self.local.pg.checkpoint().await?;
             }
-            Action::Stop => self.local.stop().await?,
+            Action::Stop => self.local.lifecycle.stop().await?,
         }
         Ok(Outcome::Done)
     }
@@ -165,7 +165,7 @@ impl ActionContext {
         if !elected {
             return;
         }
-        if let Err(why) = self.local.lower_limits().await {
+        if let Err(why) = self.local.lifecycle.lower_limits().await {
             tracing::warn!(%why, "limits stay as high as they were");
         }
     }
@@ -173,17 +173,17 @@ impl ActionContext {
     /// Where nobody acknowledges it for long, somebody may have changed our roles' passwords: no standby could log in
     /// then, and no term would ever open.
     async fn barrier(&self, rule: &SyncRule) -> Result<Lsn, PostgresError> {
-        let mut proving = pin!(self.local.barrier(rule, BARRIER_LIMIT));
+        let mut proving = pin!(self.local.sync.barrier(rule, BARRIER_LIMIT));
         if let Ok(proven) = timeout(ROLES_AFTER, &mut proving).await {
             return proven;
         }
         // Beside the proof, which may come any moment and is not kept waiting by a slow disk.
         let repair = async {
             // The term may not open for long, and this host may lose its power meanwhile.
-            if let Err(why) = self.local.start_as_standby_next() {
+            if let Err(why) = self.local.lifecycle.start_as_standby_next() {
                 tracing::warn!(%why, "a start by hand would open this server");
             }
-            if let Err(why) = self.local.ensure_roles().await {
+            if let Err(why) = self.local.roles.ensure_roles().await {
                 tracing::warn!(%why, "our roles could not be put right");
             }
             std::future::pending().await
@@ -197,7 +197,7 @@ impl ActionContext {
     /// C-4: the tree is dead and that is on disk before anybody hears of it.
     /// Where the log ends is read when the next term recruits us.
     async fn fence(&self, term: Term) -> Result<(), PostgresError> {
-        self.local.kill_tree().await?;
+        self.local.lifecycle.kill_tree().await?;
         self.vips.wait_until_gone().await;
         self.persist(|v| {
             v.resigned = v.resigned.max(term);
@@ -211,17 +211,17 @@ impl ActionContext {
         let durable_state = self.durable_state.clone();
         let promise =
             tokio::task::spawn_blocking(move || durable_state.persist(|v| v.promise = v.promise.max(term)));
-        let cut = self.local.cut().await;
+        let cut = self.local.follower.cut().await;
         let promised = promise.await.map_err(|_| called_off("the promise was interrupted"))?;
         promised.map_err(|e| called_off(&e.to_string()))?;
         cut?;
-        let read = self.local.wal_end().await;
+        let read = self.local.scanner.wal_end().await;
         let (position, lineage, replay) = match read {
             Ok(end) => (self.view.position_of(&end), end.lineage, end.replay),
             Err(why) => {
                 // It blocks, but discovers nothing (C-3).
                 tracing::warn!(%why, "the end of the WAL can't be told");
-                (None, self.local.lineage(), cluster::Lsn::ZERO)
+                (None, self.local.pg.lineage(), cluster::Lsn::ZERO)
             }
         };
         Ok(Recruited { term, position, lineage, replay })
@@ -230,10 +230,10 @@ impl ActionContext {
     /// (a) 5: gets the WAL that we lack and reports again. Our receiver is off since we
     /// were recruited; only whole records are taken.
     async fn fast_forward(&self, term: Term, range: &WalRange) -> Result<Recruited, PostgresError> {
-        self.local.cut().await?;
+        self.local.follower.cut().await?;
         let state = self.view.state();
         let holder = state.member(&range.holder).ok_or_else(|| called_off("the holder is no member"))?;
-        let ours = self.local.wal_end().await?.lineage.timeline;
+        let ours = self.local.scanner.wal_end().await?.lineage.timeline;
         let percent = |at: cluster::Lsn| {
             let whole = range.to.bytes_past(range.from).max(1);
             u8::try_from(at.bytes_past(range.from).saturating_mul(100) / whole).ok()
@@ -258,8 +258,8 @@ impl ActionContext {
             }
             () = self.routing.drain(term) => {}
         }
-        let _paused = self.local.pause_archiver();
-        let end = self.local.shut_down_for_handover(HAND_OVER_LIMIT).await?;
+        let _paused = self.local.archiver.pause_archiver();
+        let end = self.local.lifecycle.shut_down_for_handover(HAND_OVER_LIMIT).await?;
         self.vips.wait_until_gone().await;
         self.persist(|v| {
             v.resigned = v.resigned.max(term);
@@ -301,7 +301,7 @@ impl ActionContext {
             let until = began + failover::fencing::first_reach(&state);
             Ok(local.site().guard.arm(Some(clock::boot_ms(until))).await?)
         };
-        self.local.promote(order, validate).await
+        self.local.promoter.promote(order, validate).await
     }
 
     /// Asks the operator's hook. One that refuses has us resign, which lets others be elected. Where
@@ -329,8 +329,8 @@ impl ActionContext {
         self.promise_to_follow(term)?;
         let address = self.view.postgres_address(leader)?;
         // The first time in a term the stream has not been tried, and a failover waits for us.
-        let again = self.replica.has_archive() && self.local.follows_in(term);
-        self.local.follow(term, &address).await?;
+        let again = self.replica.has_archive() && self.local.follower.follows_in(term);
+        self.local.follower.follow(term, &address).await?;
         if again {
             self.catch_up(term, &address).await;
         }
@@ -348,8 +348,10 @@ impl ActionContext {
             let _ = events.send(Event::Progress(Some(p)));
         };
         let sysid = match how {
-            Rebuild::Rewind => self.local.rewind(&address, self.view.switch_lsn(), progress).await?,
-            Rebuild::Clone => self.local.copy_from(self.copy_order(&address), progress).await?,
+            Rebuild::Rewind => {
+                self.local.rebuilder.rewind(&address, self.view.switch_lsn(), progress).await?
+            }
+            Rebuild::Clone => self.local.rebuilder.copy_from(self.copy_order(&address), progress).await?,
         };
         self.persist(|v| {
             v.rebuilding = None;

@@ -41,24 +41,24 @@ async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &No
     let state = &snapshot.state;
     let streams = snapshot.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
-    let has_slots = || local.config().is_logical() || local.site().dir.shared_slots().next().is_some();
+    let has_slots = || local.pg.config().is_logical() || local.site().dir.shared_slots().next().is_some();
     let Some(leader) =
         state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
     else {
-        local.forget_uncopied_slots();
+        local.slot_copies.forget_uncopied_slots();
         if state.is_led_by(me) || !has_slots() {
-            local.forget_unsynced_slots();
+            local.failover_slots.forget_unsynced_slots();
         }
         return Ok(());
     };
     if local.site().programs.differences.failover_slots {
         let originals: Vec<String> = call_agent(peers, &leader.addresses.peers, &Call::FailoverSlots).await?;
-        return local.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
+        return local.failover_slots.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
     }
     // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
-    let originals = match local.config().delay_s {
+    let originals = match local.pg.config().delay_s {
         0 => call_agent(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,
         _ => Vec::new(),
     };
-    local.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
+    local.slot_copies.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
 }

@@ -18,20 +18,23 @@ impl ActionContext {
         let state = self.view.state();
         let follows = state.standby().filter(|_| state.ctl.term == term);
         let source = &follows.ok_or_else(|| Error::CalledOff("the term has ended".into()))?.source;
-        let access =
-            self.local.access("source", source, &password(&self.local, source).map_err(Error::CalledOff)?)?;
-        self.local.set_access(Some(access.clone()));
+        let access = self.local.sources.access(
+            "source",
+            source,
+            &password(&self.local, source).map_err(Error::CalledOff)?,
+        )?;
+        self.local.sources.set_access(Some(access.clone()));
         self.promise_to_follow(term)?;
         match deed {
             FollowAction::Stream => self.stream(term, &access, address).await,
             FollowAction::Restart => {
-                self.local.stop_and_cut_off().await?;
-                self.local.follow(term, address).await
+                self.local.lifecycle.stop_and_cut_off().await?;
+                self.local.follower.follow(term, address).await
             }
             FollowAction::Rewind => self.rewind_to(&access, address).await,
             FollowAction::Clone => {
                 let order = self.order(address, self.sight(&access, address).await.ok());
-                let copy = self.local.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
+                let copy = self.local.rebuilder.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
                 // Such a failure comes before the old directory is touched.
                 let harmless = |e: &Error| {
                     e.is_of_the_storage()
@@ -54,11 +57,12 @@ impl ActionContext {
     }
 
     async fn stream(&self, term: Term, access: &Access, address: &str) -> Result<()> {
-        let again = self.replica.has_archive() && self.local.follows_in(term);
-        self.local.follow(term, address).await?;
+        let again = self.replica.has_archive() && self.local.follower.follows_in(term);
+        self.local.follower.follow(term, address).await?;
         if again {
             let order = self.order(address, self.sight(access, address).await.ok());
-            if let Err(why) = self.local.catch_up(term, order, |p| self.tell(Event::Progress(Some(p)))).await
+            if let Err(why) =
+                self.local.rebuilder.catch_up(term, order, |p| self.tell(Event::Progress(Some(p)))).await
             {
                 tracing::warn!(%why, "the standby could not catch up from the WAL archive");
             }
@@ -67,13 +71,14 @@ impl ActionContext {
     }
 
     async fn rewind_to(&self, access: &Access, address: &str) -> Result<()> {
-        let (own, before) = (self.local.wal_end().await?, self.sight(access, address).await?);
+        let (own, before) = (self.local.scanner.wal_end().await?, self.sight(access, address).await?);
         if !(before.primary && before.checkpointed && before.has_left(&own.lineage, own.end)) {
             return Err(Error::CalledOff("the source has changed meanwhile".into()));
         }
         let rewind = async {
             let from = before.shared(&own.lineage, own.end);
-            let sysid = self.local.rewind(address, from, |p| self.tell(Event::Progress(Some(p)))).await?;
+            let sysid =
+                self.local.rebuilder.rewind(address, from, |p| self.tell(Event::Progress(Some(p)))).await?;
             // A proxy carries a session over a failover: the files would then be of two servers.
             if self.sight(access, address).await?.lineage != before.lineage {
                 return Err(Error::BadCopy("the source changed its leader during the rewind".into()));

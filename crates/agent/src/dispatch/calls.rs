@@ -95,14 +95,16 @@ impl Dispatcher {
             Call::LogicalSlots => {
                 // Not on the thread of the heartbeats: it reads and writes files.
                 let local = self.local.clone();
-                let slots = self.runtime.spawn(async move { local.logical_slots().await }).await;
+                let slots = self.runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 serde_json::to_value(slots).map_err(|e| e.to_string())
             }
             Call::FailoverSlots => {
-                self.local.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
+                self.local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
-            Call::SlotNames => self.local.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
+            Call::SlotNames => {
+                self.local.slot_copies.slot_names().await.map(Value::from).map_err(|e| e.to_string())
+            }
             Call::Storage(question) => {
                 storage::answer(question.clone(), self.local.clone(), &certificates.config, &self.runtime)
                     .await
@@ -130,12 +132,12 @@ impl Dispatcher {
             return serde_json::to_value(Validation { refused, restart: Vec::new() })
                 .map_err(|e| e.to_string());
         }
-        let (local, mut asked) = (self.local.clone(), self.local.config());
+        let (local, mut asked) = (self.local.clone(), self.local.pg.config());
         asked.parameters = settings.parameters.clone();
         (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
         asked.promotion = settings.promotion;
         // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
-        let judged = tokio::spawn(async move { local.judge(asked).await }).await;
+        let judged = tokio::spawn(async move { local.settings.validate(asked).await }).await;
         let judged = judged.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         serde_json::to_value(judged).map_err(|e| e.to_string())
     }

@@ -25,12 +25,18 @@ pub(super) async fn answer(
     let replica = archive::means(&config.replica);
     let answer = runtime.spawn(async move {
         postgres::Result::Ok(match call {
-            StorageCall::Archived => json!(local.archived().await),
+            StorageCall::Archived => json!(local.archiver.archived().await),
             StorageCall::CheckCopy { primary, may_discard } => {
-                json!(local.copy_obstacle(&primary, &replica, may_discard).await?.map(|why| why.to_string()))
+                json!(
+                    local
+                        .rebuilder
+                        .copy_obstacle(&primary, &replica, may_discard)
+                        .await?
+                        .map(|why| why.to_string())
+                )
             }
             StorageCall::UnloggedTables => {
-                json!(unlogged::find(&local.site().dir, local.config().port, UNLOGGED_LIMIT).await?)
+                json!(unlogged::find(&local.site().dir, local.pg.config().port, UNLOGGED_LIMIT).await?)
             }
         })
     });

@@ -25,8 +25,8 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalS
         let voters = health.borrow_and_update().voters.clone();
         if now.exists() {
             peers.set_peers(&others(&now, &config.name, &voters));
-            local.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
-            let mut server = local.config();
+            local.pg.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
+            let mut server = local.pg.config();
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
             server.notice = standby_cluster::notice(&now);
@@ -36,8 +36,8 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalS
             let leads = now.is_led_by(&config.name);
             let tagged = now.members.get(&config.name).map_or(0, |m| m.tags.delay_s);
             server.delay_s = if leads { 0 } else { tagged };
-            local.set_config(server);
-            local.set_copy_rate(now.settings.clone_rate_mb);
+            local.pg.set_config(server);
+            local.pacer.set_copy_rate(now.settings.clone_rate_mb);
             remember(&config, &mut book, address_book::of(&now, &config.name)).await;
             level::note(&config, &mut level, now.level).await;
         }

@@ -32,7 +32,7 @@ pub fn watch(local: Arc<LocalServer>, runtime: Handle) {
             let watched = FileWatch::begin(&pgdata, &files);
             let written = look();
             if written != seen {
-                match runtime.block_on(local.take_back_overrides()) {
+                match runtime.block_on(local.settings.take_back_overrides()) {
                     // Our own writing is looked at once more, and found to be ours.
                     Ok(_) => seen = written,
                     Err(Error::NotReady(why)) => tracing::debug!(%why, "what overrides our settings waits"),

@@ -53,7 +53,8 @@ pub async fn probe(
     again: Arc<Notify>,
 ) {
     loop {
-        let Some(probe) = local.probe_in_order(|probe| deliver(view.name_upstream(probe), &events)).await
+        let Some(probe) =
+            local.prober.probe_in_order(|probe| deliver(view.name_upstream(probe), &events)).await
         else {
             return;
         };
@@ -71,7 +72,7 @@ pub async fn probe(
             let switchover = snapshot.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
             (afoot || !voters || urgent || switchover) && snapshot.state.standby().is_none()
         };
-        if urgent && let Ok(ended @ 1..) = local.end_recovery_conflicts().await {
+        if urgent && let Ok(ended @ 1..) = local.prober.end_recovery_conflicts().await {
             tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
         }
         until_next_probe(&shared, moving, &again).await;
@@ -213,7 +214,7 @@ pub async fn maintain_slots_and_roles(local: Arc<LocalServer>, view: ClusterView
         }
         if running.is_some_and(|s| s.state == cluster::report::ServerState::Primary)
             && view.leads()
-            && let Err(why) = local.repair_objects().await
+            && let Err(why) = local.roles.repair_objects().await
         {
             let why = why.to_string();
             if last_failure.replace(why.clone()) != Some(why.clone()) {

@@ -102,13 +102,13 @@ impl Certificates {
                 return false;
             }
         }
-        if self.local.config().tls.is_none() {
+        if self.local.pg.config().tls.is_none() {
             return true;
         }
         let given = async {
             let dir = server_dir(&self.config)?;
             server_tls::install(&self.config, &dir, self.local.site().run_as)?;
-            self.local.keep_configured(true).await
+            self.local.settings.keep_configured(true).await
         };
         if let Err(why) = given.await {
             tracing::warn!(%why, "PostgreSQL takes the new certificate with its next reload");

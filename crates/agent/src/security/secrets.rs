@@ -144,7 +144,7 @@ impl SecretManager {
             }
             SecretsCall::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
             SecretsCall::Superuser => {
-                let found: Superuser = self.local.superuser().await.map_err(text)?;
+                let found: Superuser = self.local.roles.superuser().await.map_err(text)?;
                 serde_json::to_value(found).map_err(|e| e.to_string())
             }
             changing => self.change(from, changing).await.map(|()| Value::from(true)),
@@ -223,9 +223,9 @@ impl SecretManager {
         if self.config().kind != Kind::Data {
             return Ok(());
         }
-        self.local.renew_credential().await.map_err(|e| e.to_string())?;
+        self.local.follower.renew_credential().await.map_err(|e| e.to_string())?;
         // A server that is down is no hindrance: it has them from the leader, or gets them when it leads.
-        if let Err(why) = self.local.settle_roles().await {
+        if let Err(why) = self.local.roles.settle_roles().await {
             tracing::info!(%why, "the server's roles get their new passwords later");
         }
         Ok(())
@@ -236,13 +236,13 @@ impl SecretManager {
             return Err("it uses other passwords".to_string());
         }
         let text = |e: postgres::Error| e.to_string();
-        if !self.local.settle_roles().await.map_err(text)? {
+        if !self.local.roles.settle_roles().await.map_err(text)? {
             return Err("its server does not lead yet".to_string());
         }
         // Whoever leads next has them as well: nobody knows the old ones then that may be in its roles.
         let state = self.shared.snapshot().state.clone();
         for standing in &state.rules {
-            self.local.barrier(&standing.rule, SETTLED).await.map_err(text)?;
+            self.local.sync.barrier(&standing.rule, SETTLED).await.map_err(text)?;
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ impl SecretManager {
         }
         let state = self.shared.snapshot().state.clone();
         let members: Vec<_> = state.members.keys().filter_map(|n| state.member_id(n)).collect();
-        match self.local.end_strangers(&members, superusers).await {
+        match self.local.roles.end_strangers(&members, superusers).await {
             Ok(0) => {}
             Ok(ended) => tracing::info!(ended, "sessions that began with an old password were ended"),
             Err(why) => tracing::warn!(%why, "sessions that began with an old password may go on"),

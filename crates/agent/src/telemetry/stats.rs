@@ -15,7 +15,7 @@ use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
 use host_config::HostConfig;
 use postgres::LocalServer;
-use postgres::stats::StatsReader;
+use postgres::stats::{self, StatsReader};
 use rustix::time::{ClockId, clock_gettime};
 use store::{Health, Store};
 use tokio::sync::Mutex;
@@ -154,7 +154,7 @@ impl StatsCollector {
         let (gauge, said) = match said {
             Some(said) => said,
             None => {
-                let gauge = self.local.gauge().await.ok()?;
+                let gauge = stats::gauge(&self.local.pg).await.ok()?;
                 let said = gauge.read().await.ok()?;
                 (gauge, said)
             }
@@ -175,7 +175,7 @@ impl StatsCollector {
             let local = self.local.clone();
             tokio::spawn(async move {
                 let began = Instant::now();
-                if let Ok(bytes) = local.database_bytes().await {
+                if let Ok(bytes) = stats::database_bytes(&local.pg).await {
                     size.bytes.store(bytes, Ordering::Relaxed);
                 }
                 let pause = SIZE_EVERY.0.max(began.elapsed() * SIZE_EVERY.1);

@@ -62,7 +62,7 @@ pub struct Archiver {
 
 impl Archiver {
     /// Reads what the previous agent recorded.
-    pub fn load(pg: Arc<Instance>) -> Archiver {
+    pub(crate) fn load(pg: Arc<Instance>) -> Archiver {
         let dir = &pg.site.dir;
         let state = State { ledger: Ledger::load(dir), gaps: gap_warning(dir), ..State::default() };
         Archiver { pg, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
@@ -194,13 +194,13 @@ impl Archiver {
     }
 
     /// The position from which this server must retain WAL that PostgreSQL takes for archived.
-    pub fn unarchived_from(&self) -> Option<Lsn> {
+    pub(crate) fn unarchived_from(&self) -> Option<Lsn> {
         let ledger = self.ledger()?;
         Some(ledger.archived.lsn).filter(|lsn| ledger.own_from.is_none_or(|own| *lsn < own))
     }
 
     /// Adds the archived position and the warnings to a probe.
-    pub fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut Leading>) {
+    pub(crate) fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut Leading>) {
         let state = self.state();
         server.warnings.extend(state.gaps.clone());
         let timeline = server.lineage.timeline;

@@ -32,12 +32,12 @@ pub struct Failures {
 }
 
 impl Failures {
-    pub fn new(pg: Arc<Instance>) -> Failures {
+    pub(crate) fn new(pg: Arc<Instance>) -> Failures {
         Failures { pg, last: Mutex::default() }
     }
 
     /// Why a start failed.
-    pub fn start_failure(&self) -> Error {
+    pub(crate) fn start_failure(&self) -> Error {
         let tail = tail(&self.pg.site.log);
         let telling = |l: &&str| {
             ["FATAL", "PANIC", "could not bind", "Address already in use"].iter().any(|w| l.contains(w))
@@ -73,12 +73,12 @@ impl Failures {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_failure(&self, why: String) {
+    pub(crate) fn set_failure(&self, why: String) {
         self.failure().of_the_server = Some(why);
     }
 
     /// A server that has gone down by itself may have said why.
-    pub async fn look_for_panic(&self) {
+    pub(crate) async fn look_for_panic(&self) {
         let log = self.pg.site.log.clone();
         let Ok(tail) = off_loop(move || Ok(tail(&log))).await else { return };
         let recovery = recovery_failure_in(&tail).map(Error::StartFailed);
@@ -92,7 +92,7 @@ impl Failures {
 
     /// Tells why it failed last until it does its work again: one that is started over and over
     /// is between two failures most of the time.
-    pub fn recall_failure(&self, server: &mut ServerReport) {
+    pub(crate) fn recall_failure(&self, server: &mut ServerReport) {
         let works = match server.state {
             ServerState::Primary => server.trouble.is_none(),
             ServerState::Standby => server.streaming.is_some(),

@@ -61,16 +61,17 @@ pub struct Site {
 
 /// The server's files, processes and configuration, and SQL connections to it.
 pub struct Instance {
+    /// The directories, programs, user and guard.
     pub site: Site,
     /// The connection that is kept for maintaining slots and roles. The probe has its own, because a
     /// server that is slow to create a slot would otherwise seem to hang.
-    pub maintenance: tokio::sync::Mutex<Option<Sql>>,
+    pub(crate) maintenance: tokio::sync::Mutex<Option<Sql>>,
     config: Mutex<ServerConfig>,
     me: Mutex<Option<MemberId>>,
 }
 
 impl Instance {
-    pub fn new(site: Site, config: ServerConfig) -> Instance {
+    pub(crate) fn new(site: Site, config: ServerConfig) -> Instance {
         Instance {
             site,
             maintenance: tokio::sync::Mutex::default(),
@@ -94,26 +95,26 @@ impl Instance {
         self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn me(&self) -> Result<MemberId> {
+    pub(crate) fn me(&self) -> Result<MemberId> {
         let me = self.me.lock().unwrap_or_else(PoisonError::into_inner).clone();
         me.ok_or_else(|| Error::CalledOff("this node has no seat in the cluster yet".to_string()))
     }
 
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.config.lock().unwrap_or_else(PoisonError::into_inner).port
     }
 
-    pub async fn sql(&self) -> Result<Sql> {
+    pub(crate) async fn sql(&self) -> Result<Sql> {
         Sql::connect(&self.site.dir, self.port()).await
     }
 
     /// Whether the title of a walreceiver says that it has received WAL.
-    pub fn is_receiving(&self) -> bool {
+    pub(crate) fn is_receiving(&self) -> bool {
         let titles = self.walreceivers().into_iter().filter_map(guard::activity::title);
         titles.into_iter().any(|title| title.contains(" streaming "))
     }
 
-    pub fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
+    pub(crate) fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
         let pg_wal = self.site.dir.pgdata().join("pg_wal");
         let timeline = if timeline == Timeline(0) {
             ControlFile::read(&self.site.dir.pgdata())
@@ -129,7 +130,7 @@ impl Instance {
         self.newest_lineage(Timeline(0)).unwrap_or_default()
     }
 
-    pub async fn replayed(&self) -> Result<Lsn> {
+    pub(crate) async fn replayed(&self) -> Result<Lsn> {
         let lsn = self
             .sql()
             .await?
@@ -161,7 +162,7 @@ impl Instance {
     }
 
     /// Waits for a statement that waits for a checkpoint, for as long as the checkpointer advances.
-    pub async fn await_checkpointer(
+    pub(crate) async fn await_checkpointer(
         &self,
         statement: impl Future<Output = Result<()>>,
         tell: impl Fn(Progress),
@@ -177,24 +178,24 @@ impl Instance {
         Err(Error::Hung { what: "advance in its checkpoint", limit: CHECKPOINT_STALL_LIMIT })
     }
 
-    pub fn program(&self, name: &str, args: &[String]) -> std::process::Command {
+    pub(crate) fn program(&self, name: &str, args: &[String]) -> std::process::Command {
         command(&self.site.programs.path(name), args, self.site.run_as, self.site.dir.dir())
     }
 
     /// Walreceiver processes of our server, by process title: the view is empty
     /// while one is still connecting.
-    pub fn walreceivers(&self) -> Vec<i32> {
+    pub(crate) fn walreceivers(&self) -> Vec<i32> {
         self.processes_titled("walreceiver")
     }
 
     /// Processes of our server with that word in their title.
-    pub fn processes_titled(&self, word: &str) -> Vec<i32> {
+    pub(crate) fn processes_titled(&self, word: &str) -> Vec<i32> {
         let title = |pid: &i32| guard::activity::title(*pid).is_some_and(|title| title.contains(word));
         tree::pids(&self.site.dir.pgdata()).into_iter().filter(title).collect()
     }
 
     /// Removes the credentials of every term but `keep`.
-    pub fn remove_credentials(&self, keep: Option<Term>) -> Result<()> {
+    pub(crate) fn remove_credentials(&self, keep: Option<Term>) -> Result<()> {
         let secrets = self.site.dir.secrets();
         let Ok(entries) = std::fs::read_dir(&secrets) else { return Ok(()) };
         let mut removed = false;
@@ -208,11 +209,11 @@ impl Instance {
     }
 
     /// Whether there is a data directory at all.
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         self.site.dir.pgdata().join("PG_VERSION").exists()
     }
 
-    pub fn check_version(&self) -> Result<()> {
+    pub(crate) fn check_version(&self) -> Result<()> {
         let pgdata = self.site.dir.pgdata();
         let found = durable::text_if_there(&pgdata.join("PG_VERSION"))?.trim().to_string();
         let programs = self.site.programs.version.major();
@@ -225,14 +226,14 @@ impl Instance {
 
     /// The last line of `postmaster.pid`, which the postmaster writes once its handlers
     /// are there (PM_STATUS_READY and PM_STATUS_STANDBY of miscadmin.h).
-    pub fn pid_file_says_ready(&self) -> bool {
+    pub(crate) fn pid_file_says_ready(&self) -> bool {
         let text = std::fs::read_to_string(self.site.dir.pgdata().join("postmaster.pid"));
         let status = text.unwrap_or_default().lines().nth(7).unwrap_or_default().trim().to_string();
         matches!(status.as_str(), "ready" | "standby")
     }
 
     /// What is specific to the server's major version.
-    pub fn differences(&self) -> &'static Differences {
+    pub(crate) fn differences(&self) -> &'static Differences {
         self.site.programs.differences
     }
 }

@@ -30,7 +30,7 @@ pub struct WalScanner {
 }
 
 impl WalScanner {
-    pub fn new(pg: Arc<Instance>, last_seen: Arc<LastSeen>) -> WalScanner {
+    pub(crate) fn new(pg: Arc<Instance>, last_seen: Arc<LastSeen>) -> WalScanner {
         WalScanner {
             pg,
             last_seen,
@@ -52,7 +52,7 @@ impl WalScanner {
     }
 
     /// As `wal_end`, of a server that has replayed so far.
-    pub async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalPosition> {
+    pub(crate) async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalPosition> {
         let _turn = self.turn.lock().await;
         let (pgdata, from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
         let found = off_loop(move || {
@@ -69,38 +69,38 @@ impl WalScanner {
     }
 
     /// The latest position at which a record is known to end.
-    pub fn scan_start(&self, replayed: Option<Lsn>) -> ScanStart {
+    pub(crate) fn scan_start(&self, replayed: Option<Lsn>) -> ScanStart {
         replayed.max(self.last_scan().map(|scan| scan.end)).map_or(ScanStart::Redo, ScanStart::Replayed)
     }
 
-    pub fn last_scan(&self) -> Option<WalPosition> {
+    pub(crate) fn last_scan(&self) -> Option<WalPosition> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// To be called when the data directory has been rewound or replaced.
-    pub fn forget_scans(&self) {
+    pub(crate) fn forget_scans(&self) {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// How far the running server has replayed; where it does not tell at once, how far it had at
     /// the last probe.
-    pub async fn replayed_at_least(&self) -> Option<Lsn> {
+    pub(crate) async fn replayed_at_least(&self) -> Option<Lsn> {
         match tokio::time::timeout(LOGIN_TIMEOUT, self.pg.replayed()).await {
             Ok(Ok(replayed)) => Some(replayed),
             Ok(Err(_)) | Err(_) => self.last_seen.last_replayed(),
         }
     }
 
-    pub fn forget_stopped_end(&self) {
+    pub(crate) fn forget_stopped_end(&self) {
         *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    pub fn cached_stopped_end(&self) -> Option<WalPosition> {
+    pub(crate) fn cached_stopped_end(&self) -> Option<WalPosition> {
         self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Valid until the server starts or its files change.
-    pub fn cache_stopped_end(&self, end: WalPosition) {
+    pub(crate) fn cache_stopped_end(&self, end: WalPosition) {
         *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 }

@@ -37,7 +37,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn new(
+    pub(crate) fn new(
         pg: Arc<Instance>,
         scanner: Arc<WalScanner>,
         sync: Arc<SyncStandbys>,
@@ -186,27 +186,27 @@ impl Follower {
     }
 
     /// C-5: once `cut` has returned, the log grows no more, also not by an action that is being broken off.
-    pub fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(crate) fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let _held = self.feeding.lock().unwrap_or_else(PoisonError::into_inner);
         if self.follows_in(term) { change() } else { Err(Error::CalledOff("the term has ended".to_string())) }
     }
-}
 
-/// The credential by which our server follows its leader is the one that the leader has, from its
-/// next connection on.
-///
-/// # Errors
-/// `Os`.
-pub async fn renew_credential(pg: &Instance) -> Result<()> {
-    let (dir, secrets) = (pg.site.dir.clone(), pg.site.secrets.clone());
-    let differences = pg.differences();
-    off_loop(move || match upstream::term_on_disk(&dir, differences)? {
-        Some(term) => {
-            write_over(&dir.passfile(term), &secrets.shown().replication.passfile_line(REPLICATION))
-        }
-        None => Ok(()),
-    })
-    .await
+    /// The credential by which our server follows its leader is the one that the leader has, from its
+    /// next connection on.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub async fn renew_credential(&self) -> Result<()> {
+        let (dir, secrets) = (self.pg.site.dir.clone(), self.pg.site.secrets.clone());
+        let differences = self.pg.differences();
+        off_loop(move || match upstream::term_on_disk(&dir, differences)? {
+            Some(term) => {
+                write_over(&dir.passfile(term), &secrets.shown().replication.passfile_line(REPLICATION))
+            }
+            None => Ok(()),
+        })
+        .await
+    }
 }
 
 /// Written in place, and never made: who cuts the ack path removes it, for good (C-5).

@@ -16,56 +16,52 @@
 use os::durable;
 use wal::control_file::{ControlFile, DbState};
 
-use crate::command::{command, run};
+use crate::command::run;
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{Floor, ServerConfig, upstream};
 use crate::error::Result;
-use crate::instance::{Instance, WalScanner};
+use crate::instance::Instance;
 use crate::lifecycle::Lifecycle;
-use crate::settings::Settings;
 
 /// What has to be so in single-user mode: nothing that an extension does, and no waiting.
 const ALONE: [(&str, &str); 3] =
     [("shared_preload_libraries", ""), ("synchronous_commit", "local"), ("synchronous_standby_names", "")];
 
-/// Writes lower limits into the log of a server that is down and was elected, if any are
-/// asked for. Returns whether it did.
-///
-/// # Errors
-/// `Os`, `Guard`, `ProgramFailed`; the server can be started as before.
-pub async fn lower_limits(
-    pg: &Instance,
-    scanner: &WalScanner,
-    settings: &Settings,
-    lifecycle: &Lifecycle,
-) -> Result<bool> {
-    let pgdata = pg.site.dir.pgdata();
-    if !pg.has_data() || pg.site.guard.status().await?.postmaster.is_some() {
-        return Ok(false);
+impl Lifecycle {
+    /// Writes lower limits into the log of a server that is down and was elected, if any are
+    /// asked for. Returns whether it did.
+    ///
+    /// # Errors
+    /// `Os`, `Guard`, `ProgramFailed`; the server can be started as before.
+    pub async fn lower_limits(&self) -> Result<bool> {
+        let pg = &self.pg;
+        let pgdata = pg.site.dir.pgdata();
+        if !pg.has_data() || pg.site.guard.status().await?.postmaster.is_some() {
+            return Ok(false);
+        }
+        let control = ControlFile::read(&pgdata)?;
+        let config = ServerConfig { floor: Floor::default(), ..pg.config() };
+        let wished = limits_of(pg, &config);
+        if control.state != DbState::ShutDown || !wished.is_below(&control.limits) {
+            return Ok(false);
+        }
+        let _held = self.settings.lock_files().await;
+        self.wait_for_data_dir().await;
+        let (owner, differences) = (pg.site.run_as, pg.differences());
+        config.install(&pg.site.dir, differences, owner)?;
+        self.scanner.forget_stopped_end();
+        // PostgreSQL has no standby in single-user mode. Every start of ours puts the file back first.
+        durable::remove(&pg.site.dir.conf(upstream::standby_file(differences)))?;
+        let mut args = vec!["--single".to_string(), "-D".into(), pgdata.display().to_string()];
+        let always = ON_COMMAND_LINE.iter().chain(&ALONE);
+        args.extend(always.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]));
+        args.push("postgres".to_string());
+        let ran = run("postgres", pg.program("postgres", &args)).await;
+        upstream::make_standby(&pg.site.dir, differences, owner)?;
+        ran?;
+        tracing::info!(from = ?control.limits, to = ?wished, "limits were lowered in the log");
+        Ok(true)
     }
-    let control = ControlFile::read(&pgdata)?;
-    let config = ServerConfig { floor: Floor::default(), ..pg.config() };
-    let wished = limits_of(pg, &config);
-    if control.state != DbState::ShutDown || !wished.is_below(&control.limits) {
-        return Ok(false);
-    }
-    let _held = settings.lock_files().await;
-    lifecycle.wait_for_data_dir().await;
-    let (owner, differences) = (pg.site.run_as, pg.differences());
-    config.install(&pg.site.dir, differences, owner)?;
-    scanner.forget_stopped_end();
-    // PostgreSQL has no standby in single-user mode. Every start of ours puts the file back first.
-    durable::remove(&pg.site.dir.conf(upstream::standby_file(differences)))?;
-    let mut args = vec!["--single".to_string(), "-D".into(), pgdata.display().to_string()];
-    let always = ON_COMMAND_LINE.iter().chain(&ALONE);
-    args.extend(always.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]));
-    args.push("postgres".to_string());
-    let program = pg.site.programs.path("postgres");
-    let ran = run("postgres", command(&program, &args, owner, pg.site.dir.dir())).await;
-    upstream::make_standby(&pg.site.dir, differences, owner)?;
-    ran?;
-    tracing::info!(from = ?control.limits, to = ?wished, "limits were lowered in the log");
-    Ok(true)
 }
 
 /// What a server would run with.

@@ -5,7 +5,6 @@ mod limits;
 mod promotion;
 mod start_stop;
 
-pub use follow::{Follower, renew_credential};
-pub use limits::lower_limits;
+pub use follow::Follower;
 pub use promotion::{PromoteOrder, Promoter};
 pub use start_stop::Lifecycle;

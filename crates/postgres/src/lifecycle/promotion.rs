@@ -52,7 +52,7 @@ pub struct Promoter {
 }
 
 impl Promoter {
-    pub fn new(
+    pub(crate) fn new(
         pg: Arc<Instance>,
         scanner: Arc<WalScanner>,
         settings: Arc<Settings>,

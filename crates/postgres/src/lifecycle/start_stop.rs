@@ -44,11 +44,11 @@ const SIGINT: i32 = 2;
 
 /// Starts and stops the server, and guards its files while it is down.
 pub struct Lifecycle {
-    pg: Arc<Instance>,
+    pub(super) pg: Arc<Instance>,
     failures: Arc<Failures>,
     last_seen: Arc<LastSeen>,
-    scanner: Arc<WalScanner>,
-    settings: Arc<Settings>,
+    pub(super) scanner: Arc<WalScanner>,
+    pub(super) settings: Arc<Settings>,
     sync: Arc<SyncStandbys>,
     slot_copies: Arc<SlotCopies>,
     /// Held while the files of a stopped server are changed, also by an action that was cancelled. Until it
@@ -57,7 +57,7 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub fn new(
+    pub(crate) fn new(
         pg: Arc<Instance>,
         failures: Arc<Failures>,
         last_seen: Arc<LastSeen>,
@@ -71,11 +71,11 @@ impl Lifecycle {
 
     /// Writes everything that a start relies on: a standby, cut off, whose
     /// commits nobody can acknowledge (C-9, I10).
-    pub fn prepare_directory(&self) -> Result<()> {
+    pub(crate) fn prepare_directory(&self) -> Result<()> {
         self.prepare_in(&self.pg.site.dir)
     }
 
-    pub fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
+    pub(crate) fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
         let owner = self.pg.site.run_as;
         upstream::make_standby(dir, self.pg.differences(), owner)?;
         remove_empty_lost_and_found(&dir.pgdata());
@@ -99,7 +99,7 @@ impl Lifecycle {
         self.start().await
     }
 
-    pub async fn start(&self) -> Result<()> {
+    pub(crate) async fn start(&self) -> Result<()> {
         let started = self.start_and_wait().await;
         if let Err(why) = &started {
             self.failures.set_failure(why.to_string());
@@ -277,7 +277,7 @@ impl Lifecycle {
     /// Puts an upstream (`None`: cut) on disk. A server that reads it only when it starts is stopped
     /// *before* the file changes: so the file always tells what a running one streams from, also
     /// to the successor of an agent that died in between, and asking twice stops nothing.
-    pub async fn set_upstream(&self, to: Option<&Upstream>) -> Result<()> {
+    pub(crate) async fn set_upstream(&self, to: Option<&Upstream>) -> Result<()> {
         let (dir, differences) = (&self.pg.site.dir, self.pg.differences());
         if !differences.upstream_reloads && !upstream::is_on_disk(dir, to, differences)? {
             self.stop().await?;
@@ -351,17 +351,17 @@ impl Lifecycle {
         upstream::make_standby_again(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)
     }
 
-    pub async fn check_running(&self) -> Result<()> {
+    pub(crate) async fn check_running(&self) -> Result<()> {
         self.pg.site.guard.status().await?.postmaster.map(drop).ok_or_else(|| self.failures.start_failure())
     }
 
     /// Keeps the server from starting and its directory from being replaced.
-    pub async fn lock_data_dir(&self) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_data_dir(&self) -> OwnedMutexGuard<()> {
         self.data_dir.clone().lock_owned().await
     }
 
     /// Waits until a change to the files that is under way has ended.
-    pub async fn wait_for_data_dir(&self) {
+    pub(crate) async fn wait_for_data_dir(&self) {
         drop(self.data_dir.lock().await);
     }
 }

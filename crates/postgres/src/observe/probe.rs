@@ -121,7 +121,7 @@ pub struct Prober {
 }
 
 impl Prober {
-    pub fn new(pg: Arc<Instance>, parts: ProbedParts) -> Prober {
+    pub(crate) fn new(pg: Arc<Instance>, parts: ProbedParts) -> Prober {
         Prober {
             recovery: RecoveryProgress::new(pg.clone()),
             pg,

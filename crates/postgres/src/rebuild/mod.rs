@@ -47,7 +47,7 @@ pub struct Rebuilder {
 }
 
 impl Rebuilder {
-    pub fn new(
+    pub(crate) fn new(
         pg: Arc<Instance>,
         scanner: Arc<WalScanner>,
         sources: Arc<Sources>,

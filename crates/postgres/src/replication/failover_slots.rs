@@ -34,7 +34,7 @@ pub struct FailoverSlots {
 }
 
 impl FailoverSlots {
-    pub fn new(pg: Arc<Instance>) -> FailoverSlots {
+    pub(crate) fn new(pg: Arc<Instance>) -> FailoverSlots {
         FailoverSlots { pg, unsynced: Mutex::default() }
     }
 
@@ -79,7 +79,7 @@ impl FailoverSlots {
         self.unsynced().clear();
     }
 
-    pub fn unsynced(&self) -> MutexGuard<'_, Vec<String>> {
+    pub(crate) fn unsynced(&self) -> MutexGuard<'_, Vec<String>> {
         self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -45,7 +45,7 @@ impl Pacer {
     }
 
     /// Paces those of the walsenders that send a copy now which are new. Does not wait for it.
-    pub fn pace(&self, senders: BTreeSet<i32>) {
+    pub(crate) fn pace(&self, senders: BTreeSet<i32>) {
         let mut known = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let rate = known.rate_mb.saturating_mul(BYTES_PER_MB);
         for &pid in senders.difference(&known.paced).filter(|_| rate > 0) {

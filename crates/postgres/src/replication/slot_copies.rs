@@ -78,7 +78,7 @@ pub struct SlotCopies {
 }
 
 impl SlotCopies {
-    pub fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SlotCopies {
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SlotCopies {
         SlotCopies { pg, settings, uncopied: Mutex::default() }
     }
 
@@ -191,7 +191,7 @@ impl SlotCopies {
     }
 
     /// What waits for a restart, in words.
-    pub fn uncopied_slots(&self) -> Vec<String> {
+    pub(crate) fn uncopied_slots(&self) -> Vec<String> {
         self.uncopied().keys().map(|name| format!("{UNCOPIED_SLOT} {name}")).collect()
     }
 
@@ -200,7 +200,7 @@ impl SlotCopies {
     }
 
     /// Puts copies of `slots` in place, between the stop of a standby and its start.
-    pub async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
+    pub(crate) async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
         let _no_start = self.settings.lock_files().await;
         if self.pg.site.guard.status().await?.postmaster.is_some() {
             return Ok(());
@@ -210,7 +210,7 @@ impl SlotCopies {
     }
 
     /// Before a start: with a logical slot and a lower `wal_level` the server would refuse it.
-    pub fn remove_slots_unless_logical(&self) -> Result<()> {
+    pub(crate) fn remove_slots_unless_logical(&self) -> Result<()> {
         if self.pg.config().is_logical() {
             return Ok(());
         }
@@ -231,7 +231,7 @@ impl SlotCopies {
     }
 
     /// The slots that a restart can put in place.
-    pub fn ready_to_place(&self) -> Vec<LogicalSlot> {
+    pub(crate) fn ready_to_place(&self) -> Vec<LogicalSlot> {
         self.uncopied().values().flatten().cloned().collect()
     }
 }

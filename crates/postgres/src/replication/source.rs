@@ -61,7 +61,7 @@ pub struct Sources {
 }
 
 impl Sources {
-    pub fn new(pg: Arc<Instance>) -> Sources {
+    pub(crate) fn new(pg: Arc<Instance>) -> Sources {
         Sources { pg, access: Mutex::default() }
     }
 
@@ -84,7 +84,7 @@ impl Sources {
     }
 
     /// `None` for a server of our own cluster.
-    pub fn access_to(&self, address: &str) -> Option<Access> {
+    pub(crate) fn access_to(&self, address: &str) -> Option<Access> {
         let access = self.access.lock().unwrap_or_else(PoisonError::into_inner).clone();
         access.filter(|a| a.source.proxies.iter().chain(&a.source.servers).any(|known| known == address))
     }
@@ -118,7 +118,7 @@ impl Sources {
     }
 
     /// The answer to a query that gives one JSON value. It is run by `psql` as the role of `pg_rewind`.
-    pub async fn query_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
+    pub(crate) async fn query_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
         let source =
             self.source(address, REWIND, &self.pg.site.secrets.shown().rewind.passfile_line(REWIND))?;
         let args = ["-XqAtw", "-d", &source, "-c", query].map(String::from);
@@ -129,7 +129,7 @@ impl Sources {
     }
 
     /// Fails unless the server at `address` admits a replication connection, as a base backup needs one.
-    pub async fn try_replication(&self, address: &str) -> Result<()> {
+    pub(crate) async fn try_replication(&self, address: &str) -> Result<()> {
         let credential = self.pg.site.secrets.shown().replication.passfile_line(REPLICATION);
         let source = format!("{} replication=true", self.source(address, REPLICATION, &credential)?);
         let args = ["-XqAtw", "-d", &source, "-c", "IDENTIFY_SYSTEM"].map(String::from);
@@ -140,7 +140,7 @@ impl Sources {
     }
 
     /// How a program of PostgreSQL's reaches a leader: no secret in it.
-    pub fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
+    pub(crate) fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
         if let Some(access) = self.access_to(address) {
             return self.conninfo_of(&access, address);
         }
@@ -152,7 +152,7 @@ impl Sources {
         Ok(format!("{source} {}", session_options(differences)))
     }
 
-    pub fn replication_source(&self, address: &str) -> Result<String> {
+    pub(crate) fn replication_source(&self, address: &str) -> Result<String> {
         self.source(
             address,
             REPLICATION,

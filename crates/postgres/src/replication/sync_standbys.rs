@@ -53,7 +53,7 @@ pub struct SyncStandbys {
 }
 
 impl SyncStandbys {
-    pub fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SyncStandbys {
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SyncStandbys {
         SyncStandbys { pg, settings, in_force: Mutex::default() }
     }
 
@@ -111,7 +111,7 @@ impl SyncStandbys {
 
     /// Writes that file; `None`: nobody acknowledges. What was in force is forgotten first, so that no probe
     /// writes an older rule over this one.
-    pub fn write_names(&self, dir: &NodeDir, rule: Option<&SyncRule>) -> Result<bool> {
+    pub(crate) fn write_names(&self, dir: &NodeDir, rule: Option<&SyncRule>) -> Result<bool> {
         *self.in_force() = None;
         match rule {
             Some(rule) => write_rule(dir, rule, self.pg.differences(), self.pg.site.run_as),
@@ -119,13 +119,13 @@ impl SyncStandbys {
         }
     }
 
-    pub fn note_in_force(&self, rule: &SyncRule) {
+    pub(crate) fn note_in_force(&self, rule: &SyncRule) {
         *self.in_force() = Some(InForce { rule: rule.clone(), overridden: false });
     }
 
     /// Puts our files right if `found`, the server's `synchronous_standby_names`, is not ours, and says so
     /// then. `before` is `in_force` as of before the server was asked: a rule that changed meanwhile is no finding.
-    pub async fn keep_in_force(&self, before: Option<InForce>, found: &str) -> Option<Error> {
+    pub(crate) async fn keep_in_force(&self, before: Option<InForce>, found: &str) -> Option<Error> {
         let before = before?;
         let overridden = found != before.rule.to_setting();
         self.in_force().as_mut().filter(|now| **now == before)?.overridden = overridden;
@@ -151,7 +151,7 @@ impl SyncStandbys {
     }
 
     /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
-    pub async fn put_in_force(&self, rule: &SyncRule) -> Result<()> {
+    pub(crate) async fn put_in_force(&self, rule: &SyncRule) -> Result<()> {
         let names = rule.to_setting();
         have_slots_of(&self.pg, rule).await?;
         self.write_names(&self.pg.site.dir, Some(rule))?;
@@ -178,7 +178,7 @@ impl SyncStandbys {
         Ok(())
     }
 
-    pub fn rule_in_force(&self) -> Option<InForce> {
+    pub(crate) fn rule_in_force(&self) -> Option<InForce> {
         self.in_force().clone()
     }
 }

@@ -40,7 +40,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Settings {
+    pub(crate) fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Settings {
         Settings {
             pg,
             pending,
@@ -149,7 +149,7 @@ impl Settings {
     }
 
     /// Keeps anything else from writing the configuration files or starting the server.
-    pub async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    pub(crate) async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.files.lock().await
     }
 }

@@ -51,7 +51,7 @@ pub struct Roles {
 }
 
 impl Roles {
-    pub fn new(pg: Arc<Instance>) -> Roles {
+    pub(crate) fn new(pg: Arc<Instance>) -> Roles {
         Roles { pg, turn: tokio::sync::Mutex::default(), written: Mutex::default() }
     }
 

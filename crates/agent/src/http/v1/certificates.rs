@@ -174,7 +174,7 @@ pub(crate) async fn proxy_certificate(State(api): State<ApiState>, Path(name): P
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = api.shared.snapshot().state.clone();
     let agents = state.members.values().filter(|m| m.has_seat()).map(|m| m.addresses.peers.clone());
-    let server_tls = api.dispatcher.local.config().tls.is_some();
+    let server_tls = api.dispatcher.local.pg.config().tls.is_some();
     tracing::info!(proxy = %Bearer::Proxy(name), "a certificate was given out");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());

@@ -109,7 +109,7 @@ fn describe(
     }
     let local = &api.dispatcher.local;
     let trusted = local.site().dir.secrets().join(server_tls::TRUSTED);
-    let authority = local.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
+    let authority = local.pg.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
     let source = Source {
         cluster: state.cluster.clone(),
         sysid: state.sysid,

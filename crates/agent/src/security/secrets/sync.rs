@@ -44,7 +44,7 @@ impl SecretManager {
         let state = self.shared.snapshot().state.clone();
         let Some(leader) = state.ctl.leader.as_ref().map(|l| l.node.clone()) else { return Ok(false) };
         if leader == self.config().name {
-            return self.local.settle_roles().await.map_err(|e| e.to_string());
+            return self.local.roles.settle_roles().await.map_err(|e| e.to_string());
         }
         let Some(member) = state.members.get(&leader) else { return Ok(false) };
         let address = &member.addresses.peers;
@@ -59,7 +59,7 @@ impl SecretManager {
         }
         self.secret_store.keyring.show_other(ours.uses != theirs.uses);
         // Also where that is no news: it may have failed the last time.
-        self.local.renew_credential().await.map_err(|e| e.to_string())?;
+        self.local.follower.renew_credential().await.map_err(|e| e.to_string())?;
         Ok(true)
     }
 
