@@ -27,8 +27,7 @@ use std::path::PathBuf;
 
 use cluster::{MemberId, Promotion, SyncRule};
 use host::Host;
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 
 use crate::error::{Error, Result};
 use crate::layout::{MAIN_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};

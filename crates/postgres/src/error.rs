@@ -187,7 +187,7 @@ pub enum Error {
         sqlstate: String,
     },
     /// It answered something that we can't read.
-    #[error("TAN0419: PostgreSQL's answer can't be read: {0}")]
+    #[error("{}", wal::Error::Invalid(.0.clone()))]
     BadAnswer(String),
     /// A setting we wrote is not the one in force.
     #[error("TAN0420: '{name}' is set to something else than Tanist wrote ('{found}')")]

@@ -16,8 +16,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hmac::{Hmac, Mac};
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 use sha2::{Digest, Sha256};
 
 use crate::error::{Error, Result};

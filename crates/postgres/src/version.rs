@@ -35,10 +35,6 @@ pub struct Differences {
     pub wal_limits: bool,
     /// `pg_rewind` runs crash recovery by itself unless told not to (13).
     pub rewind_recovers: bool,
-    /// `restore_command` obeys a reload (14).
-    pub restore_command_reloads: bool,
-    /// Recovery pauses, rather than stops, when a shared-memory setting is below the primary's (14).
-    pub pauses_on_small_settings: bool,
     /// `recovery_init_sync_method` (14).
     pub init_sync_method: bool,
     /// `initdb --no-instructions` (14).
@@ -47,8 +43,6 @@ pub struct Differences {
     pub database_collation: bool,
     /// `pg_ident_file_mappings` (15).
     pub ident_view: bool,
-    /// `initdb --locale-provider=builtin` (17): collation that no C library can change.
-    pub builtin_locale: bool,
     /// `allow_alter_system` (17).
     pub allow_alter_system: bool,
     /// Logical slots that PostgreSQL itself keeps on standbys (17): `sync_replication_slots`,
@@ -68,13 +62,10 @@ const V11: Differences = Differences {
     xid8: false,
     wal_limits: false,
     rewind_recovers: false,
-    restore_command_reloads: false,
-    pauses_on_small_settings: false,
     init_sync_method: false,
     initdb_quiet: false,
     database_collation: false,
     ident_view: false,
-    builtin_locale: false,
     allow_alter_system: false,
     failover_slots: false,
 };
@@ -96,19 +87,11 @@ const V13: Differences = Differences {
     rewind_recovers: true,
     ..V12
 };
-const V14: Differences = Differences {
-    major: 14,
-    rewind_from_minor: 0,
-    restore_command_reloads: true,
-    pauses_on_small_settings: true,
-    init_sync_method: true,
-    initdb_quiet: true,
-    ..V13
-};
+const V14: Differences =
+    Differences { major: 14, rewind_from_minor: 0, init_sync_method: true, initdb_quiet: true, ..V13 };
 const V15: Differences = Differences { major: 15, database_collation: true, ident_view: true, ..V14 };
 const V16: Differences = Differences { major: 16, trigger_file: false, ..V15 };
-const V17: Differences =
-    Differences { major: 17, builtin_locale: true, allow_alter_system: true, failover_slots: true, ..V16 };
+const V17: Differences = Differences { major: 17, allow_alter_system: true, failover_slots: true, ..V16 };
 const V18: Differences = Differences { major: 18, ..V17 };
 
 /// Every version we run, oldest first.

@@ -205,12 +205,6 @@ impl ControlFile {
             (_, 202_300_000..) => 16,
         }
     }
-
-    /// Whether the server was shut down cleanly, as primary or standby.
-    #[must_use]
-    pub fn is_clean(&self) -> bool {
-        matches!(self.state, DbState::ShutDown | DbState::ShutDownInRecovery)
-    }
 }
 
 fn read_fields(bytes: &[u8], version: u32, layout: &Layout) -> Result<ControlFile, ControlError> {

@@ -10,10 +10,7 @@ use std::path::{Path, PathBuf};
 
 use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
-use os::RunAs;
-use os::durable;
-
-use os::Error;
+use os::{Error, RunAs, durable};
 
 /// What PostgreSQL gives as the reason of every promotion on request.
 pub const PROMOTED: &str = "no recovery target specified";

@@ -12,8 +12,7 @@
 use std::path::Path;
 
 use cluster::{Lineage, Timeline};
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 
 use crate::history::{self, HistoryError};
 

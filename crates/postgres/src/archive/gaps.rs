@@ -9,11 +9,11 @@
 
 use cluster::{Lsn, Timeline};
 use os::durable;
-use wal::control_file::ControlFile;
 use wal::history;
 
 use crate::archive::Archiver;
 use crate::archive::fetch::{fetch, file_name};
+use crate::archive::status::WalDir;
 use crate::config::replica::ReplicaMethods;
 use crate::error::Result;
 
@@ -38,9 +38,7 @@ impl Archiver {
         if self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
             return Ok(());
         }
-        let pgdata = self.pg.site.dir.pgdata();
-        let pg_wal = pgdata.join("pg_wal");
-        let (form, lineage) = (ControlFile::read(&pgdata)?.form()?, history::lineage(&pg_wal, timeline)?);
+        let WalDir { pg_wal, form, lineage } = WalDir::of(&self.pg.site.dir, timeline)?;
         if replica.has_archive() {
             let switch = lineage.ancestors.last().filter(|_| unarchived.is_none());
             let numbers = 0..switch.map_or(0, |parent| form.segment_of(parent.end.0));

@@ -7,8 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -39,7 +38,6 @@ impl Archived {
     }
 }
 
-/// What is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     pub archived: Archived,

@@ -16,7 +16,6 @@ const SYNCED: [i64; 4] = [BTRFS, EXT, F2FS, XFS];
 /// The first kernel whose `syncfs` says that something could not be written.
 const SYNCFS_TELLS: (u32, u32) = (5, 8);
 
-/// What it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Host {
     /// A changed block goes to another place on the file system of the data directory.

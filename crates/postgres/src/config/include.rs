@@ -3,8 +3,7 @@
 //!
 //! Never touches a line that says something about another setting.
 
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 
 use crate::config::parameters;
 use crate::error::Result;

@@ -9,8 +9,7 @@
 use std::path::PathBuf;
 
 use cluster::{MemberId, Term};
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 
 use crate::config::parameters::walsender_options;
 use crate::error::Result;

@@ -14,6 +14,7 @@ use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
 use guard::activity::{Activity, Worker};
 use guard::client::Client;
 use guard::tree;
+use nix::sys::signal::Signal;
 use os::{RunAs, durable};
 use tokio::time::timeout;
 use wal::control_file::ControlFile;
@@ -106,6 +107,11 @@ impl Instance {
 
     pub(crate) async fn sql(&self) -> Result<Sql> {
         Sql::connect(&self.site.dir, self.port()).await
+    }
+
+    /// Has the postmaster read its configuration files again.
+    pub(crate) async fn reload(&self) -> Result<()> {
+        Ok(self.site.guard.signal(Signal::SIGHUP as i32).await?)
     }
 
     /// Whether the title of a walreceiver says that it has received WAL.

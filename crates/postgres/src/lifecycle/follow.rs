@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::Term;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use os::durable;
 use wal::ScanStart;
 
@@ -22,8 +24,6 @@ use crate::roles::REPLICATION;
 
 /// Longest that a cut ack path may take to be gone.
 pub const CUT_LIMIT: Duration = Duration::from_secs(5);
-
-const SIGHUP: i32 = 1;
 
 /// Attaches the standby to a leader and cuts it off again.
 pub struct Follower {
@@ -68,7 +68,7 @@ impl Follower {
             return Ok(());
         }
         // A server that ended meanwhile acknowledges nothing.
-        let _ = self.pg.site.guard.signal(SIGHUP).await;
+        let _ = self.pg.reload().await;
         let began = Instant::now();
         let mut quiet = 0;
         loop {
@@ -79,10 +79,7 @@ impl Follower {
                 return Ok(());
             }
             for pid in &receivers {
-                let _ = nix::sys::signal::kill(
-                    nix::unistd::Pid::from_raw(*pid),
-                    nix::sys::signal::Signal::SIGTERM,
-                );
+                let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
             }
             if let Some(pid) = receivers.first().filter(|_| began.elapsed() > CUT_LIMIT) {
                 return Err(Error::AckPathStays { pid: pid.unsigned_abs(), limit: CUT_LIMIT });
@@ -117,7 +114,7 @@ impl Follower {
             return self.lifecycle.start().await;
         }
         // Also when the file says so already: whoever wrote it may have died before it signalled.
-        self.pg.site.guard.signal(SIGHUP).await?;
+        self.pg.reload().await?;
         self.resume_replay().await
     }
 

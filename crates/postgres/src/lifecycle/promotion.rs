@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
 use wal::{WalPosition, between, history, partial, timelines};
 
-use crate::command::{command, run};
+use crate::command::run;
 use crate::config::include;
 use crate::error::{Error, Result};
 use crate::instance::{Instance, POLL, PROGRESS_EXPIRES, WalScanner};
@@ -30,8 +30,6 @@ use crate::sql::{Sql, read, text};
 pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);
 /// A standby that has reached its last WAL segment gets this long to accept a login.
 const LOGIN_GRACE: Duration = Duration::from_millis(300);
-
-const SIGHUP: i32 = 1;
 
 /// What to open.
 #[derive(Clone, Debug)]
@@ -199,7 +197,7 @@ impl Promoter {
         }
         include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)?;
         self.sync.write_names(&self.pg.site.dir, Some(rule))?;
-        self.pg.site.guard.signal(SIGHUP).await?;
+        self.pg.reload().await?;
         self.sync.note_in_force(rule);
         Ok(sql)
     }
@@ -281,8 +279,7 @@ impl Promoter {
             PromotionMethod::PgCtl => {
                 let pgdata = format!("--pgdata={}", dir.pgdata().display());
                 let args = ["promote".to_string(), "--no-wait".to_string(), pgdata];
-                let asking =
-                    run("pg_ctl", command(&self.pg.site.programs.path("pg_ctl"), &args, owner, dir.dir()));
+                let asking = run("pg_ctl", self.pg.program("pg_ctl", &args));
                 timeout(PROMOTE_STALL_LIMIT, asking)
                     .await
                     .map_err(|_| Error::PromotionLate(PROMOTE_STALL_LIMIT))?
@@ -291,7 +288,7 @@ impl Promoter {
             PromotionMethod::TriggerFile => {
                 durable::replace(&dir.conf(TRIGGER_FILE), b"", owner)?;
                 // Wakes the startup process, which else looks only when its timer runs out.
-                Ok(self.pg.site.guard.signal(Signal::SIGHUP as i32).await?)
+                self.pg.reload().await
             }
         }
     }

@@ -10,8 +10,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 use serde_json::{Map, Value};
 
 use crate::config::hba;

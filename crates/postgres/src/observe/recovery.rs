@@ -7,6 +7,7 @@ use cluster::report::{Progress, ServerReport, ServerState};
 use guard::activity::{Activity, Worker};
 use wal::control_file::{ControlFile, DbState};
 
+use crate::command::watched::progress;
 use crate::instance::{Instance, PROGRESS_EXPIRES, checkpoint_progress};
 
 /// What successive probes have seen of a server that replays or shuts down.
@@ -66,12 +67,8 @@ impl RecoveryProgress {
         } else if replays && (starting || server.replay < server.end) {
             Some(replaying(first, server.replay, server.end))
         } else {
-            let detail = "streaming WAL until the server can accept connections".to_string();
-            (starting && self.pg.is_receiving()).then(|| Progress {
-                what: "recovery".to_string(),
-                percent: None,
-                detail,
-            })
+            let detail = "streaming WAL until the server can accept connections";
+            (starting && self.pg.is_receiving()).then(|| progress("recovery", None, detail))
         };
     }
 }
@@ -82,9 +79,5 @@ fn replaying(first: Lsn, at: Lsn, end: Lsn) -> Progress {
         0 => "replaying WAL".to_string(),
         left => format!("replaying WAL at {at}, {} MB to go", left.div_ceil(1 << 20)),
     };
-    Progress {
-        what: "recovery".to_string(),
-        percent: percent.and_then(|p| u8::try_from(p.min(100)).ok()),
-        detail,
-    }
+    progress("recovery", percent.and_then(|p| u8::try_from(p.min(100)).ok()), &detail)
 }

@@ -145,10 +145,8 @@ impl Rebuilder {
             durable::remove(&fresh.join(name))?;
         }
         for folder in ["", "pg_wal", "pg_wal/archive_status"] {
-            self.pg
-                .site
-                .run_as
-                .with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, self.pg.site.run_as))?;
+            let owner = self.pg.site.run_as;
+            owner.with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, owner))?;
         }
         let control = ControlFile::read(fresh)?;
         let remote = self.remote_wal(order, fresh, &control.form()?).await?;

@@ -27,7 +27,6 @@ use crate::instance::{Instance, WalScanner};
 use crate::layout::remove_tree;
 use crate::lifecycle::{Follower, Lifecycle};
 use crate::replication::source::Sources;
-use crate::roles::REWIND;
 use crate::secrets::SUPERUSER_FILE;
 
 pub use clone::CopyOrder;
@@ -77,11 +76,7 @@ impl Rebuilder {
         let program = self.pg.site.programs.rewind()?;
         tell(progress("rewind", None, "pg_rewind runs"));
         let pgdata = self.pg.site.dir.pgdata();
-        let source = self.sources.source(
-            address,
-            REWIND,
-            &self.pg.site.secrets.shown().rewind.passfile_line(REWIND),
-        )?;
+        let source = self.sources.rewind_source(address)?;
         let mut args =
             vec![format!("--target-pgdata={}", pgdata.display()), format!("--source-server={source}")];
         if self.pg.differences().rewind_recovers {
@@ -171,8 +166,7 @@ impl Rebuilder {
         args.extend(self.pg.differences().initdb_quiet.then(|| "--no-instructions".into()));
         args.extend([format!("--pwfile={}", path(&pwfile)), format!("--pgdata={}", path(&making.pgdata()))]);
         args.extend(volumes.waldir_option());
-        let program = self.pg.site.programs.path("initdb");
-        run("initdb", command(&program, &args, self.pg.site.run_as, self.pg.site.dir.dir())).await?;
+        run("initdb", self.pg.program("initdb", &args)).await?;
         self.lifecycle.prepare_in(&making)?;
         volumes.install()
     }

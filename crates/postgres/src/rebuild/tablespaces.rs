@@ -4,7 +4,6 @@
 //! Never replaces files to which our own data directory has no link.
 
 use std::fs;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use os::durable;
@@ -60,8 +59,7 @@ pub async fn locate(pg: &Instance, sources: &Sources, order: CopyOrder<'_>) -> R
         }
         Err(why) => return Err(why),
     };
-    let host = split_address(order.address)?.0;
-    let same_host = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let same_host = os::is_loopback(&split_address(order.address)?.0);
     // An earlier release leaves the second behind when its agent dies between two renames.
     let had =
         [tablespace_links(&pg.site.dir.pgdata()), tablespace_links(&pg.site.dir.dir().join("pgdata.old"))]

@@ -119,8 +119,7 @@ impl Sources {
 
     /// The answer to a query that gives one JSON value. It is run by `psql` as the role of `pg_rewind`.
     pub(crate) async fn query_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
-        let source =
-            self.source(address, REWIND, &self.pg.site.secrets.shown().rewind.passfile_line(REWIND))?;
+        let source = self.rewind_source(address)?;
         let args = ["-XqAtw", "-d", &source, "-c", query].map(String::from);
         let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.pg.program("psql", &args))).await;
         let failed = |why: String| Error::ProgramFailed { program: "psql", why };
@@ -130,8 +129,7 @@ impl Sources {
 
     /// Fails unless the server at `address` admits a replication connection, as a base backup needs one.
     pub(crate) async fn try_replication(&self, address: &str) -> Result<()> {
-        let credential = self.pg.site.secrets.shown().replication.passfile_line(REPLICATION);
-        let source = format!("{} replication=true", self.source(address, REPLICATION, &credential)?);
+        let source = format!("{} replication=true", self.replication_source(address)?);
         let args = ["-XqAtw", "-d", &source, "-c", "IDENTIFY_SYSTEM"].map(String::from);
         let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.pg.program("psql", &args))).await;
         asked
@@ -140,24 +138,24 @@ impl Sources {
     }
 
     /// How a program of PostgreSQL's reaches a leader: no secret in it.
-    pub(crate) fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
+    fn source(&self, address: &str, role: &str, password: &Password) -> Result<String> {
         if let Some(access) = self.access_to(address) {
             return self.conninfo_of(&access, address);
         }
         let (host, port) = split_address(address)?;
         let passfile = self.pg.site.dir.secrets().join(format!("{role}.passfile"));
-        durable::replace_if_other(&passfile, credential.as_bytes(), self.pg.site.run_as)?;
+        durable::replace_if_other(&passfile, password.passfile_line(role).as_bytes(), self.pg.site.run_as)?;
         let differences = self.pg.differences();
         let source = source_conninfo(&host, port, role, &passfile, differences, &self.pg.site.transport);
         Ok(format!("{source} {}", session_options(differences)))
     }
 
     pub(crate) fn replication_source(&self, address: &str) -> Result<String> {
-        self.source(
-            address,
-            REPLICATION,
-            &self.pg.site.secrets.shown().replication.passfile_line(REPLICATION),
-        )
+        self.source(address, REPLICATION, &self.pg.site.secrets.shown().replication)
+    }
+
+    pub(crate) fn rewind_source(&self, address: &str) -> Result<String> {
+        self.source(address, REWIND, &self.pg.site.secrets.shown().rewind)
     }
 }
 

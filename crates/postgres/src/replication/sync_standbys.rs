@@ -42,8 +42,6 @@ const RELOAD_LIMIT: Duration = Duration::from_secs(5);
 /// One that is not seen after so long may be overridden; mostly it takes milliseconds.
 const OVERRIDDEN_AFTER: Duration = Duration::from_millis(100);
 
-const SIGHUP: i32 = 1;
-
 /// Sets, proves and enforces `synchronous_standby_names`.
 pub struct SyncStandbys {
     pg: Arc<Instance>,
@@ -156,7 +154,7 @@ impl SyncStandbys {
         have_slots_of(&self.pg, rule).await?;
         self.write_names(&self.pg.site.dir, Some(rule))?;
         // Also when the file says so already: whoever wrote it may have died before it signalled.
-        self.pg.site.guard.signal(SIGHUP).await?;
+        self.pg.reload().await?;
         let (began, mut rewritten) = (Instant::now(), false);
         loop {
             let found = self.pg.sql().await?.value("show its rule", "SHOW synchronous_standby_names").await?;

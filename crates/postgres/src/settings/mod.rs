@@ -21,8 +21,6 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::settings::pending::PendingRestart;
 
-const SIGHUP: i32 = 1;
-
 /// A file that stays the same for so long is whole: half of one must not be put in its place.
 const WRITTEN_AFTER: Duration = Duration::from_millis(100);
 
@@ -93,7 +91,7 @@ impl Settings {
             if !self.pg.pid_file_says_ready() {
                 return Err(Error::NotReady("it is starting".to_string()));
             }
-            self.pg.site.guard.signal(SIGHUP).await?;
+            self.pg.reload().await?;
             self.pending.look_for_pending();
         }
         self.reload_owed.store(false, Ordering::Release);
