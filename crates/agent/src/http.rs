@@ -2,6 +2,7 @@
 //! know from Patroni.
 //!
 //! `listener` accepts connections, and `access` decides who may use which route.
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
 mod access;
 mod cookie;
@@ -39,7 +40,6 @@ use credentials::Credentials;
 use reply::problem;
 use v1::{drill, events, rds, stats};
 
-/// What handlers use.
 #[derive(Clone)]
 pub(crate) struct ApiState {
     pub shared: Arc<Shared>,

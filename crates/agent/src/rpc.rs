@@ -14,7 +14,6 @@ use serde_json::Value;
 
 use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDigest};
 
-/// A question.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Call {
@@ -56,10 +55,7 @@ pub enum Call {
         keys: String,
     },
     /// Believe one authority alone: `true`.
-    ForgetOthers {
-        /// Its print.
-        but: Fingerprint,
-    },
+    ForgetOthers { but: Fingerprint },
     /// About its passwords and its token.
     Secrets(SecretsCall),
     /// About a cluster that ours follows, or that is to follow ours.
@@ -84,9 +80,7 @@ pub enum SecretsCall {
     Superuser,
     /// Offer a set that it has to another member, if that one is as it was `seen`: `true`.
     Hand {
-        /// Which set.
         print: SetDigest,
-        /// To whom.
         to: NodeId,
         /// What that one knew.
         seen: SecretsState,

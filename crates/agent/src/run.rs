@@ -20,7 +20,6 @@ use failover::pace::{Pace, TICK};
 use failover::{Controller, Effects, Event};
 use guard::protocol::Hold;
 use peers::subscribers::LeaseAsk;
-use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
@@ -30,8 +29,6 @@ use crate::actions::executor::Executor;
 use crate::actions::routing;
 use crate::base::build;
 use crate::base::clock::{self, SUBMIT_LIMIT};
-use crate::base::durable_state::DurableState;
-use crate::base::snapshot::Shared;
 use crate::base::timer::Timer;
 
 /// A leader whose heartbeat is this late is looked at directly.
@@ -56,7 +53,6 @@ pub struct Channels {
     pub events: mpsc::UnboundedReceiver<Event>,
     /// To the same, for submissions made here.
     pub events_tx: mpsc::UnboundedSender<Event>,
-    /// What is agreed.
     pub state: watch::Receiver<Arc<ClusterState>>,
     /// Asks for a look at the leader's PostgreSQL.
     pub look: Arc<Notify>,
@@ -70,14 +66,10 @@ pub struct Channels {
     pub guard: watch::Sender<Option<Time>>,
 }
 
-/// An agent that thinks.
 pub struct Agent {
     controller: Controller,
     executor: Executor,
-    durable_state: Arc<DurableState>,
-    store: Store,
     me: NodeId,
-    shared: Arc<Shared>,
     context: ActionContext,
     spoke: Time,
     led: Time,
@@ -92,14 +84,11 @@ pub struct Agent {
 impl Agent {
     /// An agent with everything it needs.
     #[must_use]
-    pub fn new(controller: Controller, context: ActionContext, shared: Arc<Shared>) -> Agent {
+    pub fn new(controller: Controller, context: ActionContext) -> Agent {
         Agent {
             controller,
             executor: Executor::new(context.clone()),
-            durable_state: context.durable_state.clone(),
-            store: context.store.clone(),
             me: context.view.me(),
-            shared,
             context,
             spoke: Time::default(),
             led: Time::default(),
@@ -130,7 +119,7 @@ impl Agent {
             let gap = turned.elapsed();
             turned = Instant::now();
             if gap > tick + LATE {
-                self.shared.late_turns.fetch_add(1, Ordering::Relaxed);
+                self.context.shared.late_turns.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's loop ran late");
                 self.step(Event::Late(gap - tick), &channels);
             }
@@ -179,13 +168,14 @@ impl Agent {
         let member = state.member_id(&self.me).filter(|id| id.incarnation > 0);
         // What a member of the store begins with may be from before our present life.
         let newer = |id: &MemberId| {
-            self.durable_state.vows().member.as_ref().is_none_or(|old| old.incarnation < id.incarnation)
+            let stored = self.context.durable_state.vows().member;
+            stored.is_none_or(|old| old.incarnation < id.incarnation)
         };
         if let Some(id) = member.filter(newer) {
-            if let Err(why) = block_in_place(|| self.durable_state.persist(|v| v.member = Some(id))) {
+            if let Err(why) = block_in_place(|| self.context.durable_state.persist(|v| v.member = Some(id))) {
                 tracing::error!(%why, "our seat can't be written down");
             }
-            self.step(Event::Vows(Box::new(self.durable_state.vows())), channels);
+            self.step(Event::Vows(Box::new(self.context.durable_state.vows())), channels);
         }
         Event::State(state)
     }
@@ -208,8 +198,8 @@ impl Agent {
 
     fn carry_out(&mut self, effects: Effects, channels: &Channels) {
         if let Some(term) = effects.promise {
-            match block_in_place(|| self.durable_state.persist(|v| v.promise = v.promise.max(term))) {
-                Ok(()) => self.step(Event::Vows(Box::new(self.durable_state.vows())), channels),
+            match block_in_place(|| self.context.durable_state.persist(|v| v.promise = v.promise.max(term))) {
+                Ok(()) => self.step(Event::Vows(Box::new(self.context.durable_state.vows())), channels),
                 Err(why) => tracing::error!(%why, "a promise can't be written down"),
             }
         }
@@ -230,7 +220,7 @@ impl Agent {
     }
 
     fn submit(&self, change: Change, channels: &Channels) {
-        let (store, events) = (self.store.clone(), channels.events_tx.clone());
+        let (store, events) = (self.context.store.clone(), channels.events_tx.clone());
         let command = Command { at_ms: clock::unix_ms(), by: self.me.clone(), change };
         tokio::spawn(async move {
             let answer = tokio::time::timeout(SUBMIT_LIMIT, store.submit(command.clone())).await;
@@ -280,7 +270,7 @@ impl Agent {
         if now.since(self.published) >= SNAPSHOT_EVERY {
             self.published = now;
             let (state, etcd) = (self.context.view.state(), self.etcd());
-            self.shared.update(&self.controller, state, self.said.clone(), etcd);
+            self.context.shared.update(&self.controller, state, self.said.clone(), etcd);
             self.context.routing.publish();
         }
     }
@@ -294,7 +284,7 @@ impl Agent {
 
     /// How the etcd fares that keeps what is agreed, if one does.
     fn etcd(&self) -> Option<EtcdStatus> {
-        let health = self.store.is_elsewhere().then(|| self.store.health())?;
+        let health = self.context.store.is_elsewhere().then(|| self.context.store.health())?;
         Some(EtcdStatus { trouble: health.trouble, versions: health.etcd_versions })
     }
 
@@ -302,15 +292,15 @@ impl Agent {
     fn needs_read(&self) -> bool {
         let state = self.context.view.state();
         let asynchronous = state.rules.iter().any(|r| r.mode == Durability::Async);
-        self.leads() && (asynchronous || !self.shared.snapshot().grants)
+        self.leads() && (asynchronous || !self.context.shared.snapshot().grants)
     }
 
     fn speak(&mut self) {
         let now = clock::now();
         self.spoke = now;
-        self.shared.periodic.on_heartbeat(now, self.beat());
+        self.context.shared.periodic.on_heartbeat(now, self.beat());
         if let Some(mut report) = self.controller.next_report(now) {
-            report.rds = self.shared.observed().map(|(observation, _)| Box::new(observation));
+            report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
             self.context.peers.broadcast(peers::Kind::Report, &build::write(&report).into());
             self.said = Some(report);
         }

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use cluster::NodeId;
 use cluster::report::ServerState;
-use postgres::Error;
-use postgres::LocalServer;
+use postgres::{Error, LocalServer};
 use store::Store;
 
 use crate::base::snapshot::Shared;

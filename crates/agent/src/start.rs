@@ -6,15 +6,13 @@ use std::sync::Arc;
 
 use cluster::Time;
 use cluster::command::Kind;
-use failover::Facts;
-use failover::{Controller, Event};
+use failover::{Controller, Event, Facts};
 use guard::agent_deadline;
 use guard::client::Client as Guard;
 use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
 use postgres::config::{Floor, ServerConfig, Transport};
-use postgres::{Keyring, Programs};
-use postgres::{LocalServer, Site};
+use postgres::{Keyring, LocalServer, Programs, Site};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
@@ -30,7 +28,7 @@ use crate::base::cluster_view::ClusterView;
 use crate::base::durable_state::DurableState;
 use crate::base::error::StartError;
 use crate::base::member_lock::MemberLock;
-use crate::base::paths::{self, owner, server_dir, wal_dir};
+use crate::base::paths::{self, guard_socket, owner, server_dir, wal_dir};
 use crate::base::random::random_number;
 use crate::base::snapshot::Shared;
 use crate::dispatch::calls::Dispatcher;
@@ -51,8 +49,6 @@ use crate::telemetry::{incidents, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
 use crate::{http, rds_observer};
-
-use crate::base::paths::guard_socket;
 
 /// The guard is told the deadline, and a thread of its own keeps it too, which no runtime that stands still holds up.
 fn keep_deadline(local: Arc<LocalServer>, deadline: watch::Receiver<Option<Time>>) -> Result<(), StartError> {
@@ -87,8 +83,7 @@ pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Res
     let (events_tx, events) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared::default());
     shared.set_subscribers(subscribers.clone());
-    let (store, wire, durable_state, incoming) =
-        open_or_join(&config, &peers, &local.site().guard, incoming).await?;
+    let (store, wire, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
     let dispatcher =
         dispatcher(&config, (identity, secret_store), &local, &peers, &shared, &runtime, check_proxy);
@@ -129,7 +124,7 @@ pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Res
         events: events_tx.clone(),
         runtime,
     };
-    let agent = Agent::new(Controller::new(facts(&config, &context.durable_state)), context, shared);
+    let agent = Agent::new(Controller::new(facts(&config, &context.durable_state)), context);
     let mut state = store.watch();
     // What is agreed at the start is news as well: nothing may follow it, as where a store was
     // founded anew or its log is folded.

@@ -13,8 +13,7 @@ use cluster::command::Kind;
 use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
 use host_config::HostConfig;
 use peers::Peers;
-use postgres::Error;
-use postgres::LocalServer;
+use postgres::{Error, LocalServer};
 use serde::{Deserialize, Serialize};
 use wal::fetch::{PIECE_BYTES_MAX, Piece, StagedWal, WalSource};
 use wal::history;
@@ -24,13 +23,15 @@ use crate::base::paths::{pgdata, wal_dir};
 /// Ends the words of an answer; bytes may follow. No JSON on one line holds it.
 const END: u8 = b'\n';
 
-/// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Request {
-    /// Every history file.
     Histories,
     /// WAL, as the past that ends on that timeline sees it.
-    Bytes { timeline: Timeline, at: Lsn, bytes_max: u32 },
+    Bytes {
+        timeline: Timeline,
+        at: Lsn,
+        bytes_max: u32,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +48,6 @@ enum Response {
 /// A stretch of a member's WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalRange {
-    /// Who has it.
     pub holder: MemberId,
     /// The timeline that it is on at its end.
     pub timeline: Timeline,

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use cluster::Term;
 use failover::Event;
 use peers::Peers;
-use postgres::Error as PostgresError;
-use postgres::{LocalServer, ReplicaMethods};
+use postgres::{Error as PostgresError, LocalServer, ReplicaMethods};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -23,7 +22,6 @@ use crate::wal_witness::receiver::WalWitness;
 /// What an action may use.
 #[derive(Clone)]
 pub struct ActionContext {
-    /// The own server.
     pub local: Arc<LocalServer>,
     /// What a witness that keeps WAL has in its place.
     pub wal: Option<Arc<WalWitness>>,
@@ -33,7 +31,6 @@ pub struct ActionContext {
     pub shared: Arc<Shared>,
     /// Who routes clients, and is told before they lose their server.
     pub routing: Arc<Routing>,
-    /// The promises.
     pub durable_state: Arc<DurableState>,
     /// Whether the disk hangs.
     pub disk: Arc<DiskWatch>,
@@ -47,7 +44,6 @@ pub struct ActionContext {
     pub store: Store,
     /// Where other members are.
     pub view: ClusterView,
-    /// To the agent's loop.
     pub events: mpsc::UnboundedSender<Event>,
     /// Where actions run, which may block.
     pub runtime: Handle,

@@ -14,8 +14,7 @@ use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, MemberId, Position, SyncRule, Term, Time};
 use failover::{ActionError, Event, Outcome};
-use postgres::Error as PostgresError;
-use postgres::PromoteOrder;
+use postgres::{Error as PostgresError, PromoteOrder};
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -343,10 +342,7 @@ impl ActionContext {
         let address = self.view.postgres_address(leader)?;
         self.persist(|v| v.rebuilding = Some(how))?;
         self.tell(Event::Vows(Box::new(self.durable_state.vows())));
-        let events = self.events.clone();
-        let progress = move |p| {
-            let _ = events.send(Event::Progress(Some(p)));
-        };
+        let progress = |p| self.tell(Event::Progress(Some(p)));
         let sysid = match how {
             Rebuild::Rewind => {
                 self.local.rebuilder.rewind(&address, self.view.switch_lsn(), progress).await?

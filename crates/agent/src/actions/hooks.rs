@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term};
-use host_config::Hooks as Config;
-use host_config::HostConfig;
+use host_config::{Hooks as Config, HostConfig};
 use rustix::process::{Pid, Signal, kill_process_group};
 use store::Store;
 use tokio::process::{Child, Command};

@@ -67,7 +67,6 @@ pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
 }
 
 impl Routing {
-    /// Has told nothing yet.
     #[must_use]
     pub fn new(view: ClusterView, shared: Arc<Shared>, subscribers: Subscribers) -> Routing {
         Routing { view, shared, subscribers, published: Mutex::default() }

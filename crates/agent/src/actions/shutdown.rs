@@ -33,7 +33,6 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// The proxy's clients are waited for this long while the cluster takes no writes: a failover fits in.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(5);
 
-/// What the task uses.
 pub(crate) struct ShutdownHandler {
     me: NodeId,
     guard: Guard,

@@ -6,14 +6,12 @@ use cluster::election_state::Rebuild;
 use cluster::standby_cluster::{FollowAction, SourceServer};
 use cluster::{Term, Timeline};
 use failover::Event;
-use postgres::{Access, CopyOrder};
-use postgres::{Error, Result};
+use postgres::{Access, CopyOrder, Error, Result};
 
 use super::context::ActionContext;
 use crate::standby_cluster::{look_at, password};
 
 impl ActionContext {
-    /// Carries out `Action::Track`.
     pub(crate) async fn track(&self, term: Term, address: &str, deed: FollowAction) -> Result<()> {
         let state = self.view.state();
         let follows = state.standby().filter(|_| state.ctl.term == term);

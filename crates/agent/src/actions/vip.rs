@@ -42,7 +42,6 @@ impl VipManager {
         VipManager { all, hold }
     }
 
-    /// Whether there are any.
     #[must_use]
     pub fn exist(&self) -> bool {
         !self.all.is_empty()

@@ -5,8 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use cluster::command::Member;
 use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
-use postgres::Error as PostgresError;
-use postgres::{Probe, SlotNeed, split_address};
+use postgres::{Error as PostgresError, Probe, SlotNeed, split_address};
 use wal::WalPosition;
 
 /// The newest agreed state, as this agent knows it.
@@ -17,19 +16,16 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Knows nothing yet.
     #[must_use]
     pub fn new(me: NodeId) -> ClusterView {
         ClusterView { me, state: Arc::default() }
     }
 
-    /// Our name.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.me.clone()
     }
 
-    /// Replaces what is known.
     pub fn set(&self, state: Arc<ClusterState>) {
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
     }

@@ -34,7 +34,6 @@ const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 /// A snapshot of the agent's knowledge, replaced whole on every turn.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// What is agreed.
     pub state: Arc<ClusterState>,
     /// What everybody last said, ourselves included, and how many milliseconds ago.
     pub reports: BTreeMap<NodeId, (Report, u64)>,
@@ -91,7 +90,6 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// The newest snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.borrow().clone()

@@ -29,7 +29,6 @@ pub(crate) struct SettingsVerdict {
     pub restart: BTreeMap<String, (String, String)>,
     /// Who could not be asked, and why.
     pub unasked: BTreeMap<NodeId, String>,
-    /// How many answered.
     pub answered: usize,
 }
 

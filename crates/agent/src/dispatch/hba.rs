@@ -9,7 +9,6 @@ use postgres::sql::Sql;
 
 use crate::base::paths;
 
-/// The response to `request`.
 pub(crate) async fn answer(config: &HostConfig, state: &ClusterState, request: &Request) -> Bytes {
     let is_delayed = state.members.get(&config.name).is_some_and(|member| member.tags.delay_s > 0);
     let json = match request {

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use host_config::HostConfig;
-use postgres::LocalServer;
-use postgres::unlogged;
+use postgres::{LocalServer, unlogged};
 use serde_json::json;
 use tokio::runtime::Handle;
 

@@ -1,8 +1,6 @@
 //! The one layer that decides who may use a route. A route needs the cluster's token unless it is listed here or
 //! opened by its entry in [`api::endpoints`].
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;

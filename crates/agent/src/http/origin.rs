@@ -42,7 +42,6 @@ fn is_at(asked: &str, address: &str) -> bool {
 }
 
 /// Refuses what another site made a browser send.
-#[allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 pub(super) fn must_be_ours(headers: &HeaderMap) -> Result<(), Response> {
     let text = |name: header::HeaderName| headers.get(name).and_then(|v| v.to_str().ok());
     let origin = text(header::ORIGIN).map(|o| o.split_once("://").map_or(o, |(_, host)| host));

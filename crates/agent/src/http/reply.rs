@@ -1,7 +1,5 @@
 //! What all handlers share: parsing a request, submitting a change, and building the reply.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use api::requests::{Done, Problem};
 use axum::Json;
 use axum::body::Bytes;
@@ -20,6 +18,11 @@ use crate::base::clock;
 pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Response {
     let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
     (status, Json(body)).into_response()
+}
+
+/// Refuses a request that the state of the cluster does not allow.
+pub fn conflict(code: &str, what: &str, advice: &str) -> Response {
+    problem(StatusCode::CONFLICT, code, what, advice)
 }
 
 /// Says why a request cannot be parsed, without quoting its values.
@@ -54,8 +57,7 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
     has_seat(api)?;
     let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change };
     api.store.submit(command).await.map_err(|e| match e {
-        SubmitError::Refused(why) => problem(
-            StatusCode::CONFLICT,
+        SubmitError::Refused(why) => conflict(
             why.code(),
             &why.to_string(),
             "Nothing was changed; 'tanist status' shows how things are",
@@ -94,5 +96,5 @@ pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
 }
 
 pub(super) fn unwise(e: ForecastError) -> Response {
-    problem(StatusCode::CONFLICT, e.code(), &e.to_string(), &e.advice())
+    conflict(e.code(), &e.to_string(), &e.advice())
 }

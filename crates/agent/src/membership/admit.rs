@@ -17,8 +17,7 @@ use bytes::Bytes;
 use cluster::address::host_of;
 use cluster::command::{Addresses, Change, Command, Kind, Tags};
 use cluster::{ClusterState, NodeId};
-use host_config::HostConfig;
-use host_config::check_address;
+use host_config::{HostConfig, check_address};
 use os::is_loopback;
 use peers::{Authorities, Guest, identity};
 use postgres::Secrets;
@@ -43,9 +42,7 @@ const REACH_LIMIT: Duration = Duration::from_secs(2);
 pub struct AdmitRequest {
     /// Which cluster it was invited to.
     pub cluster: String,
-    /// In whose name.
     pub name: NodeId,
-    /// The token's secret.
     pub secret: Vec<u8>,
     /// Its request for a certificate, PEM.
     pub request: String,
@@ -61,7 +58,6 @@ pub struct AdmitRequest {
     pub brings: u64,
 }
 
-/// What it gets.
 #[derive(Serialize, Deserialize)]
 pub struct Welcome {
     /// What it is to be.
@@ -74,16 +70,13 @@ pub struct Welcome {
     pub keys: String,
     /// Passwords of superuser, replication, rewind and monitor.
     pub passwords: [String; 4],
-    /// The API's token.
     pub api_token: String,
-    /// The other agents.
     pub agents: Vec<String>,
     /// The etcd that keeps the cluster state, if one does.
     #[serde(default)]
     pub(crate) etcd: Option<EtcdAccess>,
 }
 
-/// Welcome, or why not.
 pub type Answer = Result<Welcome, String>;
 
 /// Answers guests until the agent ends.

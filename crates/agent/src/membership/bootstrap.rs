@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use api::standby::Link;
-use cluster::command::StandbyChange;
-use cluster::command::{Change, Command, Kind};
+use cluster::command::{Change, Command, Kind, StandbyChange};
 use host_config::HostConfig;
 use store::embedded::Start;
 use store::{Store, SubmitError};

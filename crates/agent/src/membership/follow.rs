@@ -9,8 +9,7 @@ use host_config::HostConfig;
 use host_config::address_book::{self, AddressBook};
 use os::durable;
 use peers::Peers;
-use postgres::LocalServer;
-use postgres::RunAs;
+use postgres::{LocalServer, RunAs};
 use store::Store;
 
 use crate::base::level;

@@ -35,7 +35,6 @@ pub enum ForceNewStoreError {
     /// A survivor does not know of it, or follows another founder.
     #[error("{node} does not agree: {why}")]
     Disagrees { node: NodeId, why: String },
-    /// The disk.
     #[error("the new store can't be written: {0}")]
     Disk(String),
 }

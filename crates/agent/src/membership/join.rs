@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::StoreRelation;
 use cluster::command::{Addresses, Change, Command, Member, MemberState};
-use cluster::{ClusterState, NodeId, StoreId};
+use cluster::{ClusterState, NodeId, StoreId, StoreRelation};
 use host_config::HostConfig;
 use peers::Peers;
 use serde::{Deserialize, Serialize};

@@ -10,15 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster::ClusterState;
-use cluster::StoreRelation;
 use cluster::command::{Change, Command};
 use cluster::report::Report;
+use cluster::{ClusterState, StoreRelation};
 use guard::client::Client as Guard;
 use host_config::HostConfig;
 use store::Store;
 
-use super::retired_store::{RetiredStore, retire};
+use super::retired_store::RetiredStore;
 use crate::base::{clock, paths};
 
 /// Between two times that a server is killed for a rival, until the store has agreed that there is one.
@@ -97,10 +96,8 @@ impl ReportFilter {
             if let Err(why) = guard.kill_tree().await {
                 tracing::error!(%why, "the server of a store that was given up can't be killed");
             }
-            let written = kept.write(&dir).map_err(|e| e.to_string());
-            match written.and_then(|()| retire(&dir).map_err(|e| e.to_string())) {
-                Ok(()) => {}
-                Err(why) => tracing::error!(%why, "a store that was given up can't be set aside"),
+            if let Err(why) = kept.retire(&dir) {
+                tracing::error!(%why, "a store that was given up can't be set aside");
             }
             // Tried again from the start where it failed.
             std::process::exit(0);

@@ -42,10 +42,13 @@ impl RetiredStore {
     /// # Errors
     /// What the disk said.
     pub(crate) fn retire_for_rejoin(config: &HostConfig, state: &ClusterState) -> Result<(), String> {
-        let (dir, kept) =
-            (paths::store_dir(config), RetiredStore { life: 0, ..RetiredStore::from(config, state) });
-        kept.write(&dir).map_err(|e| e.to_string())?;
-        retire(&dir).map_err(|e| e.to_string())
+        RetiredStore { life: 0, ..RetiredStore::from(config, state) }.retire(&paths::store_dir(config))
+    }
+
+    /// Writes this into the store in `dir`, and sets that store aside.
+    pub fn retire(&self, dir: &Path) -> Result<(), String> {
+        self.write(dir).map_err(|e| e.to_string())?;
+        retire(dir).map_err(|e| e.to_string())
     }
 
     pub fn write(&self, dir: &Path) -> std::io::Result<()> {

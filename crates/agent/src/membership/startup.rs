@@ -8,7 +8,6 @@ use peers::Peers;
 use store::Store;
 use store::embedded::{DiskError, Start, Wire};
 use store::record::Unfit;
-use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
 use super::follow::others;
@@ -19,14 +18,13 @@ use crate::base::error::StartError;
 use crate::base::paths;
 use crate::base::random::random_number;
 
-type OpenedStore = (Store, Option<Wire>, Arc<DurableState>, mpsc::Receiver<peers::Incoming>);
+type OpenedStore = (Store, Option<Wire>, Arc<DurableState>);
 
 /// Opens the store, or makes it, or asks for a seat first.
 pub(crate) async fn open_or_join(
     config: &HostConfig,
     peers: &Peers,
     guard: &Guard,
-    incoming: mpsc::Receiver<peers::Incoming>,
 ) -> Result<OpenedStore, StartError> {
     let dir = paths::store_dir(config);
     // Each wait for the disk lets other tasks go on: the guard kills an agent that is silent for a second.
@@ -65,7 +63,7 @@ pub(crate) async fn open_or_join(
         let (config, store) = (config.clone(), store.clone());
         tokio::spawn(async move { bootstrap::claim(&config, &store).await });
     }
-    Ok((store, wire, durable_state, incoming))
+    Ok((store, wire, durable_state))
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.

@@ -19,7 +19,6 @@ use crate::base::cluster_view::ClusterView;
 
 /// Between two looks at the disk.
 const LOOK: Duration = Duration::from_secs(1);
-/// What is written.
 const FILE: &str = "disk.watch";
 
 /// What the thread is at, for the agent's loop, which asks on each of its turns.

@@ -124,7 +124,7 @@ async fn answers(address: &str) -> bool {
     timeout(LOOK_LIMIT, asking).await.ok().flatten().is_some()
 }
 
-/// LocalServer the deadline to the guard each time the loop turned, which is also the
+/// Passes the deadline to the guard each time the loop turned, which is also the
 /// sign of life by which the guard knows the agent. Before the loop turns for
 /// the first time, which may take days while there is no seat, being here is one.
 pub async fn arm(local: Arc<LocalServer>, mut deadline: watch::Receiver<Option<Time>>) {

@@ -21,7 +21,6 @@ pub type SetDigest = String;
 pub struct SecretSet {
     /// Passwords of superuser, replication, rewind and monitor.
     passwords: [String; 4],
-    /// The API's token.
     pub token: String,
 }
 
@@ -32,7 +31,6 @@ impl std::fmt::Debug for SecretSet {
 }
 
 impl SecretSet {
-    /// Of these.
     #[must_use]
     pub fn new(secrets: &Secrets, token: &str) -> SecretSet {
         SecretSet { passwords: secrets.reveal(), token: token.to_string() }

@@ -23,7 +23,6 @@ pub enum Step {
     Make,
     /// `holder` hands the set to these, who must still stand as they were seen.
     Offer {
-        /// Which.
         print: SetDigest,
         /// Who has it.
         holder: NodeId,
@@ -32,7 +31,6 @@ pub enum Step {
     },
     /// These use it, and the leader's roles have it.
     Use {
-        /// Which.
         print: SetDigest,
         /// Who does not yet.
         by: Vec<NodeId>,

@@ -36,7 +36,6 @@ const AGAIN: Duration = Duration::from_secs(600);
 /// Longest that others are kept from rotating by one who began to; it gives up after half of that.
 pub const ROTATION_LIMIT: Duration = Duration::from_secs(60);
 
-/// What it takes.
 pub(crate) struct Certificates {
     pub config: HostConfig,
     pub identity: Identity,

@@ -18,8 +18,7 @@ use cluster::command::Kind;
 use host_config::HostConfig;
 use os::durable;
 use peers::Peers;
-use postgres::{Keyring, RunAs, Secrets};
-use postgres::{LocalServer, Superuser};
+use postgres::{Keyring, LocalServer, RunAs, Secrets, Superuser};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
@@ -68,7 +67,6 @@ impl SecretStore {
         Ok(SecretStore { config, between, known: RwLock::new(Arc::new(known)), keyring })
     }
 
-    /// What is known now.
     pub fn known(&self) -> Arc<KnownSecrets> {
         self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

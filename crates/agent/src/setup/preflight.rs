@@ -6,8 +6,7 @@ use std::net::TcpListener;
 
 use cluster::address::host_of;
 use cluster::command::Kind;
-use host_config::HostConfig;
-use host_config::{each, host_port};
+use host_config::{HostConfig, each, host_port};
 use postgres::{Programs, Secrets};
 
 use super::host::HostError;

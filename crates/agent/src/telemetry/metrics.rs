@@ -18,7 +18,6 @@ use crate::base::snapshot::Snapshot;
 
 /// What the page is made of.
 pub struct MetricsInput<'a> {
-    /// Name of the cluster.
     pub cluster: &'a str,
     /// What is agreed, and what everybody last said.
     pub snapshot: &'a Snapshot,
@@ -36,7 +35,6 @@ impl MetricsInput<'_> {
     }
 }
 
-/// The whole page.
 #[must_use]
 pub fn page(scene: &MetricsInput<'_>, form: Form) -> String {
     let labels = [("cluster", scene.cluster), ("node", scene.vitals.node.as_str())];
@@ -47,7 +45,6 @@ pub fn page(scene: &MetricsInput<'_>, form: Form) -> String {
     page.end()
 }
 
-/// Milliseconds as seconds.
 fn seconds(ms: u64) -> f64 {
     ms as f64 / 1e3
 }

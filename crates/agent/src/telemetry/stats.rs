@@ -42,7 +42,6 @@ const ROOM: u32 = 6;
 /// and where that takes long, after so many times as long.
 pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
 
-/// Measures.
 pub struct StatsCollector {
     config: HostConfig,
     local: Arc<LocalServer>,

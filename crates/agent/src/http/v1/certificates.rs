@@ -6,15 +6,12 @@
 //! ```
 //! Each step waits for everybody, and may be repeated: whoever is away would be shut out.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::collections::BTreeMap;
 
 use api::certificates::{Document, ForProxy, HostCertificate, RotateBody};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::NodeId;
 use peers::certs::Authority;
@@ -24,7 +21,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, parse_node, problem};
+use crate::http::reply::{Answer, body, conflict, done, parse_node};
 use crate::rpc::Call;
 use crate::security::certificates::{self, ROTATION_LIMIT};
 
@@ -48,7 +45,7 @@ async fn have_all(api: &ApiState, call: &Call) -> Result<(), Response> {
     }
     let what = format!("not every member could be given its certificate ({})", failed.join("; "));
     let advice = "Nobody is shut out: old and new certificates are believed. Bring them back, then ask again";
-    Err(problem(StatusCode::CONFLICT, "TAN0660", &what, advice))
+    Err(conflict("TAN0660", &what, advice))
 }
 
 pub(crate) async fn show_certificates(State(api): State<ApiState>) -> Response {
@@ -86,12 +83,7 @@ async fn alone(api: &ApiState, asked: &RotateBody) -> Answer {
 
 fn not_now(why: &str) -> Response {
     let what = format!("certificates can't be rotated now ({why})");
-    problem(
-        StatusCode::CONFLICT,
-        "TAN0660",
-        &what,
-        "Nobody is shut out; look at 'tanist certs show', and ask again",
-    )
+    conflict("TAN0660", &what, "Nobody is shut out; look at 'tanist certs show', and ask again")
 }
 
 async fn steps(api: &ApiState, asked: &RotateBody) -> Answer {
@@ -135,7 +127,7 @@ async fn all_trust_one(api: &ApiState) -> bool {
 fn newest(api: &ApiState, finish: bool) -> Result<(String, String, String), Response> {
     let failed = |why: String| {
         let advice = "Nothing was changed; ask a member with a database, with --api URL";
-        problem(StatusCode::CONFLICT, "TAN0641", &why, advice)
+        conflict("TAN0641", &why, advice)
     };
     let all = Authorities::load(&api.config.tls.ca).map_err(|e| failed(e.to_string()))?;
     let signs = all.all().filter(|(print, _)| all.signer(print).is_some());
@@ -159,17 +151,12 @@ pub(crate) async fn proxy_certificate(State(api): State<ApiState>, Path(name): P
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&api, true)?;
     let failed = |e: peers::PeersError| {
-        problem(
-            StatusCode::CONFLICT,
-            "TAN0641",
-            &e.to_string(),
-            "Nothing was changed; look at the agent's log",
-        )
+        conflict("TAN0641", &e.to_string(), "Nothing was changed; look at the agent's log")
     };
     let all = Authorities::load(&api.config.tls.ca).map_err(failed)?;
     let signer = all.signer(&print).ok_or_else(|| {
         let advice = "Nothing was changed; ask a member with a database, with --api URL";
-        problem(StatusCode::CONFLICT, "TAN0641", &certificates::no_key(&api.config.name), advice)
+        conflict("TAN0641", &certificates::no_key(&api.config.name), advice)
     })?;
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = api.shared.snapshot().state.clone();

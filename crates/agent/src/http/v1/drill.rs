@@ -1,6 +1,5 @@
 //! Faults on request: the token, the configuration's leave, and then the
 //! guard's, which makes them. And what a running drill says of itself.
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::base::paths;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, problem, unreadable};
+use crate::http::reply::{Answer, conflict, problem, unreadable};
 
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -76,7 +75,7 @@ pub(crate) async fn claim_drill(
 ) -> Answer {
     api.drill.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
-        problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
+        conflict("TAN0728", &what, "Nothing was touched; wait until it is over")
     })?;
     Ok(Json(Done::default()).into_response())
 }
@@ -108,18 +107,11 @@ pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> A
             "Nothing was touched; GET {} tells what can be made",
             api::endpoints::list_faults().target
         );
-        return Err(problem(StatusCode::CONFLICT, "TAN0510", &what, advice));
+        return Err(conflict("TAN0510", &what, advice));
     }
     let (fault, spared) = (by_the_guard(asked.fault), api_port(&api.config));
     let done = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
-    done.map_err(|why| {
-        problem(
-            StatusCode::CONFLICT,
-            why.code(),
-            &why.to_string(),
-            "Nothing was touched; see the guard's log",
-        )
-    })?;
+    done.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was touched; see the guard's log"))?;
     let term = api.shared.snapshot().state.ctl.term.0;
     let said = format!("{:?} begins on {}", asked.fault, api.config.name);
     Ok(Json(Done { said, term, dry_run: false }).into_response())

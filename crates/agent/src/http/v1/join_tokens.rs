@@ -14,7 +14,7 @@ use peers::{Authorities, identity};
 
 use crate::base::clock;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, parse_node, problem, submit};
+use crate::http::reply::{Answer, body, conflict, parse_node, problem, submit};
 use crate::membership::admit::agents;
 use crate::membership::join::{HEARD_LATELY_MS, is_heard};
 use crate::security::token::Token;
@@ -36,7 +36,7 @@ pub(crate) async fn invite(State(api): State<ApiState>, Path(node): Path<String>
         let what =
             format!("a member named '{name}' is running and heard, so nobody else can join by that name");
         let advice = "Nothing was changed; give the new host another name, or stop that one first. Its own certificate is renewed by itself, or at once with 'tanist certs rotate'";
-        return Err(problem(StatusCode::CONFLICT, "TAN0618", &what, advice));
+        return Err(conflict("TAN0618", &what, advice));
     }
     let authority = authority(&api).map_err(|why| {
         let advice = "Nothing was changed; ask another member, with --api URL";
@@ -51,12 +51,7 @@ pub(crate) async fn invite(State(api): State<ApiState>, Path(node): Path<String>
     if known.is_some_and(|m| other_kind(m) || ![&Tags::default(), &m.tags].contains(&&asked.tags)) {
         let what = format!("{name} is a member already, of another kind or with other tags");
         let advice = "Nothing was changed; leave those flags out. 'tanist member set' changes tags, and another kind takes 'tanist member remove' first";
-        return Err(problem(
-            StatusCode::CONFLICT,
-            cluster::Refused::MemberExists(name).code(),
-            &what,
-            advice,
-        ));
+        return Err(conflict(cluster::Refused::MemberExists(name).code(), &what, advice));
     }
     if known.is_none() {
         let registration = Registration { kind: asked.kind, tags: asked.tags, ..Registration::default() };

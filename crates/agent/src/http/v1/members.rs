@@ -1,7 +1,5 @@
 //! Adding, removing and reinitialising members, and the checks that ask a member about its storage.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::time::Duration;
 
 use api::requests::MemberBody;
@@ -17,7 +15,7 @@ use postgres::unlogged::Unlogged;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, done, has_seat, parse_node, problem, submit, unreadable, unwise};
+use crate::http::reply::{Answer, conflict, done, has_seat, parse_node, problem, submit, unreadable, unwise};
 use crate::rpc::{Call, StorageCall};
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
@@ -54,7 +52,7 @@ async fn check_storage(api: &ApiState, node: &NodeId) -> Result<(), Response> {
     let (code, why) = why.split_once(": ").unwrap_or(("TAN0462", &why));
     let (what, remedy) = why.rsplit_once(". ").unwrap_or((why, "Check its storage"));
     let what = format!("{node} cannot be re-cloned: {what}");
-    Err(problem(StatusCode::CONFLICT, code, &what, &format!("{remedy}. Nothing was changed")))
+    Err(conflict(code, &what, &format!("{remedy}. Nothing was changed")))
 }
 
 /// The rows that the primary would lose by stopping, for a dry run; `None` if there are none.
@@ -117,7 +115,7 @@ pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Result<(),
         there.len() + silent.len()
     );
     let advice = format!("Bring {} back first, or take out those that never come back", silent.join(", "));
-    Err(problem(StatusCode::CONFLICT, "TAN0661", &what, &advice))
+    Err(conflict("TAN0661", &what, &advice))
 }
 
 pub(crate) async fn remove_member(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {

@@ -1,7 +1,5 @@
 //! `POST /v1/store/new`: a new store after the loss of the old one's majority.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -16,7 +14,7 @@ use crate::base::clock;
 use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, problem};
+use crate::http::reply::{Answer, body, conflict, done, problem};
 use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
@@ -42,7 +40,7 @@ pub(crate) async fn new_store(State(api): State<ApiState>, bytes: Bytes) -> Answ
     }
     let founded = force_new_store::found(&api.config, &api.peers, &api.store, &foretold).await;
     let advice = "Nothing was changed; 'tanist status' shows how things are";
-    founded.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))?;
+    founded.map_err(|e| conflict(e.code(), &e.to_string(), advice))?;
     Ok(done(&foretold.state, foretold.to_string(), false))
 }
 

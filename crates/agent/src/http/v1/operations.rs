@@ -1,13 +1,12 @@
 //! Routine operations, immediate or scheduled: restart, maintenance, reload, pause and resume.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::collections::BTreeSet;
 
 use api::operations::{MaintenanceBody, RestartBody, WhenBody};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use axum::response::Response;
 use cluster::command::{Change, Command};
 use cluster::plan::Task;
 use cluster::policy::{leader_goes_first, way_of_limit};
@@ -37,7 +36,7 @@ async fn schedule(
     api: &ApiState,
     at_ms: u64,
     task: Task,
-) -> Result<(std::sync::Arc<ClusterState>, String), axum::response::Response> {
+) -> Result<(std::sync::Arc<ClusterState>, String), Response> {
     let state = submit(api, Change::Plan { at_ms, task }).await?;
     let id = state.plans.last().map_or(0, |p| p.id);
     let at = i64::try_from(at_ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
@@ -46,12 +45,7 @@ async fn schedule(
 
 /// What begins for a while is given its end first: so it never lasts because an answer was lost.
 /// Returns the words that add the end to the answer.
-async fn ends(
-    api: &ApiState,
-    from_ms: u64,
-    for_ms: Option<u64>,
-    task: Task,
-) -> Result<String, axum::response::Response> {
+async fn ends(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: Task) -> Result<String, Response> {
     let Some(for_ms) = for_ms else { return Ok(String::new()) };
     let (_, when) = schedule(api, from_ms.saturating_add(for_ms), task).await?;
     Ok(format!("; its end is planned {when}"))

@@ -6,7 +6,6 @@ use api::endpoints::Endpoint;
 use api::requests::FailoverBody;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::command::Change;
@@ -16,7 +15,7 @@ use cluster::state::Phase;
 use cluster::{ClusterState, Refused, Term};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, problem, submit};
+use crate::http::reply::{Answer, body, conflict, done, submit};
 
 /// Of one verb, while other steps come between.
 const TRIES_MAX: u32 = 4;
@@ -65,12 +64,7 @@ pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: Fail
     };
     let forecast = forecast.map_err(|why| {
         let what = format!("no replica can be promoted: {why}");
-        problem(
-            StatusCode::CONFLICT,
-            "TAN0922",
-            &what,
-            "Nothing was changed; 'tanist status' shows the replicas",
-        )
+        conflict("TAN0922", &what, "Nothing was changed; 'tanist status' shows the replicas")
     })?;
     if asked.dry_run {
         let waiting = panel.heard.values().find_map(|(seen, _)| seen.waiting.as_ref());
@@ -105,5 +99,5 @@ async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Result<Arc<Clu
 }
 
 fn refused(why: &Refused) -> Response {
-    problem(StatusCode::CONFLICT, why.code(), &why.to_string(), "Nothing was changed")
+    conflict(why.code(), &why.to_string(), "Nothing was changed")
 }

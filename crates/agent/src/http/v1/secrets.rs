@@ -3,14 +3,11 @@
 //! Each round looks at what all members know, and has them go the next step ([`steps`]). So it does
 //! not matter who began, whether he lived, or who leads meanwhile.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::time::Duration;
 
 use api::certificates::{HALF_WAY, SecretsBody};
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
@@ -20,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, problem};
+use crate::http::reply::{Answer, body, conflict, done};
 use crate::rpc::{Call, SecretsCall};
 use crate::secret_rotation::state::{SecretSet, SecretsState};
 use crate::secret_rotation::steps::{self, MemberStates, Step};
@@ -44,7 +41,7 @@ async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer {
         if let Some(why) = away {
             let what = format!("not every member can be given new passwords ({why})");
             let advice = "Nothing was changed. Bring it back, or take it out, then ask again";
-            return Err(problem(StatusCode::CONFLICT, "TAN0665", &what, advice));
+            return Err(conflict("TAN0665", &what, advice));
         }
         begin(api, asked).await?;
     }
@@ -73,7 +70,7 @@ fn said(api: &ApiState, superuser: bool) -> String {
 fn half_way(why: &str) -> Response {
     let what = format!("not every member uses the new passwords yet ({why})");
     let advice = "Nobody is shut out: old and new ones are good. Bring back or take out whom this names; the same command goes on from here";
-    problem(StatusCode::CONFLICT, HALF_WAY, &what, advice)
+    conflict(HALF_WAY, &what, advice)
 }
 
 /// What those know who answer, and who does not.
@@ -158,7 +155,7 @@ fn leader(state: &ClusterState) -> Option<&NodeId> {
 }
 
 fn not_now(what: &str, advice: &str) -> Response {
-    problem(StatusCode::CONFLICT, "TAN0667", what, &format!("Nothing was changed. {advice}"))
+    conflict("TAN0667", what, &format!("Nothing was changed. {advice}"))
 }
 
 /// Makes a new set, known to this member alone, if nothing speaks against it.
@@ -208,5 +205,5 @@ async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> Result<bool, Resp
         clients.join(", ")
     );
     let advice = "Give applications a role of their own, and end who is a stranger; or leave the superuser's password as it is, with --keep-superuser";
-    Err(problem(StatusCode::CONFLICT, "TAN0668", &what, &format!("Nothing was changed. {advice}")))
+    Err(conflict("TAN0668", &what, &format!("Nothing was changed. {advice}")))
 }

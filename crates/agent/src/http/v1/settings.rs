@@ -1,8 +1,6 @@
 //! `/v1/settings`: the cluster's settings, and the only way to change them. Nothing is agreed that
 //! a member's own PostgreSQL would refuse.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::collections::BTreeMap;
 
 use api::endpoints::Role;
@@ -21,7 +19,7 @@ use peers::Bearer;
 use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsVerdict, judge};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, problem, submit, unreadable};
+use crate::http::reply::{Answer, conflict, problem, submit, unreadable};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
@@ -103,15 +101,14 @@ pub(crate) async fn change(
         return Err(problem(StatusCode::BAD_REQUEST, "TAN0628", what, "Read them again with the token"));
     }
     let before = api.shared.snapshot().state.clone();
-    let proxy_restart = check_proxy(api, &before.settings, &mut settings).map_err(|why| {
-        problem(StatusCode::CONFLICT, "TAN0630", &format!("invalid proxy settings: {why}"), UNCHANGED)
-    })?;
+    let proxy_restart = check_proxy(api, &before.settings, &mut settings)
+        .map_err(|why| conflict("TAN0630", &format!("invalid proxy settings: {why}"), UNCHANGED))?;
     let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
     // What the store would refuse need not be asked of anybody.
     let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change: change.clone() };
-    before.apply(&command).map_err(|why| {
-        problem(StatusCode::CONFLICT, why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED)
-    })?;
+    before
+        .apply(&command)
+        .map_err(|why| conflict(why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED))?;
     let judged = judge(&api.dispatcher, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
     accepted(&judged, &settings, were_in_force)?;
@@ -161,12 +158,7 @@ fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) 
         nodes.sort();
         format!("{} (says {})", plain(why), nodes.join(", "))
     });
-    Err(problem(
-        StatusCode::CONFLICT,
-        code,
-        &scrubbed(all.collect::<Vec<_>>().join("; "), settings),
-        UNCHANGED,
-    ))
+    Err(conflict(code, &scrubbed(all.collect::<Vec<_>>().join("; "), settings), UNCHANGED))
 }
 
 /// A message without the secret values of `settings` that it quotes.

@@ -2,8 +2,6 @@
 //!
 //! Every member looks at the source for them, at that moment: one host's cut line must not pass for a lost site.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,24 +11,22 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use cluster::command::StandbyChange;
-use cluster::command::{Change, Command, Kind};
+use cluster::command::{Change, Command, Kind, StandbyChange};
 use cluster::standby_cluster::{Source, SourceProbe};
 use cluster::state::Phase;
 use cluster::{ClusterState, Settings, Timeline};
 use failover::forecast::ALIVE_MS;
 use failover::standby_cluster::forecast::{self, StandbyError};
 use host_config::host_port;
-use postgres::roles;
 use postgres::secrets::Password;
-use postgres::split_address;
+use postgres::{roles, split_address};
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, problem, submit};
+use crate::http::reply::{Answer, body, conflict, done, submit};
 use crate::rpc::{Call, StandbyCall};
 use crate::security::server_tls;
 use crate::standby_cluster;
@@ -39,7 +35,7 @@ use crate::standby_cluster;
 const ANSWER_LIMIT: Duration = Duration::from_secs(4);
 
 fn refuse(code: &str, what: &str, advice: &str) -> Response {
-    problem(StatusCode::CONFLICT, code, what, &format!("Nothing was changed. {advice}"))
+    conflict(code, what, &format!("Nothing was changed. {advice}"))
 }
 
 fn objected(why: StandbyError) -> Response {
@@ -47,12 +43,7 @@ fn objected(why: StandbyError) -> Response {
 }
 
 fn no_link(why: impl std::fmt::Display) -> Response {
-    problem(
-        StatusCode::CONFLICT,
-        "TAN0691",
-        &format!("no link was made: {why}"),
-        "See 'tanist site link --help'",
-    )
+    conflict("TAN0691", &format!("no link was made: {why}"), "See 'tanist site link --help'")
 }
 
 pub(crate) async fn link_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {

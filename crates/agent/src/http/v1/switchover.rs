@@ -1,11 +1,8 @@
 //! Changes of the leader on request: switchover and manual failover.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use api::requests::{FailoverBody, SwitchoverBody};
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::Term;
 use cluster::command::{Change, Command};
@@ -16,7 +13,7 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, has_seat, problem, submit, unwise};
+use crate::http::reply::{Answer, body, conflict, done, has_seat, submit, unwise};
 
 pub(crate) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     has_seat(&api)?;
@@ -48,7 +45,7 @@ async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Result<St
         forecast::switchover(snapshot.scene(), me, asked.to.as_ref()).map(|n| n.to_string())
     };
     let advice = "Nothing was changed; 'tanist status' shows how things are";
-    judged.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))
+    judged.map_err(|e| conflict(e.code(), &e.to_string(), advice))
 }
 
 pub(crate) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {

@@ -1,7 +1,5 @@
 //! What a member may do: its tags, changed one by one.
 
-#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
-
 use api::requests::TagsBody;
 use axum::body::Bytes;
 use axum::extract::{Path, State};

@@ -14,7 +14,6 @@ use serde::Serialize;
 /// Most entries that a new watcher is told.
 pub const ENTRIES_MAX: usize = 400;
 
-/// One entry.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct TimelineEntry {
     #[serde(flatten)]

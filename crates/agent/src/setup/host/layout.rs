@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
-use host_config::HostConfig;
 use host_config::store::Store;
-use host_config::{Hooks, Listen, Postgres, ProxyPorts, Tls, host_port};
+use host_config::{Hooks, HostConfig, Listen, Postgres, ProxyPorts, Tls, host_port};
 
 use super::{CONFIG, HostError};
 

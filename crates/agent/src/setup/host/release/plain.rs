@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use guard::tree;
 use guard::unit::drop_in;
-use host_config::HostConfig;
-use host_config::Postgres;
+use host_config::{HostConfig, Postgres};
 use os::durable;
 use postgres::config::parameters::IN_RECOVERY;
 use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
