@@ -36,7 +36,6 @@ const AGAIN: Duration = Duration::from_secs(600);
 /// Longest that others are kept from rotating by one who began to; it gives up after half of that.
 pub const ROTATION_LIMIT: Duration = Duration::from_secs(60);
 
-/// What it takes.
 pub(crate) struct Certificates {
     pub config: HostConfig,
     pub identity: Identity,
@@ -102,13 +101,13 @@ impl Certificates {
                 return false;
             }
         }
-        if self.local.config().tls.is_none() {
+        if self.local.pg.config().tls.is_none() {
             return true;
         }
         let given = async {
             let dir = server_dir(&self.config)?;
             server_tls::install(&self.config, &dir, self.local.site().run_as)?;
-            self.local.keep_configured(true).await
+            self.local.settings.keep_configured(true).await
         };
         if let Err(why) = given.await {
             tracing::warn!(%why, "PostgreSQL takes the new certificate with its next reload");

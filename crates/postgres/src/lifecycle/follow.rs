@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::Term;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use os::durable;
 use wal::ScanStart;
 
@@ -23,8 +25,6 @@ use crate::roles::REPLICATION;
 /// Longest that a cut ack path may take to be gone.
 pub const CUT_LIMIT: Duration = Duration::from_secs(5);
 
-const SIGHUP: i32 = 1;
-
 /// Attaches the standby to a leader and cuts it off again.
 pub struct Follower {
     pg: Arc<Instance>,
@@ -37,7 +37,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn new(
+    pub(crate) fn new(
         pg: Arc<Instance>,
         scanner: Arc<WalScanner>,
         sync: Arc<SyncStandbys>,
@@ -68,7 +68,7 @@ impl Follower {
             return Ok(());
         }
         // A server that ended meanwhile acknowledges nothing.
-        let _ = self.pg.site.guard.signal(SIGHUP).await;
+        let _ = self.pg.reload().await;
         let began = Instant::now();
         let mut quiet = 0;
         loop {
@@ -79,10 +79,7 @@ impl Follower {
                 return Ok(());
             }
             for pid in &receivers {
-                let _ = nix::sys::signal::kill(
-                    nix::unistd::Pid::from_raw(*pid),
-                    nix::sys::signal::Signal::SIGTERM,
-                );
+                let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
             }
             if let Some(pid) = receivers.first().filter(|_| began.elapsed() > CUT_LIMIT) {
                 return Err(Error::AckPathStays { pid: pid.unsigned_abs(), limit: CUT_LIMIT });
@@ -117,7 +114,7 @@ impl Follower {
             return self.lifecycle.start().await;
         }
         // Also when the file says so already: whoever wrote it may have died before it signalled.
-        self.pg.site.guard.signal(SIGHUP).await?;
+        self.pg.reload().await?;
         self.resume_replay().await
     }
 
@@ -186,27 +183,27 @@ impl Follower {
     }
 
     /// C-5: once `cut` has returned, the log grows no more, also not by an action that is being broken off.
-    pub fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(crate) fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let _held = self.feeding.lock().unwrap_or_else(PoisonError::into_inner);
         if self.follows_in(term) { change() } else { Err(Error::CalledOff("the term has ended".to_string())) }
     }
-}
 
-/// The credential by which our server follows its leader is the one that the leader has, from its
-/// next connection on.
-///
-/// # Errors
-/// `Os`.
-pub async fn renew_credential(pg: &Instance) -> Result<()> {
-    let (dir, secrets) = (pg.site.dir.clone(), pg.site.secrets.clone());
-    let differences = pg.differences();
-    off_loop(move || match upstream::term_on_disk(&dir, differences)? {
-        Some(term) => {
-            write_over(&dir.passfile(term), &secrets.shown().replication.passfile_line(REPLICATION))
-        }
-        None => Ok(()),
-    })
-    .await
+    /// The credential by which our server follows its leader is the one that the leader has, from its
+    /// next connection on.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub async fn renew_credential(&self) -> Result<()> {
+        let (dir, secrets) = (self.pg.site.dir.clone(), self.pg.site.secrets.clone());
+        let differences = self.pg.differences();
+        off_loop(move || match upstream::term_on_disk(&dir, differences)? {
+            Some(term) => {
+                write_over(&dir.passfile(term), &secrets.shown().replication.passfile_line(REPLICATION))
+            }
+            None => Ok(()),
+        })
+        .await
+    }
 }
 
 /// Written in place, and never made: who cuts the ack path removes it, for good (C-5).

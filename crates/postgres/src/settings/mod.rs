@@ -21,8 +21,6 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::settings::pending::PendingRestart;
 
-const SIGHUP: i32 = 1;
-
 /// A file that stays the same for so long is whole: half of one must not be put in its place.
 const WRITTEN_AFTER: Duration = Duration::from_millis(100);
 
@@ -40,7 +38,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Settings {
+    pub(crate) fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Settings {
         Settings {
             pg,
             pending,
@@ -93,7 +91,7 @@ impl Settings {
             if !self.pg.pid_file_says_ready() {
                 return Err(Error::NotReady("it is starting".to_string()));
             }
-            self.pg.site.guard.signal(SIGHUP).await?;
+            self.pg.reload().await?;
             self.pending.look_for_pending();
         }
         self.reload_owed.store(false, Ordering::Release);
@@ -149,7 +147,7 @@ impl Settings {
     }
 
     /// Keeps anything else from writing the configuration files or starting the server.
-    pub async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    pub(crate) async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.files.lock().await
     }
 }
