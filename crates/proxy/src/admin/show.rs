@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Instant;
 
 use super::command::{Command, Show};
 use super::table::{Column, Kind, Row, Value};
@@ -155,12 +156,14 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
         Command::One => return vec![vec![1_u64.into()]],
         _ => return Vec::new(),
     };
-    let threads = &reactor.threads;
+    let (threads, asked) = (&reactor.threads, Instant::now());
     match show {
         Show::Version => vec![vec![VERSION.into()]],
         Show::Clients => threads.ask(sockets::clients).await.concat(),
-        Show::Servers => threads.ask(sockets::servers).await.concat(),
-        Show::Sockets => threads.ask(|r| [sockets::clients(r), sockets::servers(r)].concat()).await.concat(),
+        Show::Servers => threads.ask(move |r| sockets::servers(r, asked)).await.concat(),
+        Show::Sockets => {
+            threads.ask(move |r| [sockets::clients(r), sockets::servers(r, asked)].concat()).await.concat()
+        }
         Show::Pins => threads.ask(|r| pins(r)).await.concat(),
         Show::Prepared => threads.ask(|r| prepared(r)).await.concat(),
         Show::Pools => pools(reactor, &tally::by_key(threads).await),

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
+
 use super::show::pin_words;
 use super::table::{Column, Kind, Row, Value};
 use crate::base::stats::micros;
@@ -94,8 +96,8 @@ fn row(info: &ClientInfo, user: &str, database: &str, state: &str, target: &str)
 }
 
 #[must_use]
-pub fn servers(reactor: &Rc<Reactor>) -> Vec<Row> {
-    reactor.pooler.servers().iter().map(|s| server(reactor, s)).collect()
+pub fn servers(reactor: &Rc<Reactor>, asked: Instant) -> Vec<Row> {
+    reactor.pooler.servers_since(asked).map(|s| server(reactor, &s)).collect()
 }
 
 fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
@@ -154,23 +156,7 @@ fn at(moment: Instant) -> SystemTime {
 /// A moment as PgBouncer writes it, in UTC: `2026-11-27 09:33:46 UTC`.
 #[must_use]
 pub fn moment(at: SystemTime) -> String {
-    let seconds = at.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = date(days);
-    let (hour, minute, second) = (of_day / 3_600, of_day / 60 % 60, of_day % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
-}
-
-/// Year, month and day of a day since 1970, counted in 400-year eras that begin in March.
-fn date(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    (era * 400 + year + u64::from(month <= 2), month, day)
+    Timestamp::try_from(at).unwrap_or_default().strftime("%F %T UTC").to_string()
 }
 
 #[cfg(test)]

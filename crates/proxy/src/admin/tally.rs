@@ -2,6 +2,7 @@
 //! many pools there are, on each thread, and added up.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use crate::config::target::Target;
 use crate::pool::PoolKey;
@@ -59,7 +60,8 @@ impl Tally {
 /// Pool by pool, of all threads together.
 pub async fn by_key(threads: &Threads) -> BTreeMap<PoolKey, Tally> {
     let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
-    for (key, tally) in threads.ask(|reactor| here(reactor)).await.into_iter().flatten() {
+    let asked = Instant::now();
+    for (key, tally) in threads.ask(move |reactor| here(reactor, asked)).await.into_iter().flatten() {
         let sum = all.entry(key).or_default();
         // A pool has its size once, on however many threads it is.
         let size = tally.size;
@@ -70,7 +72,7 @@ pub async fn by_key(threads: &Threads) -> BTreeMap<PoolKey, Tally> {
 }
 
 /// Pool by pool, on this thread.
-fn here(reactor: &Reactor) -> BTreeMap<PoolKey, Tally> {
+fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, Tally> {
     let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
     for pool in reactor.pooler.pools() {
         let tally = all.entry(pool.key.clone()).or_default();
@@ -84,7 +86,7 @@ fn here(reactor: &Reactor) -> BTreeMap<PoolKey, Tally> {
         tally.clients += 1;
         tally.waiting += usize::from(entry.info.waits.get().is_some());
     }
-    for server in reactor.pooler.servers() {
+    for server in reactor.pooler.servers_since(asked) {
         let Some(tally) = all.get_mut(&server.pool.key) else { continue };
         let place = match (server.client.get(), server.cancels.get()) {
             (0, 0) if server.warm.get() => &mut tally.warm,

@@ -197,6 +197,12 @@ impl PoolContext {
         self.servers.borrow().iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// The server connections that this thread already held at `asked`. Threads answer a question at different moments,
+    /// so a sum of their current ones could count a moved one twice, or a closed one together with its successor.
+    pub fn servers_since(&self, asked: Instant) -> impl Iterator<Item = Rc<ServerInfo>> {
+        self.servers().into_iter().filter(move |server| server.opened <= asked)
+    }
+
     /// What a client that waited in vain is told.
     #[must_use]
     pub fn why_waiting(&self, wants: RouteRequest) -> String {
