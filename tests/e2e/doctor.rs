@@ -135,7 +135,14 @@ fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
         // The agent restores this password every few seconds, possibly before the doctor has looked.
         let change_password =
             || sql(&cluster, &leader, &["ALTER ROLE tanist_replication PASSWORD 'another'"]);
+        let files =
+            "SELECT pg_relation_filenode('names_pkey'), pg_relation_filenode('pg_database_datname_index')";
+        let before = sql_beside(&cluster, &leader, files).unwrap();
         found_and_mended_with(&cluster, &[there, and].concat(), change_password).await;
+        let after = sql_beside(&cluster, &leader, files).unwrap();
+        let (before, after) = (before.split_once('|').unwrap(), after.split_once('|').unwrap());
+        assert_ne!(before.0, after.0, "the table's index is rebuilt");
+        assert_eq!(before.1, after.1, "the catalogs are left alone");
 
         wait_until_said(&cluster, "a healthy cluster again", is_well).await;
         // What it calls well is: the next leader gets its standbys.

@@ -7,6 +7,12 @@ use crate::facts::Member;
 use crate::finding::identifier;
 use crate::{Facts, Finding, Level};
 
+/// Before PostgreSQL 16, `REINDEX DATABASE` also locks the system catalogs, which blocks logins and can deadlock with
+/// other sessions. Their indexes do not depend on a collation's version.
+const REINDEX_USER_TABLES: &str = "DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT oid FROM pg_class \
+    WHERE relhasindex AND relkind IN ('r', 'm') AND relpersistence <> 't' AND relnamespace <> 'pg_catalog'::regnamespace \
+    LOOP EXECUTE format('REINDEX TABLE %s', t); COMMIT; END LOOP; END $$";
+
 /// Databases on members whose libraries are of another version than is recorded.
 pub fn changed(facts: &Facts) -> Vec<Finding> {
     let leader = facts.leader();
@@ -38,7 +44,11 @@ fn here(leader: &Member<'_>, d: &Database) -> Finding {
         "" => format!("ALTER DATABASE {name} REFRESH COLLATION VERSION"),
         collation => format!("ALTER COLLATION {collation} REFRESH VERSION"),
     });
-    let statements: Vec<String> = [format!("REINDEX DATABASE {name}")].into_iter().chain(refresh).collect();
+    let reindex = match leader.server.version {
+        160_000.. => format!("REINDEX DATABASE {name}"),
+        _ => REINDEX_USER_TABLES.to_string(),
+    };
+    let statements: Vec<String> = [reindex].into_iter().chain(refresh).collect();
     let all: Vec<String> =
         d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
     Finding::new(
