@@ -352,7 +352,7 @@ fn verb(word: &[u8]) -> Verb {
     }
 }
 
-/// Where in a text the name of a prepared statement is: DEALLOCATE [PREPARE] name, EXECUTE name,
+/// Where in a text the name of a prepared statement is: `DEALLOCATE [PREPARE] name`, EXECUTE name,
 /// EXPLAIN ... EXECUTE name. Names in double quotes come without them.
 #[must_use]
 pub fn prepared_name(text: &[u8]) -> Option<core::ops::Range<usize>> {

@@ -15,6 +15,7 @@ const DASHBOARD: &str = include_str!("../../../../../packaging/grafana/tanist.js
 #[derive(clap::Args)]
 pub struct Args {
     /// A proxy's '[metrics] listen', which the agents don't know; may be given several times.
+    #[allow(rustdoc::broken_intra_doc_links)] // help text, not a link
     #[arg(long, value_name = "HOST:PORT")]
     proxy: Vec<String>,
     /// The alert rules instead, for rule_files.
