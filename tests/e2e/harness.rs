@@ -21,7 +21,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 /// The refusal of a switchover while every standby is still starting or catching up.
 const NO_STANDBY_READY: &str = "TAN0118";
 /// Limits the clusters that run at once to what two cores carry, whatever `--test-threads` says.
-static CLUSTERS: Semaphore = Semaphore::const_new(3);
+static CLUSTERS: Semaphore = Semaphore::const_new(2);
 
 /// The program under test: beside this test's own, built unless `TANIST_E2E_BUILT` says that it is, with other features.
 pub fn binary() -> PathBuf {

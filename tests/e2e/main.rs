@@ -3,7 +3,7 @@
 //! Each story ends with the checker, which reads every member back by itself,
 //! and again after everything was stopped and started. No story asserts a time:
 //! times come from `tanist demo` and benchmarks. The binary is the one that
-//! `cargo test` builds beside this test; up to three run at once. Those whose
+//! `cargo test` builds beside this test; two run at once. Those whose
 //! name begins with `soak_` are left to `make soak`.
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
