@@ -95,7 +95,8 @@ impl Session {
     fn is_retryable_read(&self) -> bool {
         let single =
             self.transaction == Transaction::Idle && !self.commit.is_wrapped() && !self.commit.awaits_proof();
-        single && self.is_busy() && !self.retry.first().is_empty() && self.replay().first_only_reads()
+        let reads = || self.commit.is_standby_read() || self.replay().first_only_reads();
+        single && self.is_busy() && !self.retry.first().is_empty() && reads()
     }
 
     /// Whether answers are held back so that the request can still be run again.

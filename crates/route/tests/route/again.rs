@@ -420,3 +420,18 @@ fn an_error_that_arrives_with_the_fatal_error_is_shown_before_sync() {
         assert_eq!(readable(&world.heard), ["E 57014 canceling statement"], "{rules:?}");
     }
 }
+
+/// A function call may write on a primary, but not on a standby. The model server knows no functions, so the answer
+/// that must arrive is its own error.
+#[test]
+fn a_function_call_on_a_standby_is_run_again_when_answers_arrive_with_the_fatal_error() {
+    let steps = [step(run("SELECT pg_is_in_recovery()"), &[], false)];
+    let direct = directly(&steps, &Shared::default());
+    let rules = Rules { rides: true, ..Rules::default() };
+    for worked in 0..3 {
+        // `promoted` makes the server report that it is a standby until its first ReadyForQuery.
+        let world = lives(&steps, rules, Death { worked, words: true, promoted: true, ..Death::ended() });
+        assert!(world.death.is_none(), "the server outlived {worked} messages");
+        assert_eq!(answers(&world.heard), direct, "lost after {worked} messages");
+    }
+}
