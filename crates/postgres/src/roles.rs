@@ -29,7 +29,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 const UNLIMITED: &str = "CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
 
 /// Statements that make the roles or bring them up to date, in one transaction; may be run again.
-/// They hold SCRAM verifiers, not passwords, so a statement log gives nothing away.
+/// They hold SCRAM verifiers, not passwords.
 #[must_use]
 pub fn statements(secrets: &Secrets) -> Vec<String> {
     let roles = [

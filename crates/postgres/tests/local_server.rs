@@ -155,3 +155,36 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     let probe = local.prober.probe().await.server;
     assert_eq!((probe.state, probe.lineage.timeline), (ServerState::Primary, Timeline(6)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn password_verifiers_reach_neither_the_server_log_nor_the_statistics() {
+    let dir = scratch();
+    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let verbose = "log_statement = all\nlog_min_duration_statement = 0\nshared_preload_libraries = pg_stat_statements\n";
+    std::fs::write(server.pgdata.join("postgresql.auto.conf"), verbose).unwrap();
+    server.start();
+    server.sql("create extension pg_stat_statements");
+    let local = attach(dir.path(), &server).await;
+    local.roles.ensure_roles().await.unwrap();
+
+    // The same statements again, waiting for a lock until they time out.
+    let holder = postgres::sql::Sql::connect(&local.pg.site.dir, server.port).await.unwrap();
+    holder.run("lock", "BEGIN; ALTER ROLE tanist_monitor CONNECTION LIMIT 5").await.unwrap();
+    let watch = async {
+        let blocked = "select count(*) from pg_locks where not granted";
+        while server.sql(blocked) == "0" {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        server.sql("select query from pg_stat_activity")
+    };
+    let (failed, activity) = tokio::join!(
+        local.roles.ensure_roles(),
+        tokio::time::timeout(postgres::sql::ANSWER_LIMIT * 10, watch)
+    );
+    assert!(failed.unwrap_err().to_string().contains("lock timeout"));
+
+    assert!(server.log().contains("create extension"), "other statements are logged");
+    for seen in [activity.unwrap(), server.log(), server.sql("select query from pg_stat_statements")] {
+        assert!(!seen.contains("SCRAM-SHA-256$"), "{seen}");
+    }
+}

@@ -72,7 +72,9 @@ fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
     // no standby: after a failover there is none that could log in.
     let lines = [
         format!("\\set p `cat {path}`"),
-        "SET synchronous_commit = local; SET log_statement = 'none';".to_string(),
+        "SET synchronous_commit = local; SET log_min_messages = fatal; SET log_min_error_statement = panic; \
+         SET track_activities = off; SET pg_stat_statements.track = none;"
+            .to_string(),
         format!("ALTER ROLE {role} PASSWORD :'p';"),
     ];
     let lines = lines.map(|l| api::checkup::shell_word(&l)).join(" ");

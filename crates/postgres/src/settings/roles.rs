@@ -41,6 +41,11 @@ const REOPEN_DATABASE: &str = "SELECT 'ALTER DATABASE postgres ' || fix FROM pg_
     LATERAL (VALUES (NOT datallowconn, 'ALLOW_CONNECTIONS true'), (datconnlimit = 0, 'CONNECTION LIMIT -1')) AS f (needed, fix) \
     WHERE datname = 'postgres' AND needed";
 
+/// Keeps a session's statements, which hold password verifiers, out of the server log, whether they are slow, sampled or
+/// fail; out of another session's deadlock report; and out of `pg_stat_activity` and `pg_stat_statements`.
+const UNLOGGED: &str = "SET log_min_messages = fatal; SET log_min_error_statement = panic; \
+    SET track_activities = off; SET pg_stat_statements.track = 'none'";
+
 /// Maintains Tanist's roles on a primary.
 pub struct Roles {
     pg: Arc<Instance>,
@@ -99,8 +104,7 @@ impl Roles {
             Ok(all)
         };
         let all = off_loop(made).await?;
-        sql.rows("log no statement", "SET log_statement = 'none'").await?;
-        sql.rows("make Tanist's roles", &all.join(";\n")).await?;
+        run_unlogged(sql, "make Tanist's roles", &all).await?;
         self.note_roles(sql).await
     }
 
@@ -205,10 +209,16 @@ impl Roles {
         if !there.is_empty() && !renew {
             return Ok(false);
         }
-        sql.rows("log no statement", "SET log_statement = 'none'").await?;
-        sql.rows("make a link's role", &roles::link_statements(role, verifier).join(";\n")).await?;
+        run_unlogged(&sql, "make a link's role", &roles::link_statements(role, verifier)).await?;
         Ok(true)
     }
+}
+
+/// Runs `statements` in one transaction. After an error the session stays unlogged, so the caller must drop it.
+async fn run_unlogged(sql: &Sql, what: &'static str, statements: &[String]) -> Result<()> {
+    sql.rows("turn statement logging off", UNLOGGED).await?;
+    sql.rows(what, &statements.join(";\n")).await?;
+    sql.rows("turn statement logging on", "RESET ALL").await.map(drop)
 }
 
 /// Whether `verifier` is of this password: thousands of hashes, or as many as somebody has set for it.
