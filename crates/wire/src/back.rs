@@ -3,6 +3,8 @@
 //! Source: PostgreSQL's documentation, "Message Formats" and "Error and Notice
 //! Message Fields". DataRow and CopyData are hopped over.
 
+use alloc::borrow::Cow;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::frame::{cstr, int16, int32};
@@ -106,16 +108,6 @@ pub enum Severity {
     Notice,
 }
 
-impl Severity {
-    fn word(self) -> &'static [u8] {
-        match self {
-            Severity::Error => b"ERROR",
-            Severity::Fatal => b"FATAL",
-            Severity::Notice => b"NOTICE",
-        }
-    }
-}
-
 /// What an error or notice of ours says.
 #[derive(Clone, Copy, Debug)]
 pub struct Diagnostic<'a> {
@@ -144,6 +136,12 @@ impl<'a> Diagnostic<'a> {
         Diagnostic { severity: Severity::Fatal, ..Diagnostic::error(code, message) }
     }
 
+    /// A notice, which ends nothing.
+    #[must_use]
+    pub fn notice(message: &'a str) -> Diagnostic<'a> {
+        Diagnostic { severity: Severity::Notice, ..Diagnostic::error("00000", message) }
+    }
+
     /// The same with a detail.
     #[must_use]
     pub fn detail(self, detail: &'a str) -> Diagnostic<'a> {
@@ -156,17 +154,25 @@ impl<'a> Diagnostic<'a> {
         Diagnostic { hint, ..self }
     }
 
+    /// The message that `put` appends.
+    #[must_use]
+    pub fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.put(&mut bytes);
+        bytes
+    }
+
     /// Appends it: ErrorResponse for errors, NoticeResponse for the rest.
     pub fn put(self, out: &mut Vec<u8>) {
-        let tag = match self.severity {
-            Severity::Error | Severity::Fatal => ERROR,
-            Severity::Notice => NOTICE,
+        let (tag, severity): (u8, &[u8]) = match self.severity {
+            Severity::Error => (ERROR, b"ERROR"),
+            Severity::Fatal => (ERROR, b"FATAL"),
+            Severity::Notice => (NOTICE, b"NOTICE"),
         };
         put::message(out, tag, |out| {
-            let word = self.severity.word();
             let fields: [(u8, &[u8]); 6] = [
-                (b'S', word),
-                (b'V', word),
+                (b'S', severity),
+                (b'V', severity),
                 (b'C', self.code.as_bytes()),
                 (b'M', self.message.as_bytes()),
                 (b'D', self.detail.as_bytes()),
@@ -185,6 +191,12 @@ impl<'a> Diagnostic<'a> {
 #[must_use]
 pub fn field(body: &[u8], key: u8) -> Option<&[u8]> {
     fields(body).find(|(k, _)| *k == key).map(|(_, text)| text)
+}
+
+/// The same as text; empty if it is not there.
+#[must_use]
+pub fn field_text(body: &[u8], key: u8) -> Cow<'_, str> {
+    String::from_utf8_lossy(field(body, key).unwrap_or_default())
 }
 
 /// All fields of an ErrorResponse or NoticeResponse. Ends at the first thing that is none.
@@ -318,7 +330,7 @@ pub fn text_columns(out: &mut Vec<u8>, names: &[&str]) {
     });
 }
 
-/// Appends DataRow of texts; `None` is NULL.
+/// Appends DataRow of values that are already encoded; `None` is NULL.
 pub fn text_row<'a>(out: &mut Vec<u8>, values: impl ExactSizeIterator<Item = Option<&'a [u8]>>) {
     put::message(out, DATA_ROW, |out| {
         out.extend(count(values.len()));

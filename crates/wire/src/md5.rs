@@ -12,7 +12,6 @@
 //! Never logs or shows what it computes.
 
 use alloc::string::String;
-use core::fmt::Write;
 
 use ::md5::{Digest, Md5};
 use subtle::ConstantTimeEq;
@@ -48,10 +47,5 @@ pub fn is_right(stored: &str, salt: [u8; SALT_BYTES], answer: &[u8]) -> bool {
 
 /// PostgreSQL's `pg_md5_encrypt`.
 fn encrypt(secret: &[u8], salt: &[u8]) -> String {
-    let digest = Md5::new().chain_update(secret).chain_update(salt).finalize();
-    let mut text = String::from(PREFIX);
-    for byte in digest {
-        write!(text, "{byte:02x}").expect("a String takes any text");
-    }
-    text
+    alloc::format!("{PREFIX}{:x}", Md5::new().chain_update(secret).chain_update(salt).finalize())
 }

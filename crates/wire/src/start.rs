@@ -22,8 +22,6 @@ mod options;
 mod startup;
 mod version;
 
-use core::fmt;
-
 pub use error::{Encryption, StartError};
 pub use negotiate::{Negotiation, negotiate};
 pub use options::Setting;
@@ -80,7 +78,8 @@ pub enum First<'a> {
 }
 
 /// A cancel request. Who knows the secret may cancel, so `Debug` hides it.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Debug)]
+#[debug("Cancel {{ pid: {pid}, secret: {} bytes }}", secret.len())]
 pub struct Cancel<'a> {
     /// The process id that was handed out with the secret.
     pub pid: u32,
@@ -147,11 +146,5 @@ impl Cancel<'_> {
             return Err(StartError::CancelLength);
         }
         Ok(Cancel { pid: u32::from_be_bytes(*pid), secret })
-    }
-}
-
-impl fmt::Debug for Cancel<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Cancel {{ pid: {}, secret: {} bytes }}", self.pid, self.secret.len())
     }
 }

@@ -14,7 +14,6 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -28,11 +27,13 @@ use super::{END_POINT_HEADER, Error, ITERATIONS_MAX, Keys, Mechanism, Nonce, SAL
 pub const MESSAGE_BYTES_MAX: usize = 2_000;
 
 /// By what we log in. `Debug` hides it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub enum Credential {
     /// The password, after SASLprep.
+    #[debug("Password(hidden)")]
     Password(Vec<u8>),
     /// The keys, from an earlier exchange, or from a client's that we accepted.
+    #[debug("Keys(hidden)")]
     Keys(Keys),
 }
 
@@ -148,14 +149,5 @@ impl<'a> ServerFirst<'a> {
             return Err(Error::Salt);
         }
         Ok(ServerFirst { nonce, salt, iterations: iterations.ok_or(Error::Iterations)? })
-    }
-}
-
-impl fmt::Debug for Credential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Credential::Password(_) => "Password(hidden)",
-            Credential::Keys(_) => "Keys(hidden)",
-        })
     }
 }

@@ -12,8 +12,6 @@
 //!
 //! Never shows a key in `Debug`.
 
-use core::fmt;
-
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
@@ -22,7 +20,8 @@ use subtle::{Choice, ConstantTimeEq};
 pub const KEY_BYTES: usize = 32;
 
 /// A key, or what is as long as one.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key(hidden)")]
 pub struct Key([u8; KEY_BYTES]);
 
 /// What it takes to log in as a user without the password, for as long as salt and iterations stay the same.
@@ -106,9 +105,3 @@ impl PartialEq for Key {
 }
 
 impl Eq for Key {}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Key(hidden)")
-    }
-}

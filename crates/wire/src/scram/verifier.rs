@@ -12,7 +12,6 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,7 +25,8 @@ pub const ITERATIONS_DEFAULT: u32 = 4_096;
 pub const SALT_BYTES_DEFAULT: usize = 16;
 
 /// Salt, iterations and the two keys by which a server checks a client.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Verifier {{ iterations: {iterations}, hidden }}")]
 pub struct Verifier {
     pub(super) iterations: u32,
     pub(super) salt: Vec<u8>,
@@ -110,12 +110,6 @@ impl Verifier {
     /// Whether these keys, perhaps kept from an earlier login, are those of this verifier.
     pub fn fits(&self, keys: &Keys) -> bool {
         self.is_genuine && keys.client.stored() == self.stored && keys.server == self.server
-    }
-}
-
-impl fmt::Debug for Verifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Verifier {{ iterations: {}, hidden }}", self.iterations)
     }
 }
 

@@ -9,12 +9,11 @@
 
 use alloc::vec::Vec;
 
-use super::negotiate::write_length;
 use super::startup::take_text;
 use super::{
-    BODY_BYTES_MAX, CANCEL_KEY_BYTES_MAX, CANCEL_KEY_BYTES_MIN, CANCEL_REQUEST, LENGTH_BYTES, SSL_REQUEST,
-    Version,
+    BODY_BYTES_MAX, CANCEL_KEY_BYTES_MAX, CANCEL_KEY_BYTES_MIN, CANCEL_REQUEST, SSL_REQUEST, Version,
 };
+use crate::put;
 
 /// The SSLRequest packet: length 8, code 1234.5679.
 pub const SSL_REQUEST_PACKET: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
@@ -47,36 +46,18 @@ pub fn startup<'a>(
     pairs: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     out: &mut Vec<u8>,
 ) -> Result<(), Fault> {
-    let start = out.len();
-    out.extend([0; LENGTH_BYTES]);
-    out.extend(version.code().to_be_bytes());
-    let written = write_pairs(pairs, start, out);
-    match written {
-        Ok(()) => write_length(out, start),
-        Err(_) => out.truncate(start),
-    }
-    written
-}
-
-fn write_pairs<'a>(
-    pairs: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
-    start: usize,
-    out: &mut Vec<u8>,
-) -> Result<(), Fault> {
+    let mut body = version.code().to_be_bytes().to_vec();
     for (name, value) in pairs {
         if name.is_empty() || name.contains(&0) || value.contains(&0) {
             return Err(Fault::Parameter);
         }
-        let bytes_so_far = out.len() - start - LENGTH_BYTES;
-        if bytes_so_far + name.len() + value.len() + 3 > BODY_BYTES_MAX {
+        if body.len() + name.len() + value.len() + 3 > BODY_BYTES_MAX {
             return Err(Fault::TooLong);
         }
-        for text in [name, value] {
-            out.extend(text);
-            out.push(0);
-        }
+        put::cstr(&mut body, name);
+        put::cstr(&mut body, value);
     }
-    out.push(0);
+    put::untagged(out, |out| out.extend(body.into_iter().chain([0])));
     Ok(())
 }
 
@@ -84,12 +65,11 @@ fn write_pairs<'a>(
 pub fn cancel(pid: u32, secret: &[u8], out: &mut Vec<u8>) {
     let bytes = secret.len();
     assert!((CANCEL_KEY_BYTES_MIN..=CANCEL_KEY_BYTES_MAX).contains(&bytes), "a cancel key of {bytes} bytes");
-    let start = out.len();
-    out.extend([0; LENGTH_BYTES]);
-    out.extend(CANCEL_REQUEST.code().to_be_bytes());
-    out.extend(pid.to_be_bytes());
-    out.extend(secret);
-    write_length(out, start);
+    put::untagged(out, |out| {
+        out.extend(CANCEL_REQUEST.code().to_be_bytes());
+        out.extend(pid.to_be_bytes());
+        out.extend(secret);
+    });
 }
 
 /// A server's answer to SSLRequest.

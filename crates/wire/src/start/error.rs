@@ -6,7 +6,6 @@
 //! Never holds more of the client's text than its packet did.
 
 use alloc::string::String;
-use core::fmt;
 
 use super::Version;
 
@@ -47,21 +46,14 @@ pub enum StartError {
 }
 
 /// What a client asks for before it says anything else.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Encryption {
     /// TLS.
+    #[display("SSL")]
     Ssl,
     /// GSSAPI, which nobody gets here.
+    #[display("GSSAPI encryption")]
     Gss,
-}
-
-impl fmt::Display for Encryption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Encryption::Ssl => "SSL",
-            Encryption::Gss => "GSSAPI encryption",
-        })
-    }
 }
 
 impl StartError {

@@ -18,6 +18,7 @@
 use alloc::vec::Vec;
 
 use super::{Startup, Version};
+use crate::put;
 
 const NEGOTIATE_PROTOCOL_VERSION: u8 = b'v';
 
@@ -44,23 +45,12 @@ impl Negotiation<'_> {
     /// one that changes nothing for an error.
     pub fn encode(&self, out: &mut Vec<u8>) {
         assert!(self.owed, "nothing to negotiate: {:?}", self.startup);
-        out.push(NEGOTIATE_PROTOCOL_VERSION);
-        let start = out.len();
         let count = self.startup.unknown_options().count();
         let count = u32::try_from(count).expect("a startup packet has at most 10,000 bytes");
-        out.extend([0; 4]);
-        out.extend(self.version.code().to_be_bytes());
-        out.extend(count.to_be_bytes());
-        for name in self.startup.unknown_options() {
-            out.extend(name);
-            out.push(0);
-        }
-        write_length(out, start);
+        put::message(out, NEGOTIATE_PROTOCOL_VERSION, |out| {
+            out.extend(self.version.code().to_be_bytes());
+            out.extend(count.to_be_bytes());
+            self.startup.unknown_options().for_each(|name| put::cstr(out, name));
+        });
     }
-}
-
-/// Fills in the length of what was written from `start` on: the field itself, and all behind it.
-pub(super) fn write_length(out: &mut [u8], start: usize) {
-    let length = u32::try_from(out.len() - start).expect("far below 4 GB: its parts are bounded");
-    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }

@@ -203,8 +203,7 @@ impl<'a> Iterator for Pairs<'a> {
 
 /// The text up to the next zero byte, which is dropped; `None` if there is no zero.
 pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let end = rest.iter().position(|byte| *byte == 0)?;
-    let text = &rest[..end];
-    *rest = &rest[end + 1..];
+    let (text, tail) = crate::frame::cstr(rest)?;
+    *rest = tail;
     Some(text)
 }

@@ -5,10 +5,10 @@
 //!
 //! Never decides what is agreed on; that is `negotiate`.
 
-use core::fmt;
-
 /// Major and minor, as in the startup packet. The newer is the greater.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+#[debug("{major}.{minor}")]
+#[display("{major}.{minor}")]
 pub struct Version {
     /// 3, in all that is alive.
     pub major: u16,
@@ -32,17 +32,5 @@ impl Version {
     /// The 32-bit code of the protocol.
     pub fn code(self) -> u32 {
         u32::from(self.major) << 16 | u32::from(self.minor)
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
-    }
-}
-
-impl fmt::Debug for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")
     }
 }
