@@ -184,6 +184,13 @@ impl Backend {
         self.unnamed = 0;
     }
 
+    /// Takes the body of a ParameterStatus, and ignores a malformed one.
+    pub fn parameter_status(&mut self, body: &[u8]) {
+        if let Some((name, value)) = wire::back::parameter(body) {
+            self.report(name, value);
+        }
+    }
+
     /// It says what one of its settings is now.
     pub fn report(&mut self, name: &[u8], value: &[u8]) {
         let text = |b: &[u8]| String::from_utf8_lossy(b).into_owned();

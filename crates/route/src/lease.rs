@@ -7,11 +7,12 @@
 //! All by the clock of whoever asks: what is late, or comes from a host that stood still, is only shorter.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::Time;
 use serde::{Deserialize, Serialize};
+
+use crate::routes::json_message;
 
 /// Questions without an answer that are remembered; the oldest is given up.
 pub const ASKED_MAX: usize = 16;
@@ -91,25 +92,7 @@ impl Holder {
     }
 }
 
-macro_rules! on_the_wire {
-    ($($of:ident)*) => { $(
-        impl $of {
-            /// As it is sent.
-            #[must_use]
-            pub fn to_bytes(self) -> Vec<u8> {
-                serde_json::to_vec(&self).unwrap_or_default()
-            }
-
-            /// What was sent; `None` for anything else.
-            #[must_use]
-            pub fn from_bytes(bytes: &[u8]) -> Option<$of> {
-                serde_json::from_slice(bytes).ok()
-            }
-        }
-    )* };
-}
-
-on_the_wire!(Ask Given);
+json_message!(Ask, Given);
 
 #[cfg(test)]
 mod tests {
@@ -144,7 +127,7 @@ mod tests {
         assert_eq!(holder.lease(), Lease { term: 4, until: at(375) });
         holder.given(Given { seq: three.seq, term: 3, valid_ms: 300 });
         assert_eq!(holder.lease().term, 4);
-        let many = (0..100).map(|_| holder.ask(at(200))).collect::<Vec<_>>();
+        let many = (0..100).map(|_| holder.ask(at(200))).collect::<alloc::vec::Vec<_>>();
         assert_eq!(holder.asked.len(), ASKED_MAX);
         holder.given(Given { seq: many[0].seq, term: 9, valid_ms: 300 });
         assert_eq!(holder.lease().term, 4, "it was given up");

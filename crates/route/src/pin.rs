@@ -1,66 +1,46 @@
 //! Why a client keeps its server although no transaction is open.
 
-use core::fmt;
+use derive_more::Display;
+use strum::VariantArray;
 
 /// What can't be moved to another server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, VariantArray)]
 pub enum Pin {
     /// It LISTENs.
+    #[display("listens for notifications")]
     Listen,
     /// It made a temporary table.
+    #[display("has a temporary table")]
     Temporary,
     /// It has a cursor WITH HOLD.
+    #[display("has a cursor WITH HOLD")]
     HeldCursor,
     /// It holds an advisory lock of its session.
+    #[display("holds an advisory lock")]
     AdvisoryLock,
     /// It prepared a statement by SQL's PREPARE.
+    #[display("prepared a statement with PREPARE")]
     SqlPrepared,
     /// It LOADed a library.
+    #[display("loaded a library")]
     Loaded,
     /// It is another user than it logged in as.
+    #[display("changed its user")]
     Authorization,
     /// A statement is too long to be said again.
+    #[display("prepared a statement too long to keep")]
     LongStatement,
     /// It speaks the replication protocol.
+    #[display("speaks the replication protocol")]
     Replication,
     /// It calls functions that change settings of the application's own, whose names are not known.
+    #[display("has settings that can't be followed")]
     Settings,
 }
 
 impl Pin {
-    /// All of them.
-    pub const ALL: [Pin; 10] = [
-        Pin::Listen,
-        Pin::Temporary,
-        Pin::HeldCursor,
-        Pin::AdvisoryLock,
-        Pin::SqlPrepared,
-        Pin::Loaded,
-        Pin::Authorization,
-        Pin::LongStatement,
-        Pin::Replication,
-        Pin::Settings,
-    ];
-
     fn bit(self) -> u16 {
         1 << (self as u16)
-    }
-}
-
-impl fmt::Display for Pin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Pin::Listen => "listens for notifications",
-            Pin::Temporary => "has a temporary table",
-            Pin::HeldCursor => "has a cursor WITH HOLD",
-            Pin::AdvisoryLock => "holds an advisory lock",
-            Pin::SqlPrepared => "prepared a statement with PREPARE",
-            Pin::Loaded => "loaded a library",
-            Pin::Authorization => "changed its user",
-            Pin::LongStatement => "prepared a statement too long to keep",
-            Pin::Replication => "speaks the replication protocol",
-            Pin::Settings => "has settings that can't be followed",
-        })
     }
 }
 
@@ -99,6 +79,6 @@ impl Pins {
 
     /// The reasons.
     pub fn iter(self) -> impl Iterator<Item = Pin> {
-        Pin::ALL.into_iter().filter(move |pin| self.has(*pin))
+        Pin::VARIANTS.iter().copied().filter(move |pin| self.has(*pin))
     }
 }

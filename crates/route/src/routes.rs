@@ -275,19 +275,29 @@ fn past(elections: &[Election]) -> BTreeSet<Term> {
     past
 }
 
+/// Gives messages between agents and proxies their JSON encoding.
+macro_rules! json_message {
+    ($($message:ident),+) => { $(
+        impl $message {
+            /// As it is sent.
+            #[must_use]
+            pub fn to_bytes(&self) -> alloc::vec::Vec<u8> {
+                serde_json::to_vec(self).unwrap_or_default()
+            }
+
+            /// What `to_bytes` made; `None` for anything else.
+            #[must_use]
+            pub fn from_bytes(bytes: &[u8]) -> Option<$message> {
+                serde_json::from_slice(bytes).ok()
+            }
+        }
+    )+ };
+}
+pub(crate) use json_message;
+
+json_message!(Routes, Drained);
+
 impl Routes {
-    /// As it goes over the wire.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    /// What `to_bytes` made; `None` for anything else.
-    #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Routes> {
-        serde_json::from_slice(bytes).ok()
-    }
-
     /// Who was elected in its term, as far as it says: open or not.
     #[must_use]
     pub fn elected(&self) -> Option<&NodeId> {
@@ -322,20 +332,6 @@ impl RouteMember {
             lag_bytes: _,
         } = self;
         (name, postgres, agent, zone, role, streaming, maintenance, unreachable)
-    }
-}
-
-impl Drained {
-    /// As it goes over the wire.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    /// What `to_bytes` made; `None` for anything else.
-    #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Drained> {
-        serde_json::from_slice(bytes).ok()
     }
 }
 

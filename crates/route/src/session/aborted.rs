@@ -3,7 +3,7 @@
 //! Without this a script that does not look at errors would go on in autocommit
 //! after a failover and commit the second half of its transaction.
 
-use wire::back::{self, Transaction};
+use wire::back;
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
@@ -33,7 +33,11 @@ impl Session {
             front::BIND => {
                 let statement = BindNames::read(body).and_then(|n| self.statements.get(n.statement).cloned());
                 self.statements.bind(b"", statement.map_or_else(Default::default, |s| s.traits));
-                self.aborted_step(back::BIND_COMPLETE, out);
+                if self.portal_ends() {
+                    out.to_client.make(|to| back::bare(to, back::BIND_COMPLETE));
+                } else {
+                    self.aborted_error(out);
+                }
             }
             front::EXECUTE if self.portal_ends() => self.aborted_end(out),
             front::DESCRIBE => {
@@ -57,14 +61,9 @@ impl Session {
             front::EXECUTE => self.aborted_error(out),
             front::FUNCTION_CALL => {
                 self.aborted_error(out);
-                self.pipeline.skipping = false;
-                out.to_client.make(|to| back::ready(to, Transaction::Failed));
+                self.answer_ready(out);
             }
-            front::SYNC => {
-                self.pipeline.skipping = false;
-                let transaction = self.transaction();
-                out.to_client.make(|to| back::ready(to, transaction));
-            }
+            front::SYNC => self.answer_ready(out),
             front::FLUSH | front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL => {}
             _ => return Next::Stop(Step::End),
         }
@@ -83,9 +82,7 @@ impl Session {
         } else {
             self.aborted_error(out);
         }
-        self.pipeline.skipping = false;
-        let transaction = self.transaction();
-        out.to_client.make(|to| back::ready(to, transaction));
+        self.answer_ready(out);
     }
 
     fn aborted_parse(&mut self, body: &[u8], statement_cache: &mut StatementCache, out: &mut Out) {
@@ -102,14 +99,6 @@ impl Session {
             self.statements.set(parse.name.into(), Some(self.new_statement(&parse, statement_cache)));
         }
         out.to_client.make(|to| back::bare(to, back::PARSE_COMPLETE));
-    }
-
-    fn aborted_step(&mut self, tag: u8, out: &mut Out) {
-        if self.portal_ends() {
-            out.to_client.make(|to| back::bare(to, tag));
-        } else {
-            self.aborted_error(out);
-        }
     }
 
     /// The client ends its transaction. Who COMMITs and was told nothing yet must not take it for done.

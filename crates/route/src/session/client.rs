@@ -23,6 +23,13 @@ const SET_CONFIG_FUNCTION: i32 = 2078;
 /// Longest message that is waited for before a server is asked for, in bytes.
 pub(super) const WHOLE_BYTES_MAX: u64 = 16 << 10;
 
+/// The fatal error for a transaction block in statement pooling mode.
+#[cold]
+pub(super) fn refuse_block(out: &mut Out) {
+    let error = Diagnostic::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
+    out.to_client.make(|to| error.put(to));
+}
+
 impl Session {
     /// Takes what the client has sent. `backend` is its server, if it has one.
     pub fn front(
@@ -170,21 +177,23 @@ impl Session {
     /// Answers a request with the refusal that waits for it.
     #[cold]
     fn refused(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
-        match message.header.tag {
-            front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::FLUSH => return dropped(message),
-            _ => {}
+        let tag = message.header.tag;
+        if matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::FLUSH) {
+            return dropped(message);
         }
         let refusal = core::mem::take(&mut self.refusal);
-        let transaction = self.transaction();
-        out.to_client.make(|to| {
-            to.extend_from_slice(&refusal);
-            if matches!(message.header.tag, front::QUERY | front::FUNCTION_CALL | front::SYNC) {
-                back::ready(to, transaction);
-            }
-        });
-        self.pipeline.skipping =
-            !matches!(message.header.tag, front::QUERY | front::FUNCTION_CALL | front::SYNC);
+        out.to_client.make(|to| to.extend_from_slice(&refusal));
+        match tag {
+            front::QUERY | front::FUNCTION_CALL | front::SYNC => self.answer_ready(out),
+            _ => self.pipeline.skipping = true,
+        }
         dropped(message)
+    }
+
+    /// Ends a request that no server has seen.
+    pub(super) fn answer_ready(&mut self, out: &mut Out) {
+        self.pipeline.skipping = false;
+        out.to_client.make(|to| back::ready(to, self.transaction()));
     }
 
     /// What needs no server, while there is none.
@@ -192,9 +201,7 @@ impl Session {
         match message.header.tag {
             // After an error: its end. Alone: it asks whether we are there.
             front::SYNC => {
-                self.pipeline.skipping = false;
-                let transaction = self.transaction();
-                out.to_client.make(|to| back::ready(to, transaction));
+                self.answer_ready(out);
                 dropped(message)
             }
             front::FLUSH | front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL => dropped(message),
@@ -261,7 +268,8 @@ impl Session {
             traits = Traits { verb: Verb::Select, ..Traits::default() };
         }
         if self.rules.mode == Mode::Statement && traits.verb == Verb::Begin {
-            return self.no_blocks(cx.out);
+            refuse_block(cx.out);
+            return Next::Stop(Step::End);
         }
         if let Some(words) =
             self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.open)
@@ -340,13 +348,6 @@ impl Session {
             front::sync(to);
         });
         dropped(message)
-    }
-
-    #[cold]
-    fn no_blocks(&mut self, out: &mut Out) -> Next {
-        let words = Diagnostic::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
-        out.to_client.make(|to| words.put(to));
-        Next::Stop(Step::End)
     }
 
     fn call(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {

@@ -140,27 +140,20 @@ impl Session {
 
     /// Takes back what would be so now if the server had answered to it.
     pub(super) fn undo(&mut self, expect: Expect, mut backend: Option<&mut Backend>) {
-        let mut one = |undo: Undo| match undo {
-            Undo::Name(name, old) if name.is_empty() => {
+        let mut one = |undo: Undo| match (undo, backend.as_deref_mut()) {
+            (Undo::Name(name, old), backend) if name.is_empty() => {
                 self.statements.restore_unnamed(old, &self.pipeline, &mut self.owed);
-                if let Some(backend) = backend.as_deref_mut() {
+                if let Some(backend) = backend {
                     backend.unnamed = 0;
                 }
             }
-            Undo::Name(name, old) => {
+            (Undo::Name(name, old), _) => {
                 self.retry.rebase_rename(&name, old.as_ref());
                 self.statements.set(name, old);
             }
-            Undo::Prepared(id) => {
-                if let Some(backend) = backend.as_deref_mut() {
-                    backend.remove(id);
-                }
-            }
-            Undo::Unnamed => {
-                if let Some(backend) = backend.as_deref_mut() {
-                    backend.unnamed = 0;
-                }
-            }
+            (Undo::Prepared(id), Some(backend)) => backend.remove(id),
+            (Undo::Unnamed, Some(backend)) => backend.unnamed = 0,
+            (Undo::Prepared(_) | Undo::Unnamed, None) => {}
         };
         match expect {
             Expect::Parse { undo, .. } => undo.into_iter().rev().for_each(one),

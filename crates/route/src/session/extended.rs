@@ -161,7 +161,7 @@ impl Session {
         if self.statements.is_full() {
             let words = Diagnostic::error("53400", "this client has prepared too many statements")
                 .hint("close those that are not needed any more");
-            return self.cause_error(message, words, cx.out);
+            return self.cause(message, words.to_bytes(), cx.out);
         }
         let statement = self.new_statement(&parse, cx.statement_cache);
         self.counts.parses = self.counts.parses.wrapping_add(1);
@@ -190,7 +190,7 @@ impl Session {
 
     fn name_in_use(&mut self, message: &Message<'_>, name: &[u8], out: &mut Out) -> Next {
         let text = alloc::format!("prepared statement \"{}\" already exists", String::from_utf8_lossy(name));
-        self.cause_error(message, Diagnostic::error("42P05", &text), out)
+        self.cause(message, Diagnostic::error("42P05", &text).to_bytes(), out)
     }
 
     fn parse_unnamed(
@@ -226,20 +226,8 @@ impl Session {
         }
     }
 
-    /// Says a message of ours when its turn has come: before the next of the server's, or when the client asks
-    /// for all that there is. Not sooner, for a request of which something was shown is not run again.
-    fn queue_local_reply(&mut self, tag: u8, undo: Option<Undo>) {
-        self.owed.push_back(Expect::Said { tag, undo });
-    }
-
     /// An error that only we know of: the server is made to fail as well, so that it
     /// gives up what came before in this batch, and reads over what comes after.
-    fn cause_error(&mut self, message: &Message<'_>, words: Diagnostic<'_>, out: &mut Out) -> Next {
-        let mut bytes = Vec::new();
-        words.put(&mut bytes);
-        self.cause(message, bytes, out)
-    }
-
     fn cause(&mut self, message: &Message<'_>, error: Vec<u8>, out: &mut Out) -> Next {
         self.fail_batch(error, out);
         dropped(message)
@@ -282,7 +270,7 @@ impl Session {
 
     fn no_unnamed(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
         let words = Diagnostic::error("26000", "unnamed prepared statement does not exist");
-        self.cause_error(message, words, out)
+        self.cause(message, words.to_bytes(), out)
     }
 
     fn execute(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
@@ -320,7 +308,9 @@ impl Session {
             let old = self.statements.remove(name);
             self.retry.record_rename(name, old.clone());
             let undo = Undo::Name(name.into(), old);
-            self.queue_local_reply(back::CLOSE_COMPLETE, Some(undo));
+            // Sent when its turn has come: before the server's next message, or when the client asks for all that
+            // there is. Not sooner, because a request of which something was shown is not run again.
+            self.owed.push_back(Expect::Said { tag: back::CLOSE_COMPLETE, undo: Some(undo) });
             return dropped(message);
         }
         match named.filter(|_| closes) {

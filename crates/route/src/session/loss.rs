@@ -237,7 +237,6 @@ impl Session {
         if self.rules.rides && pin.is_none() {
             return None;
         }
-        let mut bytes = Vec::new();
         let said = fatal_body.and_then(|body| {
             let text = |key| back::field(body, key).and_then(|b| core::str::from_utf8(b).ok());
             Some((text(b'C')?, text(b'M')?))
@@ -246,8 +245,7 @@ impl Session {
         let why = pin.map_or_else(Default::default, |p| {
             alloc::format!("This session {p}, so it can't be moved to another server.")
         });
-        Diagnostic::fatal(code, message).detail(&why).put(&mut bytes);
-        Some(bytes)
+        Some(Diagnostic::fatal(code, message).detail(&why).to_bytes())
     }
 
     /// A transaction that was open is gone; the client is told when it speaks next.

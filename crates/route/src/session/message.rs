@@ -76,14 +76,19 @@ impl<'a> Message<'a> {
         &self.bytes[wire::frame::HEADER_BYTES.min(there)..there]
     }
 
+    /// Bytes of the whole message.
+    pub fn len(&self) -> usize {
+        usize::try_from(self.header.bytes()).unwrap_or(usize::MAX)
+    }
+
     /// Bytes of it that are in the buffer.
     pub fn there(&self) -> usize {
-        usize::try_from(self.header.bytes()).unwrap_or(usize::MAX).min(self.bytes.len())
+        self.len().min(self.bytes.len())
     }
 
     /// The step that waits for all of it.
     pub fn whole(&self) -> Next {
-        Next::Stop(Step::Whole(usize::try_from(self.header.bytes()).unwrap_or(usize::MAX)))
+        Next::Stop(Step::Whole(self.len()))
     }
 }
 

@@ -141,9 +141,7 @@ impl Session {
     /// One of the two messages that answer a Describe of ours.
     pub(super) fn described(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
         let Some(body) = message.body() else {
-            return Reply::Stop(ServerStep::Whole(
-                usize::try_from(message.header.bytes()).unwrap_or(usize::MAX),
-            ));
+            return Reply::Stop(ServerStep::Whole(message.len()));
         };
         let Some(Expect::Shape(describing)) = self.owed.front_mut() else {
             return Reply::Stop(ServerStep::Broken);

@@ -57,9 +57,7 @@ impl Session {
             && transaction != Transaction::Idle
             && !self.commit.is_wrapped()
         {
-            let words =
-                back::Diagnostic::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
-            out.to_client.make(|to| words.put(to));
+            super::client::refuse_block(out);
             return Err(ServerStep::End);
         }
         self.restore(failed || transaction == Transaction::Failed, backend, out);

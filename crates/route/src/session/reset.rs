@@ -115,9 +115,7 @@ impl Session {
         let body = message.beginning();
         match message.header.tag {
             back::DATA_ROW => reset_row(body, backend),
-            back::PARAMETER_STATUS => {
-                back::parameter(body).into_iter().for_each(|(name, value)| backend.report(name, value))
-            }
+            back::PARAMETER_STATUS => backend.parameter_status(body),
             back::READY => {
                 self.reset = Reset::None;
                 self.reported.sync(backend, out);
@@ -125,7 +123,7 @@ impl Session {
             back::ERROR if back::is_fatal(body) => return Reply::Stop(ServerStep::Fatal(message.there())),
             // The request is on its way already.
             back::ERROR => {
-                let why = alloc::string::String::from_utf8_lossy(back::field(body, b'M').unwrap_or_default());
+                let why = back::field_text(body, b'M');
                 out.to_client.make(|to| {
                     Diagnostic::fatal("08006", "could not reset the server connection").detail(&why).put(to)
                 });

@@ -49,7 +49,7 @@ impl Session {
             };
             let message = Message { header, bytes, at };
             if message.body().is_none() && header.bytes() <= WHOLE_BYTES {
-                return (at, ServerStep::Whole(usize::try_from(header.bytes()).unwrap_or(usize::MAX)));
+                return (at, ServerStep::Whole(message.len()));
             }
             let answers = is_answer(header.tag) && self.reset != Reset::Sent;
             if answers {

@@ -18,7 +18,7 @@ fn block_bodies(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (mut starts, mut in_block) = (true, false);
     Tokens::of(text).filter_map(move |token| {
         if core::mem::replace(&mut starts, matches!(token, Token::Symbol(b';'))) {
-            in_block = matches!(token, Token::Word(word) if word.eq_ignore_ascii_case(b"do"));
+            in_block = token.is(b"do");
         }
         let Token::Literal(body) = token else { return None };
         in_block.then(|| body.strip_prefix(b"'").unwrap_or(body))

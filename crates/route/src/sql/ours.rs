@@ -25,13 +25,8 @@ pub fn asks_lsn(text: &[u8]) -> bool {
         return false;
     }
     let mut tokens = Tokens::of(text);
-    let mut word = |is: &[u8]| matches!(tokens.next(), Some(Token::Word(w)) if w.eq_ignore_ascii_case(is));
-    if !word(b"show") || !word(b"tanist") {
-        return false;
-    }
-    let dot = matches!(tokens.next(), Some(Token::Symbol(b'.')));
-    let lsn = matches!(tokens.next(), Some(Token::Word(w)) if w.eq_ignore_ascii_case(b"lsn"));
-    dot && lsn && tokens.all(|token| matches!(token, Token::Symbol(b';')))
+    let shows = tokens.next().is_some_and(|token| token.is(b"show"));
+    shows && takes_name(&mut tokens, b"lsn") && tokens.all(|token| matches!(token, Token::Symbol(b';')))
 }
 
 /// What a text sets `tanist.read_after` to, if it is one plain SET of that and nothing else.
@@ -43,22 +38,11 @@ pub fn sets_read_after(text: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut tokens = Tokens::of(&text[start..]).skip(1).peekable();
-    let scope = |t: &Token<'_>| matches!(t, Token::Word(w) if is_one_of(w, &[b"session", b"local"]));
-    if tokens.peek().is_some_and(scope) {
-        tokens.next();
-    }
-    let mut word = |is: &[u8]| matches!(tokens.next(), Some(Token::Word(w)) if w.eq_ignore_ascii_case(is));
-    if !word(b"tanist") || !matches!(tokens.next(), Some(Token::Symbol(b'.'))) {
+    tokens.next_if(|token| token.is(b"session") || token.is(b"local"));
+    if !takes_name(&mut tokens, b"read_after") {
         return None;
     }
-    if !matches!(tokens.next(), Some(Token::Word(w)) if w.eq_ignore_ascii_case(b"read_after")) {
-        return None;
-    }
-    match tokens.next()? {
-        Token::Symbol(b'=') => {}
-        Token::Word(word) if word.eq_ignore_ascii_case(b"to") => {}
-        _ => return None,
-    }
+    tokens.next().filter(|token| token.is(b"to") || matches!(token, Token::Symbol(b'=')))?;
     let value = match tokens.next()? {
         Token::Word(word) if word.eq_ignore_ascii_case(b"default") => return None,
         Token::Word(word) => word.to_ascii_lowercase(),
@@ -68,8 +52,11 @@ pub fn sets_read_after(text: &[u8]) -> Option<Vec<u8>> {
     tokens.all(|token| matches!(token, Token::Symbol(b';'))).then_some(value)
 }
 
-fn is_one_of(word: &[u8], words: &[&[u8]]) -> bool {
-    words.iter().any(|w| word.eq_ignore_ascii_case(w))
+/// Takes the next tokens, and returns whether they are `tanist.NAME`.
+fn takes_name<'a>(tokens: &mut impl Iterator<Item = Token<'a>>, name: &[u8]) -> bool {
+    tokens.next().is_some_and(|token| token.is(b"tanist"))
+        && matches!(tokens.next(), Some(Token::Symbol(b'.')))
+        && tokens.next().is_some_and(|token| token.is(name))
 }
 
 /// What stands in a string of single quotes; `None` where more than that must be known.

@@ -11,6 +11,13 @@ pub(super) enum Token<'a> {
     Symbol(u8),
 }
 
+impl Token<'_> {
+    /// Whether it is this keyword, in any case.
+    pub(super) fn is(self, keyword: &[u8]) -> bool {
+        matches!(self, Token::Word(word) if word.eq_ignore_ascii_case(keyword))
+    }
+}
+
 pub(super) struct Tokens<'a> {
     rest: &'a [u8],
 }

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use wire::back::{self, Diagnostic};
-use wire::frame::{HEADER_BYTES, Header};
 
+use super::replay::split_messages;
 use crate::plan::Out;
 
 #[derive(Debug, Default)]
@@ -72,14 +72,6 @@ impl HeldAnswers {
     }
 
     pub fn has_error(&self) -> bool {
-        let mut rest = &self.bytes[..];
-        while let Ok(Some(header)) = Header::read(rest) {
-            if header.tag == back::ERROR {
-                return true;
-            }
-            let Some(body) = header.body(rest) else { return false };
-            rest = &rest[HEADER_BYTES + body.len()..];
-        }
-        false
+        split_messages(&self.bytes).any(|(tag, _)| tag == back::ERROR)
     }
 }

@@ -272,11 +272,7 @@ impl TrackedSettings {
         if !self.apply_error.is_empty() {
             // As PostgreSQL does with a startup message whose settings it can't take.
             let why = core::mem::take(&mut self.apply_error);
-            let field = |key| {
-                String::from_utf8_lossy(
-                    back::field(&why[wire::frame::HEADER_BYTES..], key).unwrap_or_default(),
-                )
-            };
+            let field = |key| back::field_text(&why[wire::frame::HEADER_BYTES..], key);
             let (code, text) = (field(b'C'), field(b'M'));
             let needs_role = code == "42501" && self.current.contains_key(ROLE) && self.unfit == 0;
             self.role_first ^= needs_role;
