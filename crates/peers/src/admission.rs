@@ -4,9 +4,11 @@
 //! connection that has been idle longest makes room instead, unless it has authenticated.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+
+use crate::mutex::lock;
 
 /// The open connections of one service.
 #[derive(Clone, Debug)]
@@ -40,7 +42,7 @@ impl Admission {
     pub async fn admit(&self) -> Option<Slot> {
         // Lets evicted connections close, and admitted ones be read, however fast new ones arrive.
         tokio::task::yield_now().await;
-        let mut open = self.open();
+        let mut open = lock(&self.open);
         if open.len() >= self.max {
             let oldest = open.iter().position(|entry| !entry.protected)?;
             open.remove(oldest)?.evict.notify_one();
@@ -48,10 +50,6 @@ impl Admission {
         let evict = Arc::<Notify>::default();
         open.push_back(Entry { evict: evict.clone(), protected: false });
         Some(Slot { admission: self.clone(), evict })
-    }
-
-    fn open(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -66,7 +64,7 @@ impl Slot {
 
     /// Notes activity. A `protected` connection is not evicted.
     pub fn touch(&self, protected: bool) {
-        let mut open = self.admission.open();
+        let mut open = lock(&self.admission.open);
         if self.leave(&mut open) {
             open.push_back(Entry { evict: self.evict.clone(), protected });
         }
@@ -80,7 +78,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.leave(&mut self.admission.open());
+        self.leave(&mut lock(&self.admission.open));
     }
 }
 

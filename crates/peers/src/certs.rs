@@ -18,7 +18,7 @@ use rcgen::{
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 
-use crate::error::{PeersError, material_error};
+use crate::error::{PeersError, file_error, material_error};
 
 /// The name that every node certificate has.
 pub const COMMON_NAME: &str = "peer.tanist";
@@ -204,12 +204,12 @@ pub fn save_pair(to: &Path, key_to: &Path, certificate: &str, key: &str) -> Resu
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, PeersError> {
-    text_file::read(path).map_err(|e| PeersError::File { path: path.to_owned(), why: e.to_string() })
+    text_file::read(path).map_err(|e| file_error(path, e))
 }
 
 /// The whole file or the old one, also after a power loss.
 pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), PeersError> {
-    let file = |e: std::io::Error| PeersError::File { path: path.to_owned(), why: e.to_string() };
+    let file = |e: std::io::Error| file_error(path, e);
     let mut beside = path.as_os_str().to_owned();
     beside.push(".new");
     let beside = Path::new(&beside);

@@ -3,7 +3,7 @@
 //! Messages that wait go out together, and those that nobody waits for, as the store's heartbeats,
 //! wait for one that must go anyway.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::NodeId;
@@ -16,6 +16,7 @@ use crate::dial::{CONNECT_LIMIT, USER_TIMEOUT, connect};
 use crate::error::PeersError;
 use crate::frame::{self, Frame};
 use crate::identity::Identity;
+use crate::mutex::lock;
 use crate::throttled_log;
 
 /// Messages that may wait for one peer; more are dropped (Raft sends again).
@@ -48,7 +49,7 @@ struct Along {
 impl Along {
     /// We speak now: everything that waited goes with it.
     fn board(this: &Mutex<Along>) -> Vec<Frame> {
-        let mut along = this.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut along = lock(this);
         along.spoke = Instant::now();
         std::mem::take(&mut along.frames)
     }
@@ -71,7 +72,7 @@ impl PeerConnection {
     /// Sends with the next message, or at once where there has been none lately: each write costs
     /// both sides a wake-up.
     pub fn send_along(&self, frame: Frame) {
-        let mut along = self.along.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut along = lock(&self.along);
         if along.spoke.elapsed() < ALONG && along.frames.len() < ALONG_MAX {
             along.frames.push(frame);
         } else {

@@ -1,6 +1,6 @@
 //! What can go wrong between agents.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustls::{AlertDescription, CertificateError as Bad, Error as Tls};
 
@@ -87,6 +87,10 @@ pub(crate) fn of_handshake(peer: &str, why: std::io::Error) -> PeersError {
 
 pub(crate) fn unreachable_at(address: &str, why: impl ToString) -> PeersError {
     PeersError::Unreachable { address: address.to_string(), why: why.to_string() }
+}
+
+pub(crate) fn file_error(path: &Path, why: impl ToString) -> PeersError {
+    PeersError::File { path: path.to_owned(), why: why.to_string() }
 }
 
 pub(crate) fn material_error(why: impl ToString) -> PeersError {

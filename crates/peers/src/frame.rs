@@ -14,7 +14,8 @@ const HEADER_BYTES: usize = 6;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// What a body is. The numbers are those on the wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
+#[repr(u8)]
 pub enum Kind {
     /// A message of the store's Raft group.
     Raft = 1,
@@ -45,35 +46,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn from_byte(byte: u8) -> Option<Kind> {
-        const ALL: [Kind; 13] = [
-            Kind::Raft,
-            Kind::Report,
-            Kind::Request,
-            Kind::Answer,
-            Kind::Wal,
-            Kind::Watch,
-            Kind::Routes,
-            Kind::Drained,
-            Kind::Verifier,
-            Kind::LeaseAsk,
-            Kind::Lease,
-            Kind::Call,
-            Kind::Presence,
-        ];
-        ALL.into_iter().find(|k| *k as u8 == byte)
-    }
-
     /// Whether an answer is owed to it.
     #[must_use]
     pub fn is_question(self) -> bool {
-        match self {
-            Kind::Request | Kind::Wal | Kind::Verifier | Kind::Call => true,
-            Kind::Raft | Kind::Report | Kind::Answer => false,
-            Kind::Watch | Kind::Routes | Kind::Drained | Kind::LeaseAsk | Kind::Lease | Kind::Presence => {
-                false
-            }
-        }
+        matches!(self, Kind::Request | Kind::Wal | Kind::Verifier | Kind::Call)
     }
 }
 
@@ -120,36 +96,29 @@ pub fn append(out: &mut Vec<u8>, frame: &Frame) -> std::io::Result<()> {
 /// `BadFrame` for anything that is none, or that ends midway.
 pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, PeersError> {
     loop {
-        match read_any(from).await? {
-            Some((Some(kind), body)) => return Ok(Some(Frame { kind, body })),
-            Some((None, _)) => {}
-            None => return Ok(None),
+        let mut header = [0u8; HEADER_BYTES];
+        if from.read_exact(&mut header).await.is_err() {
+            return Ok(None);
+        }
+        let [a, b, c, d, version, kind] = header;
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        if version != VERSION {
+            return Err(PeersError::BadFrame("it speaks another version of the protocol"));
+        }
+        if length > BODY_BYTES_MAX {
+            return Err(PeersError::BadFrame("it announces more than 8 MB"));
+        }
+        let mut body = Vec::new();
+        while body.len() < length {
+            let at = body.len();
+            body.resize((at + CHUNK_BYTES).min(length), 0);
+            let read = from.read_exact(&mut body[at..]).await;
+            read.map_err(|_| PeersError::BadFrame("it ended midway"))?;
+        }
+        if let Some(kind) = Kind::from_repr(kind) {
+            return Ok(Some(Frame { kind, body: body.into() }));
         }
     }
-}
-
-async fn read_any(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<(Option<Kind>, Bytes)>, PeersError> {
-    let mut header = [0u8; HEADER_BYTES];
-    match from.read_exact(&mut header).await {
-        Ok(_) => {}
-        Err(_) => return Ok(None),
-    }
-    let [a, b, c, d, version, kind] = header;
-    let length = u32::from_be_bytes([a, b, c, d]) as usize;
-    if version != VERSION {
-        return Err(PeersError::BadFrame("it speaks another version of the protocol"));
-    }
-    if length > BODY_BYTES_MAX {
-        return Err(PeersError::BadFrame("it announces more than 8 MB"));
-    }
-    let mut body = Vec::new();
-    while body.len() < length {
-        let at = body.len();
-        body.resize((at + CHUNK_BYTES).min(length), 0);
-        let read = from.read_exact(&mut body[at..]).await;
-        read.map_err(|_| PeersError::BadFrame("it ended midway"))?;
-    }
-    Ok(Some((Kind::from_byte(kind), body.into())))
 }
 
 #[cfg(test)]

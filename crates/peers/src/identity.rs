@@ -1,6 +1,5 @@
 //! Who we are and whom we believe: certificates turned into TLS settings.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use rustls::{ClientConfig, ServerConfig};
 
 use crate::authorities::{self, milliseconds};
 use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
-use crate::error::{PeersError, material_error};
+use crate::error::{PeersError, file_error, material_error};
 use crate::resolver::{CertResolver, Material, WithAuthorities};
 use crate::server_ca::{Either, ServerCa};
 
@@ -21,21 +20,14 @@ use crate::server_ca::{Either, ServerCa};
 pub(crate) const WELCOME: &[u8] = b"tanist-welcome/1";
 
 /// Whose a certificate is, and so what its bearer may say.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Bearer {
-    /// A node: it is believed as an agent.
+    /// A node: it is trusted as an agent.
+    #[display("node '{_0}'")]
     Node(NodeId),
     /// A proxy: it may subscribe, and no more.
+    #[display("proxy '{_0}'")]
     Proxy(NodeId),
-}
-
-impl fmt::Display for Bearer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Bearer::Node(name) => write!(f, "node '{name}'"),
-            Bearer::Proxy(name) => write!(f, "proxy '{name}'"),
-        }
-    }
 }
 
 /// Our certificate, and the authority we believe. All copies of one are renewed together,
@@ -110,7 +102,7 @@ impl Identity {
     /// `File` or `Material`. `refresh` then tries the file again.
     pub fn trust_servers_of(&mut self, file: &Path) -> Result<(), PeersError> {
         let ca = Arc::new(ServerCa::new(file));
-        let either = Either(Arc::new(self.newest.clone()), ca.clone());
+        let either = Either(self.newest.clone(), ca.clone());
         Arc::make_mut(&mut self.database).dangerous().set_certificate_verifier(Arc::new(either));
         load(self.server_ca.insert(ca))
     }
@@ -125,10 +117,8 @@ impl Identity {
         let material = self.files.read()?;
         let bearer = bearer_in(&material, &self.files.certificate)?;
         if bearer != self.bearer {
-            return Err(PeersError::File {
-                path: self.files.certificate.clone(),
-                why: format!("it is of {bearer} now, and we are {}", self.bearer),
-            });
+            let why = format!("it is of {bearer} now, and we are {}", self.bearer);
+            return Err(file_error(&self.files.certificate, why));
         }
         Ok(self.newest.replace(material))
     }
@@ -171,8 +161,7 @@ impl Files {
 
 fn bearer_in(material: &Material, path: &Path) -> Result<Bearer, PeersError> {
     let why = "it names no node and no proxy of a Tanist cluster";
-    let named = bearer_of(material.certificate());
-    named.ok_or_else(|| PeersError::File { path: path.to_owned(), why: why.into() })
+    bearer_of(material.certificate()).ok_or_else(|| file_error(path, why))
 }
 
 /// From when and until when the first certificate in the file `path` is good, Unix milliseconds.
@@ -180,8 +169,11 @@ fn bearer_in(material: &Material, path: &Path) -> Result<Bearer, PeersError> {
 /// # Errors
 /// `File` or `Material`.
 pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
-    let first = chain(path)?.swap_remove(0);
-    let (_, parsed) = x509_parser::parse_x509_certificate(&first).map_err(material_error)?;
+    validity_of(&chain(path)?[0])
+}
+
+fn validity_of(certificate: &CertificateDer<'_>) -> Result<(u64, u64), PeersError> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(material_error)?;
     let validity = parsed.validity();
     Ok((milliseconds(validity.not_before.timestamp()), milliseconds(validity.not_after.timestamp())))
 }
@@ -191,17 +183,8 @@ pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
 /// # Errors
 /// `File` or `Material`.
 pub fn ends_ms(path: &Path) -> Result<u64, PeersError> {
-    let ends = |c: &CertificateDer<'_>| -> Result<u64, PeersError> {
-        let (_, parsed) = x509_parser::parse_x509_certificate(c).map_err(material_error)?;
-        Ok(milliseconds(parsed.validity().not_after.timestamp()))
-    };
-    let all: Result<Vec<u64>, PeersError> = chain(path)?.iter().map(ends).collect();
-    Ok(all?.into_iter().min().unwrap_or(0))
-}
-
-fn file<E: ToString>(path: &Path) -> impl FnOnce(E) -> PeersError {
-    let path = path.to_owned();
-    move |e| PeersError::File { path, why: e.to_string() }
+    let all: Vec<_> = chain(path)?.iter().map(validity_of).collect::<Result<_, _>>()?;
+    Ok(all.into_iter().map(|(_, until)| until).min().unwrap_or(0))
 }
 
 /// The certificates in a file.
@@ -209,13 +192,10 @@ fn file<E: ToString>(path: &Path) -> impl FnOnce(E) -> PeersError {
 /// # Errors
 /// `File`, also when there is none in it.
 pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
-    let all: Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(&text_file::read_pem(path).map_err(file(path))?).collect();
-    let all = all.map_err(file(path))?;
-    if all.is_empty() {
-        return Err(PeersError::File { path: path.to_owned(), why: "it holds no certificate".into() });
-    }
-    Ok(all)
+    let pem = text_file::read_pem(path).map_err(|e| file_error(path, e))?;
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let all = all.map_err(|e| file_error(path, e))?;
+    if all.is_empty() { Err(file_error(path, "it holds no certificate")) } else { Ok(all) }
 }
 
 /// Reads a certificate chain and its key.
@@ -245,9 +225,10 @@ fn load(ca: &ServerCa) -> Result<(), PeersError> {
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {
-    let pem = text_file::read_pem(path).map_err(file(path))?;
+    let pem = text_file::read_pem(path).map_err(|e| file_error(path, e))?;
     // The parser's error may quote a line of the key.
-    PrivateKeyDer::from_pem_slice(&pem).map_err(|_| file(path)("it holds no unencrypted private key in PEM"))
+    PrivateKeyDer::from_pem_slice(&pem)
+        .map_err(|_| file_error(path, "it holds no unencrypted private key in PEM"))
 }
 
 /// Whom a certificate names. One that named both would be a proxy's: that may less.

@@ -6,12 +6,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{Error, RootCertStore};
+
+use crate::resolver::CertResolver;
+use crate::signatures::signature_algorithms;
 
 /// The operator's CA, as it was last read without an error.
 #[derive(Debug)]
@@ -47,22 +50,16 @@ impl ServerCa {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let (parsed, algorithms) =
-            (ParsedCertificate::try_from(certificate)?, default_provider().signature_verification_algorithms);
+        let parsed = ParsedCertificate::try_from(certificate)?;
         let (roots, others) = &*self.loaded.read().unwrap_or_else(PoisonError::into_inner);
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            roots,
-            &[intermediates, others].concat(),
-            now,
-            algorithms.all,
-        )
+        let chain = [intermediates, others].concat();
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain, now, signature_algorithms().all)
     }
 }
 
 /// Accepts what the cluster's verifier accepts, and what the operator's CA has signed.
 #[derive(Debug)]
-pub(crate) struct Either(pub Arc<dyn ServerCertVerifier>, pub Arc<ServerCa>);
+pub(crate) struct Either(pub CertResolver, pub Arc<ServerCa>);
 
 impl ServerCertVerifier for Either {
     fn verify_server_cert(
@@ -78,25 +75,5 @@ impl ServerCertVerifier for Either {
         self.0.verify_server_cert(certificate, intermediates, name, ocsp, now).or_else(by_operator)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+    crate::signature_methods!(verify_tls12_signature, verify_tls13_signature);
 }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use crate::dial::USER_TIMEOUT;
 use crate::error::{PeersError, unreachable_at};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::Bearer;
+use crate::mutex::lock;
 
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
@@ -231,9 +232,4 @@ async fn write(to: &mut (impl AsyncWrite + Unpin), frame: Frame) -> Result<(), P
     let lost = |why: &str| unreachable_at("a subscriber", why);
     let written = timeout(USER_TIMEOUT, frame::write(to, &frame)).await;
     written.map_err(|_| lost("it takes nothing"))?.map_err(|e| lost(&e.to_string()))
-}
-
-/// Nobody panics while he holds one of these.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use crate::error::{PeersError, of_handshake, unreachable_at};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::{Bearer, Identity, WELCOME, bearer_of};
 use crate::metered::{Metered, established, limit_handshake};
+use crate::mutex::lock;
 use crate::subscribers::Subscribers;
 use crate::throttled_log;
 use crate::welcome::{Guest, GuestQueue};
@@ -94,7 +95,7 @@ impl Peers {
     /// Hosts without a certificate that ask something. Once; until then they wait.
     #[must_use]
     pub fn guests(&self) -> Option<mpsc::Receiver<Guest>> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.guests).take()
     }
 
     /// Who we are.
@@ -111,7 +112,7 @@ impl Peers {
 
     /// Keeps one connection to each of these, and to nobody else.
     pub fn set_peers(&self, peers: &BTreeMap<NodeId, String>) {
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = lock(&self.connections);
         connections.retain(|node, connection| peers.get(node) == Some(&connection.address));
         for (node, address) in peers.iter().filter(|(_, a)| !a.is_empty()) {
             connections
@@ -122,8 +123,7 @@ impl Peers {
 
     /// Sends, or drops the message when too many wait.
     pub fn send(&self, to: &NodeId, kind: Kind, body: Bytes) {
-        let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(connection) = connections.get(to) {
+        if let Some(connection) = lock(&self.connections).get(to) {
             connection.send(Frame { kind, body });
         }
     }
@@ -131,16 +131,14 @@ impl Peers {
     /// Sends with the next message to the same node, or at once where there has been none lately:
     /// each write costs both sides a wake-up.
     pub fn send_along(&self, to: &NodeId, kind: Kind, body: Bytes) {
-        let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(connection) = connections.get(to) {
+        if let Some(connection) = lock(&self.connections).get(to) {
             connection.send_along(Frame { kind, body });
         }
     }
 
     /// Sends to everybody.
     pub fn broadcast(&self, kind: Kind, body: &Bytes) {
-        let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        for connection in connections.values() {
+        for connection in lock(&self.connections).values() {
             connection.send(Frame { kind, body: body.clone() });
         }
     }
