@@ -114,9 +114,7 @@ pub async fn serve(dns: Dns, sockets: Sockets, mut steered: Steered) {
     let book = hosts::keep(steered.scene.clone());
     let (mut hosts, mut serial) = (book.subscribe(), 0);
     loop {
-        let scene = steered.scene.borrow_and_update().clone();
-        // It can't hold clients back: what runs ends with the leader.
-        steered.say_drained(scene.leaving.then_some(scene.term));
+        let scene = steered.latest_without_draining();
         let now = Zone::of(&dns, &scene, &hosts.borrow_and_update(), serial);
         if *tell.borrow() != now {
             serial = unix_s().max(serial.wrapping_add(1));

@@ -3,7 +3,7 @@
 //! Names and meanings of the parameters are each driver's own: libpq's manual ("Connection
 //! Strings"), pgJDBC's, Npgsql's and pgx's documents.
 
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::Server;
 
@@ -84,14 +84,8 @@ fn ado_net(text: &str) -> String {
 
 /// For a URI (RFC 3986, 2.1): everything but unreserved characters.
 fn encoded(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut all, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            all.push(char::from(byte));
-        } else {
-            let _ = write!(all, "%{byte:02X}");
-        }
-        all
-    })
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

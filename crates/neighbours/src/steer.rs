@@ -79,6 +79,13 @@ impl Steered {
         steered
     }
 
+    /// The latest topology, for a program that can't hold clients back: what runs ends with the leader.
+    pub(crate) fn latest_without_draining(&mut self) -> Topology {
+        let topology = self.scene.borrow_and_update().clone();
+        self.say_drained(topology.leaving.then_some(topology.term));
+        topology
+    }
+
     /// No transaction runs through it in this term any more; `None`: they do again.
     pub(crate) fn say_drained(&self, term: Option<u64>) {
         self.drained.send_if_modified(|all| all.insert(self.name, term) != Some(term));

@@ -15,6 +15,7 @@ use aws_sdk_rds::auth_token::{self, AuthTokenGenerator};
 use aws_sdk_rds::config::{Credentials, ProvideCredentials};
 use aws_sdk_rds::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_rds::primitives::DateTime;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::Error;
 use crate::probe::causes;
@@ -78,16 +79,8 @@ impl Aws {
     pub async fn token(&self, region: &str, address: &str, user: &str) -> Result<String, Error> {
         let (host, port) = host_and_port(address);
         // The SDK puts it into a URL as it is.
-        let user: String = user
-            .bytes()
-            .map(|b| {
-                if b.is_ascii_alphanumeric() || b"-_.".contains(&b) {
-                    char::from(b).to_string()
-                } else {
-                    format!("%{b:02X}")
-                }
-            })
-            .collect();
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+        let user = utf8_percent_encode(user, ESCAPED).to_string();
         let asked = auth_token::Config::builder().hostname(host).port(port.into()).username(user);
         let asked =
             asked.region(Region::new(region.to_string())).credentials(self.credentials().await?).build();

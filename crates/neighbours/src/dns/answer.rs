@@ -61,27 +61,19 @@ fn answer(zone: &Zone, asked: &Message, turn: usize) -> Message {
             return message;
         }
     }
-    message.metadata.response_code = match response(zone, asked, turn) {
-        Ok(response) => {
-            message.metadata.authoritative = true;
-            message.answers = response.answers;
-            message.authorities = response.authorities;
-            message.additionals = response.additionals;
-            response.code
-        }
-        Err(code) => code,
-    };
+    let code = resolve(zone, asked, turn, &mut message);
+    message.metadata.authoritative = code.is_ok();
+    message.metadata.response_code = code.unwrap_or_else(|refusal| refusal);
     message
 }
 
-struct Response {
-    code: ResponseCode,
-    answers: Vec<Record>,
-    authorities: Vec<Record>,
-    additionals: Vec<Record>,
-}
-
-fn response(zone: &Zone, asked: &Message, turn: usize) -> Result<Response, ResponseCode> {
+/// Adds the records to `response` and returns its code; `Err` if the answer is not authoritative.
+fn resolve(
+    zone: &Zone,
+    asked: &Message,
+    turn: usize,
+    response: &mut Message,
+) -> Result<ResponseCode, ResponseCode> {
     match asked.metadata.op_code {
         OpCode::Query => {}
         OpCode::Update => return Err(ResponseCode::Refused),
@@ -93,8 +85,10 @@ fn response(zone: &Zone, asked: &Message, turn: usize) -> Result<Response, Respo
     if transfer || query.query_class() != DNSClass::IN || !zone.apex.zone_of(name) {
         return Err(ResponseCode::Refused);
     }
-    let denied =
-        |code| Response { code, answers: Vec::new(), authorities: zone.soa(), additionals: Vec::new() };
+    let mut denied = |code| {
+        response.authorities = zone.soa();
+        code
+    };
     let entry = zone.names.get(name);
     if zone.unread && *name != zone.apex || zone.blind && entry.is_some_and(|e| e.moves) {
         return Err(ResponseCode::ServFail);
@@ -109,12 +103,9 @@ fn response(zone: &Zone, asked: &Message, turn: usize) -> Result<Response, Respo
     }
     let places = found.len();
     found.rotate_left(turn % places);
-    Ok(Response {
-        code: ResponseCode::NoError,
-        additionals: found.iter().flat_map(|data| beside(zone, data)).collect(),
-        answers: found.into_iter().map(|data| zone.record(name, data.clone())).collect(),
-        authorities: Vec::new(),
-    })
+    response.additionals = found.iter().flat_map(|data| beside(zone, data)).collect();
+    response.answers = found.into_iter().map(|data| zone.record(name, data.clone())).collect();
+    Ok(ResponseCode::NoError)
 }
 
 /// The addresses of whom a record names, which would be asked for next.

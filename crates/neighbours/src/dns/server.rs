@@ -27,25 +27,16 @@ const AGAIN: Duration = Duration::from_millis(100);
 const QUESTION_BYTES_MAX: usize = 4096;
 
 /// Why nobody can ask.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "TAN0830: DNS can't be answered at {at}: {why}. Give another address in dns.listen, or end what listens there; a port below 1024 needs CAP_NET_BIND_SERVICE"
+)]
 pub struct Unbound {
     /// Where.
     pub at: SocketAddr,
     /// What the system said.
     pub why: io::Error,
 }
-
-impl std::fmt::Display for Unbound {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "TAN0830: DNS can't be answered at {}: {}. Give another address in dns.listen, or end what listens there; a port below 1024 needs CAP_NET_BIND_SERVICE",
-            self.at, self.why
-        )
-    }
-}
-
-impl std::error::Error for Unbound {}
 
 /// Bound, and not answered yet.
 #[derive(Debug)]

@@ -8,7 +8,6 @@
 //! while nobody leads: how long "no such name" is remembered is the zone's to say, maybe an hour.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -71,14 +70,9 @@ impl DnsUpdate {
 }
 
 /// A key that a name server knows as well.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key({})", _0.signer_name())]
 pub struct Key(TSigner);
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Key({})", self.0.signer_name())
-    }
-}
 
 impl Key {
     /// Out of what `tsig-keygen` prints: `key "tanist" { algorithm hmac-sha256; secret "…"; };`
@@ -119,8 +113,7 @@ pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
     let (mut hosts, dns) = (book.subscribe(), to.names());
     let (mut told, mut assured) = (Names::new(), Instant::now());
     loop {
-        let scene = steered.scene.borrow_and_update().clone();
-        steered.say_drained(scene.leaving.then_some(scene.term));
+        let scene = steered.latest_without_draining();
         let zone = Zone::of(&dns, &scene, &hosts.borrow_and_update(), 0);
         if assured.elapsed() >= ASSURE {
             told.values_mut().for_each(Vec::clear);

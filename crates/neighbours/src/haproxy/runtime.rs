@@ -35,9 +35,7 @@ pub struct Backend {
 pub async fn steer(haproxy: Backend, mut steered: Steered) {
     let mut told = None;
     loop {
-        let scene = steered.scene.borrow_and_update().clone();
-        // It can't hold clients back: what runs ends with the leader.
-        steered.say_drained(scene.leaving.then_some(scene.term));
+        let scene = steered.latest_without_draining();
         // That nobody leads, or that we hear nobody, it finds out by itself: it may hear more than we do.
         if let Some((leader, _)) = &scene.leader
             && told.as_ref() != Some(leader)
