@@ -327,7 +327,7 @@ fn users(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: &[String]) -> Vec<R
 }
 
 /// What there is of each thing on all threads.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, derive_more::Add, derive_more::Sum)]
 pub struct ObjectCounts {
     clients: usize,
     servers: usize,
@@ -340,23 +340,16 @@ pub struct ObjectCounts {
 }
 
 pub async fn object_counts(threads: &Threads) -> ObjectCounts {
-    let here = |reactor: &Rc<Reactor>| ObjectCounts {
+    let asked = Instant::now();
+    let here = move |reactor: &Rc<Reactor>| ObjectCounts {
         clients: reactor.frontend.clients.borrow().len(),
-        servers: reactor.pooler.servers().len(),
+        servers: reactor.pooler.servers_since(asked).count(),
         pools: reactor.pooler.pools().len(),
         consoles: reactor.consoles.borrow().len(),
         prepared: reactor.frontend.statement_cache.borrow().len(),
         buffers: buffers_spare(),
     };
-    let all = threads.ask(here).await.into_iter();
-    all.fold(ObjectCounts::default(), |sum, one| ObjectCounts {
-        clients: sum.clients + one.clients,
-        servers: sum.servers + one.servers,
-        pools: sum.pools + one.pools,
-        consoles: sum.consoles + one.consoles,
-        prepared: sum.prepared + one.prepared,
-        buffers: sum.buffers + one.buffers,
-    })
+    threads.ask(here).await.into_iter().sum()
 }
 
 fn lists(reactor: &Reactor, tallies: &Tallies, object_counts: ObjectCounts) -> Vec<Row> {
@@ -427,8 +420,8 @@ fn pins(reactor: &Reactor) -> Vec<Row> {
         let server = servers.iter().find(|s| s.id == c.info.server.get());
         vec![
             (*id).into(),
-            c.key.user.clone().into(),
-            c.key.database.clone().into(),
+            c.pool.key.user.clone().into(),
+            c.pool.key.database.clone().into(),
             c.info.application_name.clone().into(),
             sockets::host(c.info.addresses.0).into(),
             server.map(|s| s.address.to_string()).into(),
