@@ -30,7 +30,6 @@ use tokio::time::timeout;
 use wire::start::Startup;
 
 use crate::auth::{self, AuthRequest, Denied, cluster_hba};
-use crate::base::stats::count;
 use crate::client::info::ClientInfo;
 use crate::client::login::{self, Login};
 use crate::config::CONSOLE_NAMES;
@@ -61,22 +60,12 @@ pub(crate) async fn serve(
     startup: &Startup,
     origin: &Origin,
 ) {
-    let mut words = Vec::new();
     let limit = reactor.config.timeouts.client_login;
-    match timeout(limit, enter(reactor, login, &mut socket, startup, origin)).await {
-        Ok(Ok((may, open, interrupt))) => {
-            session::run(reactor, &mut socket, may, &interrupt).await;
-            drop(open);
-            return;
-        }
-        Ok(Err(denied)) => {
-            count(&reactor.frontend.counters.logins_failed);
-            denied.log(startup, origin);
-            denied.put(&mut words);
-        }
-        Err(_) => Denied::Rejected("08006", "authentication took too long".to_string()).put(&mut words),
+    let result = timeout(limit, enter(reactor, login, &mut socket, startup, origin)).await;
+    match login.outcome(result, startup, origin) {
+        Ok((may, _open, interrupt)) => session::run(reactor, &mut socket, may, &interrupt).await,
+        Err(error) => drop(timeout(Duration::from_secs(5), socket.write_all(&error)).await),
     }
-    let _ = timeout(Duration::from_secs(5), socket.write_all(&words)).await;
 }
 
 /// Lists a console until it is dropped.
@@ -101,19 +90,20 @@ fn list(
     user: &str,
     origin: &Origin,
     application: String,
-) -> Result<Option<(Open, [u8; 4], Interrupt)>, getrandom::Error> {
+) -> Result<(Open, [u8; 4], Interrupt), Denied> {
     let mut secret = [0; 4];
     getrandom::fill(&mut secret)?;
     let owner = Owner::at(reactor.config.peer_id, reactor.pooler.index);
     let is_free = |pid: u32| {
         !reactor.consoles.borrow().contains_key(&pid) && !reactor.frontend.clients.borrow().contains_key(&pid)
     };
-    let Some(pid) = owner.free_pid(is_free)? else { return Ok(None) };
+    let pid =
+        owner.free_pid(is_free)?.ok_or_else(|| Denied::new("53300", "sorry, too many clients already"))?;
     let interrupt = Interrupt::default();
     let info = ClientInfo::new(pid, origin, application, reactor.pooler.now.get());
     let console = Console { user: user.to_string(), info, secret, interrupt: interrupt.clone() };
     reactor.consoles.borrow_mut().insert(pid, console);
-    Ok(Some((Open(reactor.clone(), pid), secret, interrupt)))
+    Ok((Open(reactor.clone(), pid), secret, interrupt))
 }
 
 async fn enter(
@@ -123,11 +113,11 @@ async fn enter(
     startup: &Startup,
     origin: &Origin,
 ) -> Result<(ConsoleRole, Open, Interrupt), Denied> {
-    login::begin(socket, startup, login.tls_required()).await?;
+    login.begin(socket, startup).await?;
     let user = String::from_utf8(startup.user().to_vec())
-        .map_err(|_| Denied::Rejected("22021", "the user must be named in UTF-8".to_string()))?;
+        .map_err(|_| Denied::new("22021", "the user must be named in UTF-8"))?;
     if reactor.consoles.borrow().len() >= CONSOLES_MAX {
-        return Err(Denied::Rejected("53300", "too many consoles are open".to_string()));
+        return Err(Denied::new("53300", "too many consoles are open"));
     }
     // First who it is, then whether it may: nobody learns the names of administrators without a password.
     let request = AuthRequest { origin, user: &user, database: CONSOLE_NAMES[1], target: login.target };
@@ -144,11 +134,7 @@ async fn enter(
     };
     tracing::info!(user, ?may, "an administrator is at the console");
     let told = TOLD.map(|(name, value)| (name.to_string(), value.to_string()));
-    let no_random = |e: getrandom::Error| Denied::Rejected("58000", format!("no random bytes: {e}"));
-    let application = login::application_name(startup);
-    let listed = list(reactor, &user, origin, application).map_err(no_random)?;
-    let full = || Denied::Rejected("53300", "sorry, too many clients already".to_string());
-    let (open, secret, interrupt) = listed.ok_or_else(full)?;
+    let (open, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
     login.end_login();
     let mut out = Vec::new();
     auth::greeting(&mut out, told.iter().map(|(n, v)| (n, v)), open.1, &secret);

@@ -16,11 +16,10 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use wire::back::{self, Authentication, Diagnostic};
+use wire::back::{self, Authentication};
 use wire::front;
 use wire::scram::server::{Offer, Server};
 use wire::scram::{Keys, Mechanism, Verifier};
-use wire::start::Startup;
 
 use self::auth_query::Found;
 use self::secrets::{Secret, SecretSource, Secrets, SharedSecrets};
@@ -81,30 +80,24 @@ pub enum Denied {
     Rejected(&'static str, String),
 }
 
+impl From<getrandom::Error> for Denied {
+    fn from(e: getrandom::Error) -> Denied {
+        Denied::new("58000", format!("no random bytes: {e}"))
+    }
+}
+
 impl From<io::Error> for Denied {
     fn from(e: io::Error) -> Denied {
         if e.kind() == io::ErrorKind::InvalidData {
-            return Denied::Rejected("08P01", "invalid message length during authentication".to_string());
+            return Denied::new("08P01", "invalid message length during authentication");
         }
         Denied::Gone
     }
 }
 
 impl Denied {
-    /// Logs it with who it was and where from; a stranger chose the names.
-    pub fn log(&self, startup: &Startup, origin: &Origin) {
-        if let Denied::Rejected(code, why) = self {
-            let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
-            let (user, database) = (text(startup.user()), text(startup.database()));
-            tracing::info!(from = %origin.host_words(), user, database, code, %why, "a login was refused");
-        }
-    }
-
-    /// Appends what the client is told.
-    pub fn put(&self, out: &mut Vec<u8>) {
-        if let Denied::Rejected(code, message) = self {
-            Diagnostic::fatal(code, message).put(out);
-        }
+    pub fn new(code: &'static str, message: impl Into<String>) -> Denied {
+        Denied::Rejected(code, message.into())
     }
 }
 
@@ -255,7 +248,7 @@ async fn find(auth: &Authenticator, secrets: &Secrets, request: AuthRequest<'_>)
             let limit = auth.config.hold.timeout.min(auth.config.timeouts.client_login.mul_f32(0.95));
             verifiers.wait_for(request.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
                 tracing::warn!(%why, "no agent says what this user's secret is");
-                Denied::Rejected("57P03", "the users of the cluster can't be looked up now".to_string())
+                Denied::new("57P03", "the users of the cluster can't be looked up now")
             })
         }
         SecretSource::Query => {
@@ -271,9 +264,7 @@ async fn password(
     secret: Option<&Secret>,
     user: &str,
 ) -> Result<Option<ServerCredential>, Denied> {
-    let mut out = Vec::new();
-    Authentication::Cleartext.put(&mut out);
-    socket.write_all(&out).await?;
+    send(socket, Authentication::Cleartext).await?;
     let body = expect(socket, "password", PASSWORD_BYTES_MAX).await?;
     let said = body.strip_suffix(b"\0").filter(|p| !p.is_empty() && !p.contains(&0));
     match said.filter(|said| secret.is_some_and(|s| s.is_password(user, said))) {
@@ -285,10 +276,8 @@ async fn password(
 /// By the MD5 of what is stored of it.
 async fn md5(socket: &mut BufferedSocket, stored: &str, user: &str) -> Result<(), Denied> {
     let mut salt = [0; wire::md5::SALT_BYTES];
-    getrandom::fill(&mut salt).map_err(|e| Denied::Rejected("58000", format!("no random bytes: {e}")))?;
-    let mut out = Vec::new();
-    Authentication::Md5(salt).put(&mut out);
-    socket.write_all(&out).await?;
+    getrandom::fill(&mut salt)?;
+    send(socket, Authentication::Md5(salt)).await?;
     let body = expect(socket, "password", PASSWORD_BYTES_MAX).await?;
     let is_right = body.strip_suffix(b"\0").is_some_and(|said| wire::md5::is_right(stored, salt, said));
     if is_right { Ok(()) } else { Err(failed(user)) }
@@ -317,29 +306,29 @@ async fn scram(
         wire::scram::Error::Proof => failed(request.user),
         e => Denied::Rejected(e.sqlstate(), e.to_string()),
     };
-    let mut out = Vec::new();
-    Authentication::Sasl(if end_point.is_some() { OFFER_PLUS } else { OFFER_PLAIN }).put(&mut out);
-    socket.write_all(&out).await?;
+    send(socket, Authentication::Sasl(if end_point.is_some() { OFFER_PLUS } else { OFFER_PLAIN })).await?;
     let body = expect(socket, "SASL", SASL_BYTES_MAX).await?;
-    let malformed = || Denied::Rejected("08P01", "malformed SASL message".to_string());
+    let malformed = || Denied::new("08P01", "malformed SASL message");
     let (name, rest) = wire::frame::cstr(&body).ok_or_else(malformed)?;
     let offered = |m: &Mechanism| *m == Mechanism::Plain || end_point.is_some();
-    let chosen = Mechanism::from_name(name).filter(offered).ok_or_else(|| {
-        Denied::Rejected("08P01", "client selected an invalid SASL authentication mechanism".to_string())
-    })?;
+    let chosen = Mechanism::from_name(name)
+        .filter(offered)
+        .ok_or_else(|| Denied::new("08P01", "client selected an invalid SASL authentication mechanism"))?;
     let (_, client_first) = wire::frame::int32(rest).ok_or_else(malformed)?;
     let nonce = nonce().map_err(|r| Denied::Rejected("58000", r.message))?;
     let offer = Offer { chosen, end_point };
     let (server, first) = Server::begin(verifier, offer, &nonce, client_first).map_err(denied)?;
-    out.clear();
-    Authentication::SaslContinue(first.as_bytes()).put(&mut out);
-    socket.write_all(&out).await?;
+    send(socket, Authentication::SaslContinue(first.as_bytes())).await?;
     let body = expect(socket, "SASL", SASL_BYTES_MAX).await?;
     let accepted = server.finish(&body).map_err(denied)?;
-    out.clear();
-    Authentication::SaslFinal(accepted.server_final.as_bytes()).put(&mut out);
-    socket.write_all(&out).await?;
+    send(socket, Authentication::SaslFinal(accepted.server_final.as_bytes())).await?;
     Ok(accepted.keys)
+}
+
+async fn send(socket: &mut BufferedSocket, message: Authentication<'_>) -> io::Result<()> {
+    let mut out = Vec::new();
+    message.put(&mut out);
+    socket.write_all(&out).await
 }
 
 async fn expect(socket: &mut BufferedSocket, what: &str, bytes_max: u64) -> Result<Vec<u8>, Denied> {

@@ -4,12 +4,7 @@ pub(crate) mod control;
 pub(crate) mod mailbox;
 pub(crate) mod stats;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind these locks is whole after every statement, also where somebody panicked.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+pub(crate) use peers::lock;
 
 /// Why a proxy does not start.
 #[derive(Debug, thiserror::Error)]

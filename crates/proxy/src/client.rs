@@ -209,9 +209,7 @@ impl Client {
     /// Says something of ours, mostly the last.
     #[cold]
     fn last_words(&mut self, cx: &mut Context<'_>, words: &Diagnostic<'_>) {
-        let mut bytes = Vec::new();
-        words.put(&mut bytes);
-        let _ = self.socket.send_bytes(cx, &bytes);
+        let _ = self.socket.send_bytes(cx, &words.to_bytes());
     }
 
     fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), End> {

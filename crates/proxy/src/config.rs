@@ -200,6 +200,15 @@ impl Config {
     }
 }
 
+#[cfg(test)]
+impl Config {
+    /// Parses `lines` as part of a file that trusts all clients and has one server.
+    pub(crate) fn for_test(lines: &str) -> Result<Config, String> {
+        let text = format!("auth.kind = \"trust\"\n{lines}\n[[server]]\naddress = \"db:5432\"\n");
+        Config::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
+    }
+}
+
 /// What the console is called, as a database.
 pub(crate) const CONSOLE_NAMES: [&str; 2] = ["tanist", "pgbouncer"];
 

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
+use wire::back::Diagnostic;
 use wire::start::{self, Encryption, First, Look, Startup};
 
 use crate::admin;
-use crate::auth::Denied;
 use crate::base::control::Order;
 use crate::base::stats::count;
 use crate::client::login::Login;
@@ -225,9 +225,7 @@ fn cancel(reactor: &Reactor, pid: u32, secret: &[u8]) -> bool {
 
 /// Says why not, and that is all.
 async fn refuse<T>(socket: &mut BufferedSocket, code: &'static str, message: &str) -> io::Result<T> {
-    let mut out = Vec::new();
-    Denied::Rejected(code, message.to_string()).put(&mut out);
-    socket.write_all(&out).await?;
+    socket.write_all(&Diagnostic::fatal(code, message).to_bytes()).await?;
     Err(io::Error::other("refused"))
 }
 
@@ -243,8 +241,22 @@ async fn nothing_behind(socket: &mut BufferedSocket, request: Encryption) -> io:
 /// Connections that may wait to be accepted.
 pub const BACKLOG: u32 = 4096;
 
+/// Accepts clients with `next` until the task is aborted.
+pub(crate) async fn accept(next: impl AsyncFn() -> io::Result<Stream>, acceptor: Acceptor) {
+    loop {
+        match next().await {
+            Ok(stream) => deal(&acceptor, stream),
+            // Out of file descriptors: those who are in must be able to go on.
+            Err(why) => {
+                tracing::warn!(%why, "can't accept a connection");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
 /// Gives a fresh client to the thread with the fewest.
-pub(crate) fn deal(acceptor: &Acceptor, stream: Stream) {
+fn deal(acceptor: &Acceptor, stream: Stream) {
     let threads = &acceptor.reactor.threads;
     let to = acceptor.reactor.frontend.global.idlest();
     if to == acceptor.reactor.pooler.index {

@@ -315,9 +315,7 @@ impl Pool {
     /// Those who have left go from the head of the queue; the rest of it, which may be long, is swept on the tick.
     fn drop_gone(&self) {
         let mut waiters = self.waiters.borrow_mut();
-        while waiters.front().is_some_and(|w| w.gone.get()) {
-            waiters.pop_front();
-        }
+        while waiters.pop_front_if(|w| w.gone.get()).is_some() {}
     }
 
     /// Those who have left go from all of the queue.
@@ -337,7 +335,7 @@ impl Pool {
 
     /// Begins to open one connection more, if that may be now.
     pub(crate) fn open_one(self: &Rc<Pool>, ctx: &Rc<PoolContext>) -> bool {
-        if self.paused.get() || !ctx.may_log_in() {
+        if !self.may_open(ctx) {
             return false;
         }
         let least = {

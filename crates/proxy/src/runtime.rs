@@ -20,7 +20,8 @@ use crate::base::mailbox::{Inbox, THREADS_MAX};
 use crate::client::global::GlobalClients;
 use crate::client::tls::TlsTerminator;
 use crate::config::{Cluster, Config, Sigterm};
-use crate::listener::{Acceptor, ListenerOptions, tcp, unix};
+use crate::listener::{Acceptor, ListenerOptions, accept, tcp, unix};
+use crate::net::stream::Stream;
 use crate::pool::context::PoolContext;
 use crate::pool::global::GlobalPools;
 use crate::reactor::{Reactor, Shared, Threads, Tls};
@@ -53,10 +54,7 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
         Signals::install().map_err(|e| RunError::File(format!("could not install signal handlers: {e}")))?;
     let listeners = tcp::listen_all(&config).await?;
     let unix = unix::open_all(&config)?;
-    let follower = match (&parts.identity, &config.cluster) {
-        (Some(identity), Some(cluster)) => Some(Arc::new(Follower::start(identity.clone(), &cluster.agents))),
-        _ => None,
-    };
+    let follower = parts.agents().map(|(identity, agents)| Arc::new(Follower::start(identity, agents)));
     let count = if config.threads == 0 { default_threads() } else { config.threads };
     let (threads, inboxes) = Threads::new(count);
     let (pools, pool_inboxes) = GlobalPools::new(count);
@@ -72,12 +70,13 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     tokio::task::spawn_local(reactor.clone().run(inbox, pool_inbox));
     for (listener, target, balancers) in listeners {
         let acceptor = Acceptor::new(reactor.clone(), ListenerOptions { target, balancers });
-        let task = tokio::task::spawn_local(tcp::accept(listener, acceptor));
+        let next = async move || Ok(Stream::Tcp(listener.accept().await?.0));
+        let task = tokio::task::spawn_local(accept(next, acceptor));
         reactor.lifecycle.add_listener(task.abort_handle());
     }
     for (socket, target) in unix {
         let acceptor = Acceptor::new(reactor.clone(), ListenerOptions { target, balancers: Arc::default() });
-        let task = tokio::task::spawn_local(socket.accept(acceptor));
+        let task = tokio::task::spawn_local(accept(async move || socket.accept().await, acceptor));
         // A shutdown in PgBouncer's manner has no time limit, so the console stays reachable until the end.
         if config.sigterm == Sigterm::Drain {
             reactor.lifecycle.add_listener(task.abort_handle());
@@ -134,21 +133,17 @@ impl Parts {
         let mut mock = [0; 32];
         getrandom::fill(&mut mock).map_err(|e| RunError::File(format!("no random bytes: {e}")))?;
         let tls = config.tls.as_ref().map(TlsTerminator::load).transpose()?;
-        let fixed_tls = Connector::load(&config.server_tls).map_err(RunError::File)?;
-        Ok(Parts {
-            identity,
-            common,
-            mock,
-            tls: Tls { clients: tls, cluster: server_tls, fixed: fixed_tls },
-            config,
-        })
+        let fixed = Connector::load(&config.server_tls).map_err(RunError::File)?;
+        Ok(Parts { identity, common, mock, tls: Tls { clients: tls, cluster: server_tls, fixed }, config })
+    }
+
+    /// The proxy's identity and the agents' addresses; `None` without a cluster.
+    fn agents(&self) -> Option<(peers::Identity, &[String])> {
+        Some((self.identity.clone()?, &self.config.cluster.as_ref()?.agents))
     }
 
     fn reactor(&self, index: usize, shared: &Shared) -> Result<Rc<Reactor>, RunError> {
-        let verifiers = match (&self.identity, &self.config.cluster) {
-            (Some(identity), Some(cluster)) => Some(Verifiers::new(identity.clone(), cluster.agents.clone())),
-            _ => None,
-        };
+        let verifiers = self.agents().map(|(identity, agents)| Verifiers::new(identity, agents.to_vec()));
         let asks = SecretSource::of(self.config.auth.kind, verifiers).map_err(RunError::File)?;
         let secrets = Secrets { common: self.common.clone(), asks, mock: self.mock };
         Ok(Reactor::new(index, shared.clone(), (*self.config).clone(), secrets, self.tls.clone()))

@@ -36,6 +36,26 @@ pub struct QueryError {
     pub message: String,
 }
 
+impl QueryError {
+    /// Reads the body of an ErrorResponse.
+    fn read(body: &[u8]) -> QueryError {
+        let field = |key| wire::back::field_text(body, key).into_owned();
+        QueryError { code: field(b'C'), message: field(b'M') }
+    }
+
+    /// The server's error inside an I/O error, if there is one.
+    pub fn of(error: &io::Error) -> Option<&QueryError> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// The refusal of a connection on which this error occurred.
+    fn refusal(self) -> Refusal {
+        // Starting up, shutting down, no place free, no memory: these pass by themselves.
+        let passes = self.code.starts_with("57P0") || self.code.starts_with("53");
+        Refusal { code: self.code, message: self.message, ends: !passes }
+    }
+}
+
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
@@ -52,6 +72,12 @@ impl Refusal {
     #[must_use]
     pub fn is_connection_failure(&self) -> bool {
         self.code == "08006"
+    }
+
+    /// One that ends the client's connection.
+    #[must_use]
+    pub fn fatal(code: &str, message: impl Into<String>) -> Refusal {
+        Refusal { ends: true, ..Refusal::for_now(code, message) }
     }
 
     /// One after which the client may try again.
@@ -98,11 +124,8 @@ impl Connection {
             match self.socket.poll_fill(&mut cx) {
                 Poll::Pending => return self.socket.input.filled().is_empty(),
                 Poll::Ready(Ok(0) | Err(_)) => return false,
-                Poll::Ready(Ok(_)) => {
-                    if !self.takes_idle_words() {
-                        return false;
-                    }
-                }
+                Poll::Ready(Ok(_)) if self.takes_idle_words() => {}
+                Poll::Ready(Ok(_)) => return false,
             }
         }
     }
@@ -115,11 +138,7 @@ impl Connection {
             let Ok(header) = Header::read(there) else { return false };
             let Some((header, body)) = header.and_then(|h| Some((h, h.body(there)?))) else { return true };
             match header.tag {
-                wire::back::PARAMETER_STATUS => {
-                    if let Some((name, value)) = wire::back::parameter(body) {
-                        self.backend.report(name, value);
-                    }
-                }
+                wire::back::PARAMETER_STATUS => self.backend.parameter_status(body),
                 wire::back::NOTICE | wire::back::NOTIFICATION => {}
                 _ => return false,
             }
@@ -148,7 +167,7 @@ impl Connection {
     pub async fn timeline(&mut self) -> io::Result<Option<u32>> {
         let rows = match self.query(TIMELINE).await {
             Ok(rows) => rows,
-            Err(why) if why.get_ref().is_some_and(|e| e.is::<QueryError>()) => {
+            Err(why) if QueryError::of(&why).is_some() => {
                 tracing::debug!(%why, "a server does not tell its timeline");
                 let standby = self.backend.on_standby();
                 return Ok((!standby).then_some(0));
@@ -223,21 +242,12 @@ impl Connection {
                     rows.push(wire::back::values(&body).map(text).collect());
                 }
                 wire::back::ERROR => {
-                    let field =
-                        |key| wire::back::field(&body, key).map(String::from_utf8_lossy).unwrap_or_default();
-                    error = Some(QueryError {
-                        code: field(b'C').into_owned(),
-                        message: field(b'M').into_owned(),
-                    });
+                    error = Some(QueryError::read(&body));
                     if wire::back::is_fatal(&body) {
                         break;
                     }
                 }
-                wire::back::PARAMETER_STATUS => {
-                    if let Some((name, value)) = wire::back::parameter(&body) {
-                        self.backend.report(name, value);
-                    }
-                }
+                wire::back::PARAMETER_STATUS => self.backend.parameter_status(&body),
                 // Its own commit did not wait for the standbys.
                 wire::back::NOTICE if wire::back::field(&body, b'R') == Some(b"SyncRepWaitForLSN") => {
                     error = Some(QueryError {

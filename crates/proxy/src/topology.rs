@@ -1,5 +1,7 @@
 //! Where the servers are: what the agents report, and the routing table that each thread derives from it.
 
+#[cfg(test)]
+mod fixtures;
 pub(crate) mod hba_source;
 pub(crate) mod lease_gate;
 mod leases;

@@ -7,7 +7,8 @@ use crate::config::auth::unquote;
 use crate::pool::gates::ShutdownMode;
 
 /// What can be looked at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
 pub enum Show {
     /// The list of commands.
     Help,
@@ -56,33 +57,6 @@ pub enum Show {
     /// Pools of those.
     PeerPools,
 }
-
-/// All of them, by their words.
-pub const SHOWS: [(&str, Show); 23] = [
-    ("help", Show::Help),
-    ("version", Show::Version),
-    ("pools", Show::Pools),
-    ("clients", Show::Clients),
-    ("servers", Show::Servers),
-    ("sockets", Show::Sockets),
-    ("databases", Show::Databases),
-    ("users", Show::Users),
-    ("lists", Show::Lists),
-    ("config", Show::Config),
-    ("mem", Show::Mem),
-    ("state", Show::State),
-    ("stats", Show::Stats),
-    ("stats_totals", Show::StatsTotals),
-    ("stats_averages", Show::StatsAverages),
-    ("totals", Show::Totals),
-    ("routes", Show::Routes),
-    ("pins", Show::Pins),
-    ("prepared", Show::Prepared),
-    ("dns_hosts", Show::DnsHosts),
-    ("dns_zones", Show::DnsZones),
-    ("peers", Show::Peers),
-    ("peer_pools", Show::PeerPools),
-];
 
 /// What can be told.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,20 +172,16 @@ pub fn read(text: &str) -> Result<Command, Refused> {
         ("disable", _) => Ok(Command::Disable(needed()?)),
         ("enable", _) => Ok(Command::Enable(needed()?)),
         ("kill", _) => Ok(Command::Kill(needed()?)),
-        ("kill_client", [id]) => match id.parse() {
-            Ok(id) => Ok(Command::KillClient(id)),
-            Err(_) => {
-                Err(Refused::new("22023", format!("'{id}' is no id of a client: SHOW CLIENTS has them")))
-            }
-        },
+        ("kill_client", [id]) => id.parse().map(Command::KillClient).map_err(|_| {
+            Refused::new("22023", format!("'{id}' is no id of a client: SHOW CLIENTS has them"))
+        }),
         ("reload", []) => Ok(Command::Reload),
         ("shutdown", []) => Ok(Command::Shutdown(ShutdownMode::Now)),
-        ("shutdown", [how]) if how.eq_ignore_ascii_case("wait_for_clients") => {
-            Ok(Command::Shutdown(ShutdownMode::WithLastClient))
-        }
-        ("shutdown", [how]) if how.eq_ignore_ascii_case("wait_for_servers") => {
-            Ok(Command::Shutdown(ShutdownMode::WithLastServer))
-        }
+        ("shutdown", [how]) => match how.to_ascii_lowercase().as_str() {
+            "wait_for_clients" => Ok(Command::Shutdown(ShutdownMode::WithLastClient)),
+            "wait_for_servers" => Ok(Command::Shutdown(ShutdownMode::WithLastServer)),
+            _ => Err(unknown()),
+        },
         ("suspend", []) => {
             Err(Refused::new("0A000", "SUSPEND is not done here: PAUSE stops work between transactions"))
         }
@@ -222,8 +192,7 @@ pub fn read(text: &str) -> Result<Command, Refused> {
 fn show(what: &str) -> Option<Command> {
     let what = what.to_ascii_lowercase();
     let setting = SETTINGS.iter().find(|(name, _)| *name == what);
-    let table = SHOWS.iter().find(|(word, _)| *word == what);
-    table.map(|(_, show)| Command::Show(*show)).or_else(|| setting.map(|(n, v)| Command::Setting(n, v)))
+    what.parse().ok().map(Command::Show).or_else(|| setting.map(|(n, v)| Command::Setting(n, v)))
 }
 
 fn set(name: &str, text: &str) -> Option<Command> {

@@ -61,15 +61,11 @@ pub async fn run(
     match command {
         Command::Pause(database) => pause(reactor, database.as_deref(), interrupt).await.map(|()| "PAUSE"),
         Command::Resume(database) => resume(reactor, database.as_deref()).await.map(|()| "RESUME"),
-        Command::Disable(database) => {
+        Command::Disable(database) | Command::Enable(database) => {
+            let disables = matches!(command, Command::Disable(_));
             exists(reactor, Some(database))?;
-            reactor.pooler.global.gates.set_disabled(database, true);
-            Ok("DISABLE")
-        }
-        Command::Enable(database) => {
-            exists(reactor, Some(database))?;
-            reactor.pooler.global.gates.set_disabled(database, false);
-            Ok("ENABLE")
+            reactor.pooler.global.gates.set_disabled(database, disables);
+            Ok(if disables { "DISABLE" } else { "ENABLE" })
         }
         Command::Kill(database) => kill(reactor, database).await.map(|()| "KILL"),
         Command::KillClient(id) => kill_client(reactor, *id).await.map(|()| "KILL_CLIENT"),
@@ -151,17 +147,11 @@ async fn pause(reactor: &Rc<Reactor>, database: Option<&str>, interrupt: &Interr
         pools.iter().for_each(|pool| pool.close_idle());
         pools.iter().all(|pool| pool.counts().0 == 0)
     };
-    match wait_until(reactor, interrupt, at_rest).await {
-        Ok(()) => Ok(()),
-        Err(why) => {
-            let message = format!("not paused, and all goes on: {}", why.words(reactor));
-            let detail = holders(reactor, database).await;
-            if fresh {
-                open_gate(reactor, database).await;
-            }
-            Err(Refused { detail, ..Refused::new(why.code(), message) })
-        }
+    let waited = wait_until(reactor, interrupt, database, "not paused, and all goes on", at_rest).await;
+    if waited.is_err() && fresh {
+        open_gate(reactor, database).await;
     }
+    waited
 }
 
 /// Pauses or resumes all databases for a signal. Unlike PAUSE, it neither waits nor times out.
@@ -176,37 +166,17 @@ pub async fn set_paused(reactor: &Reactor, paused: bool) {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitError {
-    Late,
-    Cancelled,
-}
-
-impl WaitError {
-    fn code(self) -> &'static str {
-        match self {
-            WaitError::Late => "55006",
-            WaitError::Cancelled => "57014",
-        }
-    }
-
-    fn words(self, reactor: &Reactor) -> String {
-        let seconds = reactor.config.admin.pause_timeout.as_secs_f64();
-        match self {
-            WaitError::Late => format!("connections to servers were still in use after {seconds} s"),
-            WaitError::Cancelled => "canceling statement due to user request".to_string(),
-        }
-    }
-}
-
 /// Waits until something holds on every thread that comes with the end of connections to servers.
+/// The error begins with `failure`, and names the clients of `database` that still have a server.
 async fn wait_until(
     reactor: &Rc<Reactor>,
     interrupt: &Interrupt,
+    database: Option<&str>,
+    failure: &str,
     holds: impl Fn(&Rc<Reactor>) -> bool + Clone + Send + 'static,
-) -> Result<(), WaitError> {
+) -> Result<(), Refused> {
     let end = Instant::now() + reactor.config.admin.pause_timeout;
-    loop {
+    let (code, why) = loop {
         let changed = reactor.pooler.global.emptied.notified();
         let answers = reactor.threads.ask(holds.clone()).await;
         // A thread that does not answer in time may hold anything.
@@ -215,10 +185,14 @@ async fn wait_until(
         }
         tokio::select! {
             () = changed => {}
-            () = interrupt.notified() => return Err(WaitError::Cancelled),
-            () = sleep_until(end) => return Err(WaitError::Late),
+            () = interrupt.notified() => break ("57014", "canceling statement due to user request".to_string()),
+            () = sleep_until(end) => {
+                let seconds = reactor.config.admin.pause_timeout.as_secs_f64();
+                break ("55006", format!("connections to servers were still in use after {seconds} s"));
+            }
         }
-    }
+    };
+    Err(Refused { code, message: format!("{failure}: {why}"), detail: holders(reactor, database).await })
 }
 
 /// Who still has a server, in words.
@@ -232,13 +206,14 @@ async fn holders(reactor: &Reactor, database: Option<&str>) -> String {
 
 fn holders_here(reactor: &Reactor, database: Option<&str>) -> Vec<String> {
     let clients = reactor.frontend.clients.borrow();
-    let ours =
-        |c: &&ClientEntry| c.info.server.get() != 0 && database.is_none_or(|name| c.key.database == name);
+    let ours = |c: &&ClientEntry| {
+        c.info.server.get() != 0 && database.is_none_or(|name| c.pool.key.database == name)
+    };
     let words = |c: &ClientEntry| {
         let pins = pin_words(c.info.pins.get());
         let why = if pins.is_empty() { "is in a transaction or a session".to_string() } else { pins };
         let address = super::sockets::host(c.info.addresses.0);
-        format!("client {} ({}@{} from {address}) {why}", c.info.id, c.key.user, c.key.database)
+        format!("client {} ({}@{} from {address}) {why}", c.info.id, c.pool.key.user, c.pool.key.database)
     };
     clients.values().filter(ours).map(words).collect()
 }
@@ -274,7 +249,7 @@ async fn kill(reactor: &Reactor, database: &str) -> Result<(), Refused> {
     apply(reactor).await;
     let name = database.to_string();
     let here = move |reactor: &Rc<Reactor>| {
-        reactor.frontend.order(Order::End, |c| c.key.database == name);
+        reactor.frontend.order(Order::End, |c| c.pool.key.database == name);
         pools(reactor, Some(&name)).iter().for_each(|pool| pool.close_idle());
     };
     reactor.threads.ask(here).await;
@@ -320,13 +295,7 @@ async fn wait_close(
         };
         !reactor.pooler.servers().iter().any(old)
     };
-    match wait_until(reactor, interrupt, closed).await {
-        Ok(()) => Ok(()),
-        Err(why) => {
-            let message = format!("not all are closed: {}", why.words(reactor));
-            Err(Refused { detail: holders(reactor, database).await, ..Refused::new(why.code(), message) })
-        }
-    }
+    wait_until(reactor, interrupt, database, "not all are closed", closed).await
 }
 
 /// One setting is another from now on.

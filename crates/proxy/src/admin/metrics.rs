@@ -14,7 +14,7 @@ use api::exposition::{Form, Page};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, CONTENT_TYPE};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -91,21 +91,21 @@ async fn answer(
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(Form::Text.content_type()));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Form::Text.content_type()));
     if status == StatusCode::METHOD_NOT_ALLOWED {
-        response.headers_mut().insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
     }
     Ok(response)
 }
 
 /// What is counted on all threads.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, derive_more::Add, derive_more::Sum)]
 struct Sums {
     cancels: u64,
     logins_failed: u64,
-    settled: [u64; 3],
+    committed: u64,
+    not_committed: u64,
+    unknown: u64,
     lease_waits: u64,
     busy: usize,
 }
@@ -114,17 +114,13 @@ async fn sums(threads: &Threads) -> Sums {
     let here = |reactor: &Rc<Reactor>| Sums {
         cancels: reactor.frontend.counters.cancels.get(),
         logins_failed: reactor.frontend.counters.logins_failed.get(),
-        settled: std::array::from_fn(|i| reactor.frontend.counters.settled[i].get()),
+        committed: reactor.frontend.counters.settled[0].get(),
+        not_committed: reactor.frontend.counters.settled[1].get(),
+        unknown: reactor.frontend.counters.settled[2].get(),
         lease_waits: reactor.frontend.lease.waits.get(),
         busy: reactor.frontend.busy.get(),
     };
-    threads.ask(here).await.into_iter().fold(Sums::default(), |sum, one| Sums {
-        cancels: sum.cancels + one.cancels,
-        logins_failed: sum.logins_failed + one.logins_failed,
-        settled: std::array::from_fn(|i| sum.settled[i] + one.settled[i]),
-        lease_waits: sum.lease_waits + one.lease_waits,
-        busy: sum.busy + one.busy,
-    })
+    threads.ask(here).await.into_iter().sum()
 }
 
 pub async fn text(reactor: &Rc<Reactor>) -> String {
@@ -156,7 +152,9 @@ fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, object_counts: ObjectC
     page.one("cancels_total", "counter", "Cancels that named a client.", sums.cancels);
     page.one("logins_failed_total", "counter", "Logins refused.", sums.logins_failed);
     page.family("commits_settled_total", "counter", "Commits whose answer was lost, by what became of them.");
-    for (fate, n) in ["committed", "not_committed", "unknown"].iter().zip(sums.settled) {
+    let fates =
+        [("committed", sums.committed), ("not_committed", sums.not_committed), ("unknown", sums.unknown)];
+    for (fate, n) in fates {
         page.value("commits_settled_total", &[("fate", fate)], n);
     }
 }
@@ -176,7 +174,7 @@ fn cluster(page: &mut Page, reactor: &Reactor, sums: &Sums) {
     let lag_ms_max = reactor.config.pool.lag_ms_max;
     for kind in [Target::Primary, Target::Replica, Target::Any] {
         let holds = routing.holds(RouteRequest::new(kind, lag_ms_max));
-        page.value("holding", &[("target", kind.name())], u8::from(holds));
+        page.value("holding", &[("target", kind.into())], u8::from(holds));
     }
     let held = reactor.pooler.global.held.load(Ordering::Relaxed);
     page.one("held_bytes", "gauge", "Bytes of statements that wait for a server.", held);
@@ -220,7 +218,7 @@ fn pools(page: &mut Page, all: &BTreeMap<PoolKey, Tally>) {
 }
 
 fn labels(key: &PoolKey) -> [(&'static str, &str); 3] {
-    [("database", &key.database), ("user", &key.user), ("target", key.target.name())]
+    [("database", &key.database), ("user", &key.user), ("target", key.target.into())]
 }
 
 /// What was done in each database since the start.

@@ -215,9 +215,7 @@ impl ConsoleSession<'_> {
     async fn run(&mut self, command: &Command, formats: &Formats, described: bool) -> Result<(), Refused> {
         execute::allowed(self.may, command)?;
         if let Command::Show(super::command::Show::Help) = command {
-            Diagnostic { severity: back::Severity::Notice, ..Diagnostic::error("00000", "Console usage") }
-                .detail(show::HELP)
-                .put(&mut self.out);
+            Diagnostic::notice("Console usage").detail(show::HELP).put(&mut self.out);
         }
         if let Some(columns) = show::columns(command) {
             if described {
@@ -230,9 +228,7 @@ impl ConsoleSession<'_> {
         if let Command::Set(key, _) = command
             && let Some(why) = settings::idle(key)
         {
-            let words = format!("{key} means nothing here: {why}");
-            Diagnostic { severity: back::Severity::Notice, ..Diagnostic::error("00000", &words) }
-                .put(&mut self.out);
+            Diagnostic::notice(&format!("{key} means nothing here: {why}")).put(&mut self.out);
         }
         if *command == Command::Empty {
             back::bare(&mut self.out, back::EMPTY_QUERY);

@@ -83,8 +83,7 @@ mod tests {
 
     #[test]
     fn what_is_set_counts_and_what_is_no_value_does_not() {
-        let text = "auth.kind = \"trust\"\n[[server]]\naddress = \"db:5432\"\n";
-        let config = Config::parse(text, std::path::Path::new("proxy.toml")).expect("it is right");
+        let config = Config::for_test("").expect("it is right");
         let set = |key, value| changed(&config, key, value);
         assert_eq!(set("pool_mode", "Session").expect("it is one").pool.mode, PoolMode::Session);
         assert_eq!(set("query_timeout", "2").expect("a time").timeouts.query, Some(Duration::from_secs(2)));

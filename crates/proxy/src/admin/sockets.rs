@@ -55,8 +55,8 @@ pub fn clients(reactor: &Rc<Reactor>) -> Vec<Row> {
 }
 
 fn client(entry: &ClientEntry) -> Row {
-    let key = &entry.key;
-    row(&entry.info, &key.user, &key.database, entry.info.state(), key.target.name())
+    let key = &entry.pool.key;
+    row(&entry.info, &key.user, &key.database, entry.info.state(), key.target.into())
 }
 
 /// As PgBouncer has them: clients of a database of that name, which are always at work.
@@ -133,7 +133,7 @@ fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
         client.map_or(String::new(), |c| c.info.application_name.clone()).into(),
         info.prepared.get().into(),
         info.id.into(),
-        info.pool.key.target.name().into(),
+        <&str>::from(info.pool.key.target).into(),
         client.map_or(String::new(), |c| pin_words(c.info.pins.get())).into(),
         role.into(),
     ]

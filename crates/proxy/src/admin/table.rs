@@ -28,48 +28,20 @@ impl Kind {
 /// Name and type of a column.
 pub type Column = (&'static str, Kind);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From)]
 pub enum Value {
     Null,
     /// In a column of type text.
+    #[from(String, &str)]
     Text(String),
     /// In a column of numbers.
+    #[from(u64, u32, bool)]
     Number(u64),
-}
-
-impl From<&str> for Value {
-    fn from(text: &str) -> Value {
-        Value::Text(text.to_string())
-    }
-}
-
-impl From<String> for Value {
-    fn from(text: String) -> Value {
-        Value::Text(text)
-    }
-}
-
-impl From<u64> for Value {
-    fn from(number: u64) -> Value {
-        Value::Number(number)
-    }
 }
 
 impl From<usize> for Value {
     fn from(number: usize) -> Value {
         Value::Number(number as u64)
-    }
-}
-
-impl From<u32> for Value {
-    fn from(number: u32) -> Value {
-        Value::Number(number.into())
-    }
-}
-
-impl From<bool> for Value {
-    fn from(is: bool) -> Value {
-        Value::Number(is.into())
     }
 }
 
@@ -98,7 +70,7 @@ impl Formats {
 /// Appends RowDescription.
 pub fn describe(out: &mut Vec<u8>, columns: &[Column], formats: &Formats) {
     put::message(out, back::ROW_DESCRIPTION, |out| {
-        out.extend(count(columns.len()));
+        out.extend(i16::try_from(columns.len()).expect("a table of ours has few columns").to_be_bytes());
         for (at, (name, kind)) in columns.iter().enumerate() {
             let (oid, length) = kind.of();
             put::cstr(out, name.as_bytes());
@@ -117,23 +89,14 @@ pub fn describe(out: &mut Vec<u8>, columns: &[Column], formats: &Formats) {
 /// When the row does not fit its columns: a bug of ours.
 pub fn row(out: &mut Vec<u8>, columns: &[Column], formats: &Formats, row: &Row) {
     assert_eq!(columns.len(), row.len(), "a row has its columns: {columns:?}");
-    put::message(out, back::DATA_ROW, |out| {
-        out.extend(count(row.len()));
-        for (at, ((_, kind), value)) in columns.iter().zip(row).enumerate() {
-            let bytes = match (value, formats.of(at)) {
-                (Value::Null, _) => {
-                    out.extend((-1_i32).to_be_bytes());
-                    continue;
-                }
-                (Value::Text(text), _) => text.as_bytes().to_vec(),
-                (Value::Number(n), 0) => as_text(*kind, *n),
-                (Value::Number(n), _) => as_binary(*kind, *n),
-            };
-            let length = i32::try_from(bytes.len()).expect("a field of ours is far below 2 GB");
-            out.extend(length.to_be_bytes());
-            out.extend(bytes);
-        }
-    });
+    let field = |(at, value): (usize, &Value)| match (value, formats.of(at)) {
+        (Value::Null, _) => None,
+        (Value::Text(text), _) => Some(text.as_bytes().to_vec()),
+        (Value::Number(n), 0) => Some(as_text(columns[at].1, *n)),
+        (Value::Number(n), _) => Some(as_binary(columns[at].1, *n)),
+    };
+    let fields: Vec<_> = row.iter().enumerate().map(field).collect();
+    back::text_row(out, fields.iter().map(Option::as_deref));
 }
 
 /// What does not fit a type is shown as its greatest.
@@ -166,10 +129,6 @@ fn numeric(mut n: u64) -> Vec<u8> {
     let weight = i16::try_from(digits.len()).unwrap_or(0) - 1;
     let head = [i16::try_from(digits.len()).unwrap_or(0), weight.max(0), 0, 0];
     head.into_iter().chain(digits).flat_map(i16::to_be_bytes).collect()
-}
-
-fn count(n: usize) -> [u8; 2] {
-    i16::try_from(n).expect("a table of ours has few columns").to_be_bytes()
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, Tally> {
         tally.paused = pool.paused.get();
     }
     for entry in reactor.frontend.clients.borrow().values() {
-        let Some(tally) = all.get_mut(&entry.key) else { continue };
+        let Some(tally) = all.get_mut(&entry.pool.key) else { continue };
         tally.clients += 1;
         tally.waiting += usize::from(entry.info.waits.get().is_some());
     }

@@ -91,7 +91,7 @@ impl LookupCache {
         let before = self.open.fetch_add(1, Ordering::Relaxed);
         let _open = Open(&self.open);
         if before >= LOOKUPS_MAX {
-            return Err(Denied::Rejected("53300", "too many users are being looked up".to_string()));
+            return Err(Denied::new("53300", "too many users are being looked up"));
         }
         let proof = listed.get(plan.user).and_then(Secret::proof);
         let answer = timeout(LOOKUP_LIMIT, ask(ctx, plan, proof, request)).await;

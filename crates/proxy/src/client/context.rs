@@ -26,8 +26,6 @@ pub struct ClientEntry {
     pub control: Rc<Control>,
     /// What a cancel must show.
     pub secret: Vec<u8>,
-    /// Its user and database.
-    pub key: PoolKey,
     pub pool: Rc<Pool>,
     pub info: Rc<ClientInfo>,
 }
@@ -130,10 +128,10 @@ impl ClientContext {
     /// Whether a client that has proven itself may come in, or, if it is `registered`, stay.
     pub fn may_enter(&self, database: &str, user: &str, registered: bool) -> Result<(), Denied> {
         if self.pooler.global.gates.stop() != ShutdownMode::No {
-            return Err(Denied::Rejected("57P03", "this proxy is shutting down".to_string()));
+            return Err(Denied::new("57P03", "this proxy is shutting down"));
         }
         if !self.config.has_database(database) {
-            return Err(Denied::Rejected(
+            return Err(Denied::new(
                 "3D000",
                 format!("database \"{database}\" does not exist in this proxy"),
             ));
@@ -153,10 +151,9 @@ impl ClientContext {
         }
         let most = self.config.clients_of_user(user);
         if is_full(most, clients(&|key| key.user == user)) {
-            return Err(Denied::Rejected(
-                "53300",
-                format!("too many clients of user \"{user}\" already (max_user_client_connections)"),
-            ));
+            let message =
+                format!("too many clients of user \"{user}\" already (max_user_client_connections)");
+            return Err(Denied::new("53300", message));
         }
         self.has_slot(registered)
     }
@@ -167,10 +164,7 @@ impl ClientContext {
     /// 53300 if not.
     pub fn has_slot(&self, registered: bool) -> Result<(), Denied> {
         if self.global.clients() - usize::from(registered) >= self.config.clients_max {
-            return Err(Denied::Rejected(
-                "53300",
-                "sorry, too many clients already (max_client_conn)".to_string(),
-            ));
+            return Err(Denied::new("53300", "sorry, too many clients already (max_client_conn)"));
         }
         Ok(())
     }

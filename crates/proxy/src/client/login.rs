@@ -3,17 +3,18 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use route::read_after::READ_AFTER;
 use route::{Session, Settings};
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
+use wire::back::Diagnostic;
 use wire::start::{Startup, Version, negotiate};
 
 use super::context::{ClientContext, ClientEntry};
 use super::info::ClientInfo;
 use super::task::ClientTask;
-use super::{Client, startup_params};
+use super::{Client, LAST_WORDS_LIMIT, startup_params};
 use crate::auth::{self, AuthRequest, Authenticator, Denied};
 use crate::base::control::Control;
 use crate::base::stats::count;
@@ -68,25 +69,35 @@ pub struct Login<'a> {
 impl Login<'_> {
     /// Logs an ordinary client in and starts its task.
     pub async fn admit(&self, mut socket: BufferedSocket, startup: Startup, origin: Origin) {
-        let mut words = Vec::new();
         let limit = self.ctx.config.timeouts.client_login;
-        match timeout(limit, self.log_in(&mut socket, &startup, &origin)).await {
-            Ok(Ok((pool, session, handles, slot))) => {
-                let ctx = self.ctx.clone();
+        let result = timeout(limit, self.log_in(&mut socket, &startup, &origin)).await;
+        match self.outcome(result, &startup, &origin) {
+            Ok((pool, session, handles, slot)) => {
                 // A task of its own: this one has room for a login, which an idle client must not keep.
-                let client = Client::new(ctx, pool, socket, session, handles);
+                let client = Client::new(self.ctx.clone(), pool, socket, session, handles);
                 tokio::task::spawn_local(ClientTask { client, ends: None, _slot: slot });
-                return;
             }
-            Ok(Err(denied)) => {
-                count(&self.ctx.counters.logins_failed);
-                denied.log(&startup, &origin);
-                denied.put(&mut words);
-            }
-            Err(_) => Denied::Rejected("08006", "authentication took too long".to_string()).put(&mut words),
+            Err(error) => close_with(&mut socket, &error).await,
         }
-        let _ = timeout(Duration::from_secs(5), socket.write_all(&words)).await;
-        let _ = timeout(Duration::from_secs(5), poll_fn(|cx| socket.poll_close(cx))).await;
+    }
+
+    /// Counts and logs a failed login, and turns it into the bytes for the client.
+    pub(crate) fn outcome<T>(
+        &self,
+        result: Result<Result<T, Denied>, Elapsed>,
+        startup: &Startup,
+        origin: &Origin,
+    ) -> Result<T, Vec<u8>> {
+        let late = |_| Diagnostic::fatal("08006", "authentication took too long").to_bytes();
+        result.map_err(late)?.map_err(|denied| {
+count(&self.ctx.counters.logins_failed);
+let Denied::Rejected(code, why) = denied else { return Vec::new() };
+// A stranger chose the names.
+let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
+let (user, database) = (text(startup.user()), text(startup.database()));
+tracing::info!(target: "proxy::auth", from = %origin.host_words(), user, database, code, %why, "a login was refused");
+Diagnostic::fatal(code, &why).to_bytes()
+})
     }
 
     async fn log_in(
@@ -95,7 +106,7 @@ impl Login<'_> {
         startup: &Startup,
         origin: &Origin,
     ) -> Result<(Rc<Pool>, Session, Handles, ClientSlot), Denied> {
-        let version = begin(socket, startup, self.tls_required()).await?;
+        let version = self.begin(socket, startup).await?;
         let (user, database) = names(startup)?;
         self.ctx.has_slot(false)?;
         let mut settings = settings(startup)?;
@@ -144,45 +155,53 @@ impl Login<'_> {
         origin: &Origin,
         application: String,
     ) -> Result<(Handles, Vec<u8>, ClientSlot), Denied> {
-        let (handles, secret) = self.list(pool, version, origin, application)?;
+        let secret = cancel_key::secret(version)?;
+        let owner = Owner::at(self.ctx.config.peer_id, self.ctx.pooler.index);
+        let pid = owner.free_pid(|pid| !self.ctx.clients.borrow().contains_key(&pid))?;
+        let pid = pid.ok_or_else(|| Denied::new("53300", "sorry, too many clients already"))?;
+        let control = Rc::new(Control::default());
+        let info = ClientInfo::new(pid, origin, application, self.ctx.pooler.now.get());
+        let handles = (control.clone(), info.clone());
+        let entry = ClientEntry { control, secret: secret.clone(), pool: pool.clone(), info };
+        self.ctx.clients.borrow_mut().insert(pid, entry);
         self.end_login();
-        let slot = ClientSlot::new(self.ctx, pool, handles.1.id);
+        let slot = ClientSlot::new(self.ctx, pool, pid);
         self.ctx.may_enter(&pool.key.database, &pool.key.user, true)?;
         Ok((handles, secret, slot))
     }
 
-    /// Gives a client the key that it may cancel with.
-    fn list(
+    /// What comes before it is known who a client is: the version that is spoken, and whether in clear.
+    ///
+    /// # Errors
+    /// It must speak TLS and does not, or it went.
+    pub(crate) async fn begin(
         &self,
-        pool: &Rc<Pool>,
-        version: Version,
-        origin: &Origin,
-        application: String,
-    ) -> Result<(Handles, Vec<u8>), Denied> {
-        let no_random = |e: getrandom::Error| Denied::Rejected("58000", format!("no random bytes: {e}"));
-        let secret = cancel_key::secret(version).map_err(no_random)?;
-        let mut clients = self.ctx.clients.borrow_mut();
-        let owner = Owner::at(self.ctx.config.peer_id, self.ctx.pooler.index);
-        let pid = owner.free_pid(|pid| !clients.contains_key(&pid)).map_err(no_random)?;
-        let full = || Denied::Rejected("53300", "sorry, too many clients already".to_string());
-        let pid = pid.ok_or_else(full)?;
-        let control = Rc::new(Control::default());
-        let info = ClientInfo::new(pid, origin, application, self.ctx.pooler.now.get());
-        let handles = (control.clone(), info.clone());
-        let (key, pool) = (pool.key.clone(), pool.clone());
-        clients.insert(pid, ClientEntry { control, secret: secret.clone(), key, pool, info });
-        Ok((handles, secret))
-    }
-
-    #[must_use]
-    pub fn tls_required(&self) -> bool {
-        self.ctx.config.tls.as_ref().is_some_and(ClientTls::is_required)
+        socket: &mut BufferedSocket,
+        startup: &Startup,
+    ) -> Result<Version, Denied> {
+        let tls_required = self.ctx.config.tls.as_ref().is_some_and(ClientTls::is_required);
+        let negotiation = negotiate(startup);
+        if negotiation.owed {
+            let mut out = Vec::new();
+            negotiation.encode(&mut out);
+            socket.write_all(&out).await?;
+        }
+        if tls_required && !socket.stream().is_tls() && !socket.stream().is_unix() {
+            return Err(Denied::new("28000", "this proxy takes only connections with TLS"));
+        }
+        Ok(negotiation.version)
     }
 
     /// The connection no longer counts as a login in progress.
     pub(crate) fn end_login(&self) {
         self.ctx.global.logins.end(self.id);
     }
+}
+
+/// Sends the error of a failed login, and closes the connection.
+pub(super) async fn close_with(socket: &mut BufferedSocket, error: &[u8]) {
+    let _ = timeout(LAST_WORDS_LIMIT, socket.write_all(error)).await;
+    let _ = timeout(LAST_WORDS_LIMIT, poll_fn(|cx| socket.poll_close(cx))).await;
 }
 
 /// Who a client says that it is, and which database it asks for.
@@ -193,29 +212,8 @@ pub(crate) fn names(startup: &Startup) -> Result<(String, String), Denied> {
     let text = |b: &[u8]| String::from_utf8(b.to_vec());
     match (text(startup.user()), text(startup.database())) {
         (Ok(user), Ok(database)) => Ok((user, database)),
-        _ => Err(Denied::Rejected("22021", "user and database must be named in UTF-8".to_string())),
+        _ => Err(Denied::new("22021", "user and database must be named in UTF-8")),
     }
-}
-
-/// What comes before it is known who a client is: the version that is spoken, and whether in clear.
-///
-/// # Errors
-/// It must speak TLS and does not, or it went.
-pub(crate) async fn begin(
-    socket: &mut BufferedSocket,
-    startup: &Startup,
-    tls_required: bool,
-) -> Result<Version, Denied> {
-    let negotiation = negotiate(startup);
-    if negotiation.owed {
-        let mut out = Vec::new();
-        negotiation.encode(&mut out);
-        socket.write_all(&out).await?;
-    }
-    if tls_required && !socket.stream().is_tls() && !socket.stream().is_unix() {
-        return Err(Denied::Rejected("28000", "this proxy takes only connections with TLS".to_string()));
-    }
-    Ok(negotiation.version)
 }
 
 /// What the client's startup message sets.
@@ -223,10 +221,7 @@ fn settings(startup: &Startup) -> Result<Settings, Denied> {
     let pairs = startup.settings().map_err(|e| Denied::Rejected(e.sqlstate(), e.to_string()))?;
     let mut settings = Settings::new();
     for pair in pairs {
-        let text = |b: Vec<u8>| {
-            String::from_utf8(b)
-                .map_err(|_| Denied::Rejected("22021", "a setting is not in UTF-8".to_string()))
-        };
+        let text = |b| String::from_utf8(b).map_err(|_| Denied::new("22021", "a setting is not in UTF-8"));
         let name = text(pair.name)?;
         let lower = name.to_ascii_lowercase();
         settings.insert(canonical(&lower).to_string(), text(pair.value)?);
@@ -279,7 +274,7 @@ async fn try_out(pool: &Rc<Pool>, settings: Settings) -> Result<Reported, Denied
     let server = loop {
         let mut server = pool.get().await.map_err(|r| Denied::Rejected(known_code(&r.code), r.message))?;
         let Err(why) = server.set_up(&settings).await else { break server };
-        let Some(said) = why.get_ref().and_then(|e| e.downcast_ref::<QueryError>()) else {
+        let Some(said) = QueryError::of(&why) else {
             return Err(Denied::Rejected("08006", format!("the server was lost during login: {why}")));
         };
         tries += 1;

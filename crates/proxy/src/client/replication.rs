@@ -25,11 +25,11 @@ use wire::start::{Replication, Startup};
 
 use super::context::ClientContext;
 use super::info::ClientInfo;
-use super::login::{ClientSlot, Login, begin, known_code, names};
+use super::login::{ClientSlot, Login, close_with, known_code, names};
 use super::{End, LAST_WORDS_LIMIT, TOLD_TO_END, cancel};
 use crate::auth::{self, AuthRequest, Denied};
 use crate::base::control::{Control, Order};
-use crate::base::stats::{Count, count};
+use crate::base::stats::Count;
 use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::origin::Origin;
@@ -47,24 +47,15 @@ const PROTOCOL_OPTION: &[u8] = b"_pq_.";
 /// Serves one client from its startup message on.
 pub async fn serve(login: &Login<'_>, mut socket: BufferedSocket, startup: &Startup, origin: &Origin) {
     let limit = login.ctx.config.timeouts.client_login;
-    let mut words = Vec::new();
-    match timeout(limit, enter(login, &mut socket, startup, origin)).await {
-        Ok(Ok((server, control, info, slot))) => {
+    match login.outcome(timeout(limit, enter(login, &mut socket, startup, origin)).await, startup, origin) {
+        Ok((server, control, info, slot)) => {
             let ctx = login.ctx.clone();
             let relay = Relay { ctx, client: socket, server, control, info, frames: FrameTracker::default() };
             relay.run().await;
             drop(slot);
-            return;
         }
-        Ok(Err(denied)) => {
-            count(&login.ctx.counters.logins_failed);
-            denied.log(startup, origin);
-            denied.put(&mut words);
-        }
-        Err(_) => Denied::Rejected("08006", "authentication took too long".to_string()).put(&mut words),
+        Err(error) => close_with(&mut socket, &error).await,
     }
-    let _ = timeout(LAST_WORDS_LIMIT, socket.write_all(&words)).await;
-    let _ = timeout(LAST_WORDS_LIMIT, poll_fn(|cx| socket.poll_close(cx))).await;
 }
 
 async fn enter(
@@ -74,7 +65,7 @@ async fn enter(
     origin: &Origin,
 ) -> Result<(Box<PooledServer>, Rc<Control>, Rc<ClientInfo>, ClientSlot), Denied> {
     let ctx = login.ctx;
-    let version = begin(socket, startup, login.tls_required()).await?;
+    let version = login.begin(socket, startup).await?;
     let (user, database) = names(startup)?;
     ctx.has_slot(false)?;
     let request = AuthRequest { origin, user: &user, database: &database, target: login.target };
@@ -122,8 +113,7 @@ async fn connect(
 ) -> Result<Box<PooledServer>, Denied> {
     let ours = |name: &[u8]| OURS.contains(&name) || name.starts_with(PROTOCOL_OPTION);
     // Who it is there is the pool's to say.
-    let own = |(name, value)| (name, if name == b"user" { pool.key.user.as_bytes() } else { value });
-    let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).map(own).collect();
+    let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).collect();
     let end = Instant::now() + ctx.config.hold.timeout;
     loop {
         let refusal = match next(ctx, pool) {
@@ -138,10 +128,7 @@ async fn connect(
                 let proves =
                     startup.replication() == Replication::Database && pool.key.target == Target::Primary;
                 let opened = match opened {
-                    Ok(server) if proves => {
-                        let address = server.address.clone();
-                        open::prove_leader(server, &address).await
-                    }
+                    Ok(server) if proves => open::prove_leader(server).await,
                     opened => opened,
                 };
                 match opened {
@@ -223,9 +210,7 @@ impl Relay {
     async fn run(mut self) {
         let words = poll_fn(|cx| self.poll(cx)).await;
         if let Some(words) = words.filter(|_| self.frames.is_between()) {
-            let mut bytes = Vec::new();
-            words.put(&mut bytes);
-            let _ = timeout(LAST_WORDS_LIMIT, self.client.write_all(&bytes)).await;
+            let _ = timeout(LAST_WORDS_LIMIT, self.client.write_all(&words.to_bytes())).await;
         }
         drop(self.server);
         let closed = poll_fn(|cx| self.client.poll_close(cx));

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use route::routes::RanIn;
 use route::session::{Loss, Outcome};
+use route::{Out, Session};
 
 use super::{Client, End, resolve_commit};
 
@@ -13,13 +14,7 @@ impl Client {
     pub(super) fn settled(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(fate) = self.settling.as_ref().and_then(|s| s.borrow_mut().take()) else { return Ok(false) };
         self.settling = None;
-        let ctx = self.ctx.clone();
-        let mut out = ctx.out.borrow_mut();
-        out.clear();
-        let outcome = self.session.settled(fate, &mut out);
-        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
-        drop(out);
-        self.after_loss(outcome, RanIn::default(), cx)?;
+        self.after_loss(cx, RanIn::default(), |session, out| session.settled(fate, out))?;
         Ok(true)
     }
 
@@ -40,36 +35,33 @@ impl Client {
         let ran_in = server.backend.ran_in();
         self.lost = Some(Box::new((server.address.clone(), Instant::now())));
         drop(server);
-        let ctx = self.ctx.clone();
-        let mut out = ctx.out.borrow_mut();
-        out.clear();
-        let outcome = self.session.lost(loss, last_words, &mut out);
-        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
-        drop(out);
-        self.after_loss(outcome, ran_in, cx)
+        self.after_loss(cx, ran_in, |session, out| session.lost(loss, last_words, out))
     }
 
-    fn after_loss(&mut self, outcome: Outcome, ran_in: RanIn, cx: &mut Context<'_>) -> Result<(), End> {
+    /// Sends the client what the session answers, and does what the session asks for.
+    fn after_loss(
+        &mut self,
+        cx: &mut Context<'_>,
+        ran_in: RanIn,
+        decide: impl FnOnce(&mut Session, &mut Out) -> Outcome,
+    ) -> Result<(), End> {
+        let mut out = self.ctx.out.borrow_mut();
+        out.clear();
+        let outcome = decide(&mut self.session, &mut out);
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
         self.unread = true;
         match outcome {
-            Outcome::Goes => {
-                self.lost = None;
-                Ok(())
-            }
+            Outcome::Goes => self.lost = None,
             Outcome::End => {
                 let _ = self.socket.poll_drain(cx);
-                Err(End)
+                return Err(End);
             }
-            Outcome::Again => {
-                let again = self.session.take_retry();
-                self.socket.input.prepend(&again);
-                Ok(())
-            }
+            Outcome::Again => self.socket.input.prepend(&self.session.take_retry()),
             Outcome::Settle(xid) => {
                 self.settling =
                     Some(resolve_commit::begin(&self.ctx, &self.pool, ran_in, xid, &self.control));
-                Ok(())
             }
         }
+        Ok(())
     }
 }

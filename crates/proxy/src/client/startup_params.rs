@@ -34,13 +34,8 @@ pub fn take(settings: &mut Settings) -> Result<Option<Target>, Denied> {
             format!("invalid configuration parameter name \"{name}\": \"tanist\" is a reserved prefix");
         return Err(Denied::Rejected("42602", words));
     }
-    let all = [Target::Primary, Target::Replica, Target::Any];
-    target
-        .map(|is| {
-            let found = all.into_iter().find(|t| t.name() == is.to_ascii_lowercase());
-            found.ok_or_else(|| invalid(TARGET, &is, "Available values: write, read, any."))
-        })
-        .transpose()
+    let unknown = |text: &str| invalid(TARGET, text, "Available values: write, read, any.");
+    target.map(|text| text.parse().map_err(|_| unknown(&text))).transpose()
 }
 
 fn invalid(name: &str, value: &str, hint: &str) -> Denied {

@@ -212,16 +212,11 @@ pub struct Reserve {
 mod tests {
     use super::*;
 
-    fn config(text: &str) -> Result<Config, String> {
-        let text = format!("auth.kind = \"trust\"\n[[server]]\naddress = \"db:5432\"\n{text}");
-        Config::parse(&text, std::path::Path::new("proxy.toml")).map_err(|e| e.to_string())
-    }
-
     #[test]
     fn databases_have_names_sizes_and_modes() {
         let given = "[[database]]\nname = \"shop\"\ndbname = \"shop_v2\"\npool_size = 5\n\
                      [[database]]\nname = \"*\"\nmode = \"session\"\n";
-        let config = config(given).expect("it is right");
+        let config = Config::for_test(given).expect("it is right");
         let (shop, other) = (config.database("shop"), config.database("other"));
         assert_eq!(
             (shop.dbname("shop"), shop.size(&config), shop.mode(&config)),
@@ -236,9 +231,9 @@ mod tests {
 
     #[test]
     fn without_a_star_others_do_not_exist() {
-        let one = config("[[database]]\nname = \"shop\"\n").expect("it is right");
+        let one = Config::for_test("[[database]]\nname = \"shop\"\n").expect("it is right");
         assert!(one.has_database("shop") && !one.has_database("other"));
-        assert!(config("").expect("it is right").has_database("other"));
+        assert!(Config::for_test("").expect("it is right").has_database("other"));
     }
 
     #[test]
@@ -252,7 +247,7 @@ mod tests {
             ("[admin]\nuser = [\"a\"]\n", "unknown field"),
             ("[pool]\nread_after_late = \"never\"\n", "unknown variant"),
         ] {
-            let said = config(bad).expect_err(bad);
+            let said = Config::for_test(bad).expect_err(bad);
             assert!(said.contains(why), "{bad}: {said}");
         }
     }

@@ -3,7 +3,6 @@
 //! They prove to the proxy who they are as ever; what they show is not used at the
 //! server. That user's password stands in the configuration, or in `auth.file`.
 
-use std::fmt;
 use std::fs::File;
 
 use serde::Deserialize;
@@ -12,15 +11,10 @@ use super::Config;
 use super::file_mode::{NOT_OWNER, open_to};
 
 /// A password; it is never shown.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Deserialize, derive_more::Debug)]
+#[debug("(a password)")]
 #[serde(transparent)]
 pub struct Password(pub(crate) String);
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("(a password)")
-    }
-}
 
 /// Whether whoever may read an open file with this configuration may know what is in it.
 ///
@@ -47,23 +41,17 @@ pub fn check(config: &Config) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
-
-    fn config(text: &str) -> Result<Config, String> {
-        let text = format!("auth.kind = \"trust\"\n[[server]]\naddress = \"db:5432\"\n{text}");
-        Config::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
-    }
 
     #[test]
     fn a_password_is_never_shown() {
-        let config = config("[[database]]\nname = \"a\"\nuser = \"app\"\npassword = \"hush\"\n");
+        let config = Config::for_test("[[database]]\nname = \"a\"\nuser = \"app\"\npassword = \"hush\"\n");
         let shown = format!("{:?}", config.expect("it is right"));
         assert!(!shown.contains("hush") && shown.contains("(a password)"));
     }
 
     #[test]
     fn a_password_is_somebodys() {
-        let said = config("[[database]]\nname = \"a\"\npassword = \"hush\"\n").expect_err("whose?");
+        let said = Config::for_test("[[database]]\nname = \"a\"\npassword = \"hush\"\n").expect_err("whose?");
         assert!(said.contains("no user"), "{said}");
     }
 }

@@ -24,8 +24,9 @@ pub mod read;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// How a client proves itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, strum::EnumString)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "lowercase")]
 pub enum Method {
     /// Not at all.
     Trust,
@@ -33,6 +34,7 @@ pub enum Method {
     Reject,
     /// By SCRAM.
     #[serde(rename = "scram-sha-256")]
+    #[strum(serialize = "scram-sha-256")]
     Scram,
     /// By MD5; by SCRAM, if its secret is a verifier for that.
     Md5,
@@ -45,21 +47,6 @@ pub enum Method {
 }
 
 impl Method {
-    /// The method of that name in pg_hba.conf.
-    #[must_use]
-    pub fn of(word: &str) -> Option<Method> {
-        Some(match word {
-            "trust" => Method::Trust,
-            "reject" => Method::Reject,
-            "scram-sha-256" => Method::Scram,
-            "md5" => Method::Md5,
-            "password" => Method::Password,
-            "cert" => Method::Cert,
-            "peer" => Method::Peer,
-            _ => return None,
-        })
-    }
-
     /// Whether it asks for something that only a secret can tell right from wrong.
     #[must_use]
     pub fn needs_secrets(self) -> bool {
@@ -71,7 +58,8 @@ impl Method {
 }
 
 /// Kinds of connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum Kind {
     /// By unix socket.
     Local,
@@ -165,14 +153,11 @@ impl Hba {
         let rules = match from.file {
             Some(path) => read::rules(&text(path)?).map_err(|e| at(path, e))?,
             None if from.lines.is_empty() => return Ok(None),
-            None => from
-                .lines
-                .iter()
-                .enumerate()
-                .map(|(i, line)| {
-                    read::rule_of(line).map_err(|why| format!("[[hba]] number {}: {why}", i + 1))
-                })
-                .collect::<Result<Vec<Rule>, String>>()?,
+            None => {
+                let rule =
+                    |(n, line)| read::rule_of(line).map_err(|why| format!("[[hba]] number {n}: {why}"));
+                (1..).zip(from.lines).map(rule).collect::<Result<_, _>>()?
+            }
         };
         let maps = match from.ident_file {
             Some(path) => Maps::read(&text(path)?).map_err(|e| at(path, e))?,
@@ -332,11 +317,7 @@ mod tests {
 
     #[test]
     fn our_own_rules_are_the_same() {
-        let with = |lines: &str| -> Result<Option<Hba>, String> {
-            let text = format!("auth.kind = \"trust\"\n[[server]]\naddress = \"db:5432\"\n{lines}");
-            let config = Config::parse(&text, std::path::Path::new("proxy.toml"));
-            Hba::load(config.map_err(|e| e.to_string())?.hba_sources())
-        };
+        let with = |lines: &str| Hba::load(Config::for_test(lines)?.hba_sources());
         assert!(with("").expect("it is right").is_none());
         let rule = "[[hba]]\ntype = \"hostssl\"\ndatabase = \"a, b\"\naddress = \"10.0.0.0/8\"\nmethod = \"cert\"\nmap = \"m\"\n";
         let map = "[[ident]]\nmap = \"m\"\nsystem = \"x\"\nuser = \"y\"\n";

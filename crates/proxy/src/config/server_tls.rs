@@ -6,8 +6,9 @@ use super::Config;
 use super::settings::ServerTls;
 
 /// The values of libpq's `sslmode`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, strum::Display, strum::EnumString)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case", ascii_case_insensitive)]
 pub enum SslMode {
     /// No TLS.
     #[default]
@@ -25,27 +26,6 @@ pub enum SslMode {
 }
 
 impl SslMode {
-    /// The mode with this name, in any case.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<SslMode> {
-        use SslMode::{Allow, Disable, Prefer, Require, VerifyCa, VerifyFull};
-        let all = [Disable, Allow, Prefer, Require, VerifyCa, VerifyFull];
-        all.into_iter().find(|mode| mode.name().eq_ignore_ascii_case(name))
-    }
-
-    /// Its name in configuration files.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            SslMode::Disable => "disable",
-            SslMode::Allow => "allow",
-            SslMode::Prefer => "prefer",
-            SslMode::Require => "require",
-            SslMode::VerifyCa => "verify-ca",
-            SslMode::VerifyFull => "verify-full",
-        }
-    }
-
     /// Whether the server's certificate is verified.
     #[must_use]
     pub fn verifies(self) -> bool {
@@ -68,7 +48,7 @@ impl ServerTls {
             );
         }
         if self.mode.verifies() && self.ca.is_none() {
-            let mode = self.mode.name();
+            let mode = self.mode;
             return Err(format!(
                 "server_tls.mode is \"{mode}\": name the trusted certificates in server_tls.ca"
             ));

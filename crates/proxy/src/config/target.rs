@@ -3,26 +3,20 @@
 use super::Config;
 
 /// What clients of a listener want, unless they ask for something else when they log in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, strum::EnumString, strum::IntoStaticStr,
+)]
+#[strum(ascii_case_insensitive)]
 pub enum Target {
     /// To write: the leader, and nobody else.
+    #[strum(serialize = "write")]
     Primary,
     /// To read: a replica, and the leader only while no replica will do.
+    #[strum(serialize = "read")]
     Replica,
     /// To read, from whoever has least to do, the leader as well.
+    #[strum(serialize = "any")]
     Any,
-}
-
-impl Target {
-    /// What is written for a target.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Target::Primary => "write",
-            Target::Replica => "read",
-            Target::Any => "any",
-        }
-    }
 }
 
 impl Config {
@@ -45,8 +39,7 @@ mod tests {
     use super::*;
 
     fn config(lines: &str) -> Config {
-        let text = format!("auth.kind = \"trust\"\n{lines}\n[[server]]\naddress = \"db:5432\"\n");
-        Config::parse(&text, std::path::Path::new("proxy.toml")).expect("it is right")
+        Config::for_test(lines).expect("it is right")
     }
 
     #[test]

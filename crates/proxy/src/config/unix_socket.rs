@@ -57,14 +57,10 @@ impl UnixSocket {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[test]
     fn a_configuration_that_can_not_be_is_refused() {
-        let with = |lines: &str| {
-            let text = format!("auth.kind = \"trust\"\n{lines}\n[[server]]\naddress = \"db:5432\"\n");
-            Config::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
-        };
+        let with = Config::for_test;
         for (bad, why) in [
             ("unix_socket.dir = \"run\"", "must begin with /"),
             ("unix_socket = { dir = \"/run\", mode = \"rw\" }", "no mode"),

@@ -3,14 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
-use super::{Acceptor, BACKLOG, deal};
+use super::BACKLOG;
 use crate::base::RunError;
 use crate::config::Config;
 use crate::config::target::Target;
 use crate::net::cidr::Network;
-use crate::net::stream::Stream;
 
 /// A socket, what its clients want, and whom it believes in what they say of theirs.
 type Listening = (TcpListener, Target, Arc<[Network]>);
@@ -27,11 +26,7 @@ pub async fn listen_all(config: &Config) -> Result<Vec<Listening>, RunError> {
     for (address, target, balancers) in write.chain(read).chain(others) {
         let failed = |e: io::Error| RunError::Listen { address: address.clone(), why: e.to_string() };
         for found in tokio::net::lookup_host(address).await.map_err(failed)? {
-            let socket = if found.is_ipv4() {
-                tokio::net::TcpSocket::new_v4()
-            } else {
-                tokio::net::TcpSocket::new_v6()
-            };
+            let socket = if found.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
             let socket = socket.map_err(failed)?;
             socket.set_reuseaddr(true).map_err(failed)?;
             socket.set_reuseport(config.reuse_port).map_err(failed)?;
@@ -40,18 +35,4 @@ pub async fn listen_all(config: &Config) -> Result<Vec<Listening>, RunError> {
         }
     }
     Ok(listeners)
-}
-
-/// Accepts clients until the task is aborted.
-pub async fn accept(listener: TcpListener, acceptor: Acceptor) {
-    loop {
-        match listener.accept().await {
-            Ok((socket, _)) => deal(&acceptor, Stream::Tcp(socket)),
-            // Out of file descriptors: those who are in must be able to go on.
-            Err(why) => {
-                tracing::warn!(%why, "can't accept a connection");
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            }
-        }
-    }
 }

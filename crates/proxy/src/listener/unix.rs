@@ -21,11 +21,10 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::net as std_net;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use tokio::net::UnixListener;
 
-use super::{Acceptor, BACKLOG, deal};
+use super::BACKLOG;
 use crate::base::RunError;
 use crate::config::Config;
 use crate::config::settings::UnixSocket;
@@ -135,17 +134,9 @@ fn in_use(why: &str) -> io::Error {
 }
 
 impl UnixSocketListener {
-    /// Lets clients in until it is dropped.
-    pub async fn accept(self, acceptor: Acceptor) {
-        loop {
-            match self.listener.accept().await {
-                Ok((socket, _)) => deal(&acceptor, Stream::Unix(socket)),
-                Err(why) => {
-                    tracing::warn!(%why, "can't accept a connection");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-            }
-        }
+    /// The next client.
+    pub async fn accept(&self) -> io::Result<Stream> {
+        Ok(Stream::Unix(self.listener.accept().await?.0))
     }
 }
 
@@ -157,48 +148,39 @@ mod tests {
         UnixSocket { dir: dir.to_owned(), mode: "0770".into(), group: None, port: None, read_port: None }
     }
 
-    fn in_runtime(test: impl FnOnce(&Path)) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let dir = tempfile::tempdir().expect("a folder");
-        let _guard = runtime.enter();
-        test(dir.path());
+    #[tokio::test]
+    async fn a_live_socket_is_never_taken_and_a_dead_one_is() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, sockets) = (dir.path().join(".s.PGSQL.1"), sockets(dir.path()));
+        // Somebody who knows nothing of lock files.
+        let other = std_net::UnixListener::bind(&path).expect("a socket");
+        let said = open(&path, &sockets).err().map(|e| e.kind());
+        assert_eq!(said, Some(io::ErrorKind::AddrInUse));
+        assert!(std_net::UnixStream::connect(&path).is_ok());
+        drop(other);
+        assert!(path.exists(), "it is left behind");
+        let ours = open(&path, &sockets).expect("the dead one is removed");
+        assert!(std_net::UnixStream::connect(&path).is_ok());
+        assert_eq!(fs::metadata(&path).expect("it is there").mode() & 0o777, 0o770);
+        let said = open(&path, &sockets).err().map(|e| e.to_string());
+        assert_eq!(said.as_deref(), Some("another proxy listens there"));
+        assert!(std_net::UnixStream::connect(&path).is_ok());
+        drop(ours);
+        assert!(!path.exists() && !lock_path(&path).exists());
     }
 
-    #[test]
-    fn a_live_socket_is_never_taken_and_a_dead_one_is() {
-        in_runtime(|dir| {
-            let (path, sockets) = (dir.join(".s.PGSQL.1"), sockets(dir));
-            // Somebody who knows nothing of lock files.
-            let other = std_net::UnixListener::bind(&path).expect("a socket");
-            let said = open(&path, &sockets).err().map(|e| e.kind());
-            assert_eq!(said, Some(io::ErrorKind::AddrInUse));
-            assert!(std_net::UnixStream::connect(&path).is_ok());
-            drop(other);
-            assert!(path.exists(), "it is left behind");
-            let ours = open(&path, &sockets).expect("the dead one is removed");
-            assert!(std_net::UnixStream::connect(&path).is_ok());
-            assert_eq!(fs::metadata(&path).expect("it is there").mode() & 0o777, 0o770);
-            let said = open(&path, &sockets).err().map(|e| e.to_string());
-            assert_eq!(said.as_deref(), Some("another proxy listens there"));
-            assert!(std_net::UnixStream::connect(&path).is_ok());
-            drop(ours);
-            assert!(!path.exists() && !lock_path(&path).exists());
-        });
-    }
-
-    #[test]
-    fn what_others_put_there_stays() {
-        in_runtime(|dir| {
-            let (path, sockets) = (dir.join(".s.PGSQL.2"), sockets(dir));
-            fs::write(&path, "a file").expect("a file");
-            assert!(open(&path, &sockets).is_err() && path.exists());
-            fs::remove_file(&path).expect("it is ours");
-            let ours = open(&path, &sockets).expect("there is room");
-            fs::remove_file(&path).expect("somebody removes it");
-            let next = std_net::UnixListener::bind(&path).expect("and makes another");
-            drop(ours);
-            assert!(std_net::UnixStream::connect(&path).is_ok());
-            drop(next);
-        });
+    #[tokio::test]
+    async fn what_others_put_there_stays() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, sockets) = (dir.path().join(".s.PGSQL.2"), sockets(dir.path()));
+        fs::write(&path, "a file").expect("a file");
+        assert!(open(&path, &sockets).is_err() && path.exists());
+        fs::remove_file(&path).expect("it is ours");
+        let ours = open(&path, &sockets).expect("there is room");
+        fs::remove_file(&path).expect("somebody removes it");
+        let next = std_net::UnixListener::bind(&path).expect("and makes another");
+        drop(ours);
+        assert!(std_net::UnixStream::connect(&path).is_ok());
+        drop(next);
     }
 }

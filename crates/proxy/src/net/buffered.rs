@@ -388,23 +388,20 @@ mod tests {
     /// Longest that the test waits for what comes at once.
     const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
-    #[test]
-    fn only_a_long_answer_is_waited_for() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(async {
-            let (ours, theirs) = UnixStream::pair().expect("a pair");
-            let mut socket = BufferedSocket::new(Stream::Unix(ours));
-            let rows = vec![0; BUFFER_BYTES / 2];
-            for read in 0..LONG_BYTES / rows.len() {
-                assert!(!socket.is_long(), "after {read} reads");
-                assert_eq!(theirs.try_write(&rows).expect("room"), rows.len());
-                let n = poll_fn(|cx| socket.poll_gather(cx, true)).await.expect("bytes");
-                socket.input.consume(n);
-            }
-            assert!(socket.is_long());
-            socket.write_all(b"next").await.expect("room");
-            assert!(!socket.is_long(), "what comes now answers something else");
-        });
+    #[tokio::test]
+    async fn only_a_long_answer_is_waited_for() {
+        let (ours, theirs) = UnixStream::pair().expect("a pair");
+        let mut socket = BufferedSocket::new(Stream::Unix(ours));
+        let rows = vec![0; BUFFER_BYTES / 2];
+        for read in 0..LONG_BYTES / rows.len() {
+            assert!(!socket.is_long(), "after {read} reads");
+            assert_eq!(theirs.try_write(&rows).expect("room"), rows.len());
+            let n = poll_fn(|cx| socket.poll_gather(cx, true)).await.expect("bytes");
+            socket.input.consume(n);
+        }
+        assert!(socket.is_long());
+        socket.write_all(b"next").await.expect("room");
+        assert!(!socket.is_long(), "what comes now answers something else");
     }
 
     #[test]

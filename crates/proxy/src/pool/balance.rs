@@ -4,10 +4,11 @@
 //! among equals the one whose turn is longest ago: a slow replica has more in use and
 //! so gets less. Counted for all pools of a thread together.
 //!
-//! A pool's connections are moved as well, a few at a time (`MOVES_MAX`): one that was
+//! A pool's connections are moved as well, one in each tick: one that was
 //! filled while a replica was away would else never know that it is back.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Mutex;
@@ -21,9 +22,6 @@ use crate::base::lock;
 use crate::base::stats::{TICK, micros};
 use crate::config::target::Target;
 use crate::server::Refusal;
-
-/// Connections of a pool that may be moved to another replica per tick.
-pub const MOVES_MAX: usize = 1;
 
 #[derive(Debug, Default)]
 pub struct Load {
@@ -135,14 +133,7 @@ impl Loads {
     /// The place in a list of the load that has least to do; the last of several that are the same load.
     #[must_use]
     pub fn pick<'a>(&self, loads: impl Iterator<Item = &'a Rc<Load>>) -> Option<usize> {
-        let mut best: Option<(usize, (u32, u64))> = None;
-        for (at, load) in loads.enumerate() {
-            let rank = load.rank();
-            if best.is_none_or(|(_, least)| rank <= least) {
-                best = Some((at, rank));
-            }
-        }
-        best.map(|(at, _)| at)
+        loads.enumerate().min_by_key(|(at, load)| (load.rank(), Reverse(*at))).map(|(at, _)| at)
     }
 
     /// Forgets those that nobody is connected to.
@@ -179,42 +170,39 @@ impl Pool {
         sheds && self.shed.replace(None).is_some()
     }
 
-    fn may_open(&self, ctx: &PoolContext) -> bool {
+    pub(super) fn may_open(&self, ctx: &PoolContext) -> bool {
         !self.paused.get() && ctx.may_log_in()
     }
 
-    /// Moves a few connections to replicas that have fewer than their share. Nobody waits for that: one is opened
+    /// Moves one connection to a replica that has fewer than its share. Nobody waits for that: one is opened
     /// there, and closed elsewhere only while nobody uses it.
     pub fn rebalance(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
         if self.key.target == Target::Primary {
             return;
         }
-        for _ in 0..MOVES_MAX {
-            let moves = {
-                let routing = ctx.routing.borrow();
-                let now = Instant::now();
-                let open = |a: &Rc<str>| self.share.spread.count(a);
-                let candidates: Vec<Rc<str>> = routing.candidates(self.wants.get()).to_vec();
-                let up: Vec<Rc<str>> =
-                    candidates.into_iter().filter(|a| self.backoff.may_try(a, now, 0)).collect();
-                uneven(&up, open).map(|(from, to)| (from.clone(), to.clone()))
-            };
-            let Some((from, to)) = moves else {
-                self.shed.replace(None);
-                return;
-            };
-            if !self.share.spread.may_move(micros(ctx.global.started.elapsed())) {
-                return;
-            }
-            let slot = if self.may_open(ctx) { ctx.take_slot(self) } else { None };
-            if let Some(slot) = slot {
-                self.open(ctx, &to, PoolSlot::of(self, &to, slot));
-            }
-            // Dropping an idle connection closes it.
-            if !self.has_waiters() && self.idle.one_at(&from).is_none() {
-                // All are in use: the next that comes back is not kept.
-                self.shed.replace(Some(from));
-            }
+        let moves = {
+            let routing = ctx.routing.borrow();
+            let now = Instant::now();
+            let open = |a: &Rc<str>| self.share.spread.count(a);
+            let candidates = routing.candidates(self.wants.get()).iter();
+            let up: Vec<_> = candidates.filter(|a| self.backoff.may_try(a, now, 0)).cloned().collect();
+            uneven(&up, open).map(|(from, to)| (from.clone(), to.clone()))
+        };
+        let Some((from, to)) = moves else {
+            self.shed.replace(None);
+            return;
+        };
+        if !self.share.spread.may_move(micros(ctx.global.started.elapsed())) {
+            return;
+        }
+        let slot = if self.may_open(ctx) { ctx.take_slot(self) } else { None };
+        if let Some(slot) = slot {
+            self.open(ctx, &to, PoolSlot::of(self, &to, slot));
+        }
+        // Dropping an idle connection closes it.
+        if !self.has_waiters() && self.idle.one_at(&from).is_none() {
+            // All are in use: the next that comes back is not kept.
+            self.shed.replace(Some(from));
         }
     }
 }

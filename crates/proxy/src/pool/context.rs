@@ -146,7 +146,7 @@ impl PoolContext {
     fn refuse_late(&self, pool: &Pool) {
         let limit = self.config.hold.timeout;
         if let Some(query) = pool.timeouts.get().query.filter(|query| *query < limit) {
-            pool.refuse_late(query, &Refusal { ends: true, ..Refusal::for_now("57014", QUERY_TIMEOUT) });
+            pool.refuse_late(query, &Refusal::fatal("57014", QUERY_TIMEOUT));
         }
         let why = if pool.paused.get() {
             format!("database \"{}\" was paused by an administrator", pool.key.database)

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use crate::base::lock;
 
 /// How far the proxy's end is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::FromRepr)]
+#[repr(u8)]
 pub enum ShutdownMode {
     /// It goes on.
     #[default]
@@ -80,12 +81,7 @@ impl Gates {
     /// How far its end is (SHUTDOWN).
     #[must_use]
     pub fn stop(&self) -> ShutdownMode {
-        match self.stop.load(Ordering::Relaxed) {
-            0 => ShutdownMode::No,
-            1 => ShutdownMode::WithLastClient,
-            2 => ShutdownMode::WithLastServer,
-            _ => ShutdownMode::Now,
-        }
+        ShutdownMode::from_repr(self.stop.load(Ordering::Relaxed)).unwrap_or(ShutdownMode::Now)
     }
 
     /// Begins a shutdown. A slower mode never replaces a faster one.

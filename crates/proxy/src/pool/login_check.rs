@@ -204,7 +204,7 @@ impl Pool {
         let session = [column(4), column(5), column(6)].join(" ");
         Reading {
             fingerprint: Fingerprint { database: column(0).parse().ok(), session },
-            denial: denial.map(|(code, message)| Refusal { ends: true, ..Refusal::for_now(code, message) }),
+            denial: denial.map(|(code, message)| Refusal::fatal(code, message)),
         }
     }
 
@@ -240,6 +240,6 @@ async fn query(server: &mut PooledServer, text: &str) -> io::Result<Option<Rows>
 
 /// Whether the server rejected the query and keeps the session. Errors of the classes 57P and 08 end it.
 fn is_rejection(why: &io::Error) -> bool {
-    let refused = why.get_ref().and_then(|e| e.downcast_ref::<QueryError>());
-    refused.is_some_and(|refused| !["57P", "08"].iter().any(|class| refused.code.starts_with(class)))
+    QueryError::of(why)
+        .is_some_and(|refused| !["57P", "08"].iter().any(|class| refused.code.starts_with(class)))
 }

@@ -29,14 +29,12 @@ pub async fn open(
     pool.read_catalogs(ctx, generation, &mut server).await?;
     let ready = async {
         if ctx.config.cluster.is_some() && pool.key.target == Target::Primary {
-            server = prove_leader(server, &address).await?;
+            server = prove_leader(server).await?;
         }
         connect_query::run(&ctx.config, &pool.key.database, &mut server).await?;
         Ok(server)
     };
-    timeout(ctx.config.timeouts.server_connect, ready)
-        .await
-        .map_err(|_| unreachable_at(&address, &io::ErrorKind::TimedOut.into()))?
+    timeout(ctx.config.timeouts.server_connect, ready).await.map_err(|_| timed_out(&address))?
 }
 
 /// The same at any server, with more in its startup message than user and database.
@@ -56,32 +54,24 @@ pub async fn open_with(
         let (socket, (reported, key)) = login::negotiate(&request, &address, more).await?;
         let term = ctx.routing.borrow().term;
         let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
-        Ok(PooledServer::new(
-            ctx,
-            Connection::new(socket, backend, address.clone(), key, Instant::now()),
-            slot,
-        ))
+        let conn = Connection::new(socket, backend, address.clone(), key, Instant::now());
+        Ok(PooledServer::new(ctx, conn, slot))
     };
-    timeout(ctx.config.timeouts.server_connect, opening)
-        .await
-        .map_err(|_| unreachable_at(&address, &io::ErrorKind::TimedOut.into()))?
+    timeout(ctx.config.timeouts.server_connect, opening).await.map_err(|_| timed_out(&address))?
+}
+
+fn timed_out(address: &str) -> Refusal {
+    unreachable_at(address, &io::ErrorKind::TimedOut.into())
 }
 
 /// Takes for the leader only what takes writes, and learns in whose term it does: where routes are late, an older
 /// leader may be back as a standby, or lead again (C-20).
-pub(crate) async fn prove_leader(
-    mut server: Box<PooledServer>,
-    address: &str,
-) -> Result<Box<PooledServer>, Refusal> {
-    match server.timeline().await {
-        Ok(Some(timeline)) => {
-            server.backend.timeline = timeline;
-            Ok(server)
-        }
-        Ok(None) => {
-            let message = format!("the server at {address} is in recovery, and does not lead");
-            Err(Refusal::for_now("57P03", message))
-        }
-        Err(why) => Err(unreachable_at(address, &why)),
-    }
+pub(crate) async fn prove_leader(mut server: Box<PooledServer>) -> Result<Box<PooledServer>, Refusal> {
+    let address = server.address.clone();
+    let Some(timeline) = server.timeline().await.map_err(|why| unreachable_at(&address, &why))? else {
+        let message = format!("the server at {address} is in recovery, and does not lead");
+        return Err(Refusal::for_now("57P03", message));
+    };
+    server.backend.timeline = timeline;
+    Ok(server)
 }

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 use std::time::{Instant, SystemTime};
 
@@ -16,7 +15,10 @@ use crate::base::stats::Count;
 use crate::server::Connection;
 
 /// A connection in its pool or lent to a client.
+#[derive(derive_more::Deref, derive_more::DerefMut)]
 pub struct PooledServer {
+    #[deref]
+    #[deref_mut]
     pub conn: Connection,
     /// When it was last given back.
     pub used: Instant,
@@ -33,22 +35,6 @@ pub struct PooledServer {
     pub replayed: u64,
     /// Counts it in its pool, for as long as it lives.
     pub slot: PoolSlot,
-}
-
-impl Deref for PooledServer {
-    type Target = Connection;
-
-    #[inline]
-    fn deref(&self) -> &Connection {
-        &self.conn
-    }
-}
-
-impl DerefMut for PooledServer {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut Connection {
-        &mut self.conn
-    }
 }
 
 impl PooledServer {

@@ -36,18 +36,10 @@ impl PooledServer {
         let slot = self.slot.shared.take()?;
         let address = self.address.to_string();
         self.info.moved.set(true);
-        let socket = DetachedStream::of(self.conn.socket.into_stream())?;
-        let mut backend = self.conn.backend;
+        let Connection { socket, mut backend, key, opened, .. } = self.conn;
+        let socket = DetachedStream::of(socket.into_stream())?;
         backend.moved();
-        Some(Transfer {
-            socket,
-            backend,
-            address,
-            key: self.conn.key,
-            opened: self.conn.opened,
-            replayed: self.replayed,
-            slot,
-        })
+        Some(Transfer { socket, backend, address, key, opened, replayed: self.replayed, slot })
     }
 }
 
@@ -56,11 +48,8 @@ impl Transfer {
         let address: Rc<str> = self.address.into();
         let slot = PoolSlot::of(pool, &address, self.slot);
         let socket = BufferedSocket::new(self.socket.into_stream()?);
-        let mut server = PooledServer::new(
-            ctx,
-            Connection::new(socket, self.backend, address, self.key, self.opened),
-            slot,
-        );
+        let conn = Connection::new(socket, self.backend, address, self.key, self.opened);
+        let mut server = PooledServer::new(ctx, conn, slot);
         server.replayed = self.replayed;
         Ok(server)
     }

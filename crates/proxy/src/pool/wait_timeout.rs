@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use wire::back::{Diagnostic, Severity};
+use wire::back::Diagnostic;
 
 use super::Pool;
 use super::context::PoolContext;
@@ -22,20 +22,8 @@ impl Pool {
 
     /// Whoever has waited longer than `limit` is refused.
     pub fn refuse_late(&self, limit: Duration, refusal: &Refusal) {
-        loop {
-            let first = {
-                let mut waiters = self.waiters.borrow_mut();
-                match waiters.front() {
-                    Some(first) if first.gone.get() || first.since.elapsed() > limit => waiters.pop_front(),
-                    _ => None,
-                }
-            };
-            match first {
-                Some(first) if !first.gone.get() => first.give(Err(refusal.clone())),
-                Some(_) => {}
-                None => return,
-            }
-        }
+        let next = || self.waiters.borrow_mut().pop_front_if(|w| w.gone.get() || w.since.elapsed() > limit);
+        std::iter::from_fn(next).filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
     }
 
     /// Whoever has waited for longer than this is told so, once.
@@ -56,7 +44,7 @@ pub fn words(ctx: &PoolContext, pool: &Pool) -> Diagnostic<'static> {
         true => "waiting for a server that takes this statement",
         false => "waiting for a connection to a server: all are in use",
     };
-    Diagnostic { severity: Severity::Notice, ..Diagnostic::error("00000", text) }
+    Diagnostic::notice(text)
 }
 
 /// The words for a request that took too long, also while it waited for a server.

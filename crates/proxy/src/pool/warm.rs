@@ -66,10 +66,7 @@ impl Warm {
     }
 
     fn take(&self, address: &Rc<str>) -> Servers {
-        let all = std::mem::take(&mut *self.kept.borrow_mut());
-        let (taken, rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|s| s.address == *address);
-        *self.kept.borrow_mut() = rest;
-        taken
+        self.kept.borrow_mut().extract_if(.., |s| s.address == *address).collect()
     }
 }
 

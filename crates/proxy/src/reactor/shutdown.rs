@@ -102,7 +102,8 @@ pub fn dismiss_clients(reactor: &Reactor) {
 /// How a client is disconnected during `WAIT_FOR_SERVERS`; `None` if the proxy waits for it to leave.
 fn dismissal(reactor: &Reactor, client: &ClientEntry) -> Option<Order> {
     let has_server = client.info.server.get() != 0;
-    let is_session = reactor.config.mode(&client.key.database, &client.key.user) == PoolMode::Session;
+    let is_session =
+        reactor.config.mode(&client.pool.key.database, &client.pool.key.user) == PoolMode::Session;
     if client.info.replication.get() != Replication::Off || has_server && is_session {
         return None;
     }

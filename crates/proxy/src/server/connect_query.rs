@@ -37,13 +37,8 @@ async fn set_by(text: &str, server: &mut Connection) -> io::Result<Settings> {
 }
 
 fn refusal(server: &Connection, why: &io::Error) -> Refusal {
-    match why.get_ref().and_then(|e| e.downcast_ref::<QueryError>()) {
-        // Starting up, shutting down, no memory: it passes by itself.
-        Some(said) => Refusal {
-            code: said.code.clone(),
-            message: format!("connect_query: {}", said.message),
-            ends: !(said.code.starts_with("57P0") || said.code.starts_with("53")),
-        },
+    match QueryError::of(why) {
+        Some(error) => Refusal { message: format!("connect_query: {error}"), ..error.clone().refusal() },
         None => {
             let message = format!("the server at {} was lost in connect_query: {why}", server.address);
             Refusal::for_now("08006", message)

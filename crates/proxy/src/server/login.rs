@@ -12,7 +12,7 @@ use wire::start::{Version, ask};
 
 use super::credential::ServerCredential;
 use super::dialer::Dialer;
-use super::{Refusal, rds_iam, tls};
+use super::{QueryError, Refusal, rds_iam, tls};
 use crate::config::server_tls::SslMode;
 use crate::net::buffered::BufferedSocket;
 
@@ -73,7 +73,7 @@ fn failed(request: &LoginRequest<'_>, address: &str, why: &io::Error) -> Refusal
     // In TLS 1.3, a rejected client certificate is reported after the handshake.
     let late = || tls::rejection(address, why).map(|rejected| rejected.to_string());
     match own.or_else(late).filter(|_| request.dialer.has_fixed_tls()) {
-        Some(message) => Refusal { code: "08006".to_string(), message, ends: true },
+        Some(message) => Refusal::fatal("08006", message),
         None => unreachable_at(address, why),
     }
 }
@@ -110,7 +110,7 @@ async fn log_in(
                 key = back::key_of(&body).map(|(pid, secret)| (pid, secret.to_vec())).unwrap_or_default();
             }
             back::READY => return Ok((reported, key)),
-            back::ERROR => return Err(refused(&body)),
+            back::ERROR => return Err(QueryError::read(&body).refusal()),
             back::NOTICE => {}
             other => {
                 let why = format!("message type {other} during login");
@@ -118,16 +118,6 @@ async fn log_in(
             }
         }
     }
-}
-
-/// What the server says against it. Some of it passes by itself.
-fn refused(body: &[u8]) -> Refusal {
-    let text =
-        |key| back::field(body, key).map(|b| String::from_utf8_lossy(b).into_owned()).unwrap_or_default();
-    let code = text(b'C');
-    // Starting up, shutting down, no place free, no memory.
-    let passes = code.starts_with("57P0") || code.starts_with("53");
-    Refusal { ends: !passes, message: text(b'M'), code }
 }
 
 async fn authenticate(
@@ -139,8 +129,7 @@ async fn authenticate(
     let broken = |e: io::Error| unreachable_at(address, &e);
     let credential = request.credential.borrow().clone();
     let user = request.user.as_bytes();
-    let mut bytes = Vec::new();
-    match Authentication::read(body) {
+    let password = match Authentication::read(body) {
         Some(Authentication::Ok) => return Ok(()),
         Some(Authentication::Sasl(mechanisms)) => {
             let offered = mechanisms.split(|b| *b == 0).any(|m| m == Mechanism::Plain.name().as_bytes());
@@ -148,38 +137,31 @@ async fn authenticate(
             let credential = credential.ok_or_else(|| no_secret(address))?;
             return scram(socket, credential, address).await;
         }
-        Some(Authentication::Md5(salt)) => match credential.and_then(|proof| proof.for_md5(user, salt)) {
-            Some(response) => bytes.extend(response.bytes().chain([0])),
-            None => return Err(no_secret(address)),
-        },
+        Some(Authentication::Md5(salt)) => credential.and_then(|c| c.for_md5(user, salt)).map(Vec::from),
         Some(Authentication::Cleartext) => {
+            // In clear to anybody who listens: only where nobody can.
+            let is_private = || socket.stream().is_tls() || socket.stream().is_local();
             match rds_iam::token(request.dialer, request.user, address).await?.or(credential) {
-                // In clear to anybody who listens: only where nobody can.
-                Some(ServerCredential::Password(password))
-                    if socket.stream().is_tls() || socket.stream().is_local() =>
-                {
-                    bytes.extend(password.into_iter().chain([0]))
-                }
-                Some(_) | None => return Err(no_secret(address)),
+                Some(ServerCredential::Password(password)) if is_private() => Some(password),
+                Some(_) | None => None,
             }
         }
         Some(Authentication::SaslContinue(_) | Authentication::SaslFinal(_) | Authentication::Other(_))
-        | None => {
-            return Err(no_secret(address));
-        }
-    }
-    say_password(socket, &bytes).await.map_err(broken)
+        | None => None,
+    };
+    let mut password = password.ok_or_else(|| no_secret(address))?;
+    password.push(0);
+    say_password(socket, &password).await.map_err(broken)
 }
 
 fn no_secret(address: &str) -> Refusal {
     let message = format!("the server at {address} asks for a proof of this user that the proxy can't give");
-    Refusal { code: "28000".to_string(), message, ends: true }
+    Refusal::fatal("28000", message)
 }
 
 async fn scram(socket: &mut BufferedSocket, credential: Credential, address: &str) -> Result<(), Refusal> {
     let broken = |e: io::Error| unreachable_at(address, &e);
-    let failed =
-        |e: wire::scram::Error| Refusal { code: "28000".to_string(), message: e.to_string(), ends: true };
+    let failed = |e: wire::scram::Error| Refusal::fatal("28000", e.to_string());
     let client = Client::new(credential, Binding::Unsupported, nonce()?);
     let first = client.first();
     let mut body = client.mechanism().name().as_bytes().to_vec();
@@ -208,7 +190,7 @@ async fn expect_sasl(socket: &mut BufferedSocket, address: &str) -> Result<Vec<u
             back::AUTHENTICATION,
             Some(Authentication::SaslContinue(said) | Authentication::SaslFinal(said)),
         ) => Ok(said.to_vec()),
-        (back::ERROR, _) => Err(refused(&body)),
+        (back::ERROR, _) => Err(QueryError::read(&body).refusal()),
         _ => Err(no_secret(address)),
     }
 }

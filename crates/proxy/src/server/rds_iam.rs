@@ -41,10 +41,6 @@ pub(crate) async fn token(
         let aws = aws().await?;
         aws.token(region_of(address, zone).map_or_else(|| aws.region(), Ok)?, address, user).await
     };
-    let signed = Box::pin(signed).await;
-    signed.map(|token| Some(ServerCredential::Password(token.into_bytes()))).map_err(|why| Refusal {
-        code: "28000".into(),
-        message: why.to_string(),
-        ends: true,
-    })
+    let token = Box::pin(signed).await.map_err(|why| Refusal::fatal("28000", why.to_string()))?;
+    Ok(Some(ServerCredential::Password(token.into_bytes())))
 }

@@ -55,7 +55,7 @@ impl Connector {
         }
         let roots = match (mode.verifies(), &config.ca) {
             (true, Some(ca)) => Some(Roots::read(ca)?),
-            (true, None) => return Err(format!("SSL mode {} needs a CA file", mode.name())),
+            (true, None) => return Err(format!("SSL mode {mode} needs a CA file")),
             (false, _) => None,
         };
         let mut certificates = roots.as_ref().map(|roots| roots.certificates.clone()).unwrap_or_default();

@@ -41,6 +41,8 @@ struct State {
 }
 
 /// The rules of one cluster, shared by all threads.
+#[derive(derive_more::Debug)]
+#[debug("Source {{ revision: {:?}, .. }}", self.revision())]
 pub struct HbaSource {
     identity: Identity,
     state: watch::Sender<State>,
@@ -50,12 +52,6 @@ pub struct HbaSource {
     agents: Mutex<BTreeMap<String, Instant>>,
     conditions: Cache<BTreeSet<Condition>, BTreeSet<Condition>>,
     host_names: Cache<IpAddr, Option<String>>,
-}
-
-impl std::fmt::Debug for HbaSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Source").field("revision", &self.revision()).finish_non_exhaustive()
-    }
 }
 
 impl HbaSource {

@@ -287,25 +287,11 @@ fn readers(all: &[Readable<'_>], policy: &ReadPolicy<'_>, handing_over: bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::fixtures::member;
     use cluster::NodeId;
     use route::merge::Leader;
 
     const LIMIT: u64 = 1_000;
-
-    fn member(name: &str, role: Role, zone: &str, lag: u64) -> RouteMember {
-        RouteMember {
-            name: NodeId::new(name).expect("a good name"),
-            postgres: name.to_string(),
-            agent: String::new(),
-            zone: zone.to_string(),
-            role,
-            streaming: role == Role::Standby,
-            replay_lag_ms: (role == Role::Standby).then_some(lag),
-            lag_bytes: None,
-            maintenance: false,
-            unreachable: false,
-        }
-    }
 
     /// n1 leads in zone a; n2 stands in a, n3 and n4 in b.
     fn shop(change: impl Fn(&mut Merged)) -> Merged {

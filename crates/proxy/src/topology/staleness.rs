@@ -41,21 +41,11 @@ impl Staleness {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::fixtures::member;
     use std::time::Duration;
 
     fn standby(streaming: bool, lag: Option<u64>) -> RouteMember {
-        RouteMember {
-            name: NodeId::new("n2").expect("a good name"),
-            postgres: "n2:5432".to_string(),
-            agent: String::new(),
-            zone: String::new(),
-            role: Role::Standby,
-            streaming,
-            replay_lag_ms: lag,
-            lag_bytes: None,
-            maintenance: false,
-            unreachable: false,
-        }
+        RouteMember { streaming, replay_lag_ms: lag, ..member("n2", Role::Standby, "", 0) }
     }
 
     #[test]

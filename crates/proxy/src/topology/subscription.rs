@@ -68,19 +68,18 @@ impl Follower {
         let given = agents.iter().cloned().collect();
         let leases = Arc::<Leases>::default();
         let hba = Arc::new(HbaSource::new(identity.clone()));
-        let merger = Merger {
-            hba: hba.clone(),
+        let watcher = Watcher {
             leases: leases.clone(),
+            hba: hba.clone(),
+            merged: merged.clone(),
             identity,
-            given,
-            connections: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            address: String::new(),
             words: words_tx,
             drained: drained_rx,
             presence: presence_rx,
-            merged: merged_tx,
-            back: None,
         };
+        let (connections, heard) = Default::default();
+        let merger = Merger { watcher, given, connections, heard, merged: merged_tx, back: None };
         Follower { merged, drained, presence, leases, hba, task: tokio::spawn(merger.run(words_rx)) }
     }
 
@@ -136,15 +135,11 @@ impl Drop for AgentConnection {
 }
 
 struct Merger {
-    leases: Arc<Leases>,
-    hba: Arc<HbaSource>,
-    identity: Identity,
+    /// Copied for each agent, with that agent's address.
+    watcher: Watcher,
     given: BTreeSet<String>,
     connections: BTreeMap<String, AgentConnection>,
     heard: BTreeMap<NodeId, (Routes, Instant)>,
-    words: mpsc::Sender<AgentReport>,
-    drained: watch::Receiver<Option<u64>>,
-    presence: watch::Receiver<Bytes>,
     merged: watch::Sender<Arc<Merged>>,
     back: Option<Instant>,
 }
@@ -228,24 +223,16 @@ impl Merger {
         }
         for address in wanted {
             if self.connections.len() < AGENTS_MAX && !self.connections.contains_key(&address) {
-                let connection = Watcher {
-                    leases: self.leases.clone(),
-                    hba: self.hba.clone(),
-                    merged: self.merged.subscribe(),
-                    identity: self.identity.clone(),
-                    address: address.clone(),
-                    words: self.words.clone(),
-                    drained: self.drained.clone(),
-                    presence: self.presence.clone(),
-                };
-                self.connections
-                    .insert(address, AgentConnection { who: None, task: tokio::spawn(connection.keep()) });
+                let watcher = Watcher { address: address.clone(), ..self.watcher.clone() };
+                let task = tokio::spawn(watcher.keep());
+                self.connections.insert(address, AgentConnection { who: None, task });
             }
         }
     }
 }
 
 /// What keeps one connection.
+#[derive(Clone)]
 struct Watcher {
     leases: Arc<Leases>,
     hba: Arc<HbaSource>,

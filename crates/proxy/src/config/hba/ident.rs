@@ -3,7 +3,7 @@
 //! A certificate or a process has a name of its own. Without a map it must be
 //! the user's; with one, the pair must stand there.
 
-use super::read::{Word, fields};
+use super::read::{Word, for_each_line};
 use crate::config::settings::IdentEntry;
 
 /// All maps.
@@ -23,13 +23,7 @@ impl Maps {
     /// The line, and what is wrong with it.
     pub fn read(text: &str) -> Result<Maps, String> {
         let mut entries = Vec::new();
-        for (number, line) in text.lines().enumerate().map(|(i, l)| (i + 1, l)) {
-            let all = fields(line).map_err(|why| format!("line {number}: {why}"))?;
-            if all.is_empty() {
-                continue;
-            }
-            entries.push(entry(&all).map_err(|why| format!("line {number}: {why}"))?);
-        }
+        for_each_line(text, |fields| entry(fields).map(|entry| entries.push(entry)))?;
         Ok(Maps(entries))
     }
 

@@ -31,18 +31,22 @@ pub fn fields(line: &str) -> Result<Vec<Vec<Word>>, String> {
 /// The line, and what is wrong with it.
 pub fn rules(text: &str) -> Result<Vec<Rule>, String> {
     let mut rules = Vec::new();
-    for (number, line) in text.lines().enumerate().map(|(i, l)| (i + 1, l)) {
-        let at = |why: String| format!("line {number}: {why}");
-        let fields = fields(line).map_err(at)?;
-        if fields.is_empty() {
-            continue;
-        }
-        rules.push(rule(&fields).map_err(at)?);
-        if rules.len() > RULES_MAX {
-            return Err(at(format!("there are more than {RULES_MAX} rules")));
-        }
-    }
+    for_each_line(text, |fields| {
+        rules.push(rule(fields)?);
+        if rules.len() > RULES_MAX { Err(format!("there are more than {RULES_MAX} rules")) } else { Ok(()) }
+    })?;
     Ok(rules)
+}
+
+/// Passes on the fields of each line that has any, and adds the line number to an error.
+pub(super) fn for_each_line(
+    text: &str,
+    mut take: impl FnMut(&[Vec<Word>]) -> Result<(), String>,
+) -> Result<(), String> {
+    (1..).zip(text.lines()).try_for_each(|(number, line)| {
+        let taken = fields(line).and_then(|fields| if fields.is_empty() { Ok(()) } else { take(&fields) });
+        taken.map_err(|why| format!("line {number}: {why}"))
+    })
 }
 
 /// One rule of our own configuration.
@@ -75,13 +79,13 @@ fn rule(fields: &[Vec<Word>]) -> Result<Rule, String> {
     let mut word = single(next(if kind == Kind::Local { "the method" } else { "the address" })?)?;
     if kind != Kind::Local {
         let behind = single(next("the method")?)?;
-        let is_mask = Method::of(&behind).is_none() && behind.parse::<std::net::IpAddr>().is_ok();
+        let is_mask = behind.parse::<std::net::IpAddr>().is_ok();
         (addresses, word) = match is_mask {
             true => (Addresses::In(Network::masked(&word, &behind)?), single(next("the method")?)?),
             false => (self::addresses(&word)?, behind),
         };
     }
-    let method = Method::of(&word).ok_or_else(|| {
+    let method = word.parse::<Method>().map_err(|_| {
         format!("the method \"{word}\" is not known here: trust, reject, scram-sha-256, md5, password, cert and peer are")
     })?;
     let mut map = None;
@@ -122,15 +126,8 @@ fn single(words: &[Word]) -> Result<String, String> {
 }
 
 fn kind(word: &str) -> Result<Kind, String> {
-    match word {
-        "local" => Ok(Kind::Local),
-        "host" => Ok(Kind::Host),
-        "hostssl" => Ok(Kind::HostSsl),
-        "hostnossl" => Ok(Kind::HostNoSsl),
-        other => {
-            Err(format!("the type \"{other}\" is not known here: local, host, hostssl and hostnossl are"))
-        }
-    }
+    word.parse()
+        .map_err(|_| format!("the type \"{word}\" is not known here: local, host, hostssl and hostnossl are"))
 }
 
 fn databases(words: &[Word]) -> Result<Vec<Name>, String> {

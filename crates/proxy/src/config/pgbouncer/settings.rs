@@ -157,8 +157,13 @@ pub fn idle(key: &str) -> Option<&'static str> {
     if is_known(key) {
         return restricts_tls.then_some("it is read from the configuration file only");
     }
-    let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(.., why)| *why);
-    one.or_else(|| IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| *why))
+    without_effect(key).map(|(_, why)| why)
+}
+
+/// For a key without effect here: the value that needs no warning, and the warning for any other.
+fn without_effect(key: &str) -> Option<(&'static str, &'static str)> {
+    let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(_, nothing, why)| (*nothing, *why));
+    one.or_else(|| IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| ("", *why)))
 }
 
 /// Reports a key that is not in the table of settings: it has no effect here, or is unknown.
@@ -166,9 +171,7 @@ fn other(key: &str, value: &str, draft: &mut Draft) {
     if is_known(key) {
         return;
     }
-    let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(_, nothing, why)| (*nothing, *why));
-    let family = || IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| ("", *why));
-    match one.or_else(family) {
+    match without_effect(key) {
         Some((nothing, _)) if value == nothing || value.is_empty() => {}
         Some((_, why)) => draft.warn(format!("{}: {why}", shown(key))),
         None => draft.fail_at(key, format!("unknown setting {} in [pgbouncer]", shown(key))),
@@ -178,7 +181,7 @@ fn other(key: &str, value: &str, draft: &mut Draft) {
 fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
     const KEY: &str = "server_tls_sslmode";
     let name = get(KEY).unwrap_or("prefer");
-    let Some(mode) = SslMode::from_name(name) else {
+    let Ok(mode) = name.parse::<SslMode>() else {
         let known = "use disable, allow, prefer, require, verify-ca or verify-full";
         return draft.fail_at(KEY, format!("{}: {known}", invalid(KEY, name, "is not valid")));
     };
@@ -195,5 +198,5 @@ fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
             draft.set("server_tls", "policy", policy);
         }
     }
-    draft.set("server_tls", "mode", mode.name());
+    draft.set("server_tls", "mode", mode.to_string());
 }
