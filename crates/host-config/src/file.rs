@@ -169,12 +169,10 @@ mod tests {
                 unit: None,
             }),
             proxy: Some(ProxyPorts {
-                enabled: true,
-                write_port: 6432,
-                read_port: 6433,
                 listen: vec!["::".into()],
                 cert: Some("/c".into()),
                 key: Some("/k".into()),
+                ..ProxyPorts::default()
             }),
             virtual_ip: Some(VirtualIp {
                 interface: "eth0".into(),

@@ -35,7 +35,6 @@ pub struct HostConfig {
     #[serde(default)]
     pub join: Vec<String>,
     /// File whose existence lets this node make the cluster, once.
-    #[serde(default)]
     pub bootstrap: Option<PathBuf>,
     /// Durability of a cluster made here.
     #[serde(default)]
@@ -46,7 +45,6 @@ pub struct HostConfig {
     #[serde(default)]
     pub allow_drills: bool,
     /// An OpenTelemetry collector, `http://host:4318`: it gets a trace of each change of leaders.
-    #[serde(default)]
     pub traces: Option<String>,
     /// Where this node stands.
     #[serde(default)]
@@ -68,13 +66,11 @@ pub struct HostConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<Store>,
     /// Our server; not on a witness.
-    #[serde(default)]
     pub postgres: Option<Postgres>,
     /// The operator's certificates for the servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postgres_tls: Option<PostgresTls>,
     /// A proxy on this host; none without it.
-    #[serde(default)]
     pub proxy: Option<ProxyPorts>,
     /// Commands that run when our role changes.
     #[serde(default)]
@@ -83,7 +79,6 @@ pub struct HostConfig {
     #[serde(default, skip_serializing_if = "Replica::is_default")]
     pub replica: Replica,
     /// Addresses that this host has while its server leads; none without it.
-    #[serde(default)]
     pub virtual_ip: Option<VirtualIp>,
     /// Everybody else, for a cluster made here.
     #[serde(default, rename = "member")]
@@ -124,7 +119,6 @@ pub struct Postgres {
     #[serde(default = "loopback")]
     pub listen: Vec<String>,
     /// Folder for its unix socket, where the data folder's path is too long.
-    #[serde(default)]
     pub socket_dir: Option<PathBuf>,
     /// The unit of systemd's in which it runs, such as `postgresql@15-main`; without one it is the guard's child.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -133,46 +127,50 @@ pub struct Postgres {
 
 /// A proxy beside the server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct ProxyPorts {
     /// Whether it runs.
-    #[serde(default = "yes")]
     pub enabled: bool,
     /// Port for those who write.
-    #[serde(default = "write_port")]
     pub write_port: u16,
     /// Port for those who read.
-    #[serde(default = "read_port")]
     pub read_port: u16,
     /// Addresses it listens on.
-    #[serde(default = "loopback")]
     pub listen: Vec<String>,
     /// Certificate and key for its clients, PEM; without them TLS is not offered.
-    #[serde(default)]
     pub cert: Option<PathBuf>,
     /// The key, mode 0600.
-    #[serde(default)]
     pub key: Option<PathBuf>,
+}
+
+impl Default for ProxyPorts {
+    fn default() -> ProxyPorts {
+        ProxyPorts {
+            enabled: true,
+            write_port: 6432,
+            read_port: 6433,
+            listen: loopback(),
+            cert: None,
+            key: None,
+        }
+    }
 }
 
 /// Commands of the operator's: a program with its path, and arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Hooks {
     /// Told that this host is `primary` or `replica` now.
-    #[serde(default)]
     pub on_role_change: Vec<String>,
     /// Asked before this host is promoted; when it fails, another host leads.
-    #[serde(default)]
     pub pre_promote: Vec<String>,
     /// Each is killed after so many seconds, 1 to 3600.
-    #[serde(default = "hook_limit_s")]
     pub limit_s: u64,
 }
 
 impl Default for Hooks {
     fn default() -> Hooks {
-        Hooks { on_role_change: Vec::new(), pre_promote: Vec::new(), limit_s: hook_limit_s() }
+        Hooks { on_role_change: Vec::new(), pre_promote: Vec::new(), limit_s: 30 }
     }
 }
 
@@ -199,22 +197,6 @@ pub fn check_unit(name: &str) -> Result<(), &'static str> {
     let fits =
         plain && name.starts_with(char::is_alphanumeric) && !name.ends_with(".service") && name != "tanist";
     fits.then_some(()).ok_or("name a service of PostgreSQL's, without '.service', such as postgresql@15-main")
-}
-
-fn hook_limit_s() -> u64 {
-    30
-}
-
-fn yes() -> bool {
-    true
-}
-
-fn write_port() -> u16 {
-    6432
-}
-
-fn read_port() -> u16 {
-    6433
 }
 
 /// What a witness that keeps WAL may keep unless its host says otherwise: 16 GB.
@@ -313,10 +295,9 @@ impl HostConfig {
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
         }
         self.hooks.check()?;
-        self.postgres_tls
-            .iter()
-            .try_for_each(PostgresTls::check)
-            .map_err(|why| format!("[postgres_tls]: {why}"))?;
+        if let Some(tls) = &self.postgres_tls {
+            tls.check().map_err(|why| format!("[postgres_tls]: {why}"))?;
+        }
         self.api.check().map_err(|why| format!("[api]: {why}"))?;
         if let Some(unit) = self.postgres.as_ref().and_then(|p| p.unit.as_ref()) {
             check_unit(unit).map_err(|why| format!("postgres.unit = \"{unit}\": {why}"))?;
