@@ -142,18 +142,22 @@ impl Disk {
 
     /// Everything, as it was promised.
     pub fn load(&self) -> Result<Log, DiskError> {
+        self.read_log().map_err(|e| self.bad(e))
+    }
+
+    fn read_log(&self) -> Result<Log, Box<dyn Error>> {
         let mut log = Log {
-            snapshot: self.get("snapshot").map_err(|e| self.bad(e))?.unwrap_or_default(),
+            snapshot: self.get("snapshot")?.unwrap_or_default(),
             entries: Vec::new(),
-            hard: self.get("hard").map_err(|e| self.bad(e))?.unwrap_or_default(),
-            voters: self.get("voters").map_err(|e| self.bad(e))?.unwrap_or_default(),
+            hard: self.get("hard")?.unwrap_or_default(),
+            voters: self.get("voters")?.unwrap_or_default(),
         };
-        let read = self.db().map_err(|e| self.bad(e))?.begin_read().map_err(|e| self.bad(e))?;
+        let read = self.db()?.begin_read()?;
         let Ok(table) = read.open_table(LOG) else { return Ok(log) };
-        for row in table.iter().map_err(|e| self.bad(e))? {
-            let (index, bytes) = row.map_err(|e| self.bad(e))?;
+        for row in table.iter()? {
+            let (index, bytes) = row?;
             if index.value() > log.snapshot.index {
-                log.entries.push(postcard::from_bytes(bytes.value()).map_err(|e| self.bad(e))?);
+                log.entries.push(postcard::from_bytes(bytes.value())?);
             }
         }
         Ok(log)
@@ -201,10 +205,7 @@ impl Disk {
 
     fn put(&self, key: &str, value: &impl Serialize) -> Result<(), Box<dyn Error>> {
         let write = self.db()?.begin_write()?;
-        {
-            let mut meta = write.open_table(META)?;
-            meta.insert(key, postcard::to_allocvec(value)?.as_slice())?;
-        }
+        write.open_table(META)?.insert(key, postcard::to_allocvec(value)?.as_slice())?;
         Ok(write.commit()?)
     }
 

@@ -91,11 +91,8 @@ pub fn read(dir: &Path, cluster: &str, codec: RecordCodec) -> Result<(Membership
         return Err(DiskError::OtherFormat { path, found: membership.form });
     }
     if membership.cluster != cluster {
-        return Err(DiskError::OtherCluster {
-            path,
-            found: membership.cluster,
-            expected: cluster.to_string(),
-        });
+        let (found, expected) = (membership.cluster, cluster.to_string());
+        return Err(DiskError::OtherCluster { path, found, expected });
     }
     let rest = &bytes[end + 1..];
     let value = if rest.is_empty() { Value::default() } else { Value::read(codec, rest)? };
