@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use os::sync::Mutex;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -91,7 +92,7 @@ impl Client {
                 () = listen(read, &answered, news_tx) => {}
                 () = speak(write, lines) => {}
             }
-            let mut outstanding = lock(&answered);
+            let mut outstanding = answered.lock();
             outstanding.over = true;
             outstanding.waiting.clear();
         });
@@ -150,7 +151,7 @@ impl Client {
         operation: &'static str,
         request: impl FnOnce(u64) -> R,
     ) -> Result<oneshot::Receiver<Reply>> {
-        let mut outstanding = lock(&self.outstanding);
+        let mut outstanding = self.outstanding.lock();
         if outstanding.over {
             return Err(failed(operation, "it hung up"));
         }
@@ -190,7 +191,7 @@ impl Client {
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
     /// it answers.
     pub fn intend(&self, deadline_ms: u64) {
-        let mut outstanding = lock(&self.outstanding);
+        let mut outstanding = self.outstanding.lock();
         outstanding.deadline_ms = Some(deadline_ms);
         // Under the lock, so that of two at once the same one counts here and there.
         self.alarm.set(deadline_ms);
@@ -200,13 +201,13 @@ impl Client {
     /// the guard was handed or is to have. `None` before the first.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
-        lock(&self.outstanding).deadline_ms
+        self.outstanding.lock().deadline_ms
     }
 
     /// Whether the guard owes an answer, which takes one that runs a millisecond.
     #[must_use]
     pub fn is_waited_for(&self) -> bool {
-        !lock(&self.outstanding).waiting.is_empty()
+        !self.outstanding.lock().waiting.is_empty()
     }
 
     /// Starts the postmaster; its pid.
@@ -280,10 +281,6 @@ fn failed(operation: &'static str, why: &str) -> Error {
     Error { request: operation, why: why.to_string() }
 }
 
-fn lock(outstanding: &Mutex<Outstanding>) -> MutexGuard<'_, Outstanding> {
-    outstanding.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Until the line breaks, or nobody asks any more.
 async fn speak(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Vec<u8>>) {
     while let Some(line) = lines.recv().await {
@@ -298,11 +295,11 @@ async fn listen(read: OwnedReadHalf, outstanding: &Mutex<Outstanding>, news: mps
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
             Ok(Event::Numbered { number, answer }) => {
-                let waiting = lock(outstanding).waiting.remove(&number);
+                let waiting = outstanding.lock().waiting.remove(&number);
                 tell(waiting, Reply { answer, numbered: true });
             }
             Ok(Event::Answer(answer)) => {
-                let oldest = lock(outstanding).waiting.pop_first();
+                let oldest = outstanding.lock().waiting.pop_first();
                 tell(oldest.map(|(_, waiting)| waiting), Reply { answer, numbered: false });
             }
             Ok(event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired | Event::Stopping)) => {

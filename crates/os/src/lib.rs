@@ -8,6 +8,7 @@ pub mod durable;
 mod error;
 mod net;
 mod process;
+pub mod sync;
 mod user;
 
 pub use error::{Error, Result};
