@@ -53,7 +53,7 @@ pub struct Tls {
 }
 
 /// What the host's configuration and the cluster's settings say about our server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerConfig {
     /// What a server of a standby cluster shows in `tanist.follows`.
     pub notice: Option<String>,
@@ -234,20 +234,8 @@ pub(crate) mod tests {
     use crate::version::TABLE;
 
     pub(crate) fn config() -> ServerConfig {
-        ServerConfig {
-            notice: None,
-            node: "n1".to_string(),
-            listen: vec!["127.0.0.1".to_string()],
-            port: 5501,
-            tls: None,
-            delay_s: 0,
-            promotion: Promotion::Auto,
-            members: 3,
-            parameters: BTreeMap::new(),
-            hba: Vec::new(),
-            ident: Vec::new(),
-            floor: Floor::default(),
-        }
+        let (node, listen) = ("n1".to_string(), vec!["127.0.0.1".to_string()]);
+        ServerConfig { node, listen, port: 5501, members: 3, ..ServerConfig::default() }
     }
 
     #[test]

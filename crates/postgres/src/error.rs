@@ -266,48 +266,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// The code under which `errors/` explains it.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            Error::Os(e) => e.code(),
-            Error::NoPrograms { .. } => "TAN0402",
-            Error::UnsupportedVersion(_) => "TAN0403",
-            Error::WrongMajor { .. } => "TAN0404",
-            Error::WrongSystem { .. } => "TAN0405",
-            Error::DirectoryExists(_) => "TAN0406",
-            Error::ProgramFailed { .. } => "TAN0407",
-            Error::BadCopy(_) => "TAN0490",
-            Error::Archive { .. } => "TAN0491",
-            Error::TablespaceTaken { .. } => "TAN0492",
-            Error::NoRoom { .. } => "TAN0461",
-            Error::BadVolume { .. } => "TAN0462",
-            Error::SocketPathTooLong { .. } => "TAN0408",
-            Error::BadParameter { .. } => "TAN0409",
-            Error::BadRule { .. } => "TAN0627",
-            Error::PortTaken { .. } => "TAN0410",
-            Error::StartFailed(_) => "TAN0411",
-            Error::Orphans { .. } => "TAN0412",
-            Error::WontStop(_) => "TAN0413",
-            Error::Guard { .. } => "TAN0414",
-            Error::Unreachable(_) => "TAN0415",
-            Error::NotReady(_) => "TAN0416",
-            Error::Hung { .. } => "TAN0417",
-            Error::Sql { .. } => "TAN0418",
-            Error::BadAnswer(_) => "TAN0419",
-            Error::Overridden { .. } => "TAN0420",
-            Error::AckPathStays { .. } => "TAN0421",
-            Error::ReplayBehind { .. } => "TAN0422",
-            Error::NotInRecovery => "TAN0423",
-            Error::CalledOff(_) => "TAN0424",
-            Error::PromotionLate(_) => "TAN0425",
-            Error::WrongTimeline { .. } => "TAN0426",
-            Error::WrongHistory(_) => "TAN0427",
-            Error::BarrierStuck { .. } => "TAN0428",
-            Error::BarrierShort { .. } => "TAN0429",
-        }
-    }
-
     /// Whether the data directory itself may be to blame, so that a new copy of it
     /// may be the cure. What a server or `pg_rewind` says is only known as text
     /// (always English, as we start them); in doubt the data is to blame.

@@ -103,12 +103,6 @@ impl NodeDir {
         if is_volume(&self.pgdata) { self.pgdata.join(STAGING) } else { self.dir.join("pgdata.new") }
     }
 
-    /// Whether the data directory is missing or holds nothing but prepared volumes, such as a `pg_wal` link.
-    #[must_use]
-    pub fn is_vacant(&self) -> bool {
-        is_vacant(&self.pgdata)
-    }
-
     /// This node, with the data directory that is still being made as its own.
     #[must_use]
     pub fn being_made(&self) -> NodeDir {
@@ -165,7 +159,7 @@ impl NodeDir {
     }
 }
 
-/// As `NodeDir::is_vacant`, for the data directory `pgdata`.
+/// Whether the data directory is missing or holds nothing but prepared volumes, such as a `pg_wal` link.
 #[must_use]
 pub fn is_vacant(pgdata: &Path) -> bool {
     let prepared = |entry: std::fs::DirEntry| {

@@ -37,11 +37,8 @@ impl Programs {
                 return Err(fail(format!("there is no '{program}'")));
             }
         }
-        let answer = Command::new(bin_dir.join("postgres"))
-            .arg("--version")
-            .env_clear()
-            .output()
-            .map_err(|e| fail(e.to_string()))?;
+        let answer = Command::new(bin_dir.join("postgres")).arg("--version").env_clear().output();
+        let answer = answer.map_err(|e| fail(e.to_string()))?;
         let printed = String::from_utf8_lossy(&answer.stdout).into_owned();
         let version =
             Version::parse(&printed).ok_or_else(|| fail(format!("it calls itself '{}'", printed.trim())))?;

@@ -53,9 +53,7 @@ pub fn statements(secrets: &Secrets) -> Vec<String> {
     // Before PostgreSQL 14, pg_rewind creates a temporary table.
     all.push(format!("GRANT TEMPORARY ON DATABASE postgres TO {REWIND}"));
     all.push(format!("ALTER ROLE {REWIND} SET default_transaction_read_only = off"));
-    all.extend(
-        REWIND_FUNCTIONS.iter().map(|f| format!("GRANT EXECUTE ON FUNCTION pg_catalog.{f} TO {REWIND}")),
-    );
+    all.extend(rewind_grants(REWIND));
     all
 }
 
@@ -87,10 +85,12 @@ pub fn is_of_a_link(role: &str) -> bool {
 pub fn link_statements(role: &str, verifier: &str) -> Vec<String> {
     let mut all = vec![create(LINKS), create(role), format!("GRANT {LINKS} TO {role}")];
     all.push(format!("ALTER ROLE {role} LOGIN REPLICATION PASSWORD {}", literal(verifier)));
-    all.extend(
-        REWIND_FUNCTIONS.iter().map(|f| format!("GRANT EXECUTE ON FUNCTION pg_catalog.{f} TO {LINKS}")),
-    );
+    all.extend(rewind_grants(LINKS));
     all
+}
+
+fn rewind_grants(role: &str) -> [String; 4] {
+    REWIND_FUNCTIONS.map(|f| format!("GRANT EXECUTE ON FUNCTION pg_catalog.{f} TO {role}"))
 }
 
 fn create(name: &str) -> String {

@@ -84,17 +84,9 @@ impl LocalServer {
             sync.clone(),
             slot_copies.clone(),
         ));
-        let follower = Arc::new(Follower::new(
-            pg.clone(),
-            scanner.clone(),
-            sync.clone(),
-            sources.clone(),
-            lifecycle.clone(),
-        ));
-        let promoter =
-            Promoter::new(pg.clone(), scanner.clone(), settings.clone(), sync.clone(), lifecycle.clone());
-        let rebuilder =
-            Rebuilder::new(pg.clone(), scanner.clone(), sources.clone(), lifecycle.clone(), follower.clone());
+        let follower = Arc::new(Follower::new(sources.clone(), lifecycle.clone()));
+        let promoter = Promoter::new(lifecycle.clone());
+        let rebuilder = Rebuilder::new(sources.clone(), lifecycle.clone(), follower.clone());
         let parts = ProbedParts {
             failures: failures.clone(),
             last_seen,

@@ -4,9 +4,9 @@
 //! for ever: connecting and each question have a limit.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use os::sync::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
@@ -17,6 +17,9 @@ use crate::roles::{AGENT, SUPERUSER};
 
 /// The database that Tanist connects to.
 pub const DATABASE: &str = "postgres";
+/// libpq's request for TLS (protocol 3.0, "SSL Session Encryption"). A new backend answers it with one
+/// byte before it reads any catalog or takes a slot, however busy the server is with queries.
+pub const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 /// Longest that connecting may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
 /// Longest that a login which missed `CONNECT_LIMIT` keeps further ones from being tried.
@@ -71,7 +74,7 @@ impl Sql {
     /// As `connect`.
     pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<Sql> {
         let hung = || Error::Hung { what: "connect", limit: CONNECT_LIMIT };
-        let blocked = || BLOCKED_LOGINS.lock().unwrap_or_else(PoisonError::into_inner);
+        let blocked = || BLOCKED_LOGINS.lock();
         let key = (dir.sockets().to_path_buf(), port, database.to_string());
         blocked().retain(|(_, login)| !login.is_finished());
         if blocked().iter().any(|(other, _)| *other == key) {
@@ -150,6 +153,11 @@ impl Sql {
     /// `Sql`, `NotReady`, `Unreachable`.
     pub async fn run(&self, what: &'static str, statement: &str) -> Result<()> {
         self.client.batch_execute(statement).await.map_err(|e| refused(what, &e))
+    }
+
+    /// The first column of every row, without NULLs.
+    pub(crate) async fn column(&self, what: &'static str, query: &str) -> Result<Vec<String>> {
+        Ok(self.rows(what, query).await?.iter().filter_map(|row| row.get(0)).map(str::to_string).collect())
     }
 
     /// The first column of the first row.

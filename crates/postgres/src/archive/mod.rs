@@ -15,8 +15,7 @@ mod ledger;
 mod retry;
 mod status;
 
-use std::fs;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use cluster::report::{Leading, ServerReport};
@@ -24,6 +23,7 @@ use cluster::{Lsn, Timeline};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use os::durable;
+use os::sync::Mutex;
 
 use crate::archive::ledger::{Ledger, gap_warning, record_gap};
 use crate::archive::status::WalDir;
@@ -166,7 +166,7 @@ impl Archiver {
         if is_stuck || !ledger.deferred.is_empty() {
             return self.unblock_archiver(&wal, ledger).await;
         }
-        self.state().failing = None;
+        self.state.lock().failing = None;
         Ok(())
     }
 
@@ -182,7 +182,7 @@ impl Archiver {
     /// Rereads the recorded gaps, which the operator acknowledges by removing them.
     pub fn refresh_archive_gaps(&self) {
         let gaps = gap_warning(&self.pg.site.dir);
-        self.state().gaps = gaps;
+        self.state.lock().gaps = gaps;
     }
 
     /// Keeps the archiver from starting on another file. A shutdown completes a segment, and an
@@ -201,7 +201,7 @@ impl Archiver {
 
     /// Adds the archived position and the warnings to a probe.
     pub(crate) fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut Leading>) {
-        let state = self.state();
+        let state = self.state.lock();
         server.warnings.extend(state.gaps.clone());
         let timeline = server.lineage.timeline;
         let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
@@ -222,12 +222,12 @@ impl Archiver {
     }
 
     fn ledger(&self) -> Option<Ledger> {
-        self.state().ledger.clone()
+        self.state.lock().ledger.clone()
     }
 
     /// The ledger in memory changes even if the disk is full.
     fn set_ledger(&self, ledger: Option<Ledger>) -> Result<()> {
-        self.state().ledger.clone_from(&ledger);
+        self.state.lock().ledger.clone_from(&ledger);
         Ledger::store(ledger.as_ref(), &self.pg.site.dir, self.pg.site.run_as)
     }
 
@@ -241,8 +241,7 @@ impl Archiver {
 
     fn archivers(&self) -> Vec<i32> {
         let is_archiver = |pid: &i32| {
-            let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let title = String::from_utf8_lossy(&title).replace('\0', " ");
+            let title = guard::activity::title(*pid).unwrap_or_default();
             // "postgres: n1: archiver last was ...". A session of a user with that name names a host too.
             let mut words = title.split_whitespace();
             words.next() == Some("postgres:")
@@ -250,10 +249,6 @@ impl Archiver {
                 && words.next().is_none_or(|word| ["archiving", "last", "failed"].contains(&word))
         };
         self.pg.processes_titled("archiver").into_iter().filter(is_archiver).collect()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

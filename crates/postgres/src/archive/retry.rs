@@ -33,7 +33,7 @@ impl Archiver {
             (read(row, "archived_count").unwrap_or(0), read(row, "failed_count").unwrap_or(0));
         let failing = text(row, "failing").filter(|name| wal.has_status(name, "ready"));
         let (retried_at, failed_before) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.failing = failing.map(str::to_string);
             *state.retried.get_or_insert((Instant::now(), 0))
         };
@@ -45,7 +45,7 @@ impl Archiver {
             Some(_) => Ok(()),
             None => {
                 if self.retry(wal, ledger, archived_count, retried_at.elapsed() > RETRY_IDLE)? {
-                    self.state().retried = Some((Instant::now(), failed_count));
+                    self.state.lock().retried = Some((Instant::now(), failed_count));
                     self.wake_archiver();
                 }
                 Ok(())
@@ -71,7 +71,7 @@ impl Archiver {
         }
         self.set_ledger(Some(ledger))?;
         wal.mark(name, "ready", "done")?;
-        self.state().failing = None;
+        self.state.lock().failing = None;
         self.wake_archiver();
         Ok(())
     }

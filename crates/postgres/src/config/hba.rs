@@ -17,6 +17,7 @@ mod includes;
 use std::net::IpAddr;
 
 use cluster::policy::CATCH_ALL_OFF;
+use itertools::Itertools;
 use os::RunAs;
 use text_file::hba::{Commas, Word, fields};
 
@@ -29,10 +30,7 @@ pub use includes::{Expanded, read_expanded};
 /// the agent's and the server's. Empty when neither has a name.
 #[must_use]
 pub fn local_users(server: RunAs) -> Vec<String> {
-    let mut names: Vec<String> = [RunAs::current(), server].iter().filter_map(RunAs::name).collect();
-    names.sort();
-    names.dedup();
-    names
+    [RunAs::current(), server].iter().filter_map(RunAs::name).sorted().dedup().collect()
 }
 
 /// Longest line of the cluster's.
@@ -194,7 +192,7 @@ pub fn rejections(line: &str) -> Option<Vec<String>> {
     // A list in a file is not known here, and may name anybody.
     let field = |words: &[Word], separator: &str, anybody: &str| match words.iter().any(is_file) {
         true => anybody.to_string(),
-        false => words.iter().map(quoted).collect::<Vec<_>>().join(separator),
+        false => words.iter().map(quoted).join(separator),
     };
     let (databases, users) = (field(&rule.databases, ",", "all,replication"), field(&rule.users, ",", "all"));
     let clients = format!("{} {databases} {users} {}", rule.kind, field(&rule.address, " ", "all"));
@@ -261,19 +259,15 @@ pub fn map(local_users: &[String], lines: &[String]) -> String {
     for user in local_users {
         text.push_str(&format!("{MAP}  \"{user}\"  {AGENT}\n{MAP}  \"{user}\"  {SUPERUSER}\n"));
     }
-    for line in lines {
-        text.push_str(line);
-        text.push('\n');
-    }
+    text.extend(lines.iter().map(|line| format!("{line}\n")));
     text
 }
 
 /// The text of `pg_hba.conf`. `encrypted`: only TLS from other hosts. `lines` are the cluster's.
 #[must_use]
 pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> String {
-    let all: Vec<String> =
-        sections(encrypted, local_users_nameless, lines).into_iter().flat_map(|s| s.1).collect();
-    format!("# Written by Tanist: edits are lost. First match wins.\n{}\n", all.join("\n"))
+    let all = sections(encrypted, local_users_nameless, lines).into_iter().flat_map(|s| s.1).join("\n");
+    format!("# Written by Tanist: edits are lost. First match wins.\n{all}\n")
 }
 
 /// The text of `rules` in the syntax of PostgreSQL 11, which has no name for `clientcert=1`.

@@ -6,8 +6,8 @@
 use cluster::Promotion;
 use cluster::policy::senders_min;
 
-use crate::config::ServerConfig;
 use crate::config::host::Host;
+use crate::config::{Floor, ServerConfig};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::version::Differences;
@@ -72,22 +72,16 @@ pub fn defaults(config: &ServerConfig, differences: &Differences, host: Host) ->
     } else {
         lines.push(("wal_keep_segments", "32"));
     }
-    let floor = [
-        ("max_connections", 200, config.floor.max_connections),
-        ("max_worker_processes", 8, config.floor.max_worker_processes),
-        ("max_prepared_transactions", 0, config.floor.max_prepared_transactions),
-        ("max_locks_per_transaction", 64, config.floor.max_locks_per_transaction),
-    ];
-    let floor =
-        floor.into_iter().map(|(name, least, floor)| (name.to_string(), floor.max(least).to_string()));
+    let floor = limits(&config.floor)
+        .map(|(name, default, floor)| (name.to_string(), floor.max(default).to_string()));
     lines.into_iter().map(|(n, v)| (n.to_string(), v.to_string())).chain(floor).collect()
 }
 
 /// What nobody else may set: `defaults` and cluster-wide parameters come before it.
 #[must_use]
 pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) -> Vec<(String, String)> {
-    let mut lines: Vec<(String, String)> =
-        INSISTED.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let fixed = ON_COMMAND_LINE.iter().chain(&INSISTED);
+    let mut lines: Vec<_> = fixed.map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let mut set = |name: &str, value: String| lines.push((name.to_string(), value));
     set("cluster_name", config.node.clone());
     set("listen_addresses", config.listen.join(","));
@@ -124,14 +118,8 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) ->
     lines
 }
 
-/// The same on every version and host.
-const INSISTED: [(&str, &str); 7] = [
-    // A crashed primary would open itself again within half a second.
-    ("restart_after_crash", "off"),
-    ("fsync", "on"),
-    ("full_page_writes", "on"),
-    ("wal_log_hints", "on"),
-    ("hot_standby", "on"),
+/// The same on every version and host, after `ON_COMMAND_LINE`.
+const INSISTED: [(&str, &str); 2] = [
     // So that our reading of its log does not depend on the host's language.
     ("lc_messages", "C"),
     // The process list is how we know that no walreceiver is left (C-5).
@@ -140,6 +128,7 @@ const INSISTED: [(&str, &str); 7] = [
 
 /// On the command line of every start, where not even ALTER SYSTEM overrides them.
 pub const ON_COMMAND_LINE: [(&str, &str); 5] = [
+    // A crashed primary would open itself again within half a second.
     ("restart_after_crash", "off"),
     ("fsync", "on"),
     ("full_page_writes", "on"),
@@ -156,14 +145,19 @@ fn at_least(config: &ServerConfig, name: &str, floor: u32) -> String {
 /// Cluster-wide parameters that are below the floor on this standby: the floor wins until
 /// it has replayed the primary's own change.
 fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
-    let floors = [
-        ("max_connections", config.floor.max_connections),
-        ("max_worker_processes", config.floor.max_worker_processes),
-        ("max_prepared_transactions", config.floor.max_prepared_transactions),
-        ("max_locks_per_transaction", config.floor.max_locks_per_transaction),
-    ];
+    let floors = limits(&config.floor).map(|(name, _, floor)| (name, floor));
     let asked = |name: &str| config.parameters.get(name).and_then(|v| v.trim().parse::<u32>().ok());
     floors.into_iter().filter(|(name, floor)| asked(name).is_some_and(|asked| asked < *floor)).collect()
+}
+
+/// The limits that a standby must not have below its primary's: name, our default, and the value in `floor`.
+fn limits(floor: &Floor) -> [(&'static str, u32, u32); 4] {
+    [
+        ("max_connections", 200, floor.max_connections),
+        ("max_worker_processes", 8, floor.max_worker_processes),
+        ("max_prepared_transactions", 0, floor.max_prepared_transactions),
+        ("max_locks_per_transaction", 64, floor.max_locks_per_transaction),
+    ]
 }
 
 /// Ours, though not always written: they are taken out of `postgresql.auto.conf`
@@ -210,7 +204,8 @@ const RESERVED: [&str; 35] = [
 #[must_use]
 pub fn is_owned(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    RESERVED.contains(&name.as_str()) || INSISTED.iter().any(|(owned, _)| *owned == name)
+    RESERVED.contains(&name.as_str())
+        || ON_COMMAND_LINE.iter().chain(&INSISTED).any(|(owned, _)| *owned == name)
 }
 
 /// Whether `name` may be set nowhere after `tanist.conf`: there it would override what Tanist forces, now or

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A way to make a copy.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, strum::AsRefStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Method {
     /// `pg_basebackup` from the leader.
     Basebackup,
@@ -14,17 +15,6 @@ pub enum Method {
     Pgbackrest(Vec<String>),
     /// A program of the operator's, and its arguments.
     Command(Vec<String>),
-}
-
-impl Method {
-    pub(crate) fn name(&self) -> &'static str {
-        match self {
-            Method::Basebackup => "basebackup",
-            Method::Incremental(_) => "incremental",
-            Method::Pgbackrest(_) => "pgbackrest",
-            Method::Command(_) => "command",
-        }
-    }
 }
 
 /// All of it.

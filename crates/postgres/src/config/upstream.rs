@@ -22,6 +22,9 @@ use crate::version::Differences;
 const CONNECT_TIMEOUT_S: u32 = 2;
 /// A leader whose host vanished is given up after this, in milliseconds.
 const TCP_USER_TIMEOUT_MS: u32 = 5_000;
+/// A peer that is silent for 2 s is probed, and given up after three probes. Every libpq knows these.
+const KEEPALIVES: [(&str, u32); 3] =
+    [("keepalives_idle", 2), ("keepalives_interval", 1), ("keepalives_count", 3)];
 
 /// How a standby's stream travels.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,8 +77,12 @@ impl Upstream {
             ("application_name", name),
             ("connect_timeout", CONNECT_TIMEOUT_S.to_string()),
         ];
-        pairs.extend(keepalives());
-        pairs.extend(of_libpq_12(differences, TCP_USER_TIMEOUT_MS));
+        pairs.extend(KEEPALIVES.map(|(name, value)| (name, value.to_string())));
+        if differences.settings_of_12 {
+            // Only libpq 12 and newer knows these. Asking for GSS encryption would lose time.
+            pairs.push(("tcp_user_timeout", TCP_USER_TIMEOUT_MS.to_string()));
+            pairs.push(("gssencmode", "disable".to_string()));
+        }
         pairs.extend(walsender_options(differences).map(|options| ("options", options)));
         // Where the leader's slots are read; the stream itself takes no notice of it.
         pairs.extend(differences.failover_slots.then(|| ("dbname", "postgres".to_string())));
@@ -86,24 +93,6 @@ impl Upstream {
     fn slot(&self) -> Option<String> {
         self.link_role.is_none().then(|| self.me.slot_name())
     }
-}
-
-/// That a peer which says nothing for 2 s is asked whether it is there, and given up after
-/// three questions. Every libpq knows them.
-#[must_use]
-pub fn keepalives() -> [(&'static str, String); 3] {
-    [("keepalives_idle", 2), ("keepalives_interval", 1), ("keepalives_count", 3)]
-        .map(|(k, v)| (k, v.to_string()))
-}
-
-/// What only libpq 12 and newer understands: how long sent bytes may stay unacknowledged,
-/// and that no time is lost in asking for GSS encryption.
-#[must_use]
-pub fn of_libpq_12(differences: &Differences, user_timeout_ms: u32) -> Vec<(&'static str, String)> {
-    if !differences.settings_of_12 {
-        return Vec::new();
-    }
-    vec![("tcp_user_timeout", user_timeout_ms.to_string()), ("gssencmode", "disable".to_string())]
 }
 
 impl Transport {
@@ -223,7 +212,8 @@ fn delay_line(delay_s: u32) -> String {
 }
 
 fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
-    let mut text = setting_line("primary_conninfo", &primary_conninfo(dir, upstream, differences));
+    let conninfo = upstream.map(|u| u.conninfo(dir, differences)).unwrap_or_default();
+    let mut text = setting_line("primary_conninfo", &conninfo);
     text.push_str(&setting_line("primary_slot_name", &upstream.and_then(Upstream::slot).unwrap_or_default()));
     // Asked for the next segment and for each history at a promotion: it must be instant.
     text.push_str(&setting_line("restore_command", ""));
@@ -233,12 +223,6 @@ fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences)
         text.push_str(&setting_line("sync_replication_slots", if syncs { "on" } else { "off" }));
     }
     text
-}
-
-/// The value that should be in force.
-#[must_use]
-pub fn primary_conninfo(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
-    upstream.map(|u| u.conninfo(dir, differences)).unwrap_or_default()
 }
 
 fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
@@ -259,21 +243,17 @@ mod tests {
     use super::*;
     use crate::version::TABLE;
 
+    fn upstream(term: u64, transport: Transport) -> Upstream {
+        let (term, host, me) = (Term(term), "10.0.0.1".to_string(), "n-2_1".parse().unwrap());
+        Upstream { term, host, port: 5432, me, link_role: None, transport, syncs_slots: true, delay_s: 60 }
+    }
+
     #[test]
     fn the_settings_on_disk_tell_their_term() {
         let at = tempfile::tempdir().unwrap();
         let dir = NodeDir::new(at.path()).unwrap();
         std::fs::create_dir(dir.pgdata()).unwrap();
-        let upstream = Upstream {
-            term: Term(12),
-            host: "10.0.0.1".to_string(),
-            port: 5432,
-            me: "n2_1".parse().unwrap(),
-            link_role: None,
-            transport: Transport::Plain,
-            syncs_slots: true,
-            delay_s: 60,
-        };
+        let upstream = upstream(12, Transport::Plain);
         let owner = RunAs::current();
         for row in &TABLE {
             assert_eq!(term_on_disk(&dir, row).unwrap(), None);
@@ -307,16 +287,7 @@ mod tests {
     #[test]
     fn c5_the_conninfo_names_the_terms_credential_and_no_password() {
         let dir = NodeDir::new("/n2").unwrap();
-        let upstream = Upstream {
-            term: Term(7),
-            host: "10.0.0.1".to_string(),
-            port: 5432,
-            me: "n-2_1".parse().unwrap(),
-            link_role: None,
-            transport: Transport::Tls { ca: "/it's/ca.pem".into() },
-            syncs_slots: true,
-            delay_s: 60,
-        };
+        let upstream = upstream(7, Transport::Tls { ca: "/it's/ca.pem".into() });
         let text = upstream.conninfo(&dir, &TABLE[7]);
         assert!(text.contains("passfile='/n2/secrets/repl-t7.pass'") && !text.contains("password"));
         assert!(text.contains(r"sslrootcert='/it\'s/ca.pem'") && text.contains("application_name='n-2_1'"));

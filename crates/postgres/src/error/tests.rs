@@ -59,5 +59,5 @@ fn a_control_file_that_can_not_be_read_is_no_bad_data() {
     std::fs::create_dir(dir.path().join("global")).unwrap();
     std::os::unix::fs::symlink("pg_control", dir.path().join("global/pg_control")).unwrap();
     assert!(!read().is_of_the_data(), "{}", read());
-    assert_eq!(read().code(), "TAN0401");
+    assert_eq!(&read().to_string()[..7], "TAN0401");
 }

@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use cluster::report::{ServerReport, ServerState};
+use os::sync::Mutex;
 
 use crate::blocking::off_loop;
 use crate::error::Error;
@@ -50,31 +51,24 @@ impl Failures {
         if said.contains("Address already in use") {
             return Error::PortTaken { port: self.pg.port(), said };
         }
-        Error::StartFailed(if said.is_empty() {
-            "it ended at once and said nothing".to_string()
-        } else {
-            said
-        })
+        let silent = "it ended at once and said nothing";
+        Error::StartFailed(if said.is_empty() { silent.to_string() } else { said })
     }
 
     /// Takes note of how an action ended. A full disk fails it before the server is started, whose log has no room
     /// for a word either: probes tell of that until the next action has ended.
     pub fn note_action(&self, failed: Option<&Error>) {
         let of_a_file = failed.filter(|why| matches!(why, Error::Os(os::Error::File { .. })));
-        self.failure().of_a_file = of_a_file.map(Error::to_string);
+        self.last.lock().of_a_file = of_a_file.map(Error::to_string);
     }
 
     /// Takes note of how a rewind or a clone ended. Probes tell of a failure until one succeeds.
     pub fn note_rebuild(&self, failed: Option<&Error>) {
-        *self.failure() = Failure { of_the_server: failed.map(Error::to_string), ..Failure::default() };
-    }
-
-    fn failure(&self) -> MutexGuard<'_, Failure> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.lock() = Failure { of_the_server: failed.map(Error::to_string), ..Failure::default() };
     }
 
     pub(crate) fn set_failure(&self, why: String) {
-        self.failure().of_the_server = Some(why);
+        self.last.lock().of_the_server = Some(why);
     }
 
     /// A server that has gone down by itself may have said why.
@@ -82,7 +76,7 @@ impl Failures {
         let log = self.pg.site.log.clone();
         let Ok(tail) = off_loop(move || Ok(tail(&log))).await else { return };
         let recovery = recovery_failure_in(&tail).map(Error::StartFailed);
-        let mut failure = self.failure();
+        let mut failure = self.last.lock();
         failure.recovery_failed = recovery.as_ref().is_some_and(Error::is_of_the_data);
         // The log is older than a failed rewind or clone, and older news.
         if failure.of_the_server.is_none() {
@@ -98,7 +92,7 @@ impl Failures {
             ServerState::Standby => server.streaming.is_some(),
             ServerState::Empty | ServerState::Down | ServerState::Starting | ServerState::Promoting => false,
         };
-        let mut failure = self.failure();
+        let mut failure = self.last.lock();
         server.recovery_failed = failure.recovery_failed && server.state == ServerState::Down;
         if works {
             *failure = Failure::default();

@@ -1,10 +1,10 @@
 //! The last known state of the server, for the times when it cannot be queried.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use cluster::Lsn;
 use cluster::report::{ServerReport, ServerState};
+use os::sync::Mutex;
 
 /// What is remembered between probes.
 #[derive(Default)]
@@ -21,21 +21,21 @@ struct Seen {
 impl LastSeen {
     /// Remembers a report for the time when the server cannot be queried.
     pub fn remember(&self, server: &ServerReport) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).report.clone_from(server);
+        self.0.lock().report.clone_from(server);
     }
 
     /// The replay position of the last standby that could be queried.
     pub fn last_replayed(&self) -> Option<Lsn> {
-        let last = &self.0.lock().unwrap_or_else(PoisonError::into_inner).report;
+        let last = &self.0.lock().report;
         (last.state == ServerState::Standby && last.replay > Lsn::ZERO).then_some(last.replay)
     }
 
     pub fn report(&self) -> ServerReport {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).report.clone()
+        self.0.lock().report.clone()
     }
 
     /// Records when a WAL file was last modified, and returns the previous value.
     pub fn replace_wal_modified(&self, newest: Option<SystemTime>) -> Option<SystemTime> {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner).wal_modified, newest)
+        std::mem::replace(&mut self.0.lock().wal_modified, newest)
     }
 }

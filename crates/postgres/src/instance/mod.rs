@@ -6,7 +6,6 @@ mod wal_scan;
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster::report::Progress;
@@ -15,6 +14,7 @@ use guard::activity::{Activity, Worker};
 use guard::client::Client;
 use guard::tree;
 use nix::sys::signal::Signal;
+use os::sync::Mutex;
 use os::{RunAs, durable};
 use tokio::time::timeout;
 use wal::control_file::ControlFile;
@@ -83,30 +83,35 @@ impl Instance {
 
     /// Who we are, once we know.
     pub fn set_member(&self, me: Option<MemberId>) {
-        *self.me.lock().unwrap_or_else(PoisonError::into_inner) = me;
+        *self.me.lock() = me;
     }
 
     /// What the cluster's settings say, for the next start or reload.
     pub fn set_config(&self, config: ServerConfig) {
-        *self.config.lock().unwrap_or_else(PoisonError::into_inner) = config;
+        *self.config.lock() = config;
     }
 
     /// The server's configuration, as it is to be.
     pub fn config(&self) -> ServerConfig {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.config.lock().clone()
     }
 
     pub(crate) fn me(&self) -> Result<MemberId> {
-        let me = self.me.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let me = self.me.lock().clone();
         me.ok_or_else(|| Error::CalledOff("this node has no seat in the cluster yet".to_string()))
     }
 
     pub(crate) fn port(&self) -> u16 {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner).port
+        self.config.lock().port
     }
 
     pub(crate) async fn sql(&self) -> Result<Sql> {
         Sql::connect(&self.site.dir, self.port()).await
+    }
+
+    /// Whether the guard has a postmaster.
+    pub(crate) async fn is_running(&self) -> Result<bool> {
+        Ok(self.site.guard.status().await?.postmaster.is_some())
     }
 
     /// Has the postmaster read its configuration files again.
@@ -137,11 +142,8 @@ impl Instance {
     }
 
     pub(crate) async fn replayed(&self) -> Result<Lsn> {
-        let lsn = self
-            .sql()
-            .await?
-            .value("tell how far it has replayed", "SELECT pg_last_wal_replay_lsn()")
-            .await?;
+        let sql = self.sql().await?;
+        let lsn = sql.value("tell how far it has replayed", "SELECT pg_last_wal_replay_lsn()").await?;
         lsn.parse().map_err(|_| Error::BadAnswer(format!("'{lsn}' is no position")))
     }
 

@@ -3,10 +3,11 @@
 //! A standby may hold gigabytes of unreplayed WAL, and a failover asks for its end many times. The
 //! log only grows until the directory is rewound or cloned, so each scan resumes where the last ended.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Lsn;
+use os::sync::Mutex;
 use wal::control_file::{ControlFile, DbState};
 use wal::{ScanStart, WalPosition};
 
@@ -46,7 +47,7 @@ impl WalScanner {
     /// # Errors
     /// What the scan says: the server then has no position.
     pub async fn wal_end(&self) -> Result<WalPosition> {
-        let running = self.pg.site.guard.status().await?.postmaster.is_some();
+        let running = self.pg.is_running().await?;
         let replayed = if running { self.replayed_at_least().await } else { None };
         self.wal_end_from(replayed).await
     }
@@ -64,7 +65,7 @@ impl WalScanner {
             Ok(WalPosition { lineage: found.lineage, last_start: found.record.start, end: found.end, replay })
         });
         let found = found.await;
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = found.as_ref().ok().cloned();
+        *self.last.lock() = found.as_ref().ok().cloned();
         found
     }
 
@@ -74,12 +75,12 @@ impl WalScanner {
     }
 
     pub(crate) fn last_scan(&self) -> Option<WalPosition> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.lock().clone()
     }
 
     /// To be called when the data directory has been rewound or replaced.
     pub(crate) fn forget_scans(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last.lock() = None;
     }
 
     /// How far the running server has replayed; where it does not tell at once, how far it had at
@@ -92,15 +93,15 @@ impl WalScanner {
     }
 
     pub(crate) fn forget_stopped_end(&self) {
-        *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.stopped_end.lock() = None;
     }
 
     pub(crate) fn cached_stopped_end(&self) -> Option<WalPosition> {
-        self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.stopped_end.lock().clone()
     }
 
     /// Valid until the server starts or its files change.
     pub(crate) fn cache_stopped_end(&self, end: WalPosition) {
-        *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+        *self.stopped_end.lock() = Some(end);
     }
 }

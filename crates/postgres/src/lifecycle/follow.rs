@@ -4,13 +4,14 @@ use std::fs::OpenOptions;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Term;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use os::durable;
+use os::sync::Mutex;
 use wal::ScanStart;
 
 use crate::blocking::off_loop;
@@ -37,13 +38,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(
-        pg: Arc<Instance>,
-        scanner: Arc<WalScanner>,
-        sync: Arc<SyncStandbys>,
-        sources: Arc<Sources>,
-        lifecycle: Arc<Lifecycle>,
-    ) -> Follower {
+    pub(crate) fn new(sources: Arc<Sources>, lifecycle: Arc<Lifecycle>) -> Follower {
+        let (pg, scanner, sync) = (lifecycle.pg.clone(), lifecycle.scanner.clone(), lifecycle.sync.clone());
         Follower { pg, scanner, sync, sources, lifecycle, feeding: Mutex::default() }
     }
 
@@ -64,7 +60,7 @@ impl Follower {
         self.lifecycle.set_upstream(None).await?;
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
         self.sync.write_names(&self.pg.site.dir, None)?;
-        if self.pg.site.guard.status().await?.postmaster.is_none() {
+        if !self.pg.is_running().await? {
             return Ok(());
         }
         // A server that ended meanwhile acknowledges nothing.
@@ -110,7 +106,7 @@ impl Follower {
         let syncs_slots = link_role.is_none() && self.copies_slots().await;
         let up = Upstream { term, host, port, me, link_role, transport, syncs_slots, delay_s };
         self.lifecycle.set_upstream(Some(&up)).await?;
-        if self.pg.site.guard.status().await?.postmaster.is_none() {
+        if !self.pg.is_running().await? {
             return self.lifecycle.start().await;
         }
         // Also when the file says so already: whoever wrote it may have died before it signalled.
@@ -184,7 +180,7 @@ impl Follower {
 
     /// C-5: once `cut` has returned, the log grows no more, also not by an action that is being broken off.
     pub(crate) fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
-        let _held = self.feeding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _held = self.feeding.lock();
         if self.follows_in(term) { change() } else { Err(Error::CalledOff("the term has ended".to_string())) }
     }
 

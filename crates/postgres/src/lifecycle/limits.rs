@@ -36,7 +36,7 @@ impl Lifecycle {
     pub async fn lower_limits(&self) -> Result<bool> {
         let pg = &self.pg;
         let pgdata = pg.site.dir.pgdata();
-        if !pg.has_data() || pg.site.guard.status().await?.postmaster.is_some() {
+        if !pg.has_data() || pg.is_running().await? {
             return Ok(false);
         }
         let control = ControlFile::read(&pgdata)?;

@@ -18,12 +18,10 @@ use wal::{WalPosition, between, history, partial, timelines};
 use crate::command::run;
 use crate::config::include;
 use crate::error::{Error, Result};
-use crate::instance::{Instance, POLL, PROGRESS_EXPIRES, WalScanner};
+use crate::instance::{Instance, POLL, PROGRESS_EXPIRES};
 use crate::layout::TRIGGER_FILE;
 use crate::lifecycle::Lifecycle;
 use crate::programs::promotion::{PromotionMethod, offered, usual};
-use crate::replication::sync_standbys::SyncStandbys;
-use crate::settings::Settings;
 use crate::sql::{Sql, read, text};
 
 /// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
@@ -43,21 +41,12 @@ pub struct PromoteOrder {
 /// Promotes the standby.
 pub struct Promoter {
     pg: Arc<Instance>,
-    scanner: Arc<WalScanner>,
-    settings: Arc<Settings>,
-    sync: Arc<SyncStandbys>,
     lifecycle: Arc<Lifecycle>,
 }
 
 impl Promoter {
-    pub(crate) fn new(
-        pg: Arc<Instance>,
-        scanner: Arc<WalScanner>,
-        settings: Arc<Settings>,
-        sync: Arc<SyncStandbys>,
-        lifecycle: Arc<Lifecycle>,
-    ) -> Promoter {
-        Promoter { pg, scanner, settings, sync, lifecycle }
+    pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Promoter {
+        Promoter { pg: lifecycle.pg.clone(), lifecycle }
     }
 
     /// Promotes: replay everything, put the rule in force, ask `validate` with
@@ -79,7 +68,7 @@ impl Promoter {
         let sql = self.offer_rule(sql, &order.rule).await?;
         if let Err(why) = validate(self.next_xid(sql.as_ref()).await).await {
             timelines::remove_dangling(&pg_wal)?;
-            self.sync.write_names(&self.pg.site.dir, None)?;
+            self.lifecycle.sync.write_names(&self.pg.site.dir, None)?;
             return Err(why);
         }
         self.request_promotion(way, sql.as_ref()).await?;
@@ -108,14 +97,14 @@ impl Promoter {
     /// that has fetched the history of a leader that it never got a record of may follow
     /// that already, and would be promoted from there. Such a one is restarted.
     async fn log_to_promote(&self) -> Result<WalPosition> {
-        let log = self.scanner.wal_end().await?;
+        let log = self.lifecycle.scanner.wal_end().await?;
         if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
             return Ok(log);
         }
         tracing::warn!(timeline = %log.lineage.timeline, "restarting a server that knows of abandoned timelines");
         self.lifecycle.kill_tree().await?;
         self.lifecycle.start_cut().await?;
-        self.scanner.wal_end().await
+        self.lifecycle.scanner.wal_end().await
     }
 
     /// Waits for as long as replay advances towards `needed`. Returns a connection if SQL confirmed
@@ -190,15 +179,15 @@ impl Promoter {
     /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
     async fn offer_rule(&self, sql: Option<Sql>, rule: &SyncRule) -> Result<Option<Sql>> {
         if sql.is_some() {
-            match self.sync.put_in_force(rule).await {
+            match self.lifecycle.sync.put_in_force(rule).await {
                 Err(Error::Sql { .. } | Error::Hung { .. }) => {}
                 confirmed => return confirmed.map(|()| sql),
             }
         }
         include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)?;
-        self.sync.write_names(&self.pg.site.dir, Some(rule))?;
+        self.lifecycle.sync.write_names(&self.pg.site.dir, Some(rule))?;
         self.pg.reload().await?;
-        self.sync.note_in_force(rule);
+        self.lifecycle.sync.note_in_force(rule);
         Ok(sql)
     }
 
@@ -260,7 +249,7 @@ impl Promoter {
         let way = offered(self.pg.config().promotion, programs).unwrap_or_else(|| usual(programs));
         if way == PromotionMethod::TriggerFile {
             // It may have been chosen a moment ago, and the server not know the file's name yet.
-            self.settings.keep_configured(false).await?;
+            self.lifecycle.settings.keep_configured(false).await?;
         }
         Ok(way)
     }
@@ -280,10 +269,8 @@ impl Promoter {
                 let pgdata = format!("--pgdata={}", dir.pgdata().display());
                 let args = ["promote".to_string(), "--no-wait".to_string(), pgdata];
                 let asking = run("pg_ctl", self.pg.program("pg_ctl", &args));
-                timeout(PROMOTE_STALL_LIMIT, asking)
-                    .await
-                    .map_err(|_| Error::PromotionLate(PROMOTE_STALL_LIMIT))?
-                    .map(drop)
+                let asked = timeout(PROMOTE_STALL_LIMIT, asking).await;
+                asked.map_err(|_| Error::PromotionLate(PROMOTE_STALL_LIMIT))?.map(drop)
             }
             PromotionMethod::TriggerFile => {
                 durable::replace(&dir.conf(TRIGGER_FILE), b"", owner)?;

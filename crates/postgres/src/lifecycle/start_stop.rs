@@ -10,7 +10,6 @@ use guard::activity::{Activity, Worker};
 use guard::protocol::Start;
 use guard::tree;
 use os::{RunAs, durable};
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
 use wal::fetch::StagedWal;
@@ -44,12 +43,12 @@ const SIGINT: i32 = 2;
 
 /// Starts and stops the server, and guards its files while it is down.
 pub struct Lifecycle {
-    pub(super) pg: Arc<Instance>,
+    pub(crate) pg: Arc<Instance>,
     failures: Arc<Failures>,
     last_seen: Arc<LastSeen>,
-    pub(super) scanner: Arc<WalScanner>,
+    pub(crate) scanner: Arc<WalScanner>,
     pub(super) settings: Arc<Settings>,
-    sync: Arc<SyncStandbys>,
+    pub(super) sync: Arc<SyncStandbys>,
     slot_copies: Arc<SlotCopies>,
     /// Held while the files of a stopped server are changed, also by an action that was cancelled. Until it
     /// is released, nothing starts the server or replaces the directory.
@@ -71,11 +70,7 @@ impl Lifecycle {
 
     /// Writes everything that a start relies on: a standby, cut off, whose
     /// commits nobody can acknowledge (C-9, I10).
-    pub(crate) fn prepare_directory(&self) -> Result<()> {
-        self.prepare_in(&self.pg.site.dir)
-    }
-
-    pub(crate) fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
+    pub(crate) fn prepare_directory(&self, dir: &NodeDir) -> Result<()> {
         let owner = self.pg.site.run_as;
         upstream::make_standby(dir, self.pg.differences(), owner)?;
         remove_empty_lost_and_found(&dir.pgdata());
@@ -110,10 +105,10 @@ impl Lifecycle {
     async fn start_and_wait(&self) -> Result<()> {
         self.wait_for_data_dir().await;
         let _held = self.settings.lock_files().await;
-        if self.pg.site.guard.status().await?.postmaster.is_none() {
+        if !self.pg.is_running().await? {
             self.pg.check_version()?;
             self.slot_copies.remove_slots_unless_logical()?;
-            self.prepare_directory()?;
+            self.prepare_directory(&self.pg.site.dir)?;
             let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
             let restored = off_loop(move || {
                 wal::partial::restore_or_tell(&pgdata, owner);
@@ -152,7 +147,7 @@ impl Lifecycle {
                 Ok(_) | Err(Error::Sql { .. }) if self.pg.pid_file_says_ready() => return Ok(()),
                 Ok(_) | Err(_) => {}
             }
-            if self.pg.site.guard.status().await?.postmaster.is_none() {
+            if !self.pg.is_running().await? {
                 return Err(self.failures.start_failure());
             }
             let idle = startup.idle_time(&pgdata);
@@ -210,13 +205,11 @@ impl Lifecycle {
     /// # Errors
     /// `Guard`, `Os`.
     pub async fn stop(&self) -> Result<()> {
-        if self.pg.site.guard.status().await?.postmaster.is_some() {
+        if self.pg.is_running().await? {
             // One that ended meanwhile needs no signal.
             let _ = self.pg.site.guard.signal(SIGINT).await;
             let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
-            while checkpointer.idle_time(&pgdata) < STOP_STALL_LIMIT
-                && self.pg.site.guard.status().await?.postmaster.is_some()
-            {
+            while checkpointer.idle_time(&pgdata) < STOP_STALL_LIMIT && self.pg.is_running().await? {
                 tokio::time::sleep(POLL).await;
             }
         }
@@ -295,9 +288,7 @@ impl Lifecycle {
         self.stop().await?;
         let pgdata = self.pg.site.dir.pgdata();
         let keep = self.pg.site.dir.dir().join("lost").join("unfinished");
-        let held = self.lock_data_dir().await;
-        let cut = off_loop(move || {
-            let _held = held;
+        let cut = self.change_data_dir(move || {
             if tree::is_alive(&pgdata) {
                 return Err(Error::Orphans { count: tree::pids(&pgdata).len(), pgdata });
             }
@@ -318,12 +309,7 @@ impl Lifecycle {
     /// # Errors
     /// As `StagedWal::finish`.
     pub async fn put_in_place(&self, stage: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
-        let held = self.lock_data_dir().await;
-        let put = off_loop(move || {
-            let _held = held;
-            Ok(stage.finish(&lineage, to)?)
-        });
-        let put = put.await;
+        let put = self.change_data_dir(move || Ok(stage.finish(&lineage, to)?)).await;
         // Also after a failure: part of it may be there.
         self.scanner.forget_stopped_end();
         put
@@ -355,9 +341,18 @@ impl Lifecycle {
         self.pg.site.guard.status().await?.postmaster.map(drop).ok_or_else(|| self.failures.start_failure())
     }
 
-    /// Keeps the server from starting and its directory from being replaced.
-    pub(crate) async fn lock_data_dir(&self) -> OwnedMutexGuard<()> {
-        self.data_dir.clone().lock_owned().await
+    /// Runs `change` to its end even if the action is cancelled. Until then the server is not started and its
+    /// directory is not replaced.
+    pub(crate) async fn change_data_dir<T: Send + 'static>(
+        &self,
+        change: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let held = self.data_dir.clone().lock_owned().await;
+        off_loop(move || {
+            let _held = held;
+            change()
+        })
+        .await
     }
 
     /// Waits until a change to the files that is under way has ended.

@@ -2,13 +2,14 @@
 
 mod without_sql;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
+use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 use wal::WalPosition;
 use wal::control_file::ControlFile;
@@ -237,7 +238,7 @@ impl Prober {
         }
         (probe.server.pending_restart, probe.server.limit_falls) =
             self.parts.pending.pending_restart(sql).await?;
-        probe.server.unsynced_slots.clone_from(&self.parts.failover_slots.unsynced());
+        probe.server.unsynced_slots = self.parts.failover_slots.unsynced();
         probe.server.pending_restart.extend(self.parts.slot_copies.uncopied_slots());
         let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
         if by_recovery_conf
@@ -297,10 +298,7 @@ impl Prober {
         let mut standbys: Vec<StandbyProgress> =
             rows.iter().filter(|r| !is_impostor(r)).filter_map(progress).collect();
         if !self.pg.differences().reply_time {
-            self.replies
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .estimate(&mut standbys, Instant::now());
+            self.replies.lock().estimate(&mut standbys, Instant::now());
         }
         let leading = Leading { end, standbys, waiters, ..Leading::default() };
         Ok(Probe { server, leading: Some(leading), ..Probe::default() })

@@ -1,10 +1,11 @@
 //! Reports the progress of WAL replay and of a shutdown.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster::Lsn;
 use cluster::report::{Progress, ServerReport, ServerState};
 use guard::activity::{Activity, Worker};
+use os::sync::Mutex;
 use wal::control_file::{ControlFile, DbState};
 
 use crate::command::watched::progress;
@@ -41,7 +42,7 @@ impl RecoveryProgress {
     /// Fills in `work` for a server that is advancing through its own WAL or shutting down, and
     /// estimates `replay` where SQL could not tell it.
     pub fn note_work(&self, server: &mut ServerReport) {
-        let mut recovery = self.recovery.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recovery = self.recovery.lock();
         let starting = server.state == ServerState::Starting;
         if !starting && (server.state != ServerState::Standby || server.streaming.is_some()) {
             *recovery = None;

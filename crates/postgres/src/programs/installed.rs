@@ -2,7 +2,8 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+
+use os::sync::Mutex;
 
 use crate::blocking::off_loop;
 use crate::programs::Programs;
@@ -21,14 +22,14 @@ impl Installed {
     pub async fn version(&self, programs: &Programs) -> u32 {
         let postgres = programs.path("postgres");
         let Some(stamp) = stamp(&postgres) else { return 0 };
-        let known = *self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.known.lock();
         if let Some((_, version)) = known.filter(|(of, _)| *of == stamp) {
             return version;
         }
         let folder = postgres.parent().unwrap_or(Path::new("/")).to_path_buf();
         let asked = off_loop(move || Programs::find(&folder)).await;
         let version = asked.map_or(0, |found| found.version.0);
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some((stamp, version));
+        *self.known.lock() = Some((stamp, version));
         version
     }
 }

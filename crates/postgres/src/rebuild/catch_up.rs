@@ -151,11 +151,8 @@ impl Rebuilder {
     /// Or this server would archive it again, should it ever lead.
     fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
         durable::sync_dir(&pgdata.join("pg_wal"))?;
-        Ok(durable::replace(
-            &pgdata.join(format!("pg_wal/archive_status/{name}.done")),
-            b"",
-            self.pg.site.run_as,
-        )?)
+        let done = pgdata.join(format!("pg_wal/archive_status/{name}.done"));
+        Ok(durable::replace(&done, b"", self.pg.site.run_as)?)
     }
 
     async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {

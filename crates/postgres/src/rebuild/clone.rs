@@ -65,13 +65,13 @@ impl Rebuilder {
         let methods =
             if order.is_needed && self.pg.has_data() { &from_leader[..] } else { &order.replica.methods };
         for method in methods {
-            tell(progress("clone", Some(0), &format!("{} begins", method.name())));
+            tell(progress("clone", Some(0), &format!("{} begins", method.as_ref())));
             made = self.copy_by(method, order, plan, tell).await;
             let Err(why) = &made else {
-                tracing::info!("the copy was made by the method {}", method.name());
+                tracing::info!("the copy was made by the method {}", method.as_ref());
                 break;
             };
-            tracing::warn!(%why, "the method {} made no copy", method.name());
+            tracing::warn!(%why, "the method {} made no copy", method.as_ref());
             self.clear_copy(plan)?;
         }
         made

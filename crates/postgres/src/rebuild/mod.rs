@@ -24,7 +24,7 @@ use crate::command::{command, run, watched};
 use crate::config::upstream;
 use crate::error::{Error, Result};
 use crate::instance::{Instance, WalScanner};
-use crate::layout::remove_tree;
+use crate::layout::{is_vacant, remove_tree};
 use crate::lifecycle::{Follower, Lifecycle};
 use crate::replication::source::Sources;
 use crate::secrets::SUPERUSER_FILE;
@@ -47,12 +47,11 @@ pub struct Rebuilder {
 
 impl Rebuilder {
     pub(crate) fn new(
-        pg: Arc<Instance>,
-        scanner: Arc<WalScanner>,
         sources: Arc<Sources>,
         lifecycle: Arc<Lifecycle>,
         follower: Arc<Follower>,
     ) -> Rebuilder {
+        let (pg, scanner) = (lifecycle.pg.clone(), lifecycle.scanner.clone());
         Rebuilder { pg, scanner, sources, lifecycle, follower }
     }
 
@@ -115,7 +114,7 @@ impl Rebuilder {
             }
         }
         upstream::write(&self.pg.site.dir, None, self.pg.differences(), self.pg.site.run_as)?;
-        self.lifecycle.prepare_directory()?;
+        self.lifecycle.prepare_directory(&self.pg.site.dir)?;
         Ok(ControlFile::read(pgdata)?.sysid)
     }
 
@@ -151,23 +150,20 @@ impl Rebuilder {
     pub async fn initdb(&self) -> Result<()> {
         let (making, pgdata) = (self.pg.site.dir.being_made(), self.pg.site.dir.pgdata());
         let volumes = self.settled_volumes().await?;
-        if !self.pg.site.dir.is_vacant() {
+        if !is_vacant(&pgdata) {
             return Err(Error::DirectoryExists(pgdata));
         }
         volumes.clear_staging()?;
         let path = |p: &std::path::Path| p.display().to_string();
         let pwfile = self.pg.site.dir.secrets().join(SUPERUSER_FILE);
-        let mut args: Vec<String> =
-            ["--auth=scram-sha-256", "--data-checksums", "--encoding=UTF8", "--locale=C.UTF-8"]
-                .iter()
-                .map(ToString::to_string)
-                .collect();
+        let fixed = ["--auth=scram-sha-256", "--data-checksums", "--encoding=UTF8", "--locale=C.UTF-8"];
+        let mut args = fixed.map(String::from).to_vec();
         args.extend(["--username=postgres".into(), "--wal-segsize=4".into()]);
         args.extend(self.pg.differences().initdb_quiet.then(|| "--no-instructions".into()));
         args.extend([format!("--pwfile={}", path(&pwfile)), format!("--pgdata={}", path(&making.pgdata()))]);
         args.extend(volumes.waldir_option());
         run("initdb", self.pg.program("initdb", &args)).await?;
-        self.lifecycle.prepare_in(&making)?;
+        self.lifecycle.prepare_directory(&making)?;
         volumes.install()
     }
 }

@@ -128,11 +128,7 @@ impl Rebuilder {
         volumes: &Volumes,
         change: impl FnOnce(&Volumes) -> Result<()> + Send + 'static,
     ) -> Result<()> {
-        let (held, volumes) = (self.lifecycle.lock_data_dir().await, volumes.clone());
-        off_loop(move || {
-            let _held = held;
-            change(&volumes)
-        })
-        .await
+        let volumes = volumes.clone();
+        self.lifecycle.change_data_dir(move || change(&volumes)).await
     }
 }

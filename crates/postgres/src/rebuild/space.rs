@@ -123,9 +123,10 @@ mod tests {
         fs::write(staging.join("leftover"), [0; 10]).unwrap();
         fs::write(old.join("table"), [0; 50]).unwrap();
         let part = Part { staging, bytes: 100, old: Some(old) };
-        let fit = |free, may_discard| fit_on(dir.path(), free, &[&part], may_discard).map_err(|e| e.code());
-        assert_eq!((fit(90, false), fit(89, false)), (Ok(Fit::Beside), Err("TAN0461")));
+        let code = |e: Error| e.to_string()[..7].to_string();
+        let fit = |free, may_discard| fit_on(dir.path(), free, &[&part], may_discard).map_err(code);
+        assert_eq!((fit(90, false), fit(89, false)), (Ok(Fit::Beside), Err("TAN0461".into())));
         assert_eq!((fit(90, true), fit(40, true)), (Ok(Fit::Beside), Ok(Fit::Instead)));
-        assert_eq!(fit(39, true), Err("TAN0461"));
+        assert_eq!(fit(39, true), Err("TAN0461".into()));
     }
 }

@@ -18,7 +18,7 @@ use os::{RunAs, durable};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use crate::error::{Error, Result};
-use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_volume, remove_tree, tablespace_links};
+use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_vacant, is_volume, remove_tree, tablespace_links};
 use crate::rebuild::tablespaces;
 
 /// Marks a staged copy that is complete and durable.
@@ -52,7 +52,7 @@ impl Volumes {
                 owner.own(&pgdata)?;
             }
             require_writable(&pgdata, owner)?;
-            if !dir.is_vacant() && !DATA_DIRECTORY_SIGNS.iter().any(|name| pgdata.join(name).exists()) {
+            if !is_vacant(&pgdata) && !DATA_DIRECTORY_SIGNS.iter().any(|name| pgdata.join(name).exists()) {
                 return Err(bad(&pgdata, "it contains files that are not a PostgreSQL data directory"));
             }
         }

@@ -5,14 +5,13 @@
 //! slotsync.c), and they would come back as they were when it leads again. And nobody says that a
 //! copy is missing, as it is until the subscriber has come past what the standby keeps.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use tokio_postgres::SimpleQueryRow;
+use os::sync::Mutex;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::quote::literal;
-use crate::sql::text;
 
 const ORIGINALS: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \
     AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL";
@@ -21,10 +20,6 @@ const COPIES: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AN
 /// No slot that is made on a standby has `failover`.
 const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
     WHERE failover AND NOT synced AND NOT active AND pg_is_in_recovery()";
-
-fn names(rows: &[SimpleQueryRow]) -> Vec<String> {
-    rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect()
-}
 
 /// Assists PostgreSQL's own slot synchronization.
 pub struct FailoverSlots {
@@ -47,7 +42,7 @@ impl FailoverSlots {
         if sql.value("tell its role", "SELECT pg_is_in_recovery()").await? == "t" {
             return Err(Error::NotReady("it does not lead".to_string()));
         }
-        Ok(names(&sql.rows("list its logical slots", ORIGINALS).await?))
+        sql.column("list its logical slots", ORIGINALS).await
     }
 
     /// Only on a standby that streams from another's open term: drops those slots of when it led that
@@ -58,7 +53,7 @@ impl FailoverSlots {
     /// `Sql` and its kin.
     pub async fn keep_failover_slots(&self, originals: &[String]) -> Result<()> {
         let sql = self.pg.sql().await?;
-        let leftovers = names(&sql.rows("list its logical slots", LEFTOVERS).await?);
+        let leftovers = sql.column("list its logical slots", LEFTOVERS).await?;
         for slot in leftovers.iter().filter(|name| originals.contains(name)) {
             tracing::info!(
                 slot,
@@ -68,18 +63,18 @@ impl FailoverSlots {
                 format!("SELECT pg_drop_replication_slot({}) WHERE pg_is_in_recovery()", literal(slot));
             sql.rows("drop a slot", &drop_it).await?;
         }
-        let copies = names(&sql.rows("list its logical slots", COPIES).await?);
-        *self.unsynced() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
+        let copies = sql.column("list its logical slots", COPIES).await?;
+        *self.unsynced.lock() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
         Ok(())
     }
 
     /// No copy is missing where the server leads, or keeps none. A restart alone brings none, so what
     /// is known outlasts it.
     pub fn forget_unsynced_slots(&self) {
-        self.unsynced().clear();
+        self.unsynced.lock().clear();
     }
 
-    pub(crate) fn unsynced(&self) -> MutexGuard<'_, Vec<String>> {
-        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn unsynced(&self) -> Vec<String> {
+        self.unsynced.lock().clone()
     }
 }

@@ -11,9 +11,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, PoisonError};
 
 use guard::sys;
+use os::sync::Mutex;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
@@ -41,12 +41,12 @@ pub struct Pacer {
 impl Pacer {
     /// The rate of copies that begin from now on, in MB/s; 0: no limit.
     pub fn set_copy_rate(&self, rate_mb: u32) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).rate_mb = rate_mb;
+        self.state.lock().rate_mb = rate_mb;
     }
 
     /// Paces those of the walsenders that send a copy now which are new. Does not wait for it.
     pub(crate) fn pace(&self, senders: BTreeSet<i32>) {
-        let mut known = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.state.lock();
         let rate = known.rate_mb.saturating_mul(BYTES_PER_MB);
         for &pid in senders.difference(&known.paced).filter(|_| rate > 0) {
             tokio::task::spawn_blocking(move || {

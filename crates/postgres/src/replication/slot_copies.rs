@@ -9,12 +9,13 @@
 //! Never moves a copy past what its subscriber has confirmed, and never touches a slot that no leader had.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster::Lsn;
 use cluster::report::UNCOPIED_SLOT;
 use os::durable;
+use os::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::SimpleQueryRow;
 
@@ -126,7 +127,7 @@ impl SlotCopies {
 
     /// No more than there is `room` for: with more slots on disk a server does not start.
     fn note_uncopied(&self, originals: &[LogicalSlot], replay: Lsn, room: usize) {
-        let mut uncopied = self.uncopied();
+        let mut uncopied = self.uncopied.lock();
         let lacking =
             originals.iter().filter(|s| s.has_valid_name() && !self.pg.site.dir.slot(&s.name).exists());
         // A busy subscriber is often a little ahead of our replay: then what was told before will do.
@@ -176,7 +177,7 @@ impl SlotCopies {
 
     /// Forgets what waits for a restart: it was the word of a leader that we don't follow now.
     pub fn forget_uncopied_slots(&self) {
-        self.uncopied().clear();
+        self.uncopied.lock().clear();
     }
 
     /// The names of the logical slots that are to outlive a change of leaders: of a leader the
@@ -186,23 +187,18 @@ impl SlotCopies {
     /// `Sql` and its kin.
     pub async fn slot_names(&self) -> Result<Vec<String>> {
         let question = if self.pg.differences().failover_slots { FAILOVER_NAMES } else { NAMES };
-        let rows = self.pg.sql().await?.rows("list its logical slots", question).await?;
-        Ok(rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect())
+        self.pg.sql().await?.column("list its logical slots", question).await
     }
 
     /// What waits for a restart, in words.
     pub(crate) fn uncopied_slots(&self) -> Vec<String> {
-        self.uncopied().keys().map(|name| format!("{UNCOPIED_SLOT} {name}")).collect()
-    }
-
-    fn uncopied(&self) -> MutexGuard<'_, Uncopied> {
-        self.uncopied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.uncopied.lock().keys().map(|name| format!("{UNCOPIED_SLOT} {name}")).collect()
     }
 
     /// Puts copies of `slots` in place, between the stop of a standby and its start.
     pub(crate) async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
         let _no_start = self.settings.lock_files().await;
-        if self.pg.site.guard.status().await?.postmaster.is_some() {
+        if self.pg.is_running().await? {
             return Ok(());
         }
         self.forget_uncopied_slots();
@@ -232,7 +228,7 @@ impl SlotCopies {
 
     /// The slots that a restart can put in place.
     pub(crate) fn ready_to_place(&self) -> Vec<LogicalSlot> {
-        self.uncopied().values().flatten().cloned().collect()
+        self.uncopied.lock().values().flatten().cloned().collect()
     }
 }
 
@@ -244,9 +240,8 @@ fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
 
 async fn oldest_wal(sql: &Sql) -> Result<Lsn> {
     let rows = sql.rows("tell its oldest WAL", OLDEST).await?;
-    rows.first()
-        .and_then(|row| read(row, "oldest"))
-        .ok_or_else(|| Error::BadAnswer("no oldest WAL".to_string()))
+    let oldest = rows.first().and_then(|row| read(row, "oldest"));
+    oldest.ok_or_else(|| Error::BadAnswer("no oldest WAL".to_string()))
 }
 
 fn is_lost(row: &SimpleQueryRow) -> bool {

@@ -54,10 +54,9 @@ pub async fn have_slots_of(pg: &Instance, rule: &SyncRule) -> Result<()> {
         return Ok(());
     }
     let sql = pg.sql().await?;
-    let there = sql.rows("list its slots", "SELECT slot_name FROM pg_replication_slots").await?;
-    let there: Vec<&str> = there.iter().filter_map(|row| row.get(0)).collect();
+    let there = sql.column("list its slots", "SELECT slot_name FROM pg_replication_slots").await?;
     for name in rule.standbys().iter().map(MemberId::slot_name) {
-        if !there.contains(&name.as_str()) {
+        if !there.contains(&name) {
             make(&sql, &name).await?;
         }
     }

@@ -6,12 +6,13 @@
 //! Never makes a slot there: the source's disk must not depend on a line between two sites.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::standby_cluster::{Source, SourceServer};
 use cluster::{Lsn, Timeline};
 use os::durable;
+use os::sync::Mutex;
 use serde::de::DeserializeOwned;
 use wal::page::Form;
 
@@ -80,12 +81,12 @@ impl Sources {
 
     /// From now on an action that is given one of that source's addresses logs in so.
     pub fn set_access(&self, access: Option<Access>) {
-        *self.access.lock().unwrap_or_else(PoisonError::into_inner) = access;
+        *self.access.lock() = access;
     }
 
     /// `None` for a server of our own cluster.
     pub(crate) fn access_to(&self, address: &str) -> Option<Access> {
-        let access = self.access.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let access = self.access.lock().clone();
         access.filter(|a| a.source.proxies.iter().chain(&a.source.servers).any(|known| known == address))
     }
 

@@ -5,10 +5,11 @@
 //! The rule itself is chosen elsewhere.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::{Lsn, MemberId, SyncRule};
+use os::sync::Mutex;
 
 use crate::config::{write_nobody, write_rule};
 use crate::error::{Error, Result};
@@ -103,14 +104,10 @@ impl SyncStandbys {
         Ok(lsn)
     }
 
-    fn in_force(&self) -> MutexGuard<'_, Option<InForce>> {
-        self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Writes that file; `None`: nobody acknowledges. What was in force is forgotten first, so that no probe
     /// writes an older rule over this one.
     pub(crate) fn write_names(&self, dir: &NodeDir, rule: Option<&SyncRule>) -> Result<bool> {
-        *self.in_force() = None;
+        *self.in_force.lock() = None;
         match rule {
             Some(rule) => write_rule(dir, rule, self.pg.differences(), self.pg.site.run_as),
             None => write_nobody(dir, self.pg.site.run_as),
@@ -118,7 +115,7 @@ impl SyncStandbys {
     }
 
     pub(crate) fn note_in_force(&self, rule: &SyncRule) {
-        *self.in_force() = Some(InForce { rule: rule.clone(), overridden: false });
+        *self.in_force.lock() = Some(InForce { rule: rule.clone(), overridden: false });
     }
 
     /// Puts our files right if `found`, the server's `synchronous_standby_names`, is not ours, and says so
@@ -126,7 +123,7 @@ impl SyncStandbys {
     pub(crate) async fn keep_in_force(&self, before: Option<InForce>, found: &str) -> Option<Error> {
         let before = before?;
         let overridden = found != before.rule.to_setting();
-        self.in_force().as_mut().filter(|now| **now == before)?.overridden = overridden;
+        self.in_force.lock().as_mut().filter(|now| **now == before)?.overridden = overridden;
         if !overridden {
             return None;
         }
@@ -142,7 +139,7 @@ impl SyncStandbys {
 
     /// Reloads also where no file differs: the edit may have been undone without a reload.
     async fn rewrite_files(&self) -> Result<()> {
-        if let Some(now) = &*self.in_force() {
+        if let Some(now) = &*self.in_force.lock() {
             write_rule(&self.pg.site.dir, &now.rule, self.pg.differences(), self.pg.site.run_as)?;
         }
         self.settings.keep_configured(true).await
@@ -177,7 +174,7 @@ impl SyncStandbys {
     }
 
     pub(crate) fn rule_in_force(&self) -> Option<InForce> {
-        self.in_force().clone()
+        self.in_force.lock().clone()
     }
 }
 

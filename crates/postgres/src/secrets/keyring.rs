@@ -7,7 +7,9 @@
 //! Both sets are known to every member before the first one uses the new one, so whoever leads
 //! next, everybody has what it asks for.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use os::sync::Mutex;
 
 use crate::secrets::Secrets;
 
@@ -33,33 +35,31 @@ impl Keyring {
     /// What our roles are to have where our server leads.
     #[must_use]
     pub fn used(&self) -> Secrets {
-        self.with(|ring| ring.used.clone())
+        self.0.lock().used.clone()
     }
 
     /// The same, and those before or after them.
     #[must_use]
     pub fn both(&self) -> (Secrets, Option<Secrets>) {
-        self.with(|ring| (ring.used.clone(), ring.other.clone()))
+        let ring = self.0.lock();
+        (ring.used.clone(), ring.other.clone())
     }
 
     /// What a leader is shown.
     #[must_use]
     pub fn shown(&self) -> Secrets {
-        self.with(|ring| ring.other.as_ref().filter(|_| ring.shows_other).unwrap_or(&ring.used).clone())
+        let ring = self.0.lock();
+        ring.other.as_ref().filter(|_| ring.shows_other).unwrap_or(&ring.used).clone()
     }
 
     /// Uses `used` from now on, also towards a leader.
     pub fn replace(&self, used: Secrets, other: Option<Secrets>) {
-        self.with(|ring| *ring = Ring { used, other, shows_other: false });
+        *self.0.lock() = Ring { used, other, shows_other: false };
     }
 
     /// Whether the leader has those that are not in use here.
     pub fn show_other(&self, other: bool) {
-        self.with(|ring| ring.shows_other = other);
-    }
-
-    fn with<T>(&self, f: impl FnOnce(&mut Ring) -> T) -> T {
-        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.lock().shows_other = other;
     }
 }
 

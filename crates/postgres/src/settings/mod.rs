@@ -56,7 +56,7 @@ impl Settings {
     pub async fn keep_configured(&self, again: bool) -> Result<()> {
         let starts = || Error::NotReady("it is starting".to_string());
         let held = self.files.try_lock().map_err(|_| starts())?;
-        if !self.pg.has_data() || self.pg.site.guard.status().await?.postmaster.is_none() {
+        if !self.pg.has_data() || !self.pg.is_running().await? {
             return Ok(());
         }
         let (config, dir) = (self.pg.config(), self.pg.site.dir.clone());
@@ -86,7 +86,7 @@ impl Settings {
     async fn reload_if_owed(&self) -> Result<bool> {
         let owed = self.reload_owed.load(Ordering::Acquire);
         // A server that is down reads the files when it starts.
-        if owed && self.pg.site.guard.status().await?.postmaster.is_some() {
+        if owed && self.pg.is_running().await? {
             // One that has just begun has no handler yet, and would die of the signal.
             if !self.pg.pid_file_says_ready() {
                 return Err(Error::NotReady("it is starting".to_string()));
@@ -106,7 +106,7 @@ impl Settings {
         if self.pg.config().notice.is_some() {
             return Ok(false);
         }
-        if self.pg.site.guard.status().await?.postmaster.is_none() {
+        if !self.pg.is_running().await? {
             return Ok(true);
         }
         let shown = format!("SELECT 1 WHERE current_setting('{NOTICE}', true) <> ''");
@@ -134,7 +134,7 @@ impl Settings {
         tokio::time::sleep(WRITTEN_AFTER).await;
         let busy = || Error::NotReady("its settings are being written".to_string());
         let _held = self.files.try_lock().map_err(|_| busy())?;
-        if self.pg.site.guard.status().await?.postmaster.is_none() {
+        if !self.pg.is_running().await? {
             return Ok(());
         }
         if include::overruling(&self.pg.site.dir)? != Some(text) {

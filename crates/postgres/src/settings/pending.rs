@@ -5,10 +5,11 @@
 //! else may have had the server reload.
 
 use std::cmp::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::policy::{leader_goes_first, way_of_limit};
+use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 
 use crate::error::Result;
@@ -44,18 +45,18 @@ impl PendingRestart {
 
     /// A reload has begun: what waits may be different from now on.
     pub fn look_for_pending(&self) {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).reloaded = Some(Instant::now());
+        self.known.lock().reloaded = Some(Instant::now());
     }
 
     /// The same, as last seen.
     pub fn known_pending(&self) -> Vec<String> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).names.clone()
+        self.known.lock().names.clone()
     }
 
     /// Names of settings that wait for a restart, and `ServerReport::limit_falls`.
     pub async fn pending_restart(&self, sql: &Sql) -> Result<(Vec<String>, bool)> {
         {
-            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = self.known.lock();
             let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
             if settled && known.seen.is_some_and(|at| at.elapsed() < AGE_MAX) {
                 return Ok((known.names.clone(), known.limit_falls));
@@ -65,7 +66,7 @@ impl PendingRestart {
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
         let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.way_of_limit(row)));
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         (known.names, known.limit_falls, known.seen) = (names.clone(), limit_falls, Some(Instant::now()));
         Ok((names, limit_falls))
     }

@@ -11,9 +11,10 @@
 //! every password. Open connections keep working, so the damage would show only at the next
 //! reconnection or failover. The primary therefore checks them every few seconds.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cluster::MemberId;
+use os::sync::Mutex;
 
 use crate::blocking::off_loop;
 use crate::error::{Error, Result};
@@ -21,7 +22,7 @@ use crate::instance::Instance;
 use crate::quote::literal;
 use crate::roles::{self, MONITOR, REPLICATION, REWIND, SUPERUSER};
 use crate::secrets::Password;
-use crate::sql::{DATABASE, Sql, text};
+use crate::sql::{DATABASE, Sql};
 
 /// Whose the superuser's password is, and who may be using it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -114,8 +115,7 @@ impl Roles {
         let clients = format!(
             "SELECT DISTINCT host(client_addr) FROM pg_stat_activity WHERE usename = '{SUPERUSER}' AND client_addr IS NOT NULL"
         );
-        let rows = sql.rows("list the superuser's clients", &clients).await?;
-        Ok(Superuser { ours, clients: rows.iter().filter_map(|r| r.get(0)).map(str::to_string).collect() })
+        Ok(Superuser { ours, clients: sql.column("list the superuser's clients", &clients).await? })
     }
 
     /// Ends what is logged in as one of our roles and holds no slot of `members`, and on request what
@@ -144,14 +144,12 @@ impl Roles {
             Some(sql) => sql,
             None => self.connect_or_restore_database().await?,
         };
-        for statement in
-            sql.rows("describe its database", REOPEN_DATABASE).await?.iter().filter_map(|row| row.get(0))
-        {
+        for statement in sql.column("describe its database", REOPEN_DATABASE).await? {
             tracing::warn!(statement, "the database that Tanist connects to refuses connections; opening it");
-            sql.rows("open the database postgres", statement).await?;
+            sql.rows("open the database postgres", &statement).await?;
         }
         let found = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
-        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let written = self.written.lock().clone();
         if written.as_ref() != Some(&found) {
             if written.is_some() {
                 tracing::warn!("Tanist's roles or their privileges were changed; restoring them");
@@ -167,7 +165,7 @@ impl Roles {
     /// Records the roles as they were just written.
     async fn note_roles(&self, sql: &Sql) -> Result<()> {
         let written = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
-        *self.written.lock().unwrap_or_else(PoisonError::into_inner) = Some(written);
+        *self.written.lock() = Some(written);
         Ok(())
     }
 
@@ -219,6 +217,5 @@ async fn made(password: Password, verifier: String) -> Result<bool> {
 /// What the server has of a role's password; empty: nothing.
 async fn verifier(sql: &Sql, role: &str) -> Result<String> {
     let query = format!("SELECT rolpassword FROM pg_authid WHERE rolname = '{role}'");
-    let rows = sql.rows("read a verifier", &query).await?;
-    Ok(rows.first().and_then(|row| text(row, "rolpassword")).unwrap_or_default().to_string())
+    Ok(sql.column("read a verifier", &query).await?.pop().unwrap_or_default())
 }

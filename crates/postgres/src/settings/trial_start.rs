@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use os::sync::Mutex;
 use os::{RunAs, durable};
 
 use crate::blocking::off_loop;
@@ -58,7 +58,7 @@ pub async fn try_to_start(pg: &Instance, all: &BTreeMap<String, String>) -> Resu
         }
         let control = durable::read_if_there(&pgdata.join(CONTROL_FILE))?;
         let control = control.ok_or_else(|| Error::NotReady("it has no database yet".to_string()))?;
-        let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = ONE_AT_A_TIME.lock();
         remove_tree(&folder)?;
         durable::make_dir(&folder, 0o700, owner)?;
         for dir in ["global", "pg_notify", "pg_dynshmem", "pg_stat", "pg_stat_tmp"] {

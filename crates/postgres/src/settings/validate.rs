@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 
 use cluster::policy::LIMITS;
 use cluster::redact::is_secret_rule;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::blocking::off_loop;
@@ -87,9 +88,8 @@ impl Settings {
         let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
         if !changed.is_empty() && judgement.refused.is_empty() {
             let why = try_to_start(&self.pg, &all).await?;
-            judgement
-                .refused
-                .extend(why.map(|why| format!("TAN0409: a server could not start with them: {why}")));
+            let why = why.map(|why| format!("TAN0409: a server could not start with them: {why}"));
+            judgement.refused.extend(why);
         }
         if !judgement.refused.is_empty() {
             return Ok(judgement);
@@ -262,11 +262,7 @@ fn missing_libraries(all: &BTreeMap<String, String>, libdir: &str) -> Vec<String
 
 /// Names whose values differ.
 fn changed(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Vec<String> {
-    let mut names: Vec<String> =
-        old.keys().chain(new.keys()).filter(|n| old.get(*n) != new.get(*n)).cloned().collect();
-    names.sort();
-    names.dedup();
-    names
+    old.keys().merge(new.keys()).dedup().filter(|n| old.get(*n) != new.get(*n)).cloned().collect()
 }
 
 #[cfg(test)]

@@ -5,13 +5,11 @@
 //!
 //! Throws away what was kept before: whoever calls has seen to C-10.
 
-use std::future::Future;
 use std::path::Path;
 
 use cluster::lineage::INITDB_TIMELINE;
 use cluster::{Lineage, Lsn, Timeline};
 use os::RunAs;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use wal::history;
 use wal::segment::holders;
@@ -19,7 +17,7 @@ use wal::witness::{Origin, Store};
 
 use crate::error::{Error, Result};
 use crate::witness::receiver::{CONNECT_LIMIT, Upstream};
-use crate::witness::replication::{Replication, StreamMessage, System};
+use crate::witness::replication::{Duplex, Replication, StreamMessage, System};
 
 /// SQLSTATE of a segment that is not there any more (`undefined_file`).
 const UNDEFINED_FILE: &str = "58P01";
@@ -29,18 +27,13 @@ const UNDEFINED_FILE: &str = "58P01";
 ///
 /// # Errors
 /// `Unreachable`, `Sql`, `BadAnswer`, `Os`.
-pub async fn init_store<S, C, F>(
+pub async fn init_store<S: Duplex, F: Future<Output = Result<S>>>(
     dir: &Path,
     owner: RunAs,
     upstream: &Upstream,
     oldest: Option<Lsn>,
-    connect: C,
-) -> Result<Store>
-where
-    C: Fn() -> F,
-    F: Future<Output = Result<S>>,
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+    connect: impl Fn() -> F,
+) -> Result<Store> {
     let name = upstream.me.to_string();
     let asking = async {
         let mut leader =
@@ -72,7 +65,7 @@ where
 }
 
 /// Whether the stream that was begun brings WAL.
-async fn first_bytes<S: AsyncRead + AsyncWrite + Unpin>(leader: &mut Replication<S>) -> Result<bool> {
+async fn first_bytes(leader: &mut Replication<impl Duplex>) -> Result<bool> {
     loop {
         match leader.next().await {
             Ok(StreamMessage::Wal { .. }) => return Ok(true),
@@ -84,10 +77,7 @@ async fn first_bytes<S: AsyncRead + AsyncWrite + Unpin>(leader: &mut Replication
     }
 }
 
-async fn newest_origin<S>(leader: &mut Replication<S>, system: System) -> Result<Origin>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn newest_origin(leader: &mut Replication<impl Duplex>, system: System) -> Result<Origin> {
     let number = |text: String| text.parse::<u32>().map_err(|_| Error::BadAnswer(format!("'{text}'")));
     let version = number(leader.show("server_version_num").await?)?;
     let page_bytes = number(leader.show("wal_block_size").await?)?;
@@ -97,10 +87,7 @@ where
     Ok(Origin { sysid, major: version / 10_000, page_bytes, segment_bytes, begin: Lsn::ZERO, timeline })
 }
 
-async fn leaders_lineage<S>(leader: &mut Replication<S>, system: System) -> Result<Lineage>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn leaders_lineage(leader: &mut Replication<impl Duplex>, system: System) -> Result<Lineage> {
     if system.timeline == INITDB_TIMELINE {
         return Ok(Lineage::initdb());
     }

@@ -9,4 +9,4 @@ mod replication;
 
 pub use init::init_store;
 pub use receiver::{Receiver, State, Upstream};
-pub use replication::{Replication, StreamMessage, System};
+pub use replication::{Duplex, Replication, StreamMessage, System};

@@ -11,14 +11,13 @@
 //!
 //! Never acknowledges what is not on disk, and never judges whom to follow.
 
-use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::lineage::INITDB_TIMELINE;
 use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
-use tokio::io::{AsyncRead, AsyncWrite};
+use os::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use wal::WalPosition;
@@ -30,7 +29,7 @@ use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::secrets::Keyring;
 use crate::version::Version;
-use crate::witness::replication::{Replication, StreamMessage};
+use crate::witness::replication::{Duplex, Replication, StreamMessage};
 
 /// Longest that connecting and asking may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -88,7 +87,7 @@ struct Shared {
 
 impl Shared {
     fn update(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.state.lock());
     }
 }
 
@@ -108,17 +107,12 @@ impl Receiver {
     ///
     /// # Errors
     /// `Os` when no thread can be had.
-    pub fn start<C, F, S>(
-        store: Store,
+    pub fn start<S: Duplex, F: Future<Output = Result<S>>>(
+        mut store: Store,
         end: Option<WalPosition>,
         upstream: Upstream,
-        connect: C,
-    ) -> Result<Receiver>
-    where
-        C: Fn() -> F + Send + 'static,
-        F: Future<Output = Result<S>>,
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+        connect: impl Fn() -> F + Send + 'static,
+    ) -> Result<Receiver> {
         let (stop, stopped) = oneshot::channel();
         let (give, back) = oneshot::channel();
         let (term, shared) = (upstream.term, Arc::new(Shared::default()));
@@ -128,14 +122,13 @@ impl Receiver {
         });
         let theirs = shared.clone();
         let work = move || {
-            let mut store = store;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             if let Ok(runtime) = runtime {
                 let mut job = Job { store: &mut store, upstream, shared: &theirs };
                 runtime.block_on(async {
                     tokio::select! {
                         _ = stopped => {}
-                        () = job.run(&connect) => {}
+                        () = job.run(async || connect().await) => {}
                     }
                 });
             }
@@ -162,7 +155,7 @@ impl Receiver {
     /// How it goes.
     #[must_use]
     pub fn state(&self) -> State {
-        let state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let state = self.shared.state.lock().clone();
         if self.is_dead() {
             let trouble = Some("what receives WAL has died".to_string());
             return State { streams: false, trouble, ..state };
@@ -201,15 +194,10 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    async fn run<C, F, S>(&mut self, connect: &C)
-    where
-        C: Fn() -> F,
-        F: Future<Output = Result<S>>,
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn run<S: Duplex>(&mut self, connect: impl AsyncFn() -> Result<S>) {
         let (mut told, mut hurried) = (String::new(), false);
         loop {
-            let (why, over) = match self.receive(connect).await {
+            let (why, over) = match self.receive(&connect).await {
                 Ok(Over(why)) => (why, true),
                 Err(why) => (why.to_string(), false),
             };
@@ -237,12 +225,7 @@ impl Job<'_> {
     }
 
     /// One connection, until it fails, or has no more on the timeline that it was asked for.
-    async fn receive<C, F, S>(&mut self, connect: &C) -> Result<Over>
-    where
-        C: Fn() -> F,
-        F: Future<Output = Result<S>>,
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn receive<S: Duplex>(&mut self, connect: &impl AsyncFn() -> Result<S>) -> Result<Over> {
         let name = self.upstream.me.to_string();
         let differences = Version(self.store.origin().major.saturating_mul(10_000)).differences()?;
         let options = walsender_options(differences).unwrap_or_default();
@@ -272,10 +255,7 @@ impl Job<'_> {
 
     /// All that we lack, the first ones too: without them our past would seem to begin
     /// in the middle, and a candidate is to get them from us.
-    async fn fetch_histories<S>(&self, leader: &mut Replication<S>, newest: Timeline) -> Result<()>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn fetch_histories(&self, leader: &mut Replication<impl Duplex>, newest: Timeline) -> Result<()> {
         for number in INITDB_TIMELINE.0 + 1..=newest.0 {
             let timeline = Timeline(number);
             if self.store.has_history(timeline) {
@@ -306,10 +286,7 @@ impl Job<'_> {
         }
     }
 
-    async fn stream<S>(&mut self, leader: &mut Replication<S>, leg: Leg) -> Result<()>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn stream(&mut self, leader: &mut Replication<impl Duplex>, leg: Leg) -> Result<()> {
         let lineage = self.store.lineage(leg.timeline)?;
         let (mut written, mut flushed) = (leg.at, leg.at);
         let mut heard = Instant::now();

@@ -58,6 +58,10 @@ pub enum StreamMessage {
     Ended,
 }
 
+/// A connection, encrypted or not.
+pub trait Duplex: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
+
 /// A connection in replication mode.
 #[derive(Debug)]
 pub struct Replication<S> {
@@ -72,7 +76,7 @@ struct Message {
 
 type Row = Vec<Option<Bytes>>;
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Replication<S> {
+impl<S: Duplex> Replication<S> {
     /// Logs in as Tanist's replication role under `name`, the `application_name`. `options` are settings for the
     /// walsender, in libpq's form.
     ///

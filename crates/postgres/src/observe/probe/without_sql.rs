@@ -18,11 +18,10 @@ use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::Error;
 use crate::observe::probe::{Probe, Prober};
+use crate::sql::SSL_REQUEST;
 
 /// Longest that a postmaster may take to answer a request that needs no login.
 const PING_LIMIT: Duration = Duration::from_secs(1);
-/// An SSLRequest, which a new backend answers before it reads any catalog or takes a slot.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 impl Prober {
     /// The probe of postmaster `pid`, which could not be queried because of `why`.
