@@ -35,6 +35,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::base::error::StartError;
 use crate::base::snapshot::Shared;
 use crate::dispatch::calls::Dispatcher;
+use crate::security::secrets::SecretStore;
 use crate::telemetry::stats::StatsCollector;
 use credentials::Credentials;
 use reply::problem;
@@ -55,6 +56,12 @@ pub(crate) struct ApiState {
     pub credentials: Arc<Credentials>,
 }
 
+impl ApiState {
+    fn secret_store(&self) -> &Arc<SecretStore> {
+        &self.dispatcher.secrets.secret_store
+    }
+}
+
 /// Starts serving; returns once it listens.
 ///
 /// # Errors
@@ -66,25 +73,18 @@ pub(crate) async fn serve(
     dispatcher: Dispatcher,
     peers: Peers,
 ) -> Result<(), StartError> {
-    let local = dispatcher.local.clone();
-    let guard = local.site().guard.clone();
-    let stats = Arc::new(StatsCollector::new(config, local, shared.clone(), store.clone()));
-    let (drill, subscribers) = (Arc::default(), Arc::default());
-    let shared_config = Arc::new(config.clone());
-    let began = Instant::now();
-    let credentials = Credentials::load(peers.identity().clone(), config.api.clone());
     let api = ApiState {
+        guard: dispatcher.local.site().guard.clone(),
+        stats: Arc::new(StatsCollector::new(config, dispatcher.local.clone(), shared.clone(), store.clone())),
+        began: Instant::now(),
+        credentials: Credentials::load(peers.identity().clone(), config.api.clone()),
+        config: Arc::new(config.clone()),
+        drill: Arc::default(),
+        subscribers: Arc::default(),
         shared,
         store,
-        config: shared_config,
-        guard,
-        drill,
-        subscribers,
-        stats,
         dispatcher,
         peers,
-        began,
-        credentials,
     };
     let (bound, listens) = oneshot::channel();
     let address = config.listen.api.clone();
@@ -145,7 +145,7 @@ fn router(api: ApiState) -> Router {
 
 fn policy(api: &ApiState) -> access::Policy {
     access::Policy {
-        secret_store: api.dispatcher.secrets.secret_store.clone(),
+        secret_store: api.secret_store().clone(),
         credentials: api.credentials.clone(),
         require_tls: api.config.api.require_tls,
         reads_need_token: api.config.api.read_token_file.is_some(),

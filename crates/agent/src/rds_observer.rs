@@ -11,7 +11,7 @@ mod orders;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::command::{Change, Command};
@@ -22,6 +22,7 @@ use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term};
 use failover::rds::reconcile::{self, Described};
 use failover::rds::{Ages, decide};
+use os::sync::Mutex;
 use rds::Aws;
 use store::Store;
 use tokio::task::{JoinHandle, JoinSet};
@@ -77,7 +78,7 @@ impl Observer {
             }
             let passed = std::mem::replace(&mut turned, Instant::now()).elapsed();
             let sightings =
-                self.watches().iter_mut().map(|(name, w)| (name.clone(), w.sighting(passed))).collect();
+                self.watches.lock().iter_mut().map(|(name, w)| (name.clone(), w.sighting(passed))).collect();
             self.shared.observe(
                 Observation { term: panel.state.ctl.term, sightings, waiting: waiting.clone() },
                 ages,
@@ -92,7 +93,7 @@ impl Observer {
     fn keep_tasks(self: &Arc<Self>, panel: &Observers<'_>, tasks: &mut BTreeMap<NodeId, JoinSet<()>>) {
         let all = &panel.fleet.instances;
         tasks.retain(|name, _| all.contains_key(name));
-        self.watches().retain(|name, _| all.contains_key(name));
+        self.watches.lock().retain(|name, _| all.contains_key(name));
         for name in all.keys() {
             tasks.entry(name.clone()).or_insert_with(|| {
                 let mut set = JoinSet::new();
@@ -129,18 +130,12 @@ impl Observer {
     }
 
     fn described(&self) -> Described {
-        self.watches()
-            .iter()
-            .filter_map(|(name, watch)| Some((name.clone(), watch.description()?.clone())))
-            .collect()
+        let watches = self.watches.lock();
+        watches.iter().filter_map(|(name, w)| Some((name.clone(), w.description()?.clone()))).collect()
     }
 
     fn watch<T>(&self, name: &NodeId, with: impl FnOnce(&mut Watch) -> T) -> T {
-        with(self.watches().entry(name.clone()).or_default())
-    }
-
-    fn watches(&self) -> MutexGuard<'_, BTreeMap<NodeId, Watch>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+        with(self.watches.lock().entry(name.clone()).or_default())
     }
 }
 

@@ -146,6 +146,10 @@ pub type Fingerprint = String;
 /// The response to a call: a value, or an error message.
 pub type Answer = Result<Value, String>;
 
+pub fn to_answer(value: impl Serialize) -> Answer {
+    serde_json::to_value(value).map_err(|e| e.to_string())
+}
+
 /// Asks the agent at `address`.
 pub async fn call_agent<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
     let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;

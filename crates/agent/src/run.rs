@@ -150,10 +150,6 @@ impl Agent {
         self.context.view.leads()
     }
 
-    fn suspicion_ms(&self) -> u64 {
-        self.context.view.state().settings.timing.suspicion_ms
-    }
-
     fn beat(&self) -> Duration {
         Duration::from_millis(self.context.view.state().settings.timing.heartbeat_ms)
     }
@@ -182,12 +178,12 @@ impl Agent {
 
     fn step(&mut self, event: Event, channels: &Channels) {
         if let Event::Report(report) = &event {
-            let leader = &self.context.view.state().ctl.leader;
-            if leader.as_ref() == Some(&report.member) {
+            let state = self.context.view.state();
+            if state.ctl.leader.as_ref() == Some(&report.member) {
                 self.led = clock::now();
                 // One that hears nobody yet is not counted as heard (`Watch::on_leader_report`): should it fall silent
                 // again, what its server said meanwhile is all that speaks for it.
-                if report.hears.contains_key(&self.me) || report.up_ms >= self.suspicion_ms() {
+                if report.hears.contains_key(&self.me) || report.up_ms >= state.settings.timing.suspicion_ms {
                     self.assured = self.led;
                 }
             }

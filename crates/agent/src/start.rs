@@ -1,6 +1,5 @@
 //! Puts an agent together from its configuration, and runs it.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use guard::agent_deadline;
 use guard::client::Client as Guard;
 use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
-use postgres::config::{Floor, ServerConfig, Transport};
+use postgres::config::{ServerConfig, Transport};
 use postgres::{Keyring, LocalServer, Programs, Site};
 use store::Store;
 use tokio::runtime::Handle;
@@ -250,31 +249,14 @@ fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<
     let run_as = owner(config)?;
     let programs = if config.kind == Kind::Data { Programs::find(&bin_dir)? } else { Programs::none() };
     dir.create(run_as)?;
-    let server = ServerConfig {
-        notice: None,
-        node: config.name.to_string(),
-        listen,
-        port,
-        tls: None,
-        delay_s: 0,
-        members: 3,
-        parameters: BTreeMap::new(),
-        hba: Vec::new(),
-        ident: Vec::new(),
-        promotion: cluster::Promotion::Auto,
-        floor: Floor::default(),
-    };
-    let tls = if server.listens_beyond_loopback() {
-        Some(server_tls::install(config, &dir, run_as)?)
-    } else {
-        None
-    };
+    let node = config.name.to_string();
+    let server = ServerConfig { node, listen, port, members: 3, ..ServerConfig::default() };
+    let tls =
+        server.listens_beyond_loopback().then(|| server_tls::install(config, &dir, run_as)).transpose()?;
     let ca = dir.secrets().join(server_tls::TRUSTED);
     let transport = if tls.is_some() { Transport::Tls { ca } } else { Transport::Plain };
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
-    Ok(LocalServer::new(
-        Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log },
-        server,
-    ))
+    let site = Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log };
+    Ok(LocalServer::new(site, server))
 }

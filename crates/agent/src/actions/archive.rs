@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use cluster::report::ServerState;
 use cluster::{Lsn, NodeId, Term, Timeline};
-use failover::Event;
 use failover::forecast::may_discard;
 use host_config::replica::{self, Replica};
 use postgres::{Archived, CopyOrder, LocalServer, Method, ReplicaMethods};
@@ -82,8 +81,11 @@ impl ActionContext {
         if self.view.state().ctl.term != term {
             return;
         }
-        let tell = |progress| self.tell(Event::Progress(Some(progress)));
-        if let Err(why) = self.local.rebuilder.catch_up(term, order, tell).await {
+        self.catch_up_from_archive(term, order).await;
+    }
+
+    pub(crate) async fn catch_up_from_archive(&self, term: Term, order: CopyOrder<'_>) {
+        if let Err(why) = self.local.rebuilder.catch_up(term, order, |p| self.report_progress(p)).await {
             tracing::warn!(%why, "the standby could not catch up from the WAL archive");
         }
     }
@@ -122,10 +124,8 @@ impl ActionContext {
                 let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
                 asked.spawn(async move {
                     let call = Call::Storage(StorageCall::Archived);
-                    timeout(ASK_LIMIT, call_agent::<Option<Archived>>(&peers, &address, &call))
-                        .await
-                        .ok()?
-                        .ok()?
+                    let answer = call_agent::<Option<Archived>>(&peers, &address, &call);
+                    timeout(ASK_LIMIT, answer).await.ok()?.ok()?
                 });
             }
         }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use cluster::Term;
+use cluster::election_state::Rebuild;
+use cluster::report::Progress;
+use cluster::{ElectionState, Term};
 use failover::Event;
 use peers::Peers;
-use postgres::{Error as PostgresError, LocalServer, ReplicaMethods};
+use postgres::{Error, LocalServer, ReplicaMethods, Result};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -50,11 +52,8 @@ pub struct ActionContext {
 }
 
 impl ActionContext {
-    pub(crate) fn persist(
-        &self,
-        change: impl FnOnce(&mut cluster::ElectionState),
-    ) -> Result<(), PostgresError> {
-        self.durable_state.persist(change).map_err(|e| called_off(&e.to_string()))
+    pub(crate) fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<()> {
+        self.durable_state.persist(change).map_err(called_off)
     }
 
     /// The loop's end of the channel only closes when the agent ends.
@@ -62,8 +61,35 @@ impl ActionContext {
         let _ = self.events.send(event);
     }
 
+    pub(crate) fn report_progress(&self, progress: Progress) {
+        self.tell(Event::Progress(Some(progress)));
+    }
+
+    pub(crate) fn report_election_state(&self) {
+        self.tell(Event::Vows(Box::new(self.durable_state.vows())));
+    }
+
+    /// The mark is on disk before `work` changes the first byte: a directory that was left half made is
+    /// never started. After a `harmless` failure it counts again: with the source lost just then, it may
+    /// be the only copy.
+    pub(crate) async fn while_rebuilding(
+        &self,
+        how: Rebuild,
+        work: impl Future<Output = Result<u64>>,
+        harmless: fn(&Error) -> bool,
+    ) -> Result<()> {
+        let before = self.durable_state.vows().rebuilding;
+        self.persist(|v| v.rebuilding = Some(how))?;
+        self.report_election_state();
+        match work.await {
+            Ok(sysid) => self.persist(|v| (v.rebuilding, v.sysid) = (None, sysid)),
+            Err(why) if harmless(&why) => self.persist(|v| v.rebuilding = before).and(Err(why)),
+            Err(why) => Err(why),
+        }
+    }
+
     /// Attaching is itself a promise: to that term, and to having attached (O-8).
-    pub(crate) fn promise_to_follow(&self, term: Term) -> Result<(), PostgresError> {
+    pub(crate) fn promise_to_follow(&self, term: Term) -> Result<()> {
         let vows = self.durable_state.vows();
         if vows.promise > term {
             return Err(called_off("a later term is promised"));
@@ -78,6 +104,6 @@ impl ActionContext {
     }
 }
 
-pub(crate) fn called_off(why: &str) -> PostgresError {
-    PostgresError::CalledOff(why.to_string())
+pub(crate) fn called_off(why: impl ToString) -> Error {
+    Error::CalledOff(why.to_string())
 }

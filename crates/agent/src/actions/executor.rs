@@ -14,7 +14,7 @@ use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, MemberId, Position, SyncRule, Term, Time};
 use failover::{ActionError, Event, Outcome};
-use postgres::{Error as PostgresError, PromoteOrder};
+use postgres::{Error, PromoteOrder, Result};
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -50,11 +50,8 @@ impl Executor {
     /// Nothing under way. Starts the task that tracks the WAL archive.
     #[must_use]
     pub fn new(context: ActionContext) -> Executor {
-        context.runtime.spawn(keep_position(
-            context.local.clone(),
-            context.shared.clone(),
-            context.view.me(),
-        ));
+        let ActionContext { runtime, local, shared, view, .. } = &context;
+        runtime.spawn(keep_position(local.clone(), shared.clone(), view.me()));
         Executor { context, running: None }
     }
 
@@ -74,18 +71,17 @@ impl Executor {
             if failover::retry::is_rebuild(&action) {
                 context.local.failures.note_rebuild(outcome.as_ref().err());
             }
-            let setback =
-                |e: PostgresError| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
+            let setback = |e: Error| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
             context.tell_end(action, outcome.map_err(setback)).await;
         }));
     }
 }
 
 impl ActionContext {
-    async fn tell_end(&self, action: Action, outcome: Result<Outcome, ActionError>) {
-        self.tell(Event::Vows(Box::new(self.durable_state.vows())));
+    async fn tell_end(&self, action: Action, outcome: std::result::Result<Outcome, ActionError>) {
+        self.report_election_state();
         match &self.wal {
-            Some(wal) => self.tell(Event::Probed(Box::new(wal.look().await.server), None)),
+            Some(wal) => self.tell(Event::Probed(Box::new(wal.probe().await.0), None)),
             None => {
                 let deliver = |probe| {
                     let probe = self.view.name_upstream(probe);
@@ -97,7 +93,7 @@ impl ActionContext {
         self.tell(Event::Done(Box::new(action), outcome));
     }
 
-    async fn perform(&self, action: &Action) -> Result<Outcome, PostgresError> {
+    async fn perform(&self, action: &Action) -> Result<Outcome> {
         if let Some(wal) = &self.wal {
             return self.perform_on_wal(wal, action).await;
         }
@@ -110,7 +106,7 @@ impl ActionContext {
             Action::Fence { term } => self.fence(*term).await?,
             Action::Recruit { term } => return self.recruit(*term).await.map(Outcome::Recruited),
             Action::HandOver { term } => self.hand_over(*term).await?,
-            Action::Prepare { .. } => self.local.pg.prepare(|p| self.tell(Event::Progress(Some(p)))).await?,
+            Action::Prepare { .. } => self.local.pg.prepare(|p| self.report_progress(p)).await?,
             Action::FastForward { term, holder, timeline, from, to } => {
                 let (holder, timeline) = (holder.clone(), *timeline);
                 let range = WalRange { holder, timeline, from: *from, to: *to };
@@ -130,14 +126,9 @@ impl ActionContext {
                 self.follow(*term, leader).await?;
             }
             Action::Restart { pid, term, leader } => {
-                slot_copies::before_restart(
-                    &self.local,
-                    &self.peers,
-                    &self.shared.snapshot(),
-                    &self.view.me(),
-                )
-                .await;
-                self.local.lifecycle.stop_that(*pid, |p| self.tell(Event::Progress(Some(p)))).await?;
+                let (snapshot, me) = (self.shared.snapshot(), self.view.me());
+                slot_copies::before_restart(&self.local, &self.peers, &snapshot, &me).await;
+                self.local.lifecycle.stop_that(*pid, |p| self.report_progress(p)).await?;
                 self.follow(*term, leader).await?;
             }
             Action::Rewind { leader, .. } => self.rebuild(leader, Rebuild::Rewind).await?,
@@ -171,7 +162,7 @@ impl ActionContext {
 
     /// Where nobody acknowledges it for long, somebody may have changed our roles' passwords: no standby could log in
     /// then, and no term would ever open.
-    async fn barrier(&self, rule: &SyncRule) -> Result<Lsn, PostgresError> {
+    async fn barrier(&self, rule: &SyncRule) -> Result<Lsn> {
         let mut proving = pin!(self.local.sync.barrier(rule, BARRIER_LIMIT));
         if let Ok(proven) = timeout(ROLES_AFTER, &mut proving).await {
             return proven;
@@ -195,7 +186,7 @@ impl ActionContext {
 
     /// C-4: the tree is dead and that is on disk before anybody hears of it.
     /// Where the log ends is read when the next term recruits us.
-    async fn fence(&self, term: Term) -> Result<(), PostgresError> {
+    async fn fence(&self, term: Term) -> Result<()> {
         self.local.lifecycle.kill_tree().await?;
         self.vips.wait_until_gone().await;
         self.persist(|v| {
@@ -206,13 +197,13 @@ impl ActionContext {
     }
 
     /// C2 a to c. Promise and cut may overlap; the position is read after both.
-    async fn recruit(&self, term: Term) -> Result<Recruited, PostgresError> {
+    async fn recruit(&self, term: Term) -> Result<Recruited> {
         let durable_state = self.durable_state.clone();
         let promise =
             tokio::task::spawn_blocking(move || durable_state.persist(|v| v.promise = v.promise.max(term)));
         let cut = self.local.follower.cut().await;
         let promised = promise.await.map_err(|_| called_off("the promise was interrupted"))?;
-        promised.map_err(|e| called_off(&e.to_string()))?;
+        promised.map_err(called_off)?;
         cut?;
         let read = self.local.scanner.wal_end().await;
         let (position, lineage, replay) = match read {
@@ -228,7 +219,7 @@ impl ActionContext {
 
     /// (a) 5: gets the WAL that we lack and reports again. Our receiver is off since we
     /// were recruited; only whole records are taken.
-    async fn fast_forward(&self, term: Term, range: &WalRange) -> Result<Recruited, PostgresError> {
+    async fn fast_forward(&self, term: Term, range: &WalRange) -> Result<Recruited> {
         self.local.follower.cut().await?;
         let state = self.view.state();
         let holder = state.member(&range.holder).ok_or_else(|| called_off("the holder is no member"))?;
@@ -240,14 +231,14 @@ impl ActionContext {
         let progress = |at| {
             let what = "fast-forward".to_string();
             let detail = format!("WAL up to {} from {}", range.to, range.holder.node);
-            self.tell(Event::Progress(Some(Progress { what, percent: percent(at), detail })));
+            self.report_progress(Progress { what, percent: percent(at), detail });
         };
         fetch(&self.peers, &holder.addresses.peers, range, ours, &self.local, progress).await?;
         self.recruit(term).await
     }
 
     /// P0, P1 and P2's first half.
-    async fn hand_over(&self, term: Term) -> Result<(), PostgresError> {
+    async fn hand_over(&self, term: Term) -> Result<()> {
         let _held = self.routing.hold(term);
         let mut agreed = self.store.watch();
         tokio::select! {
@@ -272,7 +263,7 @@ impl ActionContext {
 
     /// C5. The store is read once more, linearizably, when everything else is
     /// ready: a promotion that was queued while we slept must not happen.
-    async fn promote(&self, term: Term, action: &Action) -> Result<(), PostgresError> {
+    async fn promote(&self, term: Term, action: &Action) -> Result<()> {
         let Action::Promote { timeline, rule, sub, .. } = action else { return Ok(()) };
         if self.durable_state.vows().promoting.is_some_and(|p| p.term >= term) {
             return Err(called_off("it was asked to promote in this term before"));
@@ -290,7 +281,7 @@ impl ActionContext {
         let validate = move |next_xid: u64| async move {
             durable_state
                 .persist(|v| v.promoting = Some(Promoting { term, next_xid }))
-                .map_err(|e| called_off(&e.to_string()))?;
+                .map_err(called_off)?;
             let (began, state) = read_patiently(&store).await?;
             let mine = state.is_led_by(&me);
             if state.ctl.term != term || state.ctl.phase != Phase::Elected || !mine {
@@ -305,13 +296,13 @@ impl ActionContext {
 
     /// Asks the operator's hook. One that refuses has us resign, which lets others be elected. Where
     /// that led to nobody but us, it is asked again instead: each new term would be kept for ever.
-    async fn may_be_promoted(&self, term: Term) -> Result<(), PostgresError> {
+    async fn may_be_promoted(&self, term: Term) -> Result<()> {
         let (state, me) = (self.view.state(), self.view.me());
         let before = state.elections.iter().rev().nth(1);
         let alone = before.is_some_and(|e| e.opened.is_none() && e.leader.node == me);
         let detail = "the hook pre_promote is asked".to_string();
         // Others wait longer for who is at work.
-        self.tell(Event::Progress(Some(Progress { what: "pre-promote".to_string(), percent: None, detail })));
+        self.report_progress(Progress { what: "pre-promote".to_string(), percent: None, detail });
         while let Err(why) = self.hooks.before_promotion(term, &self.view.state()).await {
             tracing::error!("TAN0663: the hook pre_promote {why}");
             if !alone {
@@ -324,7 +315,7 @@ impl ActionContext {
         Ok(())
     }
 
-    async fn follow(&self, term: Term, leader: &MemberId) -> Result<(), PostgresError> {
+    async fn follow(&self, term: Term, leader: &MemberId) -> Result<()> {
         self.promise_to_follow(term)?;
         let address = self.view.postgres_address(leader)?;
         // The first time in a term the stream has not been tried, and a failover waits for us.
@@ -336,36 +327,28 @@ impl ActionContext {
         Ok(())
     }
 
-    /// The mark stands on disk before the first byte is changed: a directory
-    /// that was left half made is never started.
-    async fn rebuild(&self, leader: &MemberId, how: Rebuild) -> Result<(), PostgresError> {
+    async fn rebuild(&self, leader: &MemberId, how: Rebuild) -> Result<()> {
         let address = self.view.postgres_address(leader)?;
-        self.persist(|v| v.rebuilding = Some(how))?;
-        self.tell(Event::Vows(Box::new(self.durable_state.vows())));
-        let progress = |p| self.tell(Event::Progress(Some(p)));
-        let sysid = match how {
-            Rebuild::Rewind => {
-                self.local.rebuilder.rewind(&address, self.view.switch_lsn(), progress).await?
+        let (rebuilder, progress) = (&self.local.rebuilder, |p| self.report_progress(p));
+        let work = async {
+            match how {
+                Rebuild::Rewind => rebuilder.rewind(&address, self.view.switch_lsn(), progress).await,
+                Rebuild::Clone => rebuilder.copy_from(self.copy_order(&address), progress).await,
             }
-            Rebuild::Clone => self.local.rebuilder.copy_from(self.copy_order(&address), progress).await?,
         };
-        self.persist(|v| {
-            v.rebuilding = None;
-            v.sysid = sysid;
-        })?;
-        Ok(())
+        self.while_rebuilding(how, work, |_| false).await
     }
 }
 
 /// A linearizable read, and when it began. Giving up costs an election, so a lossy network gets
 /// several attempts.
-async fn read_patiently(store: &Store) -> Result<(Time, Arc<ClusterState>), PostgresError> {
+async fn read_patiently(store: &Store) -> Result<(Time, Arc<ClusterState>)> {
     let mut attempt = 1;
     loop {
         let began = clock::now();
         match store.read().await {
             Ok(state) => return Ok((began, state)),
-            Err(why) if attempt == STORE_READS_MAX => return Err(called_off(&why.to_string())),
+            Err(why) if attempt == STORE_READS_MAX => return Err(called_off(why)),
             Err(_) => attempt += 1,
         }
         sleep(STORE_READ_AGAIN).await;

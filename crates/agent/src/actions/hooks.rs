@@ -31,7 +31,8 @@ pub struct Hooks {
 }
 
 /// As Patroni 4 names them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::AsRefStr)]
+#[strum(serialize_all = "lowercase")]
 enum Role {
     Primary,
     Replica,
@@ -41,13 +42,6 @@ impl Role {
     fn of(state: &ClusterState, me: &NodeId) -> Role {
         let leads = state.ctl.phase == Phase::Open && state.is_led_by(me);
         if leads { Role::Primary } else { Role::Replica }
-    }
-
-    fn word(self) -> &'static str {
-        match self {
-            Role::Primary => "primary",
-            Role::Replica => "replica",
-        }
     }
 }
 
@@ -76,11 +70,9 @@ impl Hooks {
             let role = Role::of(&state, &self.me);
             if state.exists() && told != Some(role) {
                 told = Some(role);
-                match self
-                    .run(&self.config.on_role_change, self.limit(), ("on_role_change", role), &state)
-                    .await
-                {
-                    Ok(()) => tracing::info!(role = role.word(), "the hook on_role_change is done"),
+                let hook = &self.config.on_role_change;
+                match self.run(hook, self.limit(), ("on_role_change", role), &state).await {
+                    Ok(()) => tracing::info!(role = role.as_ref(), "the hook on_role_change is done"),
                     Err(why) => tracing::error!("TAN0662: the hook on_role_change {why}"),
                 }
                 continue;
@@ -121,8 +113,8 @@ impl Hooks {
         let Some((program, arguments)) = command.split_first() else { return Ok(()) };
         let leader = state.ctl.leader.as_ref().map(|l| l.node.to_string()).unwrap_or_default();
         let mut hook = Command::new(program);
-        hook.args(arguments).args([event, role.word(), &state.cluster]).envs(self.fixed.iter().cloned());
-        hook.env("TANIST_EVENT", event).env("TANIST_ROLE", role.word()).env("TANIST_LEADER", leader);
+        hook.args(arguments).args([event, role.as_ref(), &state.cluster]).envs(self.fixed.iter().cloned());
+        hook.env("TANIST_EVENT", event).env("TANIST_ROLE", role.as_ref()).env("TANIST_LEADER", leader);
         hook.env("TANIST_TERM", state.ctl.term.0.to_string()).env("TANIST_REASON", api::assess::why(state));
         // What it says goes where our own log goes.
         let child = hook.stdin(Stdio::null()).process_group(0).spawn();

@@ -8,7 +8,7 @@
 //!
 //! Decides nothing about who leads.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::lease::{Ask, Given};
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use cluster::{ClusterState, Term};
 use failover::Event;
 use failover::lease::{Lease, RequestId};
+use os::sync::Mutex;
 use peers::Subscribers;
 use peers::subscribers::{LeaseAsk, Present};
 use tokio::time::timeout;
@@ -34,6 +35,7 @@ pub struct Routing {
     view: ClusterView,
     shared: Arc<Shared>,
     subscribers: Subscribers,
+    /// After a panic, whatever is left here is published again.
     published: Mutex<Published>,
 }
 
@@ -55,7 +57,7 @@ pub struct Hold(Arc<Routing>);
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.0.lock().holding = None;
+        self.0.published.lock().holding = None;
         self.0.publish();
     }
 }
@@ -74,7 +76,7 @@ impl Routing {
 
     /// Tells what is agreed now, and what everybody last said.
     pub fn publish(&self) {
-        let mut published = self.lock();
+        let mut published = self.published.lock();
         let (state, snapshot) = (self.view.state(), self.shared.snapshot());
         let own =
             Own { resigned: published.resigned, handing_over: published.holding == Some(state.ctl.term) };
@@ -94,7 +96,7 @@ impl Routing {
     pub fn hold(self: &Arc<Self>, term: Term) -> Hold {
         // What they said of an earlier try is over.
         self.subscribers.forget_words();
-        self.lock().holding = Some(term);
+        self.published.lock().holding = Some(term);
         self.publish();
         Hold(self.clone())
     }
@@ -120,13 +122,8 @@ impl Routing {
     /// Our server has taken its last write in `term`: known here before our report says so,
     /// so that nobody who was held is sent to it.
     pub fn resigned(&self, term: Term) {
-        let mut published = self.lock();
+        let mut published = self.published.lock();
         published.resigned = published.resigned.max(term);
-    }
-
-    /// A thread that panicked left a word that is told anew.
-    fn lock(&self) -> MutexGuard<'_, Published> {
-        self.published.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -156,8 +153,7 @@ mod tests {
             raft_id: 1,
             nonce: 1,
             kind: Kind::Data,
-            addresses: Default::default(),
-            tags: Default::default(),
+
             state: MemberState::Voter,
             ..Member::default()
         };
@@ -176,7 +172,7 @@ mod tests {
 
     fn told(routing: &Routing) -> (bool, bool) {
         routing.publish();
-        let published = routing.lock();
+        let published = routing.published.lock();
         let told = published.told.as_ref().expect("it was told");
         (told.leader.is_some(), told.handing_over)
     }

@@ -21,7 +21,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::base::snapshot::Shared;
-use crate::monitor::probes;
 use crate::rpc::{Call, call_agent};
 
 /// Between two steps.
@@ -49,12 +48,11 @@ impl ShutdownHandler {
 
     /// Takes `Stopping` out of the guard's events. Any other event triggers a probe through `probe`.
     pub async fn listen(self, mut events: mpsc::UnboundedReceiver<Event>, probe: Arc<Notify>) {
-        let (others, others_rx) = mpsc::unbounded_channel();
-        tokio::spawn(probes::hear_guard(others_rx, probe));
         let mut handler = Some(self);
         while let Some(event) = events.recv().await {
             if event != Event::Stopping {
-                let _ = others.send(event);
+                tracing::warn!(?event, "from the guard");
+                probe.notify_one();
             } else if let Some(handler) = handler.take() {
                 tokio::spawn(handler.run());
             }

@@ -5,7 +5,6 @@
 use cluster::election_state::Rebuild;
 use cluster::standby_cluster::{FollowAction, SourceServer};
 use cluster::{Term, Timeline};
-use failover::Event;
 use postgres::{Access, CopyOrder, Error, Result};
 
 use super::context::ActionContext;
@@ -16,11 +15,8 @@ impl ActionContext {
         let state = self.view.state();
         let follows = state.standby().filter(|_| state.ctl.term == term);
         let source = &follows.ok_or_else(|| Error::CalledOff("the term has ended".into()))?.source;
-        let access = self.local.sources.access(
-            "source",
-            source,
-            &password(&self.local, source).map_err(Error::CalledOff)?,
-        )?;
+        let password = password(&self.local, source).map_err(Error::CalledOff)?;
+        let access = self.local.sources.access("source", source, &password)?;
         self.local.sources.set_access(Some(access.clone()));
         self.promise_to_follow(term)?;
         match deed {
@@ -32,7 +28,7 @@ impl ActionContext {
             FollowAction::Rewind => self.rewind_to(&access, address).await,
             FollowAction::Clone => {
                 let order = self.order(address, self.sight(&access, address).await.ok());
-                let copy = self.local.rebuilder.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
+                let copy = self.local.rebuilder.copy_from(order, |p| self.report_progress(p));
                 // Such a failure comes before the old directory is touched.
                 let harmless = |e: &Error| {
                     e.is_of_the_storage()
@@ -41,13 +37,13 @@ impl ActionContext {
                             Error::ProgramFailed { .. } | Error::BadCopy(_) | Error::Archive { .. }
                         )
                 };
-                self.marked(Rebuild::Clone, copy, harmless).await
+                self.while_rebuilding(Rebuild::Clone, copy, harmless).await
             }
         }
     }
 
     async fn sight(&self, access: &Access, address: &str) -> Result<SourceServer> {
-        look_at(&self.local, access, self.view.sysid(), address).await.map_err(Error::CalledOff)
+        look_at(&self.local, access, self.view.state().sysid, address).await.map_err(Error::CalledOff)
     }
 
     fn order<'a>(&'a self, address: &'a str, sight: Option<SourceServer>) -> CopyOrder<'a> {
@@ -59,11 +55,7 @@ impl ActionContext {
         self.local.follower.follow(term, address).await?;
         if again {
             let order = self.order(address, self.sight(access, address).await.ok());
-            if let Err(why) =
-                self.local.rebuilder.catch_up(term, order, |p| self.tell(Event::Progress(Some(p)))).await
-            {
-                tracing::warn!(%why, "the standby could not catch up from the WAL archive");
-            }
+            self.catch_up_from_archive(term, order).await;
         }
         Ok(())
     }
@@ -75,8 +67,7 @@ impl ActionContext {
         }
         let rewind = async {
             let from = before.shared(&own.lineage, own.end);
-            let sysid =
-                self.local.rebuilder.rewind(address, from, |p| self.tell(Event::Progress(Some(p)))).await?;
+            let sysid = self.local.rebuilder.rewind(address, from, |p| self.report_progress(p)).await?;
             // A proxy carries a session over a failover: the files would then be of two servers.
             if self.sight(access, address).await?.lineage != before.lineage {
                 return Err(Error::BadCopy("the source changed its leader during the rewind".into()));
@@ -84,24 +75,6 @@ impl ActionContext {
             Ok(sysid)
         };
         let unconnected = |e: &Error| matches!(e, Error::ProgramFailed { .. }) && !e.is_of_the_data();
-        self.marked(Rebuild::Rewind, rewind, unconnected).await
-    }
-
-    /// The directory is marked as unusable while `work` runs. After a `harmless` failure it counts again: with
-    /// the source lost just then, it may be the only copy.
-    async fn marked(
-        &self,
-        how: Rebuild,
-        work: impl Future<Output = Result<u64>>,
-        harmless: fn(&Error) -> bool,
-    ) -> Result<()> {
-        let before = self.durable_state.vows().rebuilding;
-        self.persist(|v| v.rebuilding = Some(how))?;
-        self.tell(Event::Vows(Box::new(self.durable_state.vows())));
-        match work.await {
-            Ok(sysid) => self.persist(|v| (v.rebuilding, v.sysid) = (None, sysid)),
-            Err(why) if harmless(&why) => self.persist(|v| v.rebuilding = before).and(Err(why)),
-            Err(why) => Err(why),
-        }
+        self.while_rebuilding(Rebuild::Rewind, rewind, unconnected).await
     }
 }

@@ -4,20 +4,16 @@ use cluster::election_state::Rebuild;
 use cluster::report::Recruited;
 use cluster::{Action, Lsn, Term};
 use failover::Outcome;
-use postgres::Error as PostgresError;
+use postgres::Result;
 use postgres::witness::Upstream;
 
-use super::context::ActionContext;
+use super::context::{ActionContext, called_off};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
 
 impl ActionContext {
     /// As `perform`, on a witness that keeps WAL.
-    pub(crate) async fn perform_on_wal(
-        &self,
-        witness: &WalWitness,
-        action: &Action,
-    ) -> Result<Outcome, PostgresError> {
+    pub(crate) async fn perform_on_wal(&self, witness: &WalWitness, action: &Action) -> Result<Outcome> {
         match action {
             Action::Recruit { term } => {
                 return self.recruit_wal(witness, *term).await.map(Outcome::Recruited);
@@ -36,11 +32,11 @@ impl ActionContext {
             }
             Action::Clone { term, leader } => {
                 let address = self.view.postgres_address(leader)?;
-                self.persist(|v| v.rebuilding = Some(Rebuild::Clone))?;
-                self.tell(failover::Event::Vows(Box::new(self.durable_state.vows())));
-                let up = self.upstream(witness, *term)?;
-                let sysid = witness.reinitialize(&up, leader, &address, self.oldest_needed()).await?;
-                self.persist(|v| (v.rebuilding, v.sysid) = (None, sysid))?;
+                let work = async {
+                    let up = self.upstream(witness, *term)?;
+                    witness.reinitialize(&up, leader, &address, self.oldest_needed()).await
+                };
+                self.while_rebuilding(Rebuild::Clone, work, |_| false).await?;
             }
             Action::Stop => witness.cut().await?,
             Action::Initdb
@@ -55,36 +51,27 @@ impl ActionContext {
             | Action::Rewind { .. }
             | Action::Track { .. }
             | Action::Checkpoint { .. } => {
-                return Err(PostgresError::CalledOff("a witness has no database".to_string()));
+                return Err(called_off("a witness has no database"));
             }
         }
         Ok(Outcome::Done)
     }
 
     /// C2 a to c.
-    async fn recruit_wal(&self, witness: &WalWitness, term: Term) -> Result<Recruited, PostgresError> {
+    async fn recruit_wal(&self, witness: &WalWitness, term: Term) -> Result<Recruited> {
         self.persist(|v| v.promise = v.promise.max(term))?;
         witness.cut().await?;
-        match witness.wal_end().await {
-            Some(end) => {
-                let position = self.view.position_of(&end);
-                Ok(Recruited { term, position, lineage: end.lineage, replay: end.end })
-            }
-            None => {
-                // It blocks, but discovers nothing (C-3).
-                Ok(Recruited {
-                    term,
-                    position: None,
-                    lineage: cluster::Lineage::default(),
-                    replay: Lsn::ZERO,
-                })
-            }
-        }
+        let (position, lineage, replay) = match witness.wal_end().await {
+            Some(end) => (self.view.position_of(&end), end.lineage, end.end),
+            // It blocks, but discovers nothing (C-3).
+            None => (None, cluster::Lineage::default(), Lsn::ZERO),
+        };
+        Ok(Recruited { term, position, lineage, replay })
     }
 
-    fn upstream(&self, witness: &WalWitness, term: Term) -> Result<Upstream, PostgresError> {
+    fn upstream(&self, witness: &WalWitness, term: Term) -> Result<Upstream> {
         let me = self.view.state().member_id(&self.view.me());
-        let me = me.ok_or_else(|| PostgresError::CalledOff("this node has no seat yet".to_string()))?;
+        let me = me.ok_or_else(|| called_off("this node has no seat yet"))?;
         Ok(Upstream { term, me, secrets: witness.secrets.clone() })
     }
 

@@ -42,12 +42,6 @@ impl ClusterView {
         self.state().is_led_by(&self.me)
     }
 
-    /// The cluster's system identifier; 0 before there is one.
-    #[must_use]
-    pub fn sysid(&self) -> u64 {
-        self.state().sysid
-    }
-
     /// Where the leader's timeline left its parent: what we have beyond it is ours alone.
     #[must_use]
     pub fn switch_lsn(&self) -> cluster::Lsn {

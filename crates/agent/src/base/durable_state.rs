@@ -11,16 +11,14 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cluster::ElectionState;
+use os::sync::Mutex;
 
 /// The election state and its file, shared by the main loop and the actions.
+/// A thread that panicked while writing left the file as it was or as it meant.
 #[derive(Debug)]
-pub struct DurableState {
-    path: PathBuf,
-    file: Mutex<StateFile>,
-}
+pub struct DurableState(Mutex<StateFile>);
 
 impl DurableState {
     /// Opens or makes the file.
@@ -28,13 +26,13 @@ impl DurableState {
     /// # Errors
     /// As `StateFile::open`.
     pub fn open(path: &Path) -> Result<DurableState, DurableStateError> {
-        Ok(DurableState { path: path.to_owned(), file: Mutex::new(StateFile::open(path)?) })
+        Ok(DurableState(Mutex::new(StateFile::open(path)?)))
     }
 
     /// What is promised, on disk.
     #[must_use]
     pub fn vows(&self) -> ElectionState {
-        self.lock().vows().clone()
+        self.0.lock().vows.clone()
     }
 
     /// Changes the promises; returns once that is on disk.
@@ -42,18 +40,13 @@ impl DurableState {
     /// # Errors
     /// As `StateFile::write`; nothing is then promised anew.
     pub fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<(), DurableStateError> {
-        let mut file = self.lock();
-        let mut vows = file.vows().clone();
+        let mut file = self.0.lock();
+        let mut vows = file.vows.clone();
         change(&mut vows);
-        if vows == *file.vows() {
+        if vows == file.vows {
             return Ok(());
         }
-        file.write(&self.path, vows)
-    }
-
-    /// A thread that panicked while writing left the file as it was or as it meant.
-    fn lock(&self) -> MutexGuard<'_, StateFile> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+        file.write(vows)
     }
 }
 
@@ -65,6 +58,7 @@ const HEADER_BYTES: usize = 20;
 /// The file, and what it says.
 #[derive(Debug)]
 struct StateFile {
+    path: PathBuf,
     file: File,
     seq: u64,
     vows: ElectionState,
@@ -112,9 +106,9 @@ impl StateFile {
         let file = options.open(path).map_err(io)?;
         if fresh || file.metadata().map_err(io)?.len() == 0 {
             file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0).map_err(io)?;
-            let mut made = StateFile { file, seq: 0, vows: ElectionState::default() };
-            made.write(path, ElectionState::default())?;
-            sync_folder(path).map_err(io)?;
+            let mut made = StateFile { path: path.to_owned(), file, seq: 0, vows: ElectionState::default() };
+            made.write(ElectionState::default())?;
+            path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all()).map_err(io)?;
             return Ok(made);
         }
         let newest = [0, 1].into_iter().filter_map(|slot| read_slot(&file, slot)).max_by_key(|(seq, _)| *seq);
@@ -123,35 +117,21 @@ impl StateFile {
         let foreign =
             |e: serde_json::Error| DurableStateError::Foreign { path: path.to_owned(), why: e.to_string() };
         let vows = serde_json::from_slice(&body).map_err(foreign)?;
-        Ok(StateFile { file, seq, vows })
-    }
-
-    /// What is promised.
-    #[must_use]
-    pub fn vows(&self) -> &ElectionState {
-        &self.vows
+        Ok(StateFile { path: path.to_owned(), file, seq, vows })
     }
 
     /// Promises `vows` instead; returns once that is on disk.
     ///
     /// # Errors
     /// `Io`; the older promises then stand, here and on disk.
-    pub fn write(&mut self, path: &Path, vows: ElectionState) -> Result<(), DurableStateError> {
-        let io = |source| DurableStateError::Io { path: path.to_owned(), source };
+    pub fn write(&mut self, vows: ElectionState) -> Result<(), DurableStateError> {
+        let io = |source| DurableStateError::Io { path: self.path.clone(), source };
         let body = serde_json::to_vec(&vows).map_err(|e| io(e.into()))?;
         if body.len() > SLOT_BYTES - HEADER_BYTES {
             return Err(DurableStateError::TooLarge(body.len()));
         }
         let seq = self.seq + 1;
-        let mut slot = Vec::with_capacity(HEADER_BYTES + body.len());
-        slot.extend(MAGIC.to_le_bytes());
-        slot.extend(seq.to_le_bytes());
-        slot.extend(
-            u32::try_from(body.len()).map_err(|_| DurableStateError::TooLarge(body.len()))?.to_le_bytes(),
-        );
-        slot.extend(checksum(seq, &body).to_le_bytes());
-        slot.extend(&body);
-        self.file.write_all_at(&slot, seq % 2 * SLOT_BYTES as u64).map_err(io)?;
+        write_slot(&self.file, seq, &body).map_err(io)?;
         self.file.sync_data().map_err(io)?;
         (self.seq, self.vows) = (seq, vows);
         Ok(())
@@ -160,6 +140,13 @@ impl StateFile {
 
 fn checksum(seq: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&seq.to_le_bytes()), body)
+}
+
+/// `body` must fit into a slot.
+fn write_slot(file: &File, seq: u64, body: &[u8]) -> io::Result<()> {
+    let [magic, length, sum] = [MAGIC, body.len() as u32, checksum(seq, body)].map(u32::to_le_bytes);
+    let slot = [&magic[..], &seq.to_le_bytes(), &length, &sum, body].concat();
+    file.write_all_at(&slot, seq % 2 * SLOT_BYTES as u64)
 }
 
 fn read_slot(file: &File, slot: u64) -> Option<(u64, Vec<u8>)> {
@@ -171,10 +158,6 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Vec<u8>)> {
     let body = bytes.get(HEADER_BYTES..HEADER_BYTES.checked_add(length)?)?;
     let whole = word(0)? == MAGIC && word(16)? == checksum(seq, body);
     whole.then(|| (seq, body.to_vec()))
-}
-
-fn sync_folder(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 #[cfg(test)]
@@ -191,12 +174,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("vows");
         let mut file = StateFile::open(&path).unwrap();
-        file.write(&path, promised(4)).unwrap();
-        file.write(&path, promised(5)).unwrap();
+        file.write(promised(4)).unwrap();
+        file.write(promised(5)).unwrap();
         let newest = file.seq % 2 * SLOT_BYTES as u64;
-        assert_eq!(StateFile::open(&path).unwrap().vows(), &promised(5));
+        assert_eq!(StateFile::open(&path).unwrap().vows, promised(5));
         file.file.write_all_at(&[0xFF; 40], newest + 10).unwrap();
-        assert_eq!(StateFile::open(&path).unwrap().vows(), &promised(4));
+        assert_eq!(StateFile::open(&path).unwrap().vows, promised(4));
         file.file.write_all_at(&[0; 2 * SLOT_BYTES], 0).unwrap();
         assert!(matches!(StateFile::open(&path), Err(DurableStateError::Damaged(_))));
     }
@@ -206,16 +189,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("vows");
         let mut file = StateFile::open(&path).unwrap();
-        file.write(&path, promised(4)).unwrap();
-        let seq = file.seq + 1;
-        let body = br#"{"promise":"five"}"#;
-        let mut slot = Vec::new();
-        slot.extend(MAGIC.to_le_bytes());
-        slot.extend(seq.to_le_bytes());
-        slot.extend(u32::try_from(body.len()).unwrap().to_le_bytes());
-        slot.extend(checksum(seq, body).to_le_bytes());
-        slot.extend(body);
-        file.file.write_all_at(&slot, seq % 2 * SLOT_BYTES as u64).unwrap();
+        file.write(promised(4)).unwrap();
+        write_slot(&file.file, file.seq + 1, br#"{"promise":"five"}"#).unwrap();
         assert!(matches!(StateFile::open(&path), Err(DurableStateError::Foreign { .. })));
     }
 }

@@ -1,10 +1,10 @@
 //! One member at a time, where two would undo each other's work: each agent lets one go on, and
 //! whoever wants to asks them all.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::NodeId;
+use os::sync::Mutex;
 
 /// Whose turn it is, and since when.
 pub(crate) struct MemberLock {
@@ -23,7 +23,7 @@ impl MemberLock {
     /// # Errors
     /// Whose it is instead, and for how many seconds it has been.
     pub fn take(&self, who: &NodeId) -> Result<(), (NodeId, u64)> {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         if let Some((other, since)) = held.as_ref().filter(|(n, at)| n != who && at.elapsed() < self.limit) {
             return Err((other.clone(), since.elapsed().as_secs()));
         }
@@ -33,7 +33,7 @@ impl MemberLock {
 
     /// `who` is through.
     pub fn end(&self, who: &NodeId) {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(held, _)| held == who);
+        self.held.lock().take_if(|(held, _)| held == who);
     }
 }
 

@@ -3,10 +3,10 @@
 //! What an idle agent costs is mostly the cold caches of each wake-up. With a timer each, these tasks woke
 //! their threads sixteen times a second.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cluster::Time;
+use os::sync::Mutex;
 use tokio::sync::Notify;
 
 /// Longest between two rounds, unless heartbeats are late, or further apart than this.
@@ -24,10 +24,10 @@ pub(crate) struct Periodic {
 impl Periodic {
     /// Waits for the round that begins `about` so long after the last one; for the next at least.
     pub async fn rest(&self, about: Duration) {
-        let from = self.began().unwrap_or_default();
+        let from = self.began.lock().unwrap_or_default();
         loop {
             self.round.notified().await;
-            if self.began().is_some_and(|began| began.since(from) + ROUND / 2 >= about) {
+            if self.began.lock().is_some_and(|began| began.since(from) + ROUND / 2 >= about) {
                 return;
             }
         }
@@ -36,16 +36,12 @@ impl Periodic {
     /// Begins a round, if the heartbeat that follows in `beat` would be too late for it. The first begins
     /// none: the agent has heard nobody yet.
     pub fn on_heartbeat(&self, now: Time, beat: Duration) {
-        let mut began = self.began();
+        let mut began = self.began.lock();
         if now.since(*began.get_or_insert(now)) + beat > ROUND + DRIFT {
             *began = Some(now);
             drop(began);
             self.round.notify_waiters();
         }
-    }
-
-    fn began(&self) -> MutexGuard<'_, Option<Time>> {
-        self.began.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,6 +16,7 @@ use cluster::{ClusterState, NodeId};
 use failover::Controller;
 use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
+use itertools::Itertools;
 use peers::subscribers::Subscriber;
 use peers::{Bearer, Subscribers};
 use tokio::sync::watch;
@@ -151,25 +152,19 @@ impl Shared {
     /// Names of the proxies that follow this agent now.
     #[must_use]
     pub fn proxies(&self) -> Vec<String> {
-        let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
-        let proxy = |who: &Bearer| match who {
-            Bearer::Proxy(name) | Bearer::Node(name) => name.to_string(),
-        };
-        present.values().map(|s| proxy(&s.who)).collect()
+        self.subscriber_names(|_| true).collect()
     }
 
     /// Names of those of them that stand on hosts of their own, with certificates of their own.
     #[must_use]
     pub fn proxies_alone(&self) -> Vec<String> {
+        self.subscriber_names(|who| matches!(who, Bearer::Proxy(_))).sorted().dedup().collect()
+    }
+
+    fn subscriber_names(&self, chosen: fn(&Bearer) -> bool) -> impl Iterator<Item = String> {
         let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
-        let alone = |who: &Bearer| match who {
-            Bearer::Proxy(name) => Some(name.to_string()),
-            Bearer::Node(_) => None,
-        };
-        let mut all: Vec<String> = present.values().filter_map(|s| alone(&s.who)).collect();
-        all.sort();
-        all.dedup();
-        all
+        let chosen = present.into_values().map(|s| s.who).filter(chosen);
+        chosen.map(|(Bearer::Proxy(name) | Bearer::Node(name))| name.to_string())
     }
 
     /// `/v1/status` as of `snapshot`, with the proxies that follow this agent now.

@@ -1,11 +1,11 @@
 //! The proxies that any agent has recently reported as unable to serve their clients.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use api::proxies::ProxyStatus;
 use cluster::NodeId;
+use os::sync::Mutex;
 
 /// What an agent passed on is dropped after this long. It repeats it in every round.
 const AGE_MAX: Duration = Duration::from_secs(4);
@@ -20,19 +20,15 @@ impl ProxyTroubles {
     /// Replaces what the agent `from` has heard.
     pub fn set(&self, from: &NodeId, proxies: &[ProxyStatus]) {
         let proxies = proxies.iter().take(PROXIES_MAX).cloned().collect();
-        self.lock().insert(from.clone(), (proxies, Instant::now()));
+        self.0.lock().insert(from.clone(), (proxies, Instant::now()));
     }
 
     /// Each proxy once, by name.
     pub fn all(&self) -> Vec<ProxyStatus> {
-        let mut heard = self.lock();
+        let mut heard = self.0.lock();
         heard.retain(|_, (proxies, at)| !proxies.is_empty() && at.elapsed() < AGE_MAX);
         let all = heard.values().flat_map(|(proxies, _)| proxies);
         let unique: BTreeMap<_, _> = all.map(|p| ((&p.name, &p.listens), p)).collect();
         unique.into_values().take(PROXIES_MAX).cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Vec<ProxyStatus>, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::storage;
 use crate::membership::force_new_store;
-use crate::rpc::{Answer, Call, call_agent};
+use crate::rpc::{Answer, Call, call_agent, to_answer};
 use crate::security::certificates::Certificates;
 use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
@@ -67,7 +67,7 @@ impl Dispatcher {
             Call::Certificate => {
                 let replaces_secrets = self.secrets.secret_store.known().other.is_some();
                 let told = HostCertificate { replaces_secrets, ..certificates.tell()? };
-                serde_json::to_value(told).map_err(|e| e.to_string())
+                to_answer(told)
             }
             Call::Sign { by, hosts, request } => certificates.sign(from, by, hosts, request).map(Value::from),
             Call::BeginRotation => {
@@ -97,7 +97,7 @@ impl Dispatcher {
                 let local = self.local.clone();
                 let slots = self.runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-                serde_json::to_value(slots).map_err(|e| e.to_string())
+                to_answer(slots)
             }
             Call::FailoverSlots => {
                 self.local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
@@ -129,8 +129,7 @@ impl Dispatcher {
     async fn judge(&self, settings: &Settings) -> Answer {
         if let Some(why) = self.proxy_objection(settings).await? {
             let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
-            return serde_json::to_value(Validation { refused, restart: Vec::new() })
-                .map_err(|e| e.to_string());
+            return to_answer(Validation { refused, restart: Vec::new() });
         }
         let (local, mut asked) = (self.local.clone(), self.local.pg.config());
         asked.parameters = settings.parameters.clone();
@@ -139,6 +138,6 @@ impl Dispatcher {
         // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
         let judged = tokio::spawn(async move { local.settings.validate(asked).await }).await;
         let judged = judged.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-        serde_json::to_value(judged).map_err(|e| e.to_string())
+        to_answer(judged)
     }
 }

@@ -26,13 +26,8 @@ pub(super) async fn answer(
         postgres::Result::Ok(match call {
             StorageCall::Archived => json!(local.archiver.archived().await),
             StorageCall::CheckCopy { primary, may_discard } => {
-                json!(
-                    local
-                        .rebuilder
-                        .copy_obstacle(&primary, &replica, may_discard)
-                        .await?
-                        .map(|why| why.to_string())
-                )
+                let obstacle = local.rebuilder.copy_obstacle(&primary, &replica, may_discard).await?;
+                json!(obstacle.map(|why| why.to_string()))
             }
             StorageCall::UnloggedTables => {
                 json!(unlogged::find(&local.site().dir, local.pg.config().port, UNLOGGED_LIMIT).await?)

@@ -14,6 +14,7 @@ use axum::response::Response;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 
 use super::credentials::Credentials;
@@ -126,12 +127,8 @@ impl Policy {
             return Ok(());
         }
         let what = "this agent accepts tokens only over HTTPS";
-        Err(problem(
-            StatusCode::FORBIDDEN,
-            "TAN0677",
-            what,
-            "Use https:// on the same port, or upgrade the client",
-        ))
+        let advice = "Use https:// on the same port, or upgrade the client";
+        Err(problem(StatusCode::FORBIDDEN, "TAN0677", what, advice))
     }
 
     fn is_read_token(&self, given: &str) -> bool {
@@ -161,7 +158,7 @@ impl PresentedToken {
 /// Whether `given` has one of these digests.
 pub fn is_token(digests: &[[u8; 32]], given: &str) -> bool {
     let given = Sha256::digest(given.trim());
-    digests.iter().any(|digest| cookie::is_same(&given, digest))
+    digests.iter().any(|digest| given[..].ct_eq(&digest[..]).into())
 }
 
 fn unauthorized(role: Role, needed: Role, has_token: bool) -> Response {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
+use subtle::ConstantTimeEq;
 
 use crate::base::clock;
 
@@ -17,11 +18,6 @@ pub fn issue(key: &[u8; 32], until_ms: u64, life: Duration, is_tls: bool) -> Str
     let secure = if is_tls { "; Secure" } else { "" };
     // A browser sends it to every port of this host; the path keeps it from what others serve at `/`.
     format!("{}={value}; Max-Age={}; Path=/v1; HttpOnly; SameSite=Strict{secure}", name(key), life.as_secs())
-}
-
-/// Compares in full, so that the time taken tells nothing.
-pub fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).fold(0u8, |all, (a, b)| all | (a ^ b)) == 0
 }
 
 /// Until when the cookie among `headers` holds; `None` without one that does.
@@ -39,7 +35,7 @@ fn until_by(key: &[u8; 32], headers: &HeaderMap) -> Option<u64> {
 
 fn holds(key: &[u8; 32], value: &str, now_ms: u64) -> Option<u64> {
     let (until, sealed) = value.split_once('.')?;
-    let genuine = is_same(seal(key, until).as_bytes(), sealed.as_bytes());
+    let genuine = bool::from(seal(key, until).as_bytes().ct_eq(sealed.as_bytes()));
     until.parse().ok().filter(|until| genuine && *until > now_ms)
 }
 

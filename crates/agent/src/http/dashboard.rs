@@ -5,7 +5,7 @@
 //! (Content-Security-Policy) and holds it to that.
 
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
@@ -20,38 +20,32 @@ struct File {
 }
 
 macro_rules! file {
-    ($name:literal, $kind:literal) => {
+    ($name:literal, $kind:expr) => {
         File { name: $name, kind: $kind, bytes: include_bytes!(concat!("../../ui/", $name)) }
     };
 }
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-macro_rules! script {
-    ($name:literal) => {
-        File { name: $name, kind: SCRIPT, bytes: include_bytes!(concat!("../../ui/", $name)) }
-    };
-}
-
 const PAGE: File = file!("index.html", "text/html; charset=utf-8");
 const FILES: &[File] = &[
     file!("style.css", "text/css; charset=utf-8"),
     file!("mark.svg", "image/svg+xml"),
-    script!("app.js"),
-    script!("actions.js"),
-    script!("answers.js"),
-    script!("charts.js"),
-    script!("dom.js"),
-    script!("lanes.js"),
-    script!("ribbon.js"),
-    script!("samples.js"),
-    script!("servers.js"),
-    script!("sheet.js"),
-    script!("story.js"),
-    script!("stream.js"),
-    script!("upkeep.js"),
-    script!("view.js"),
-    script!("words.js"),
+    file!("app.js", SCRIPT),
+    file!("actions.js", SCRIPT),
+    file!("answers.js", SCRIPT),
+    file!("charts.js", SCRIPT),
+    file!("dom.js", SCRIPT),
+    file!("lanes.js", SCRIPT),
+    file!("ribbon.js", SCRIPT),
+    file!("samples.js", SCRIPT),
+    file!("servers.js", SCRIPT),
+    file!("sheet.js", SCRIPT),
+    file!("story.js", SCRIPT),
+    file!("stream.js", SCRIPT),
+    file!("upkeep.js", SCRIPT),
+    file!("view.js", SCRIPT),
+    file!("words.js", SCRIPT),
 ];
 
 /// Which page this binary has: an open one of another begins anew.
@@ -85,11 +79,7 @@ fn policy(members: &[&str]) -> String {
     )
 }
 
-pub(super) async fn file(
-    State(_): State<ApiState>,
-    Path(name): Path<String>,
-    headers: HeaderMap,
-) -> Response {
+pub(super) async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(file) = FILES.iter().find(|f| f.name == name) else {
         return problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /");
     };
@@ -116,10 +106,7 @@ mod tests {
     #[test]
     fn browsers_get_the_page_and_tools_do_not() {
         let wanted = |accept: &str| {
-            origin::wants_page(&HeaderMap::from_iter([(
-                header::ACCEPT,
-                header::HeaderValue::from_str(accept).unwrap(),
-            )]))
+            origin::wants_page(&HeaderMap::from_iter([(header::ACCEPT, accept.parse().unwrap())]))
         };
         assert!(wanted("text/html,application/xhtml+xml,*/*;q=0.8"));
         assert!(!wanted("*/*") && !wanted("application/json") && !origin::wants_page(&HeaderMap::new()));

@@ -14,6 +14,9 @@ use store::SubmitError;
 use super::ApiState;
 use crate::base::clock;
 
+/// The advice for a change that the state of the cluster does not allow.
+pub const SEE_STATUS: &str = "Nothing was changed; 'tanist status' shows how things are";
+
 /// A refusal as people and scripts read it.
 pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Response {
     let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
@@ -25,6 +28,16 @@ pub fn conflict(code: &str, what: &str, advice: &str) -> Response {
     problem(StatusCode::CONFLICT, code, what, advice)
 }
 
+/// As [`conflict`], and assures the operator that nothing was changed.
+pub fn refuse(code: &str, what: &str, advice: &str) -> Response {
+    conflict(code, what, &format!("Nothing was changed. {advice}"))
+}
+
+/// Refuses a request that is malformed.
+pub fn bad_request(what: &str, advice: &str) -> Response {
+    problem(StatusCode::BAD_REQUEST, "TAN0616", what, advice)
+}
+
 /// Says why a request cannot be parsed, without quoting its values.
 pub fn unreadable(error: &impl ToString) -> String {
     format!("the request can't be read: {}", text_file::without_values(&error.to_string()))
@@ -32,14 +45,16 @@ pub fn unreadable(error: &impl ToString) -> String {
 
 pub(super) type Answer = Result<Response, Response>;
 
+pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8], advice: &str) -> Result<T, Response> {
+    serde_json::from_slice(bytes).map_err(|e| bad_request(&unreadable(&e), advice))
+}
+
+/// Parses a body that may be left out.
 pub(super) fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Response> {
     if bytes.is_empty() || bytes.as_ref() == b"null" {
         return Ok(T::default());
     }
-    let bad = |e: serde_json::Error| {
-        problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
-    };
-    serde_json::from_slice(bytes).map_err(bad)
+    parse_body(bytes, "See the handbook")
 }
 
 /// A node that was taken out has no store to ask: the client goes to the next.
@@ -57,26 +72,16 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
     has_seat(api)?;
     let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change };
     api.store.submit(command).await.map_err(|e| match e {
-        SubmitError::Refused(why) => conflict(
-            why.code(),
-            &why.to_string(),
-            "Nothing was changed; 'tanist status' shows how things are",
-        ),
+        SubmitError::Refused(why) => conflict(why.code(), &why.to_string(), SEE_STATUS),
         SubmitError::Unknown => {
             let what = "the store did not answer in time, so whether it was done is not known";
-            problem(
-                StatusCode::GATEWAY_TIMEOUT,
-                "TAN0201",
-                what,
-                "Look with 'tanist status' before trying again",
-            )
+            let advice = "Look with 'tanist status' before trying again";
+            problem(StatusCode::GATEWAY_TIMEOUT, "TAN0201", what, advice)
         }
-        SubmitError::Down => problem(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "TAN0202",
-            "this node's store is not running",
-            "Ask another node",
-        ),
+        SubmitError::Down => {
+            let what = "this node's store is not running";
+            problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0202", what, "Ask another node")
+        }
         SubmitError::Distrusted(why) => {
             let (code, what) = why.split_once(": ").unwrap_or(("TAN0215", &why));
             problem(StatusCode::SERVICE_UNAVAILABLE, code, what, "Nothing was changed")
@@ -84,15 +89,16 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
     })
 }
 
-pub(super) fn done(state: &ClusterState, said: String, dry_run: bool) -> Response {
-    Json(Done { said, term: state.ctl.term.0, dry_run }).into_response()
+pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> Response {
+    Json(Done { said: said.into(), term: state.ctl.term.0, dry_run }).into_response()
 }
 
 pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
-    let bad = |e: cluster::node::BadName| {
-        problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
-    };
-    NodeId::new(name).map_err(bad)
+    NodeId::new(name).map_err(bad_name)
+}
+
+pub(super) fn bad_name(error: impl ToString) -> Response {
+    problem(StatusCode::BAD_REQUEST, "TAN0005", &error.to_string(), "'tanist status' lists the nodes")
 }
 
 pub(super) fn unwise(e: ForecastError) -> Response {

@@ -124,34 +124,30 @@ pub async fn answer_join(
     body: &[u8],
 ) -> Bytes {
     let answer = match serde_json::from_slice::<JoinRequest>(body) {
-        Ok(request) if request.cluster == cluster && request.had != 0 => {
+        Ok(request) if request.cluster != cluster => {
+            JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
+        }
+        Ok(request) if request.had != 0 => {
             let votes = store.health().voters.contains(&request.had);
             // Who is in another store hears of ours by reports, and gives way by itself.
             let same = snapshot.state.store.judge(request.store) == StoreRelation::Same;
             let gone = same && !votes && is_gone(&snapshot.state, &from, request.had);
             if gone { JoinAnswer::Gone } else { JoinAnswer::Kept }
         }
-        Ok(request) if request.cluster == cluster && is_heard(snapshot, &from) => JoinAnswer::No(format!(
+        Ok(_) if is_heard(snapshot, &from) => JoinAnswer::No(format!(
             "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
         )),
-        Ok(request) if request.cluster == cluster && request.level < level_to_join(&snapshot.state) => {
+        Ok(request) if request.level < level_to_join(&snapshot.state) => {
             let (agreed, own) = (level_to_join(&snapshot.state), request.level);
             JoinAnswer::No(Unfit::Outdated { agreed, own }.to_string())
         }
-        Ok(request) if request.cluster == cluster && is_invited(&snapshot.state, &from) => {
-            JoinAnswer::No(format!(
-                "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
-            ))
-        }
-        Ok(request) if request.cluster == cluster && is_replaced(&snapshot.state, &from, &request) => {
-            JoinAnswer::No(format!(
-                "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
-            ))
-        }
-        Ok(request) if request.cluster == cluster => admit(store, &snapshot.state, from, request).await,
-        Ok(request) => {
-            JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
-        }
+        Ok(_) if is_invited(&snapshot.state, &from) => JoinAnswer::No(format!(
+            "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
+        )),
+        Ok(request) if is_replaced(&snapshot.state, &from, &request) => JoinAnswer::No(format!(
+            "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
+        )),
+        Ok(request) => admit(store, &snapshot.state, from, request).await,
         Err(why) => JoinAnswer::No(why.to_string()),
     };
     serde_json::to_vec(&answer).unwrap_or_default().into()
@@ -167,10 +163,8 @@ fn is_invited(state: &ClusterState, node: &NodeId) -> bool {
 /// Whether the name was given to another host than the one that asks: this one would take the seat
 /// in the first moment in which that one is not heard.
 fn is_replaced(state: &ClusterState, node: &NodeId, request: &JoinRequest) -> bool {
-    state
-        .members
-        .get(node)
-        .is_some_and(|m| !m.redeemed_at.is_empty() && m.redeemed_at != request.addresses.peers)
+    let member = state.members.get(node);
+    member.is_some_and(|m| !m.redeemed_at.is_empty() && m.redeemed_at != request.addresses.peers)
 }
 
 /// Whether anybody has heard `node` lately. A node that lives needs no seat: who
@@ -210,14 +204,13 @@ async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinR
         let advice = format!("'tanist member add {node} ADDRESS' lets it in");
         return JoinAnswer::No(format!("{}: {why}. {advice}", why.code()));
     }
-    match store.submit(command).await {
-        Ok(state) => JoinAnswer::Welcome(Box::new((*state).clone())),
-        Err(SubmitError::Refused(cluster::Refused::NothingToDo(_))) => match store.read().await {
-            Ok(state) => JoinAnswer::Welcome(Box::new((*state).clone())),
-            Err(why) => JoinAnswer::No(why.to_string()),
-        },
-        Err(why) => JoinAnswer::No(why.to_string()),
-    }
+    let joined = match store.submit(command).await {
+        Err(SubmitError::Refused(cluster::Refused::NothingToDo(_))) => {
+            store.read().await.map_err(|e| e.to_string())
+        }
+        submitted => submitted.map_err(|e| e.to_string()),
+    };
+    joined.map_or_else(JoinAnswer::No, |state| JoinAnswer::Welcome(Box::new((*state).clone())))
 }
 
 /// A new cluster has settings of a higher level from its claim on, before its level is raised.
@@ -238,7 +231,6 @@ mod tests {
     use super::*;
     use cluster::MemberId;
     use cluster::report::Report;
-    use std::collections::BTreeMap;
 
     fn report(of: &str, hears: &[(&str, u64)]) -> Report {
         let node = |n: &str| NodeId::new(n).unwrap();
@@ -256,11 +248,8 @@ mod tests {
             let state = ClusterState { members: [(node.clone(), member)].into(), ..ClusterState::default() };
             let addresses = Addresses { peers: "old:8009".into(), ..Addresses::default() };
             let (cluster, store) = Default::default();
-            is_replaced(
-                &state,
-                &node,
-                &JoinRequest { cluster, addresses, nonce: 1, had: 0, level: 1, store, life: 0 },
-            )
+            let request = JoinRequest { cluster, addresses, nonce: 1, had: 0, level: 1, store, life: 0 };
+            is_replaced(&state, &node, &request)
         };
         assert_eq!(["new:8009", "old:8009", ""].map(is_refused), [true, false, false]);
     }
@@ -269,10 +258,7 @@ mod tests {
     fn a_name_that_anybody_hears_gets_no_second_seat() {
         let node = NodeId::new("n2").unwrap();
         let snapshot = |all: &[(Report, u64)]| Snapshot {
-            reports: all
-                .iter()
-                .map(|(r, age)| (r.member.node.clone(), (r.clone(), *age)))
-                .collect::<BTreeMap<_, _>>(),
+            reports: all.iter().map(|(r, age)| (r.member.node.clone(), (r.clone(), *age))).collect(),
             ..Snapshot::default()
         };
         let heard = |all: &[(Report, u64)]| is_heard(&snapshot(all), &node);

@@ -118,11 +118,8 @@ impl ReportFilter {
             from = %report.member.node, %rival, %ours,
             "TAN0213: another store was founded anew beside ours; both stop until an operator decides"
         );
-        let command = Command {
-            at_ms: clock::unix_ms(),
-            by: self.config.name.clone(),
-            change: Change::Contest { rival },
-        };
+        let change = Change::Contest { rival };
+        let command = Command { at_ms: clock::unix_ms(), by: self.config.name.clone(), change };
         let (store, guard) = (self.store.clone(), self.guard.clone());
         tokio::spawn(async move {
             if let Err(why) = guard.kill_tree().await {

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::MemberState;
+use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
 use failover::Event;
 use failover::replay::is_urgent;
 use guard::log::wait_until_written;
-use guard::protocol::Event as GuardEvent;
 use guard::tree;
+use postgres::sql::SSL_REQUEST;
 use postgres::{LocalServer, Probe};
 use store::Store;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,10 +40,6 @@ pub const ARM: Duration = Duration::from_millis(250);
 /// How long the leader's PostgreSQL may take to answer such a look.
 pub const LOOK_LIMIT: Duration = Duration::from_millis(400);
 
-/// libpq's request for TLS (protocol 3.0, "SSL Session Encryption"): any server
-/// answers it with one byte, however busy it is with queries.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
-
 type Events = mpsc::UnboundedSender<Event>;
 
 /// Probes the own server, now and then or when asked.
@@ -60,17 +57,13 @@ pub async fn probe(
         };
         let urgent = is_urgent(&view.state(), &view.me(), &probe.server, clock::unix_ms());
         let moving = {
-            let snapshot = shared.snapshot();
-            let term = snapshot.state.ctl.term;
-            let settled = probe.leading.is_some() || probe.server.streaming == Some(term);
-            let voters = snapshot
-                .state
-                .members
-                .values()
-                .all(|m| matches!(m.state, MemberState::Voter | MemberState::Removed));
-            let afoot = !settled || snapshot.state.ctl.phase != Phase::Open || snapshot.state.rules.len() > 1;
-            let switchover = snapshot.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
-            (afoot || !voters || urgent || switchover) && snapshot.state.standby().is_none()
+            let state = &shared.snapshot().state;
+            let settled = probe.leading.is_some() || probe.server.streaming == Some(state.ctl.term);
+            let voters =
+                state.members.values().all(|m| matches!(m.state, MemberState::Voter | MemberState::Removed));
+            let afoot = !settled || state.ctl.phase != Phase::Open || state.rules.len() > 1;
+            let switchover = state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
+            (afoot || !voters || urgent || switchover) && state.standby().is_none()
         };
         if urgent && let Ok(ended @ 1..) = local.prober.end_recovery_conflicts().await {
             tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
@@ -173,14 +166,6 @@ pub async fn arm(local: Arc<LocalServer>, mut deadline: watch::Receiver<Option<T
     }
 }
 
-/// News from the guard: look at once.
-pub async fn hear_guard(mut news: mpsc::UnboundedReceiver<GuardEvent>, again: Arc<Notify>) {
-    while let Some(event) = news.recv().await {
-        tracing::warn!(?event, "from the guard");
-        again.notify_one();
-    }
-}
-
 /// As leader, proves now and then by a linearizable read that our term stands.
 pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
     loop {
@@ -206,13 +191,9 @@ pub async fn maintain_slots_and_roles(local: Arc<LocalServer>, view: ClusterView
             shared.periodic.rest(KEEP).await
         }
         let snapshot = shared.snapshot();
-        let running = snapshot.reports.get(&view.me()).and_then(|(r, _)| r.server.as_ref());
-        if !running.is_some_and(|s| {
-            matches!(s.state, cluster::report::ServerState::Standby | cluster::report::ServerState::Primary)
-        }) {
-            continue;
-        }
-        if running.is_some_and(|s| s.state == cluster::report::ServerState::Primary)
+        let running = snapshot.reports.get(&view.me()).and_then(|(r, _)| Some(r.server.as_ref()?.state));
+        let Some(state @ (ServerState::Standby | ServerState::Primary)) = running else { continue };
+        if state == ServerState::Primary
             && view.leads()
             && let Err(why) = local.roles.repair_objects().await
         {

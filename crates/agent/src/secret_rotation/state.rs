@@ -56,12 +56,6 @@ impl SecretSet {
         Secrets::revealed(&self.passwords)
     }
 
-    /// Whether the superuser's password is not that of `than`.
-    #[must_use]
-    pub fn has_other_superuser(&self, than: &SecretSet) -> bool {
-        self.passwords[0] != than.passwords[0]
-    }
-
     /// Without what people may have changed on one host: the superuser's, and the token.
     #[must_use]
     pub fn print(&self) -> SetDigest {
@@ -87,7 +81,7 @@ impl KnownSecrets {
     /// Whether the superuser's password is replaced as well.
     #[must_use]
     pub fn replaces_superuser(&self) -> bool {
-        self.other.as_ref().is_some_and(|o| o.set.has_other_superuser(&self.used))
+        self.other.as_ref().is_some_and(|o| o.set.passwords[0] != self.used.passwords[0])
     }
 }
 

@@ -18,7 +18,7 @@ use cluster::command::Kind;
 use host_config::HostConfig;
 use os::durable;
 use peers::Peers;
-use postgres::{Keyring, LocalServer, RunAs, Secrets, Superuser};
+use postgres::{Keyring, LocalServer, RunAs, Secrets};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 use crate::base::error::StartError;
 use crate::base::paths::{self, server_dir};
 use crate::base::snapshot::Shared;
-use crate::rpc::{Answer, Call, SecretsCall, call_agent};
+use crate::rpc::{Answer, Call, SecretsCall, call_agent, to_answer};
 use crate::secret_rotation::state::{KnownSecrets, PendingFetch, SecretSet, SetDigest};
 
 /// Longest that the standbys may take to have the leader's new roles.
@@ -35,8 +35,6 @@ const SETTLED: Duration = Duration::from_secs(2);
 /// Where they lie, and in what state they are.
 pub(crate) struct SecretStore {
     config: HostConfig,
-    /// Both sets, while there are two. The other files follow from it.
-    between: PathBuf,
     known: RwLock<Arc<KnownSecrets>>,
     pub keyring: Keyring,
 }
@@ -48,8 +46,7 @@ impl SecretStore {
     /// `NoSecrets`, `Token` where the token is of no use, `Postgres`.
     pub fn open(config: &HostConfig) -> Result<SecretStore, StartError> {
         let dir = server_dir(config)?.secrets();
-        let between = between(config);
-        let kept = durable::read_if_there(&between)?;
+        let kept = durable::read_if_there(&between(config))?;
         let known = match kept.and_then(|text| serde_json::from_slice::<KnownSecrets>(&text).ok()) {
             Some(known) => {
                 // Where an agent died before it had written all of them.
@@ -64,7 +61,7 @@ impl SecretStore {
         let keyring = Keyring::new(known.used.secrets()?);
         keyring.replace(known.used.secrets()?, other(&known)?);
         let config = config.clone();
-        Ok(SecretStore { config, between, known: RwLock::new(Arc::new(known)), keyring })
+        Ok(SecretStore { config, known: RwLock::new(Arc::new(known)), keyring })
     }
 
     pub fn known(&self) -> Arc<KnownSecrets> {
@@ -81,11 +78,11 @@ impl SecretStore {
         let (used, other) = (new.used.secrets()?, other(&new)?);
         if new.other.is_some() {
             let text = serde_json::to_vec(&new).unwrap_or_default();
-            durable::replace(&self.between, &text, RunAs::current())?;
+            durable::replace(&between(&self.config), &text, RunAs::current())?;
         }
         derive(&self.config, &new)?;
         if new.other.is_none() {
-            durable::remove(&self.between)?;
+            durable::remove(&between(&self.config))?;
         }
         self.keyring.replace(used, other);
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
@@ -93,7 +90,7 @@ impl SecretStore {
     }
 }
 
-/// Where both sets lie, while there are two: what is there comes before all other files.
+/// Where both sets lie, while there are two. It comes before all other files, which follow from it.
 pub(crate) fn between(config: &HostConfig) -> PathBuf {
     config.tls.key.with_file_name("secrets.between")
 }
@@ -135,15 +132,11 @@ pub(crate) struct SecretManager {
 impl SecretManager {
     /// The answer to a question of `from`.
     pub async fn answer(&self, from: &NodeId, asked: &SecretsCall) -> Answer {
-        let text = |e: postgres::Error| e.to_string();
         match asked {
-            SecretsCall::Standing => {
-                serde_json::to_value(self.secret_store.known().standing()).map_err(|e| e.to_string())
-            }
+            SecretsCall::Standing => to_answer(self.secret_store.known().standing()),
             SecretsCall::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
             SecretsCall::Superuser => {
-                let found: Superuser = self.local.roles.superuser().await.map_err(text)?;
-                serde_json::to_value(found).map_err(|e| e.to_string())
+                to_answer(self.local.roles.superuser().await.map_err(|e| e.to_string())?)
             }
             changing => self.change(from, changing).await.map(|()| Value::from(true)),
         }

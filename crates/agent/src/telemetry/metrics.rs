@@ -56,4 +56,4 @@ fn states(page: &mut Page, name: &str, help: &str, all: &[&str], now: &str) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -135,33 +135,15 @@ fn described(span: &Span, id: &[u8], number: usize, state: &ClusterState, term: 
 mod tests {
     use std::collections::BTreeSet;
 
-    use cluster::{Lsn, MemberId, Position, SyncRule, Timeline};
-
     use super::*;
-
-    fn id(name: &str) -> MemberId {
-        MemberId::new(NodeId::new(name).unwrap(), 1)
-    }
+    use crate::telemetry::metrics::tests::{id, leader_change};
 
     /// n1 was asked to hand over or fell silent, and n2 leads term 2.
     fn history(trigger: Trigger) -> ClusterState {
-        let (n1, n2) = (id("n1"), id("n2"));
-        let reasons = [
-            (900, Reason::SwitchoverAsked { to: None, at_ms: None }),
-            (1000, Reason::TermBegan { trigger, old_leader: Some(n1.node) }),
-            (
-                1040,
-                Reason::Elected {
-                    leader: n2.node.clone(),
-                    position: Position { term: Term(1), lsn: Lsn(7) },
-                    evidence: vec![],
-                    rule: SyncRule::leader_only(),
-                    planned: false,
-                },
-            ),
-            // Of another host, whose clock is behind.
-            (1030, Reason::Opened { leader: n2.node.clone(), timeline: Timeline(2), switch_lsn: Lsn(7) }),
-        ];
+        let (n2, asked) = (id("n2"), Reason::SwitchoverAsked { to: None, at_ms: None });
+        let [began, elected, opened] = leader_change(trigger);
+        // The last is of another host, whose clock is behind.
+        let reasons = [(900, asked), (1000, began), (1040, elected), (1030, opened)];
         let mut state = ClusterState { cluster: "shop".into(), ..ClusterState::default() };
         (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(2), Phase::Open, Some(n2.clone()));
         state.history = (1..)

@@ -5,22 +5,23 @@
 //! need a database are called off; they are never asked of it.
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::time::Duration;
 
 use cluster::report::{ServerReport, ServerState};
 use cluster::{Lsn, MemberId};
 use os::is_loopback;
 use peers::Identity;
-use postgres::witness::{Receiver, Upstream, init_store};
-use postgres::{Error as PostgresError, Keyring, RunAs, split_address};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use postgres::sql::SSL_REQUEST;
+use postgres::witness::{Duplex, Receiver, Upstream, init_store};
+use postgres::{Error, Keyring, Result, RunAs, split_address};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use wal::WalPosition;
 use wal::witness::Store;
 
-/// PostgreSQL's request for TLS, and its yes.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+/// PostgreSQL's yes to a request for TLS.
 const SSL_YES: u8 = b'S';
 
 /// WAL that is kept, and what keeps it.
@@ -44,14 +45,6 @@ enum WalState {
     Receiving(Receiver),
 }
 
-/// What a look at it found.
-pub struct WitnessProbe {
-    /// For everybody.
-    pub server: ServerReport,
-    /// Since the leader's server was last heard.
-    pub wal_silent: Option<Duration>,
-}
-
 impl WalWitness {
     /// A witness that keeps its WAL in `dir`.
     #[must_use]
@@ -59,20 +52,16 @@ impl WalWitness {
         WalWitness { dir, identity, secrets, bytes_max, wal: Mutex::new(WalState::Unread) }
     }
 
-    /// Looks at it; never fails, for not to be readable is a finding too.
-    pub async fn look(&self) -> WitnessProbe {
+    /// The report, and the time since the primary last sent anything. Unreadable WAL shows in the report.
+    pub async fn probe(&self) -> (ServerReport, Option<Duration>) {
         let mut wal = self.wal.lock().await;
         if let Err(why) = self.read(&mut wal) {
             let (state, trouble) = (ServerState::Down, Some(why.to_string()));
-            return WitnessProbe {
-                server: ServerReport { state, trouble, ..ServerReport::default() },
-                wal_silent: None,
-            };
+            return (ServerReport { state, trouble, ..ServerReport::default() }, None);
         }
         match &*wal {
             WalState::Unread | WalState::Nothing => {
-                let server = ServerReport { state: ServerState::Empty, ..ServerReport::default() };
-                WitnessProbe { server, wal_silent: None }
+                (ServerReport { state: ServerState::Empty, ..ServerReport::default() }, None)
             }
             WalState::Stopped(store, end) => {
                 let end = end.as_ref();
@@ -85,7 +74,7 @@ impl WalWitness {
                     replay: end.map_or(Lsn::ZERO, |e| e.end),
                     ..ServerReport::default()
                 };
-                WitnessProbe { server, wal_silent: None }
+                (server, None)
             }
             WalState::Receiving(receiver) => {
                 let state = receiver.state();
@@ -103,8 +92,7 @@ impl WalWitness {
                     trouble,
                     ..ServerReport::default()
                 };
-                let wal_silent = state.heard.filter(|_| state.streams).map(|at| at.elapsed());
-                WitnessProbe { server, wal_silent }
+                (server, state.heard.filter(|_| state.streams).map(|at| at.elapsed()))
             }
         }
     }
@@ -124,7 +112,7 @@ impl WalWitness {
         }
     }
 
-    fn read(&self, wal: &mut WalState) -> Result<(), PostgresError> {
+    fn read(&self, wal: &mut WalState) -> Result<()> {
         if !matches!(wal, WalState::Unread) {
             return Ok(());
         }
@@ -139,7 +127,7 @@ impl WalWitness {
     }
 
     /// C-5: nothing is acknowledged any more when this returns.
-    pub async fn cut(&self) -> Result<(), PostgresError> {
+    pub async fn cut(&self) -> Result<()> {
         let mut wal = self.wal.lock().await;
         if let WalState::Receiving(receiver) = &mut *wal {
             *wal = match receiver.stop().await? {
@@ -168,7 +156,7 @@ impl WalWitness {
         }
     }
 
-    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<(), PostgresError> {
+    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<()> {
         let again = |k: &WalState| matches!(k, WalState::Receiving(r) if r.term() == up.term && !r.is_dead());
         if again(&*self.wal.lock().await) {
             return Ok(());
@@ -181,7 +169,7 @@ impl WalWitness {
             }
             other => {
                 *wal = other;
-                return Err(PostgresError::StartFailed("no WAL is kept here yet".to_string()));
+                return Err(Error::StartFailed("no WAL is kept here yet".to_string()));
             }
         };
         Ok(())
@@ -193,10 +181,10 @@ impl WalWitness {
         leader: &MemberId,
         address: &str,
         oldest: Option<Lsn>,
-    ) -> Result<u64, PostgresError> {
-        self.cut().await.or_else(|why| {
-            if matches!(why, PostgresError::AckPathStays { .. }) { Err(why) } else { Ok(()) }
-        })?;
+    ) -> Result<u64> {
+        self.cut()
+            .await
+            .or_else(|why| if matches!(why, Error::AckPathStays { .. }) { Err(why) } else { Ok(()) })?;
         let mut wal = self.wal.lock().await;
         *wal = WalState::Unread;
         let connect = self.connector(leader, address);
@@ -210,26 +198,18 @@ impl WalWitness {
         &self,
         leader: &MemberId,
         address: &str,
-    ) -> impl Fn() -> std::pin::Pin<Box<dyn Future<Output = Result<Connection, PostgresError>> + Send>>
-    + Send
-    + use<> {
+    ) -> impl Fn() -> Pin<Box<dyn Future<Output = Result<Connection>> + Send>> + Send + use<> {
         let (identity, leader, address) = (self.identity.clone(), leader.clone(), address.to_string());
         move || Box::pin(connect(identity.clone(), leader.clone(), address.clone()))
     }
 }
 
 /// A connection, encrypted or not.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-pub(crate) type Connection = Box<dyn Duplex>;
+pub(crate) type Connection = Box<dyn Duplex + Send>;
 
 /// As a standby's `primary_conninfo` says it: in the clear only on one host.
-pub(crate) async fn connect(
-    identity: Identity,
-    leader: MemberId,
-    address: String,
-) -> Result<Connection, PostgresError> {
-    let gone = |e: std::io::Error| PostgresError::Unreachable(format!("{address}: {e}"));
+pub(crate) async fn connect(identity: Identity, leader: MemberId, address: String) -> Result<Connection> {
+    let gone = |e: std::io::Error| Error::Unreachable(format!("{address}: {e}"));
     let (host, _) = split_address(&address)?;
     let mut socket = TcpStream::connect(&address).await.map_err(gone)?;
     let _ = socket.set_nodelay(true);
@@ -238,12 +218,12 @@ pub(crate) async fn connect(
     }
     socket.write_all(&SSL_REQUEST).await.map_err(gone)?;
     if socket.read_u8().await.map_err(gone)? != SSL_YES {
-        return Err(PostgresError::Unreachable(format!("{address} does not encrypt")));
+        return Err(Error::Unreachable(format!("{address} does not encrypt")));
     }
     let secured = identity.secure(socket, &address).await;
-    let (stream, who) = secured.map_err(|e| PostgresError::Unreachable(e.to_string()))?;
+    let (stream, who) = secured.map_err(|e| Error::Unreachable(e.to_string()))?;
     if let Some(who) = who.filter(|who| *who != leader.node) {
-        return Err(PostgresError::Unreachable(format!("{who} answers at {address} for {leader}")));
+        return Err(Error::Unreachable(format!("{who} answers at {address} for {leader}")));
     }
     Ok(Box::new(stream))
 }

@@ -30,16 +30,16 @@ pub async fn probe(
 ) {
     let mut kept = Instant::now();
     loop {
-        let look = witness.look().await;
+        let (server, wal_silent) = witness.probe().await;
         let snapshot = shared.snapshot();
-        let settled = look.server.streaming == Some(snapshot.state.ctl.term);
+        let settled = server.streaming == Some(snapshot.state.ctl.term);
         let calm = settled && snapshot.state.ctl.phase == Phase::Open && snapshot.state.rules.len() == 1;
-        if let Some(ago) = look.wal_silent {
+        if let Some(ago) = wal_silent {
             let _ = events.send(Event::LeaderAlive(ago));
         }
-        let full = look.server.trouble.is_some() && settled;
-        let flushed = look.server.end;
-        if events.send(Event::Probed(Box::new(look.server), None)).is_err() {
+        let full = server.trouble.is_some() && settled;
+        let flushed = server.end;
+        if events.send(Event::Probed(Box::new(server), None)).is_err() {
             return;
         }
         if kept.elapsed() >= KEEP {

@@ -222,15 +222,9 @@ pub fn foreign_hba(
     lines: &[String],
     owner: RunAs,
 ) -> Result<Vec<(u32, String)>> {
-    let text = durable::text_if_there(&hba_file(dir))?;
+    let text = durable::text_if_there(&dir.conf(hba::File::Hba.name()))?;
     let ours = hba::rules(encrypted, hba::local_users(owner).is_empty(), lines);
     Ok(foreign(&text, &(hba::for_version_11(&ours) + &ours)))
-}
-
-/// Where that file is.
-#[must_use]
-pub fn hba_file(dir: &NodeDir) -> std::path::PathBuf {
-    dir.conf("pg_hba.conf")
 }
 
 fn foreign(text: &str, ours: &str) -> Vec<(u32, String)> {

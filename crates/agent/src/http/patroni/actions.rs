@@ -35,10 +35,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A status code and a line of text.
-type Reply = (StatusCode, String);
-
-fn say(status: StatusCode, words: &str) -> Reply {
-    (status, words.to_string())
+fn reply(status: StatusCode, text: &str) -> Response {
+    (status, text.to_string()).into_response()
 }
 
 /// Refusals of ours in one line, with the status code that a script of Patroni's expects for them.
@@ -68,21 +66,21 @@ async fn until<T>(api: &ApiState, limit: Duration, seen: impl Fn(&ClusterState) 
     None
 }
 
-fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Reply> {
+fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Response> {
     let bytes = if bytes.is_empty() { b"{}".as_slice() } else { bytes };
     serde_json::from_slice(bytes)
-        .map_err(|e| say(StatusCode::BAD_REQUEST, &format!("TAN0616: the request can't be read: {e}")))
+        .map_err(|e| reply(StatusCode::BAD_REQUEST, &format!("TAN0616: the request can't be read: {e}")))
 }
 
 /// A moment to come, Unix milliseconds.
-fn scheduled(text: &str, what: &str) -> Result<u64, Reply> {
+fn scheduled(text: &str, what: &str) -> Result<u64, Response> {
     let at: Timestamp = text.parse().map_err(|_| {
         let words =
             format!("TAN0616: '{text}' is no moment with a time zone, such as 2027-01-31T04:00:00+00:00");
-        say(StatusCode::UNPROCESSABLE_ENTITY, &words)
+        reply(StatusCode::UNPROCESSABLE_ENTITY, &words)
     })?;
     let at = u64::try_from(at.as_millisecond()).unwrap_or(0);
-    let past = || say(StatusCode::UNPROCESSABLE_ENTITY, &format!("Cannot schedule {what} in the past"));
+    let past = || reply(StatusCode::UNPROCESSABLE_ENTITY, &format!("Cannot schedule {what} in the past"));
     if at > clock::unix_ms() { Ok(at) } else { Err(past()) }
 }
 
@@ -96,61 +94,52 @@ struct SwitchoverRequest {
 }
 
 pub(in crate::http) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let said = match read::<SwitchoverRequest>(&bytes) {
-        Ok(asked) => switch(api, asked).await?,
-        Err(said) => said,
-    };
-    Ok(said.into_response())
+    switch(api, read(&bytes)?).await
 }
 
-async fn switch(api: ApiState, asked: SwitchoverRequest) -> Result<Reply, Response> {
+async fn switch(api: ApiState, asked: SwitchoverRequest) -> Answer {
     let state = api.store.state();
     let leads = state.ctl.leader.as_ref().map(|l| l.node.clone());
     let Some(leader) = asked.leader else {
-        return Ok(say(StatusCode::BAD_REQUEST, "Switchover could be performed only from a specific leader"));
+        let text = "Switchover could be performed only from a specific leader";
+        return Ok(reply(StatusCode::BAD_REQUEST, text));
     };
     if asked.candidate.as_ref() == Some(&leader) {
-        return Ok(say(StatusCode::BAD_REQUEST, "Switchover target and source are the same"));
+        return Ok(reply(StatusCode::BAD_REQUEST, "Switchover target and source are the same"));
     }
     if leads.as_ref() != Some(&leader) {
-        return Ok(say(StatusCode::PRECONDITION_FAILED, "leader name does not match"));
+        return Ok(reply(StatusCode::PRECONDITION_FAILED, "leader name does not match"));
     }
-    let at_ms = match asked.scheduled_at.as_deref().map(|at| scheduled(at, "switchover")).transpose() {
-        Ok(at_ms) => at_ms,
-        Err(said) => return Ok(said),
-    };
+    let at_ms = asked.scheduled_at.as_deref().map(|at| scheduled(at, "switchover")).transpose()?;
     let body = SwitchoverBody { to: asked.candidate.clone(), at_ms, ..SwitchoverBody::default() };
     if let Err(no) = switchover::switchover(State(api.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     if at_ms.is_some() {
-        return Ok(say(StatusCode::ACCEPTED, "Switchover scheduled"));
+        return Ok(reply(StatusCode::ACCEPTED, "Switchover scheduled"));
     }
     Ok(moved(&api, "Switch", state.ctl.term.0, asked.candidate.as_ref()).await)
 }
 
 pub(in crate::http) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked = match read::<SwitchoverRequest>(&bytes) {
-        Ok(asked) => asked,
-        Err(said) => return Ok(said.into_response()),
-    };
+    let asked: SwitchoverRequest = read(&bytes)?;
     // As Patroni does: who names the leader means a switchover.
     if asked.leader.is_some() {
-        return Ok(switch(api, asked).await?.into_response());
+        return switch(api, asked).await;
     }
     let Some(candidate) = asked.candidate else {
         let words = "Failover could be performed only to a specific candidate";
-        return Ok(say(StatusCode::BAD_REQUEST, words).into_response());
+        return Ok(reply(StatusCode::BAD_REQUEST, words));
     };
     if asked.scheduled_at.is_some() {
-        return Ok(say(StatusCode::BAD_REQUEST, "Failover can't be scheduled").into_response());
+        return Ok(reply(StatusCode::BAD_REQUEST, "Failover can't be scheduled"));
     }
     let term = api.store.state().ctl.term.0;
     let body = FailoverBody { to: Some(candidate.clone()), term: Some(term), ..FailoverBody::default() };
     if let Err(no) = switchover::failover(State(api.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
-    Ok(moved(&api, "Fail", term, Some(&candidate)).await.into_response())
+    Ok(moved(&api, "Fail", term, Some(&candidate)).await)
 }
 
 fn json(body: &impl serde::Serialize) -> Bytes {
@@ -158,7 +147,7 @@ fn json(body: &impl serde::Serialize) -> Bytes {
 }
 
 /// What became of a change of leaders that was accepted in `term`.
-async fn moved(api: &ApiState, verb: &str, term: u64, candidate: Option<&NodeId>) -> Reply {
+async fn moved(api: &ApiState, verb: &str, term: u64, candidate: Option<&NodeId>) -> Response {
     let over = |s: &ClusterState| {
         let open = s.ctl.phase == Phase::Open;
         let moved = open && s.ctl.term.0 > term;
@@ -168,23 +157,23 @@ async fn moved(api: &ApiState, verb: &str, term: u64, candidate: Option<&NodeId>
     match until(api, DONE_LIMIT, over).await {
         Some(Some(now)) if candidate.is_none_or(|c| *c == now) => {
             let verb = verb.to_lowercase();
-            say(StatusCode::OK, &format!("Successfully {verb}ed over to \"{now}\""))
+            reply(StatusCode::OK, &format!("Successfully {verb}ed over to \"{now}\""))
         }
         Some(Some(now)) => {
             let wanted = candidate.map(NodeId::as_str).unwrap_or_default();
-            say(StatusCode::OK, &format!("{verb}ed over to \"{now}\" instead of \"{wanted}\""))
+            reply(StatusCode::OK, &format!("{verb}ed over to \"{now}\" instead of \"{wanted}\""))
         }
-        Some(None) => say(StatusCode::SERVICE_UNAVAILABLE, &format!("{verb}over failed")),
-        None => say(StatusCode::SERVICE_UNAVAILABLE, &format!("{verb}over status unknown")),
+        Some(None) => reply(StatusCode::SERVICE_UNAVAILABLE, &format!("{verb}over failed")),
+        None => reply(StatusCode::SERVICE_UNAVAILABLE, &format!("{verb}over status unknown")),
     }
 }
 
 pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {
     if api.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
-        return Ok(say(StatusCode::NOT_FOUND, "no switchover is scheduled").into_response());
+        return Ok(reply(StatusCode::NOT_FOUND, "no switchover is scheduled"));
     }
     switchover::cancel_switchover(State(api)).await?;
-    Ok(say(StatusCode::OK, "scheduled switchover deleted").into_response())
+    Ok(reply(StatusCode::OK, "scheduled switchover deleted"))
 }
 
 /// Whose servers a restart is for, as Patroni's own clients say it.
@@ -200,7 +189,7 @@ struct Restart {
 
 impl Restart {
     /// Whether this node is meant.
-    fn fits(&self, local_node: &LocalNode) -> Result<bool, Reply> {
+    fn fits(&self, local_node: &LocalNode) -> Result<bool, Response> {
         let server = local_node.server().cloned().unwrap_or_default();
         let leads = server.state == ServerState::Primary;
         let role = match self.role.as_deref() {
@@ -210,13 +199,13 @@ impl Restart {
             Some("standby_leader") => false,
             Some(_) => {
                 let words = "PostgreSQL role should be either primary, standby_leader, or replica";
-                return Err(say(StatusCode::BAD_REQUEST, words));
+                return Err(reply(StatusCode::BAD_REQUEST, words));
             }
         };
         let older = match self.postgres_version.as_deref().map(version) {
             None => true,
             Some(Some(wanted)) => server.version < wanted,
-            Some(None) => return Err(say(StatusCode::BAD_REQUEST, "Invalid PostgreSQL version: say 15.2")),
+            Some(None) => return Err(reply(StatusCode::BAD_REQUEST, "Invalid PostgreSQL version: say 15.2")),
         };
         let pending = self.restart_pending.as_ref().is_none_or(|v| *v == Value::Bool(false));
         Ok(role && older && (pending || !server.pending_restart.is_empty()))
@@ -226,13 +215,13 @@ impl Restart {
         self.role.is_some() || self.postgres_version.is_some() || self.restart_pending.is_some()
     }
 
-    fn limit(&self) -> Result<Duration, Reply> {
+    fn limit(&self) -> Result<Duration, Response> {
         let seconds =
             |v: &Value| v.as_u64().or_else(|| v.as_str()?.trim_end_matches('s').trim().parse().ok());
         match self.timeout.as_ref().map(seconds) {
             None => Ok(DONE_LIMIT),
             Some(Some(s)) if s > 0 => Ok(Duration::from_secs(s).min(TIMEOUT_MAX)),
-            _ => Err(say(StatusCode::BAD_REQUEST, "Timeout should be a positive number of seconds")),
+            _ => Err(reply(StatusCode::BAD_REQUEST, "Timeout should be a positive number of seconds")),
         }
     }
 }
@@ -244,25 +233,19 @@ fn version(text: &str) -> Option<u32> {
 }
 
 pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let read = |bytes| {
-        let asked: Restart = read(bytes)?;
-        let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
-        if at_ms.is_some() && asked.has_conditions() {
-            let words = "A restart for later takes no conditions here: ask for it when they are true";
-            return Err(say(StatusCode::BAD_REQUEST, words));
-        }
-        Ok((asked.fits(&LocalNode::of(&api))?, asked.limit()?, at_ms))
-    };
-    let (fits, limit, at_ms) = match read(&bytes) {
-        Ok(read) => read,
-        Err::<_, Reply>(said) => return Ok(said.into_response()),
-    };
+    let asked: Restart = read(&bytes)?;
+    let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
+    if at_ms.is_some() && asked.has_conditions() {
+        let words = "A restart for later takes no conditions here: ask for it when they are true";
+        return Err(reply(StatusCode::BAD_REQUEST, words));
+    }
+    let (fits, limit) = (asked.fits(&LocalNode::of(&api))?, asked.limit()?);
     if !fits {
         let words = "restart conditions are not satisfied";
-        return Ok(say(StatusCode::SERVICE_UNAVAILABLE, words).into_response());
+        return Ok(reply(StatusCode::SERVICE_UNAVAILABLE, words));
     }
     if at_ms.is_some() && planned(&api).is_some() {
-        return Ok(say(StatusCode::CONFLICT, "Another restart is already scheduled").into_response());
+        return Ok(reply(StatusCode::CONFLICT, "Another restart is already scheduled"));
     }
     let (me, before) = (api.config.name.clone(), postmaster(&api));
     let body = RestartBody { nodes: BTreeSet::from([me.clone()]), at_ms, ..RestartBody::default() };
@@ -270,16 +253,15 @@ pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) 
         return Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await);
     }
     if at_ms.is_some() {
-        return Ok(say(StatusCode::ACCEPTED, "Restart scheduled").into_response());
+        return Ok(reply(StatusCode::ACCEPTED, "Restart scheduled"));
     }
     let over = |s: &ClusterState| (!s.restarts().contains(&&me)).then_some(());
     let over = until(&api, limit, over).await;
     Ok(match over {
-        Some(()) if postmaster(&api) != before => say(StatusCode::OK, "restarted successfully"),
-        Some(()) => say(StatusCode::SERVICE_UNAVAILABLE, "restart failed: see 'tanist history'"),
-        None => say(StatusCode::SERVICE_UNAVAILABLE, "restart status unknown: see 'tanist status'"),
-    }
-    .into_response())
+        Some(()) if postmaster(&api) != before => reply(StatusCode::OK, "restarted successfully"),
+        Some(()) => reply(StatusCode::SERVICE_UNAVAILABLE, "restart failed: see 'tanist history'"),
+        None => reply(StatusCode::SERVICE_UNAVAILABLE, "restart status unknown: see 'tanist status'"),
+    })
 }
 
 /// The pid of this node's server, as last seen.
@@ -296,23 +278,23 @@ fn planned(api: &ApiState) -> Option<u64> {
 
 pub(in crate::http) async fn cancel_restart(State(api): State<ApiState>) -> Answer {
     let Some(id) = planned(&api) else {
-        return Ok(say(StatusCode::NOT_FOUND, "no restarts are scheduled").into_response());
+        return Ok(reply(StatusCode::NOT_FOUND, "no restarts are scheduled"));
     };
     submit(&api, Change::Unplan { id, outcome: None }).await?;
-    Ok(say(StatusCode::OK, "scheduled restart deleted").into_response())
+    Ok(reply(StatusCode::OK, "scheduled restart deleted"))
 }
 
 /// Every member's, where Patroni reloads one: settings are the cluster's here.
 pub(in crate::http) async fn reload(State(api): State<ApiState>) -> Answer {
     operations::reload(State(api), Bytes::new()).await?;
-    Ok(say(StatusCode::ACCEPTED, "reload scheduled").into_response())
+    Ok(reply(StatusCode::ACCEPTED, "reload scheduled"))
 }
 
 /// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
 pub(in crate::http) async fn reinitialize(State(api): State<ApiState>) -> Answer {
     let me = api.config.name.to_string();
     match members::reinit(State(api), Path(me)).await {
-        Ok(_) => Ok(say(StatusCode::OK, "reinitialize started").into_response()),
+        Ok(_) => Ok(reply(StatusCode::OK, "reinitialize started")),
         Err(no) => Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await),
     }
 }
@@ -323,7 +305,7 @@ mod tests {
 
     #[test]
     fn moments_have_a_zone_and_are_to_come() {
-        let code = |text| scheduled(text, "restart").map_err(|(status, _)| status.as_u16());
+        let code = |text| scheduled(text, "restart").map_err(|reply| reply.status().as_u16());
         assert_eq!(code("2100-01-01T00:00:00+01:00"), Ok(4_102_441_200_000));
         assert_eq!(code("2100-01-01T00:00:00"), Err(422));
         assert_eq!(code("2020-01-01T00:00:00+00:00"), Err(422));

@@ -109,12 +109,12 @@ pub(super) async fn answer(api: ApiState, check: Check, query: Option<String>) -
 fn passes(local_node: &LocalNode, check: Check, asked: &HealthQuery) -> bool {
     let near = || asked.lag.is_none_or(|most| local_node.lag(asked.received).is_some_and(|lag| lag <= most));
     let replica = || local_node.is_replica() && near() && (!asked.streaming || local_node.streams());
-    let acknowledges = |all: &[SyncRole]| all.contains(&local_node.waits());
+    let acknowledges = |all: &[SyncRole]| all.contains(&local_node.waits_for(&local_node.name));
     let well = match check {
         // Which of its tags a leader has matters to nobody who writes.
         Check::Primary => return local_node.is_primary(),
         Check::StandbyLeader => return false,
-        Check::Liveness => return local_node.is_live(),
+        Check::Liveness => return local_node.snapshot.is_live(),
         Check::Readiness => {
             let most = asked.lag.unwrap_or(READY_LAG_MAX);
             let ready = || {

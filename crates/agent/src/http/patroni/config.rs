@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use api::endpoints::Role;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use cluster::command::Change;
@@ -15,7 +14,7 @@ use cluster::{ClusterState, Durability, Settings};
 use serde_json::{Map, Value, json};
 
 use super::ApiState;
-use crate::http::reply::{Answer, problem, submit, unreadable};
+use crate::http::reply::{Answer, bad_request, parse_body, submit};
 use crate::http::v1::settings;
 
 const KNOWN: &str = "pause, synchronous_mode, synchronous_mode_strict, synchronous_node_count, and in postgresql: parameters, pg_hba, pg_ident";
@@ -68,12 +67,10 @@ pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> A
 
 /// `from`: what is changed, as it was in `state`; refused if others have changed it since.
 async fn take(api: ApiState, bytes: &Bytes, state: &ClusterState, from: Settings) -> Answer {
-    let unfit = |why: &str| {
-        let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
-        problem(StatusCode::BAD_REQUEST, "TAN0616", why, &advice)
-    };
-    let asked: Map<String, Value> = serde_json::from_slice(bytes).map_err(|e| unfit(&unreadable(&e)))?;
-    let ConfigChange { mut settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
+    let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
+    let asked: Map<String, Value> = parse_body(bytes, &advice)?;
+    let ConfigChange { mut settings, pause } =
+        wanted(from, &asked).map_err(|why| bad_request(&why, &advice))?;
     keep_catch_all_off(&state.settings, &mut settings);
     if settings != state.settings {
         settings::change(&api, settings, Some(state.settings_since), false).await?;
@@ -174,11 +171,7 @@ fn parameters(into: &mut BTreeMap<String, String>, asked: &Map<String, Value>) -
 }
 
 fn lines(value: &Value) -> Option<Vec<String>> {
-    match value {
-        Value::Null => Some(Vec::new()),
-        Value::Array(all) => all.iter().map(|line| line.as_str().map(str::to_string)).collect(),
-        _ => None,
-    }
+    serde_json::from_value::<Option<_>>(value.clone()).ok().map(Option::unwrap_or_default)
 }
 
 #[cfg(test)]

@@ -64,23 +64,21 @@ pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
         say("server_version", json!(server.version));
         say("timeline", json!(server.lineage.timeline.0));
         let shown = clock::unix_ms().saturating_sub(server.replay_lag_ms);
-        say(
-            "xlog",
-            match primary {
-                true => json!({ "location": server.end.0 }),
-                false => json!({
-                    "received_location": server.end.0, "replayed_location": server.replay.0, "paused": server.replay_paused,
-                    // Of one that has caught up nobody knows how old its last commit is.
-                    "replayed_timestamp": if server.replay_lag_ms > 0 { moment(shown) } else { Value::Null },
-                }),
-            },
-        );
+        let xlog = match primary {
+            true => json!({ "location": server.end.0 }),
+            false => json!({
+                "received_location": server.end.0, "replayed_location": server.replay.0, "paused": server.replay_paused,
+                // Of one that has caught up nobody knows how old its last commit is.
+                "replayed_timestamp": if server.replay_lag_ms > 0 { moment(shown) } else { Value::Null },
+            }),
+        };
+        say("xlog", xlog);
     }
     if local_node.streams() {
         say("replication_state", json!("streaming"));
     }
     if !primary && local_node.runs() {
-        match local_node.waits() {
+        match local_node.waits_for(&local_node.name) {
             SyncRole::Always => drop(say("sync_standby", json!(true))),
             SyncRole::Among => drop(say("quorum_standby", json!(true))),
             SyncRole::Never => {}
@@ -108,11 +106,8 @@ pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
     if server.sysid != 0 {
         say("database_system_identifier", json!(server.sysid.to_string()));
     }
-    let version = env!("CARGO_PKG_VERSION");
-    say(
-        "patroni",
-        json!({ "version": version, "scope": snapshot.state.cluster, "name": local_node.name.as_str() }),
-    );
+    let (version, scope) = (env!("CARGO_PKG_VERSION"), &snapshot.state.cluster);
+    say("patroni", json!({ "version": version, "scope": scope, "name": local_node.name.as_str() }));
     Value::Object(all)
 }
 

@@ -50,7 +50,7 @@ impl LocalNode {
 
     /// Whether it takes connections.
     pub fn runs(&self) -> bool {
-        self.is_live() && matches!(self.state(), ServerState::Primary | ServerState::Standby)
+        self.snapshot.is_live() && matches!(self.state(), ServerState::Primary | ServerState::Standby)
     }
 
     /// Leads, takes writes, and may believe it now.
@@ -60,20 +60,15 @@ impl LocalNode {
         let writable = self.report.as_ref().and_then(|r| r.leading.as_ref()).is_some_and(|l| l.writable);
         // Past the deadline its server is gone, whether we have seen that yet or not.
         let may_run = clock::boot_ms(clock::now()) < self.snapshot.deadline_ms;
-        let granted = self.snapshot.grants && may_run && self.is_live();
+        let granted = self.snapshot.grants && may_run && self.snapshot.is_live();
         named && writable && state.ctl.phase == Phase::Open && granted
-    }
-
-    /// Whether the agent's loop has turned of late.
-    pub fn is_live(&self) -> bool {
-        self.snapshot.is_live()
     }
 
     /// A standby that readers may be sent to, however old what it shows is: while a leader is
     /// chosen none of them streams, and they serve on.
     pub fn is_replica(&self) -> bool {
         let serves = |m: &Member| m.state == MemberState::Voter && !m.leaving && !m.reinit && !m.maintenance;
-        self.is_live() && self.state() == ServerState::Standby && self.member().is_some_and(serves)
+        self.snapshot.is_live() && self.state() == ServerState::Standby && self.member().is_some_and(serves)
     }
 
     pub fn streams(&self) -> bool {
@@ -92,10 +87,6 @@ impl LocalNode {
         );
         let own = self.server().map(|s| if received { s.end } else { s.replay })?;
         ends.max().filter(|end| *end > Lsn::ZERO).map(|end| end.bytes_past(own))
-    }
-
-    pub fn waits(&self) -> SyncRole {
-        self.waits_for(&self.name)
     }
 
     /// As the weakest rule in force says.

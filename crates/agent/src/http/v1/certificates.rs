@@ -90,12 +90,12 @@ async fn steps(api: &ApiState, asked: &RotateBody) -> Answer {
     let state = &api.shared.snapshot().state;
     if !asked.authority && !asked.finish {
         have_all(api, &Call::Renew { by: None }).await?;
-        return Ok(done(state, "every member has a new certificate".to_string(), false));
+        return Ok(done(state, "every member has a new certificate", false));
     }
     if !asked.authority && all_trust_one(api).await {
         let said =
             "nothing was left to finish: every member believes one authority alone, the same as before";
-        return Ok(done(state, said.to_string(), false));
+        return Ok(done(state, said, false));
     }
     let (print, certificates, keys) = newest(api, !asked.authority)?;
     have_all(api, &Call::Believe { certificates, keys }).await?;
@@ -110,11 +110,7 @@ async fn steps(api: &ApiState, asked: &RotateBody) -> Answer {
     }
     have_all(api, &Call::Renew { by: Some(print.clone()) }).await?;
     have_all(api, &Call::ForgetOthers { but: print }).await?;
-    Ok(done(
-        state,
-        "every member has a certificate of a new authority, and believes no other".to_string(),
-        false,
-    ))
+    Ok(done(state, "every member has a certificate of a new authority, and believes no other", false))
 }
 
 /// Whether no member is between two authorities.
@@ -123,25 +119,25 @@ async fn all_trust_one(api: &ApiState) -> bool {
     told.values().all(|said| said.as_ref().is_ok_and(|host| host.believed.len() == 1))
 }
 
+fn cannot_sign(why: impl ToString) -> Response {
+    conflict("TAN0641", &why.to_string(), "Nothing was changed; ask a member with a database, with --api URL")
+}
+
 /// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
 fn newest(api: &ApiState, finish: bool) -> Result<(String, String, String), Response> {
-    let failed = |why: String| {
-        let advice = "Nothing was changed; ask a member with a database, with --api URL";
-        conflict("TAN0641", &why, advice)
-    };
-    let all = Authorities::load(&api.config.tls.ca).map_err(|e| failed(e.to_string()))?;
+    let all = Authorities::load(&api.config.tls.ca).map_err(cannot_sign)?;
     let signs = all.all().filter(|(print, _)| all.signer(print).is_some());
     let youngest = signs
         .max_by_key(|(_, known)| (known.until_ms, known.name().to_string()))
         .map(|(print, _)| print.clone());
-    let Some(youngest) = youngest else { return Err(failed(certificates::no_key(&api.config.name))) };
+    let Some(youngest) = youngest else { return Err(cannot_sign(certificates::no_key(&api.config.name))) };
     let begun = all.all().count() > 1;
     if begun || finish {
         let one = all.only(&youngest);
         return Ok((youngest, one.certificates(), one.keys()));
     }
-    let new = Authority::create(&api.config.cluster).map_err(|e| failed(e.to_string()))?;
-    let new = Authorities::parse(new.certificate(), new.key()).map_err(|e| failed(e.to_string()))?;
+    let new = Authority::create(&api.config.cluster).map_err(cannot_sign)?;
+    let new = Authorities::parse(new.certificate(), new.key()).map_err(cannot_sign)?;
     let print = new.all().next().map(|(print, _)| print.clone()).unwrap_or_default();
     Ok((print, new.certificates(), new.keys()))
 }
@@ -154,10 +150,7 @@ pub(crate) async fn proxy_certificate(State(api): State<ApiState>, Path(name): P
         conflict("TAN0641", &e.to_string(), "Nothing was changed; look at the agent's log")
     };
     let all = Authorities::load(&api.config.tls.ca).map_err(failed)?;
-    let signer = all.signer(&print).ok_or_else(|| {
-        let advice = "Nothing was changed; ask a member with a database, with --api URL";
-        conflict("TAN0641", &certificates::no_key(&api.config.name), advice)
-    })?;
+    let signer = all.signer(&print).ok_or_else(|| cannot_sign(certificates::no_key(&api.config.name)))?;
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = api.shared.snapshot().state.clone();
     let agents = state.members.values().filter(|m| m.has_seat()).map(|m| m.addresses.peers.clone());

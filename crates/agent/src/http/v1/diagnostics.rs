@@ -51,13 +51,11 @@ pub(crate) async fn checkup(State(api): State<ApiState>) -> Response {
     let name = api.config.name.clone();
     // A task of its own: one whose client has gone keeps its turn until it is done.
     let examined = tokio::spawn(examine(api)).await.ok().flatten();
-    examined.map_or_else(
-        || {
-            let what = format!("{name} is being examined for somebody else");
-            problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Ask again in a moment")
-        },
-        |found| Json(found).into_response(),
-    )
+    let Some(found) = examined else {
+        let what = format!("{name} is being examined for somebody else");
+        return problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Ask again in a moment");
+    };
+    Json(found).into_response()
 }
 
 /// `None`: it is somebody else's turn for too long.
@@ -69,7 +67,7 @@ async fn examine(api: ApiState) -> Option<Checkup> {
         asked_ms,
         agent: env!("CARGO_PKG_VERSION").to_string(),
         proxies: api.shared.proxies(),
-        replaces_secrets: api.dispatcher.secrets.secret_store.known().other.is_some(),
+        replaces_secrets: api.secret_store().known().other.is_some(),
         plain_tokens: !api.config.api.require_tls && !listens_on_loopback(&api.config),
         file_problem: api.credentials.problem().or_else(|| server_tls::problem(&api.config)),
         ..Checkup::default()
@@ -164,7 +162,7 @@ async fn own_server(config: HostConfig, postgres: host_config::Postgres, lines: 
         let programs = Programs::find(&postgres.bin_dir)?;
         let beyond = postgres.listen.iter().any(|a| !is_loopback(a));
         let foreign = server::foreign_hba(&dir, beyond, &lines, RunAs::for_server()?)?;
-        let file = server::hba_file(&dir).display().to_string();
+        let file = dir.conf("pg_hba.conf").display().to_string();
         let hba = foreign.into_iter().map(|(line, rule)| HbaFileRule { file: file.clone(), line, rule });
         let psql = format!(
             "{} -X -v ON_ERROR_STOP=1 -h {} -p {} -U {SUPERUSER}",

@@ -1,7 +1,7 @@
 //! Faults on request: the token, the configuration's leave, and then the
 //! guard's, which makes them. And what a running drill says of itself.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use api::requests::{Ability, Done, Fault, FaultBody, Notice};
@@ -14,11 +14,12 @@ use guard::cgroup::throttle;
 use guard::fault::network;
 use guard::protocol::{Fault as GuardFault, Order};
 use host_config::HostConfig;
+use os::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::base::paths;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, conflict, problem, unreadable};
+use crate::http::reply::{Answer, conflict, done, parse_body, problem};
 
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -54,17 +55,14 @@ impl DrillStatus {
 
     /// Without what is too old.
     fn lock(&self) -> MutexGuard<'_, Option<Pinned>> {
-        let mut pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pinned = self.0.lock();
         pinned.take_if(|pinned| pinned.at.elapsed() >= NOTICE_AGE_MAX);
         pinned
     }
 }
 
 fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
-    serde_json::from_slice(bytes).map_err(|e| {
-        let what = unreadable(&e);
-        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, "Only 'tanist drill' says this")
-    })
+    parse_body(bytes, "Only 'tanist drill' says this")
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
@@ -96,11 +94,8 @@ pub(crate) async fn report_drill(State(api): State<ApiState>, bytes: Bytes) -> A
 
 pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     allowed(&api)?;
-    let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
-        let what = unreadable(&e);
-        let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
-        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, advice)
-    })?;
+    let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
+    let asked: FaultBody = parse_body(&bytes, advice)?;
     if let Some(why) = found_out(&api, asked.fault).await {
         let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
         let advice = &format!(
@@ -110,11 +105,10 @@ pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> A
         return Err(conflict("TAN0510", &what, advice));
     }
     let (fault, spared) = (by_the_guard(asked.fault), api_port(&api.config));
-    let done = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
-    done.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was touched; see the guard's log"))?;
-    let term = api.shared.snapshot().state.ctl.term.0;
+    let made = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
+    made.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was touched; see the guard's log"))?;
     let said = format!("{:?} begins on {}", asked.fault, api.config.name);
-    Ok(Json(Done { said, term, dry_run: false }).into_response())
+    Ok(done(&api.shared.snapshot().state, said, false))
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.

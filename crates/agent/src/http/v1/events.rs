@@ -15,7 +15,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ use axum::response::{IntoResponse, Response};
 use cluster::command::MemberState;
 use cluster::policy::Settings;
 use http_body::Frame;
+use os::sync::Mutex;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -156,13 +156,9 @@ async fn gather(api: &ApiState) -> BTreeMap<String, Vitals> {
 }
 
 impl EventSubscribers {
-    fn told(&self) -> MutexGuard<'_, LastSent> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lets a watcher in and tells it what the others know; says whether somebody must begin to tell.
     fn join(&self, api: &ApiState, watcher: mpsc::Sender<Bytes>) -> Option<bool> {
-        let mut told = self.told();
+        let mut told = self.0.lock();
         told.watchers.retain(|w| !w.is_closed());
         if told.watchers.len() >= WATCHERS_MAX {
             return None;
@@ -177,7 +173,7 @@ impl EventSubscribers {
 
     /// Tells what changed; false when nobody is there any more.
     fn tell_news(&self, api: &ApiState, figures: bool) -> bool {
-        let mut told = self.told();
+        let mut told = self.0.lock();
         told.watchers.retain(|w| !w.is_closed());
         if told.watchers.is_empty() {
             *told = LastSent::default();
@@ -197,7 +193,7 @@ impl EventSubscribers {
             return;
         }
         let event = event("vitals", vitals);
-        let mut told = self.told();
+        let mut told = self.0.lock();
         told.say(&event);
         told.vitals = (!told.watchers.is_empty()).then_some(event);
     }

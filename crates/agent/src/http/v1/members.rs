@@ -15,7 +15,7 @@ use postgres::unlogged::Unlogged;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, conflict, done, has_seat, parse_node, problem, submit, unreadable, unwise};
+use crate::http::reply::{Answer, conflict, done, has_seat, parse_body, parse_node, problem, submit, unwise};
 use crate::rpc::{Call, StorageCall};
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
@@ -69,10 +69,7 @@ pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
 }
 
 pub(crate) async fn add_member(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let bad = |e: serde_json::Error| {
-        problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
-    };
-    let asked: MemberBody = serde_json::from_slice(&bytes).map_err(bad)?;
+    let asked: MemberBody = parse_body(&bytes, "See the handbook")?;
     check_addresses(&asked.registration.addresses)?;
     let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
     let state = submit(&api, change).await?;

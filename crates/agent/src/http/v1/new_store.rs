@@ -14,7 +14,7 @@ use crate::base::clock;
 use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, problem};
+use crate::http::reply::{Answer, SEE_STATUS, body, conflict, done, problem};
 use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
@@ -39,8 +39,7 @@ pub(crate) async fn new_store(State(api): State<ApiState>, bytes: Bytes) -> Answ
         return Ok(done(&snapshot.state, format!("It would be done: {foretold}"), true));
     }
     let founded = force_new_store::found(&api.config, &api.peers, &api.store, &foretold).await;
-    let advice = "Nothing was changed; 'tanist status' shows how things are";
-    founded.map_err(|e| conflict(e.code(), &e.to_string(), advice))?;
+    founded.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))?;
     Ok(done(&foretold.state, foretold.to_string(), false))
 }
 

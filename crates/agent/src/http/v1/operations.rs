@@ -123,7 +123,7 @@ fn foretold(state: &ClusterState, turns: &RestartPlan) -> String {
 
 pub(crate) async fn cancel_restart(State(api): State<ApiState>) -> Answer {
     let state = submit(&api, Change::CancelRestart { why: None }).await?;
-    Ok(done(&state, "nobody else is restarted; one that is at it goes on".to_string(), false))
+    Ok(done(&state, "nobody else is restarted; one that is at it goes on", false))
 }
 
 pub(crate) async fn reload(State(api): State<ApiState>, bytes: Bytes) -> Answer {
@@ -132,7 +132,7 @@ pub(crate) async fn reload(State(api): State<ApiState>, bytes: Bytes) -> Answer 
         return plan(&api, at, Task::Reload, "").await;
     }
     let state = submit(&api, Change::Reload).await?;
-    Ok(done(&state, "every server reads its configuration again".to_string(), false))
+    Ok(done(&state, "every server reads its configuration again", false))
 }
 
 pub(crate) async fn pause(State(api): State<ApiState>, bytes: Bytes) -> Answer {
@@ -156,7 +156,7 @@ pub(crate) async fn resume(State(api): State<ApiState>, bytes: Bytes) -> Answer 
         return plan(&api, at, Task::Resume, "").await;
     }
     let state = submit(&api, Change::Resume).await?;
-    Ok(done(&state, "automatic failover is on".to_string(), false))
+    Ok(done(&state, "automatic failover is on", false))
 }
 
 pub(crate) async fn maintenance(
@@ -182,11 +182,8 @@ pub(crate) async fn maintenance(
     let end = ends(&api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
     if leads {
         let state = submit(&api, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
-        return Ok(done(
-            &state,
-            format!("another takes over from {node}, and then its maintenance begins{end}"),
-            false,
-        ));
+        let said = format!("another takes over from {node}, and then its maintenance begins{end}");
+        return Ok(done(&state, said, false));
     }
     let state = submit(&api, Change::Maintain { node: node.clone(), on: asked.on }).await?;
     let word = if asked.on { "has begun" } else { "is over" };
@@ -209,13 +206,8 @@ async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, Foreca
 
 pub(crate) async fn cancel_plan(State(api): State<ApiState>, Path(id): Path<String>) -> Answer {
     let known = id.parse().map_err(|_| {
-        let why = Refused::NoSuchPlan(0);
-        problem(
-            StatusCode::BAD_REQUEST,
-            why.code(),
-            &format!("'{id}' is no number of a plan"),
-            "'tanist schedule' lists them",
-        )
+        let (code, what) = (Refused::NoSuchPlan(0).code(), format!("'{id}' is no number of a plan"));
+        problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists them")
     })?;
     let state = submit(&api, Change::Unplan { id: known, outcome: None }).await?;
     Ok(done(&state, format!("number {known} is called off"), false))

@@ -11,13 +11,14 @@ use axum::extract::State;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
+use itertools::Itertools;
 use postgres::Superuser;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done};
+use crate::http::reply::{Answer, body, conflict, done, refuse};
 use crate::rpc::{Call, SecretsCall};
 use crate::secret_rotation::state::{SecretSet, SecretsState};
 use crate::secret_rotation::steps::{self, MemberStates, Step};
@@ -40,14 +41,13 @@ async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer {
         // Who is away now would know no password afterwards that is good.
         if let Some(why) = away {
             let what = format!("not every member can be given new passwords ({why})");
-            let advice = "Nothing was changed. Bring it back, or take it out, then ask again";
-            return Err(conflict("TAN0665", &what, advice));
+            return Err(refuse("TAN0665", &what, "Bring it back, or take it out, then ask again"));
         }
         begin(api, asked).await?;
     }
     let (began, mut superuser) = (Instant::now(), false);
     loop {
-        let known = api.dispatcher.secrets.secret_store.known();
+        let known = api.secret_store().known();
         superuser |= known.replaces_superuser();
         match round(api).await {
             Ok(true) => return Ok(done(&api.shared.snapshot().state, said(api, superuser), false)),
@@ -155,7 +155,7 @@ fn leader(state: &ClusterState) -> Option<&NodeId> {
 }
 
 fn not_now(what: &str, advice: &str) -> Response {
-    conflict("TAN0667", what, &format!("Nothing was changed. {advice}"))
+    refuse("TAN0667", what, advice)
 }
 
 /// Makes a new set, known to this member alone, if nothing speaks against it.
@@ -176,7 +176,7 @@ async fn begin(api: &ApiState, asked: &SecretsBody) -> Result<(), Response> {
     };
     let keeps = asked.keep_superuser || !is_superuser_ours(api, leader).await?;
     let failed = |why: String| not_now(&why, "Look at the agent's log");
-    let known = api.dispatcher.secrets.secret_store.known();
+    let known = api.secret_store().known();
     let set = SecretSet::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
     let offer = SecretsCall::Offer { set, seen: known.standing() };
     tell_each(api, vec![(api.config.name.clone(), offer)]).await.map_err(failed)
@@ -195,15 +195,13 @@ async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> Result<bool, Resp
         ours |= found.ours && node == *leader;
         clients.extend(found.clients);
     }
-    clients.sort();
-    clients.dedup();
     if !ours || clients.is_empty() {
         return Ok(ours);
     }
     let what = format!(
         "clients are logged in as the superuser, by the password that Tanist made, and could not come again (from {})",
-        clients.join(", ")
+        clients.iter().sorted().dedup().join(", ")
     );
     let advice = "Give applications a role of their own, and end who is a stranger; or leave the superuser's password as it is, with --keep-superuser";
-    Err(conflict("TAN0668", &what, &format!("Nothing was changed. {advice}")))
+    Err(refuse("TAN0668", &what, advice))
 }

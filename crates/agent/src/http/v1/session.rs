@@ -14,15 +14,14 @@ use serde::Serialize;
 use crate::base::clock;
 use crate::http::access::is_token;
 use crate::http::listener::Connection;
-use crate::http::reply::{Answer, problem};
+use crate::http::reply::{Answer, bad_request, problem};
 use crate::http::{ApiState, cookie, origin};
 
 /// The token is asked for again after so long.
 pub const SESSION: Duration = Duration::from_secs(12 * 3600);
 
 pub(crate) async fn show_session(State(api): State<ApiState>, headers: HeaderMap) -> Response {
-    Json(Session { until_ms: cookie::until(&api.dispatcher.secrets.secret_store.tokens(), &headers) })
-        .into_response()
+    Json(Session { until_ms: cookie::until(&api.secret_store().tokens(), &headers) }).into_response()
 }
 
 pub(crate) async fn log_in(
@@ -34,33 +33,25 @@ pub(crate) async fn log_in(
     origin::must_be_ours(&headers)?;
     let asked: Credentials = serde_json::from_slice(&bytes).map_err(|_| {
         // What can't be read may hold the token: it is not repeated.
-        let advice = "Say {\"token\": \"…\"}";
-        problem(StatusCode::BAD_REQUEST, "TAN0616", "the request can't be read", advice)
+        bad_request("the request can't be read", "Say {\"token\": \"…\"}")
     })?;
-    if !is_token(&api.dispatcher.secrets.secret_store.tokens(), &asked.token) {
+    if !is_token(&api.secret_store().tokens(), &asked.token) {
         let advice = "It is in the file that token_file names in every host's configuration";
         let what = "that is not this cluster's token";
         return Err(problem(StatusCode::UNAUTHORIZED, "TAN0652", what, advice));
     }
     let until = clock::unix_ms() + u64::try_from(SESSION.as_millis()).unwrap_or(0);
     // The token in use.
-    let key = api.dispatcher.secrets.secret_store.tokens().first().copied().unwrap_or_default();
-    Ok(with_cookies(
-        [cookie::issue(&key, until, SESSION, connection.is_tls)],
-        Session { until_ms: Some(until) },
-    ))
+    let key = api.secret_store().tokens().first().copied().unwrap_or_default();
+    let cookie = cookie::issue(&key, until, SESSION, connection.is_tls);
+    Ok(with_cookies([cookie], Session { until_ms: Some(until) }))
 }
 
 pub(crate) async fn log_out(State(api): State<ApiState>, headers: HeaderMap) -> Answer {
     origin::must_be_ours(&headers)?;
     // While there are two tokens, a cookie of either may be there.
-    let cookies = api
-        .dispatcher
-        .secrets
-        .secret_store
-        .tokens()
-        .into_iter()
-        .map(|key| cookie::issue(&key, 0, Duration::ZERO, false));
+    let cookies =
+        api.secret_store().tokens().into_iter().map(|key| cookie::issue(&key, 0, Duration::ZERO, false));
     Ok(with_cookies(cookies, Done { said: "read-only again".into(), ..Done::default() }))
 }
 

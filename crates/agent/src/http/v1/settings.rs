@@ -13,13 +13,14 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use cluster::command::{Change, Command};
 use cluster::policy::is_proxy_sql;
-use cluster::{ClusterState, Settings, redact};
+use cluster::{ClusterState, NodeId, Settings, redact};
+use itertools::Itertools;
 use peers::Bearer;
 
 use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsVerdict, judge};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, conflict, problem, submit, unreadable};
+use crate::http::reply::{Answer, conflict, parse_body, problem, submit};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
@@ -73,10 +74,7 @@ pub(crate) fn for_all(settings: &Settings) -> Settings {
 }
 
 pub(crate) async fn set_settings(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
-        let what = unreadable(&e);
-        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)
-    })?;
+    let asked: Body = parse_body(&bytes, UNCHANGED)?;
     let mut settings = asked.settings;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
@@ -141,24 +139,17 @@ fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec
 /// is open also then: it may be the newer ones that keep every server from answering.
 fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) -> Result<(), Response> {
     if judged.answered == 0 && !were_in_force {
-        let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
-        let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
-        return Err(problem(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "TAN0629",
-            &scrubbed(what, settings),
-            UNCHANGED,
-        ));
+        let why = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).join("; ");
+        let what = scrubbed(format!("no PostgreSQL could be asked whether it takes them ({why})"), settings);
+        return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0629", &what, UNCHANGED));
     }
     let Some((first, _)) = judged.refused.first_key_value() else { return Ok(()) };
     let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
     let plain = |why: &str| why.strip_prefix(code).map_or(why, |w| w.trim_start_matches(": ")).to_string();
-    let all = judged.refused.iter().map(|(why, nodes)| {
-        let mut nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-        nodes.sort();
-        format!("{} (says {})", plain(why), nodes.join(", "))
+    let mut all = judged.refused.iter().map(|(why, nodes)| {
+        format!("{} (says {})", plain(why), nodes.iter().map(NodeId::as_str).sorted().join(", "))
     });
-    Err(conflict(code, &scrubbed(all.collect::<Vec<_>>().join("; "), settings), UNCHANGED))
+    Err(conflict(code, &scrubbed(all.join("; "), settings), UNCHANGED))
 }
 
 /// A message without the secret values of `settings` that it quotes.

@@ -26,17 +26,13 @@ use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, submit};
+use crate::http::reply::{Answer, body, conflict, done, refuse, submit};
 use crate::rpc::{Call, StandbyCall};
 use crate::security::server_tls;
 use crate::standby_cluster;
 
 /// Longest that a member may take to answer: before whoever asked us gives up.
 const ANSWER_LIMIT: Duration = Duration::from_secs(4);
-
-fn refuse(code: &str, what: &str, advice: &str) -> Response {
-    conflict(code, what, &format!("Nothing was changed. {advice}"))
-}
 
 fn objected(why: StandbyError) -> Response {
     refuse(why.code, &why.what, why.advice)
@@ -143,11 +139,8 @@ pub(crate) async fn follow_site(State(api): State<ApiState>, bytes: Bytes) -> An
         Err(_) if force => "whether their histories agree is not known".to_string(),
         Err(why) => {
             let what = format!("'{}' can't be asked: {why}", source.cluster);
-            return Err(refuse(
-                "TAN0692",
-                &what,
-                "Open the way to its proxies and servers; --force goes on without",
-            ));
+            let advice = "Open the way to its proxies and servers; --force goes on without";
+            return Err(refuse("TAN0692", &what, advice));
         }
     };
     let also = if calls_off { "; its promotion is called off" } else { "" };
@@ -185,11 +178,8 @@ pub(crate) async fn promote_site(State(api): State<ApiState>, bytes: Bytes) -> A
             if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
                 return answer;
             }
-            refuse(
-                "TAN0698",
-                "another 'site promote' or 'site follow' came first",
-                "'tanist status' shows what came of it",
-            )
+            let what = "another 'site promote' or 'site follow' came first";
+            refuse("TAN0698", what, "'tanist status' shows what came of it")
         })?;
     Ok(done(&state, format!("it is being promoted: {loss}"), false))
 }
@@ -202,11 +192,8 @@ async fn look(
 ) -> Result<SourceProbe, Response> {
     let looks = ask_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
-        return Err(refuse(
-            "TAN0695",
-            "no member could look at the other cluster",
-            "'tanist status' shows how they are",
-        ));
+        let what = "no member could look at the other cluster";
+        return Err(refuse("TAN0695", what, "'tanist status' shows how they are"));
     }
     Ok(forecast::best(looks))
 }

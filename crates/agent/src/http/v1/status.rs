@@ -6,12 +6,12 @@ use api::history::Entry;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
 use crate::http::ApiState;
-use crate::http::reply::problem;
+use crate::http::reply::bad_request;
 
 /// Most history entries in one answer.
 pub const HISTORY_MAX: usize = 1000;
@@ -36,7 +36,7 @@ pub(crate) async fn history(
     query: Result<Query<Since>, QueryRejection>,
 ) -> Response {
     let Ok(Query(q)) = query else {
-        return problem(StatusCode::BAD_REQUEST, "TAN0616", "'since' is not a number", "Give a revision");
+        return bad_request("'since' is not a number", "Give a revision");
     };
     let snapshot = api.shared.snapshot();
     let since = q.since.unwrap_or(0);

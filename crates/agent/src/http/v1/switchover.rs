@@ -13,7 +13,7 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, has_seat, submit, unwise};
+use crate::http::reply::{Answer, SEE_STATUS, body, conflict, done, has_seat, submit, unwise};
 
 pub(crate) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     has_seat(&api)?;
@@ -44,13 +44,12 @@ async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Result<St
         let snapshot = fan_out::snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
         forecast::switchover(snapshot.scene(), me, asked.to.as_ref()).map(|n| n.to_string())
     };
-    let advice = "Nothing was changed; 'tanist status' shows how things are";
-    judged.map_err(|e| conflict(e.code(), &e.to_string(), advice))
+    judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
 }
 
 pub(crate) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {
     let state = submit(&api, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
-    Ok(done(&state, "the switchover was called off".to_string(), false))
+    Ok(done(&state, "the switchover was called off", false))
 }
 
 /// The request may name the term that it is meant to end, so that a repetition

@@ -3,19 +3,16 @@
 use api::requests::TagsBody;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
 use cluster::command::Change;
 
 use super::members::must_leave_a_majority;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, parse_node, problem, submit};
+use crate::http::reply::{Answer, bad_name, body, done, parse_node, submit};
 
 pub(crate) async fn set_tags(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
     let old = api.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
-    let tags = asked.onto(&old).map_err(|e| {
-        problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
-    })?;
+    let tags = asked.onto(&old).map_err(bad_name)?;
     if tags.no_vote && !old.no_vote {
         must_leave_a_majority(&api, &node)?;
     }

@@ -42,7 +42,7 @@ pub(super) async fn join_beside(
     }
     let brings = brings.map_or(0, |(_, sysid)| sysid);
     let zone = place.zone.clone();
-    let asked = AdmitRequest { brings, zone, ..application(token, request, addresses, false) };
+    let asked = AdmitRequest { zone, ..application(token, request, addresses, brings) };
     let welcome = ask(token, asked).await?;
     drop(open);
     let mut config = place.config(&token.cluster, &token.name, welcome.kind)?;
@@ -80,7 +80,7 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
             config.address_book_file().display()
         )));
     }
-    let asked = AdmitRequest { brings, ..application(token, request, config.addresses(), true) };
+    let asked = AdmitRequest { renews: true, ..application(token, request, config.addresses(), brings) };
     let open = bind_free_ports(&config);
     let welcome = ask(token, asked).await?;
     drop(open);
@@ -89,18 +89,9 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
     Ok(config.name)
 }
 
-fn application(token: &Token, request: String, addresses: Addresses, renews: bool) -> AdmitRequest {
-    let (cluster, name) = (token.cluster.clone(), token.name.clone());
-    AdmitRequest {
-        cluster,
-        name,
-        secret: token.secret.to_vec(),
-        request,
-        addresses,
-        renews,
-        brings: 0,
-        zone: String::new(),
-    }
+fn application(token: &Token, request: String, addresses: Addresses, brings: u64) -> AdmitRequest {
+    let (cluster, name, secret) = (token.cluster.clone(), token.name.clone(), token.secret.to_vec());
+    AdmitRequest { cluster, name, secret, request, addresses, renews: false, brings, zone: String::new() }
 }
 
 /// Asks those whom the token names, one after the other, until one says yes or no.

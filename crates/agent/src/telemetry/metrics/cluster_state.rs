@@ -58,11 +58,8 @@ fn control(page: &mut Page, s: &Status, me: &str) {
     page.one("phase_start_time_seconds", "gauge", began, seconds(s.since_ms));
     let writable = "1 while the leader takes writes and they are acknowledged.";
     page.one("writable", "gauge", writable, u8::from(s.writable));
-    page.family(
-        "source_lag_bytes",
-        "gauge",
-        "In a standby cluster: WAL of its source that this member lacks.",
-    );
+    let lag = "In a standby cluster: WAL of its source that this member lacks.";
+    page.family("source_lag_bytes", "gauge", lag);
     let own = s.members.iter().filter(|m| m.name == me && s.source.is_some());
     own.filter_map(|m| m.lag_bytes).for_each(|bytes| page.value("source_lag_bytes", &[], bytes));
     page.one("paused", "gauge", "1 while automatic failover is off.", u8::from(s.paused));

@@ -1,6 +1,5 @@
 //! What was measured of this host: its PostgreSQL, disk, agent and part of the store.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use api::Vitals;
@@ -66,18 +65,13 @@ fn sessions(page: &mut Page, s: &Server) {
 fn streams(page: &mut Page, s: &Server) {
     // Members have names of their own; of others that share one, the farthest behind stands for all.
     let mut all: Vec<&Stream> = s.streams.iter().collect();
-    all.sort_by_key(|one| std::cmp::Reverse(one.flush_lag_bytes));
-    let mut seen = BTreeSet::new();
-    all.retain(|one| seen.insert(&one.name));
-    all.sort_by_key(|one| &one.name);
+    all.sort_by_key(|one| (&one.name, std::cmp::Reverse(one.flush_lag_bytes)));
+    all.dedup_by_key(|one| &one.name);
     page.family("stream_state", "gauge", "1 for each standby that streams from here, with its state.");
     all.iter()
         .for_each(|one| page.value("stream_state", &[("standby", &one.name), ("state", &one.state)], 1));
-    page.family(
-        "stream_lag_bytes",
-        "gauge",
-        "WAL that was not yet sent to, written, flushed, replayed by each.",
-    );
+    let help = "WAL that was not yet sent to, written, flushed, replayed by each.";
+    page.family("stream_lag_bytes", "gauge", help);
     for one in &all {
         let stages = [
             ("sent", one.sent_lag_bytes),
@@ -89,11 +83,8 @@ fn streams(page: &mut Page, s: &Server) {
             page.value("stream_lag_bytes", &[("standby", &one.name), ("stage", stage)], bytes);
         }
     }
-    page.family(
-        "stream_lag_seconds",
-        "gauge",
-        "How long recent WAL took to be written, flushed, replayed there.",
-    );
+    let help = "How long recent WAL took to be written, flushed, replayed there.";
+    page.family("stream_lag_seconds", "gauge", help);
     for one in &all {
         let stages = [
             ("write", one.write_lag_ms, one.write_lag_bytes),

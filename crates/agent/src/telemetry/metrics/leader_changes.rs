@@ -71,20 +71,14 @@ fn phases(c: &Change<'_>) -> [(&'static str, u64); 4] {
 }
 
 fn began(e: &Event) -> Option<(&Trigger, Option<&NodeId>)> {
-    if let Reason::TermBegan { trigger, old_leader } = &e.reason {
-        Some((trigger, old_leader.as_ref()))
-    } else {
-        None
-    }
+    let Reason::TermBegan { trigger, old_leader } = &e.reason else { return None };
+    Some((trigger, old_leader.as_ref()))
 }
 
 /// When a switchover that was asked for was to begin.
 fn asked(e: &Event) -> Option<u64> {
-    if let Reason::SwitchoverAsked { at_ms, .. } = &e.reason {
-        Some(at_ms.unwrap_or(0).max(e.at_ms))
-    } else {
-        None
-    }
+    let Reason::SwitchoverAsked { at_ms, .. } = &e.reason else { return None };
+    Some(at_ms.unwrap_or(0).max(e.at_ms))
 }
 
 /// The newest change whose term took writes.
@@ -92,6 +86,7 @@ fn last(state: &ClusterState) -> Option<Change<'_>> {
     let opened = state.history.iter().rfind(|e| matches!(e.reason, Reason::Opened { .. }))?;
     let of = |term: Term| state.history.iter().filter(move |e| e.term == term);
     let elected = of(opened.term).find(|e| matches!(e.reason, Reason::Elected { .. }))?;
+    let Reason::Elected { leader, .. } = &elected.reason else { return None };
     let (first, (trigger, old)) = of(opened.term).find_map(|e| began(e).map(|b| (e, b)))?;
     // Asked for once, and again when the leader chose whom it goes to: what was called off is over.
     let called_off = |e: &Event| matches!(e.reason, Reason::SwitchoverCancelled(_));
@@ -100,11 +95,7 @@ fn last(state: &ClusterState) -> Option<Change<'_>> {
     Some(Change {
         trigger,
         from: old.map(ToString::to_string).unwrap_or_default(),
-        to: if let Reason::Elected { leader, .. } = &elected.reason {
-            leader.to_string()
-        } else {
-            String::new()
-        },
+        to: leader.to_string(),
         asked: before.filter_map(asked).last(),
         began: first.at_ms,
         elected: elected.at_ms,
@@ -115,7 +106,7 @@ fn last(state: &ClusterState) -> Option<Change<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::{Lsn, MemberId, Position, SyncRule, Timeline};
+    use crate::telemetry::metrics::tests::{id, leader_change};
 
     /// What is told of a history of these events, a second apart.
     fn told(events: Vec<(u64, Reason)>) -> Vec<(&'static str, u64)> {
@@ -130,22 +121,16 @@ mod tests {
 
     #[test]
     fn a_switchover_lasts_from_when_it_was_asked_for() {
-        let node = |name: &str| NodeId::new(name).unwrap();
-        let asked = |to: Option<&str>| Reason::SwitchoverAsked { to: to.map(node), at_ms: None };
-        let leader = MemberId::new(node("n1"), 1);
-        let trigger = Trigger::HandedOver { leader, term: Term(1) };
-        let (position, rule) = (Position::new(Term(1), Lsn(9)), SyncRule::leader_only());
-        let leader = node("n2");
-        let elected =
-            Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned: true };
+        let asked = |to: Option<&str>| Reason::SwitchoverAsked { to: to.map(|n| id(n).node), at_ms: None };
+        let [began, elected, opened] = leader_change(Trigger::HandedOver { leader: id("n1"), term: Term(1) });
         let events = vec![
             (1, asked(None)),
             (1, Reason::SwitchoverCancelled("not now".to_string())),
             (1, asked(None)),
             (1, asked(Some("n2"))),
-            (2, Reason::TermBegan { trigger, old_leader: Some(node("n1")) }),
+            (2, began),
             (2, elected),
-            (2, Reason::Opened { leader, timeline: Timeline(2), switch_lsn: Lsn(9) }),
+            (2, opened),
         ];
         let parts = [("silence", 0), ("handover", 2_000), ("election", 1_000), ("opening", 1_000)];
         assert_eq!(told(events.clone()), parts);

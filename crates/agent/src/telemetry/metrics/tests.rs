@@ -11,20 +11,18 @@ use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason,
 
 use super::*;
 
-fn id(name: &str) -> MemberId {
+pub(crate) fn id(name: &str) -> MemberId {
     MemberId::new(NodeId::new(name).unwrap(), 1)
 }
 
-/// n1 led until n2 and n3 missed it; n2 leads since.
-fn history() -> Vec<Reason> {
-    let node = |name: &str| NodeId::new(name).unwrap();
-    let by = BTreeSet::from([node("n2"), node("n3")]);
-    let trigger = Trigger::Missed { by, silent_ms: 520 };
+/// The start, election and opening of a term in which n2 takes over from n1.
+pub(crate) fn leader_change(trigger: Trigger) -> [Reason; 3] {
+    let planned = matches!(trigger, Trigger::HandedOver { .. });
     let position = Position::new(Term(1), Lsn(90));
-    let (leader, rule) = (node("n2"), SyncRule::leader_only());
-    vec![
-        Reason::TermBegan { trigger, old_leader: Some(node("n1")) },
-        Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned: false },
+    let (leader, rule) = (id("n2").node, SyncRule::leader_only());
+    [
+        Reason::TermBegan { trigger, old_leader: Some(id("n1").node) },
+        Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned },
         Reason::Opened { leader, timeline: Timeline(2), switch_lsn: Lsn(90) },
     ]
 }
@@ -49,7 +47,8 @@ fn state() -> ClusterState {
         let by = NodeId::new("n3").unwrap();
         Event { at_ms: 1_000 + 50 * i as u64, revision: i as u64 + 1, term: Term(2), by, reason }
     };
-    state.history = history().into_iter().enumerate().map(event).collect();
+    let missed = Trigger::Missed { by: BTreeSet::from([id("n2").node, id("n3").node]), silent_ms: 520 };
+    state.history = leader_change(missed).into_iter().enumerate().map(event).collect();
     state
 }
 

@@ -226,10 +226,8 @@ impl Plain {
         }
         settings.insert("unix_socket_directories".into(), sockets().into());
         let lines: String = settings.iter().map(|(name, value)| setting_line(name, value)).collect();
-        files.push((
-            "postgresql.conf",
-            format!("# What the server ran with until 'tanist release'. Yours to edit.\n{lines}"),
-        ));
+        let text = format!("# What the server ran with until 'tanist release'. Yours to edit.\n{lines}");
+        files.push(("postgresql.conf", text));
         Ok(files)
     }
 
