@@ -24,15 +24,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// The code under which `errors/` explains it.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            Error::File { .. } => "TAN0401",
-            Error::NoUser(_) => "TAN0407",
-        }
-    }
-
     /// Wraps an I/O error with the operation and its path.
     pub fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Error {
         let path = path.into();

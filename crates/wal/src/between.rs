@@ -49,11 +49,7 @@ pub fn fill(pgdata: &Path, timeline: Timeline, owner: RunAs) -> Result<usize, Wa
         made += 1;
     }
     if made > 0 {
-        durable::sync_dir(&pg_wal).map_err(|e| WalError::Write {
-            operation: "fsync",
-            path: pg_wal.clone(),
-            source: io::Error::other(e.to_string()),
-        })?;
+        durable::sync_dir(&pg_wal).map_err(write_failed("fsync", &pg_wal))?;
     }
     Ok(made)
 }
@@ -68,9 +64,9 @@ pub(super) fn copy(from: &Path, to: &Path, shared: u64, whole: u64, owner: RunAs
         .and_then(|_| new.set_len(whole))
         .and_then(|()| new.sync_all());
     written.map_err(WalError::write("write", to))?;
-    owner.own(to).map_err(|e| WalError::Write {
-        operation: "give away",
-        path: to.to_path_buf(),
-        source: io::Error::other(e.to_string()),
-    })
+    owner.own(to).map_err(write_failed("give away", to))
+}
+
+pub(super) fn write_failed(operation: &'static str, path: &Path) -> impl FnOnce(os::Error) -> WalError {
+    move |e| WalError::write(operation, path)(io::Error::other(e.to_string()))
 }

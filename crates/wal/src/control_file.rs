@@ -48,18 +48,6 @@ pub enum ControlError {
     Version(u32),
 }
 
-impl ControlError {
-    /// The code under which `errors/` explains it.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            ControlError::Read { .. } => "TAN0450",
-            ControlError::Damaged(_) => "TAN0452",
-            ControlError::Version(_) => "TAN0453",
-        }
-    }
-}
-
 /// How a server was when it last wrote its control file (`DBState`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DbState {

@@ -93,22 +93,6 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// The code under which `errors/` explains it.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            WalError::Read { .. } => "TAN0450",
-            WalError::Sync { .. } => "TAN0451",
-            WalError::Write { .. } => "TAN0458",
-            WalError::Control(e) => e.code(),
-            WalError::History(e) => e.code(),
-            WalError::NoRecord(_) => "TAN0454",
-            WalError::EndsEarly { .. } => "TAN0455",
-            WalError::Gone { .. } => "TAN0459",
-            WalError::Misplaced { .. } => "TAN0460",
-        }
-    }
-
     pub(crate) fn read(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> WalError {
         let path = path.into();
         move |source| WalError::Read { path, source }
@@ -141,40 +125,37 @@ fn classify(code: &'static str, operation: &'static str, path: PathBuf, source: 
 
 impl From<WalError> for Error {
     fn from(e: WalError) -> Error {
-        let code = e.code();
         match e {
-            WalError::Read { path, source } => classify(code, "read", path, source),
-            WalError::Sync { path, source } => classify(code, "fsync", path, source),
-            WalError::Write { operation, path, source } => classify(code, operation, path, source),
+            WalError::Read { path, source } => classify("TAN0450", "read", path, source),
+            WalError::Sync { path, source } => classify("TAN0451", "fsync", path, source),
+            WalError::Write { operation, path, source } => classify("TAN0458", operation, path, source),
             WalError::Control(e) => e.into(),
             WalError::History(e) => e.into(),
-            WalError::NoRecord(_)
-            | WalError::EndsEarly { .. }
-            | WalError::Gone { .. }
-            | WalError::Misplaced { .. } => Error::Invalid(format!("{code}: {e}")),
+            WalError::NoRecord(_) => Error::Invalid(format!("TAN0454: {e}")),
+            WalError::EndsEarly { .. } => Error::Invalid(format!("TAN0455: {e}")),
+            WalError::Gone { .. } => Error::Invalid(format!("TAN0459: {e}")),
+            WalError::Misplaced { .. } => Error::Invalid(format!("TAN0460: {e}")),
         }
     }
 }
 
 impl From<ControlError> for Error {
     fn from(e: ControlError) -> Error {
-        let code = e.code();
         match e {
-            ControlError::Read { path, source } => classify(code, "read", path, source),
-            ControlError::Damaged(_) | ControlError::Version(_) => Error::Invalid(format!("{code}: {e}")),
+            ControlError::Read { path, source } => classify("TAN0450", "read", path, source),
+            ControlError::Damaged(_) => Error::Invalid(format!("TAN0452: {e}")),
+            ControlError::Version(_) => Error::Invalid(format!("TAN0453: {e}")),
         }
     }
 }
 
 impl From<HistoryError> for Error {
     fn from(e: HistoryError) -> Error {
-        let code = e.code();
         match e {
-            HistoryError::File { operation, path, source } => classify(code, operation, path, source),
+            HistoryError::File { operation, path, source } => classify("TAN0450", operation, path, source),
             HistoryError::NotDurable(e) => e.into(),
-            HistoryError::Damaged { .. } | HistoryError::Unexpected { .. } => {
-                Error::Invalid(format!("{code}: {e}"))
-            }
+            HistoryError::Damaged { .. } => Error::Invalid(format!("TAN0456: {e}")),
+            HistoryError::Unexpected { .. } => Error::Invalid(format!("TAN0457: {e}")),
         }
     }
 }

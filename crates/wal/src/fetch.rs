@@ -130,16 +130,8 @@ impl StagedWal {
         let dir = pg_wal.join(STAGE);
         clear(&dir)?;
         durable::make_dir(&dir, 0o700, owner)?;
-        Ok(StagedWal {
-            pg_wal,
-            dir,
-            form,
-            owner,
-            from,
-            timeline,
-            segments: Vec::new(),
-            histories: Vec::new(),
-        })
+        let (segments, histories) = Default::default();
+        Ok(StagedWal { pg_wal, dir, form, owner, from, timeline, segments, histories })
     }
 
     /// Where the first piece must begin: with its segment.
@@ -204,13 +196,9 @@ impl StagedWal {
             self.check_beginning(*segment, &name)?;
         }
         // Oldest first, histories last: after a crash between, what is there is a log that ends earlier.
-        let mut names: Vec<(u64, Timeline, String)> = Vec::new();
-        for (segment, _) in &self.segments {
-            let name = segment.file_name(self.form.segment_bytes);
-            names.push((segment.number, segment.timeline, name));
-        }
-        names.sort();
-        for (_, _, name) in names {
+        let mut segments: Vec<Segment> = self.segments.iter().map(|(segment, _)| *segment).collect();
+        segments.sort_by_key(|segment| (segment.number, segment.timeline));
+        for name in segments.iter().map(|segment| segment.file_name(self.form.segment_bytes)) {
             let to = self.pg_wal.join(&name);
             fs::rename(self.dir.join(&name), &to).map_err(Error::file("rename to", &to))?;
         }

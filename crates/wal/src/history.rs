@@ -55,19 +55,6 @@ pub enum HistoryError {
     },
 }
 
-impl HistoryError {
-    /// The code under which `errors/` explains it.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            HistoryError::File { .. } => "TAN0450",
-            HistoryError::NotDurable(e) => e.code(),
-            HistoryError::Damaged { .. } => "TAN0456",
-            HistoryError::Unexpected { .. } => "TAN0457",
-        }
-    }
-}
-
 /// The name of a timeline's history file.
 #[must_use]
 pub fn file_name(timeline: Timeline) -> String {

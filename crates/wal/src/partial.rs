@@ -10,7 +10,7 @@ use std::path::Path;
 
 use os::{RunAs, durable};
 
-use crate::between::{NEW, copy};
+use crate::between::{NEW, copy, write_failed};
 use crate::error::WalError;
 
 /// Copies each `*.partial` of `pg_wal` to the name that it had, as it is without an archive: after a
@@ -36,8 +36,7 @@ fn restore(pgdata: &Path, owner: RunAs) -> Result<(), WalError> {
         }
         // First: the archive may have the whole segment of that name from the leader before.
         let done = pg_wal.join(format!("archive_status/{name}.done"));
-        durable::replace(&done, b"", owner)
-            .map_err(|e| WalError::write("create", &done)(std::io::Error::other(e.to_string())))?;
+        durable::replace(&done, b"", owner).map_err(write_failed("create", &done))?;
         let bytes = entry.metadata().map_err(WalError::read(&from))?.len();
         copy(&from, &pg_wal.join(NEW), bytes, bytes, owner)?;
         fs::rename(pg_wal.join(NEW), &wanted).map_err(WalError::write("rename to", &wanted))?;

@@ -247,13 +247,8 @@ impl Store {
     /// A file full of zeros: an fsync of bytes in it changes nothing else on the disk.
     fn make(&self, path: &Path) -> Result<File> {
         let beside = self.dir.join("segment.new");
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(PRIVATE)
-            .open(&beside)
-            .map_err(Error::file("create", &beside))?;
+        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(PRIVATE).open(&beside);
+        let file = file.map_err(Error::file("create", &beside))?;
         let zeros = vec![0; CHUNK_BYTES.min(self.form.segment_bytes as usize)];
         for i in 0..u64::from(self.form.segment_bytes) / zeros.len() as u64 {
             file.write_all_at(&zeros, i * zeros.len() as u64).map_err(Error::file("write", &beside))?;
