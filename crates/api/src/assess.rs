@@ -111,7 +111,7 @@ fn of_members(
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
         revision: state.revision,
-        phase: phase(state.ctl.phase).to_string(),
+        phase: state.ctl.phase.to_string(),
         leader: leader.map(|l| l.node.to_string()),
         since_ms: state.ctl.since_ms,
         why: why(state),
@@ -171,14 +171,6 @@ fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) ->
         Some(EtcdStatus { trouble: Some(_), .. }) => 0,
         Some(_) if state.settings.durability != Durability::Async => 2 * state.members.len(),
         Some(_) | None => agents,
-    }
-}
-
-fn phase(phase: Phase) -> &'static str {
-    match phase {
-        Phase::Open => "open",
-        Phase::Elected => "elected",
-        Phase::Revoking => "revoking",
     }
 }
 

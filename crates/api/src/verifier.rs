@@ -6,24 +6,15 @@
 use serde::{Deserialize, Serialize};
 
 /// What an agent knows of a user. `Debug` hides it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 pub enum Known {
     /// There is no server here that could be asked now: ask another agent.
     NotNow,
     /// Nobody of that name may log in with a SCRAM verifier.
     Nobody,
     /// `pg_authid.rolpassword`.
+    #[debug("Scram")]
     Scram(String),
-}
-
-impl std::fmt::Debug for Known {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Known::NotNow => "NotNow",
-            Known::Nobody => "Nobody",
-            Known::Scram(_) => "Scram",
-        })
-    }
 }
 
 impl Known {

@@ -17,19 +17,11 @@ const SETTLED_LIMIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Which change was asked for.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum LeaderChange {
     Switchover,
     Failover,
-}
-
-impl LeaderChange {
-    fn name(self) -> &'static str {
-        match self {
-            LeaderChange::Switchover => "switchover",
-            LeaderChange::Failover => "failover",
-        }
-    }
 }
 
 /// Waits until a later term takes writes, or the switchover was called off.
@@ -39,7 +31,7 @@ pub async fn wait_for_leader(
     change: LeaderChange,
     to: Option<&NodeId>,
 ) -> Result<Done> {
-    let (began, what) = (Instant::now(), change.name());
+    let began = Instant::now();
     let limit =
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
     let (mut waited, mut advanced) = (None, began);
@@ -73,29 +65,29 @@ pub async fn wait_for_leader(
             let events = client.history_since(0).await.unwrap_or_default();
             let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(
-                "TAN0007: the {what} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"
+                "TAN0007: the {change} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"
             );
         }
     }
     bail!(
-        "TAN0007: the {what} was not done within {limit:?}. It may still be; 'tanist status' tells what it waits for"
+        "TAN0007: the {change} was not done within {limit:?}. It may still be; 'tanist status' tells what it waits for"
     )
 }
 
 /// Who leads `now`, if that is what was asked for.
 fn led_by(before: &Status, now: &Status, change: LeaderChange, to: Option<&NodeId>) -> Result<String> {
-    let (leader, what) = (now.leader.clone().unwrap_or_default(), change.name());
+    let leader = now.leader.clone().unwrap_or_default();
     // A forced failover may rightly end with the one that was, unless a promotion was meant.
     if before.leader == now.leader && (change == LeaderChange::Switchover || now.rds.is_some()) {
         bail!(
-            "TAN0008: after the {what} {leader} leads again (term {}): {}. 'tanist history' tells the rest",
+            "TAN0008: after the {change} {leader} leads again (term {}): {}. 'tanist history' tells the rest",
             now.term,
             now.why
         );
     }
     if let Some(to) = to.filter(|to| to.as_str() != leader) {
         bail!(
-            "TAN0010: after the {what} to {to} it is {leader} that leads and takes writes (term {}): {}. \
+            "TAN0010: after the {change} to {to} it is {leader} that leads and takes writes (term {}): {}. \
              If it shall be {to}, 'tanist switchover --to {to}' once 'tanist status' shows it streaming",
             now.term,
             now.why

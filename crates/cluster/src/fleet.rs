@@ -15,8 +15,8 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
+use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -125,7 +125,8 @@ impl Policy {
 }
 
 /// An instance, or a DB cluster, of this account.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{name} in {region}")]
 pub struct InstanceId {
     /// Such as `eu-west-1`.
     pub region: String,
@@ -168,12 +169,6 @@ impl InstanceId {
 
     fn called(&self, base: &str, suffix: &str) -> InstanceId {
         InstanceId { region: self.region.clone(), name: ending(base, suffix, IDENTIFIER_MAX) }
-    }
-}
-
-impl fmt::Display for InstanceId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} in {}", self.name, self.region)
     }
 }
 

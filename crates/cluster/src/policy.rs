@@ -7,16 +7,30 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
-use core::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, VariantNames};
 
 use crate::mutant::{Mutant, on};
 
 /// What an acknowledged commit promises (protocol 1.5).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    Display,
+    EnumString,
+    VariantNames,
+)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Durability {
     /// Flushed on the leader and on k standbys, always.
     #[default]
@@ -28,19 +42,10 @@ pub enum Durability {
     Async,
 }
 
-impl fmt::Display for Durability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Durability::Quorum => "quorum",
-            Durability::QuorumRelaxed => "quorum-relaxed",
-            Durability::Async => "async",
-        })
-    }
-}
-
 /// How an elected standby is told to leave recovery. The outcome is the same with each.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Promotion {
     /// The first of the following that the host has.
     #[default]
@@ -51,17 +56,6 @@ pub enum Promotion {
     PgCtl,
     /// A file that the server watches for: PostgreSQL 11 to 15.
     TriggerFile,
-}
-
-impl fmt::Display for Promotion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Promotion::Auto => "auto",
-            Promotion::PgPromote => "pg_promote",
-            Promotion::PgCtl => "pg_ctl",
-            Promotion::TriggerFile => "trigger_file",
-        })
-    }
 }
 
 /// Cluster-wide settings; part of the agreed state.

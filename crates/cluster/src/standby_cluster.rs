@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -226,28 +227,19 @@ impl fmt::Display for Promoted {
 }
 
 /// What happened, for the history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum StandbyEvent {
     /// It is to follow the cluster of this name.
+    #[display("this cluster is to follow '{_0}'")]
     Follows(String),
     /// Its leader has stopped there.
+    #[display("this cluster was demoted: its writes ended at {_0}")]
     Demoted(Lsn),
     /// An operator asked for its promotion.
+    #[display("an operator wants this cluster promoted")]
     Asked,
     /// Somebody was elected.
+    #[display("this cluster follows '{}' no longer; {_0}", _0.source)]
     Promoted(Promoted),
-}
-
-impl fmt::Display for StandbyEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StandbyEvent::Follows(source) => write!(f, "this cluster is to follow '{source}'"),
-            StandbyEvent::Demoted(end) => write!(f, "this cluster was demoted: its writes ended at {end}"),
-            StandbyEvent::Asked => f.write_str("an operator wants this cluster promoted"),
-            StandbyEvent::Promoted(how) => {
-                write!(f, "this cluster follows '{}' no longer; {how}", how.source)
-            }
-        }
-    }
 }

@@ -3,7 +3,6 @@
 //!
 //! Never touches a cluster: whatever is wrong with a plan is said before.
 
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -110,8 +109,9 @@ fn calm() -> f64 {
 }
 
 /// What can be broken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "kebab-case")]
+#[display(rename_all = "kebab-case")]
 pub enum Fault {
     /// A planned change of leaders.
     Switchover,
@@ -162,12 +162,6 @@ impl Fault {
             Fault::SlowDisk => format!("the disk of {node} does 25 writes a second and no more"),
             Fault::JumpClock => format!("the wall clock of {node} jumps an hour ahead"),
         }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
     }
 }
 

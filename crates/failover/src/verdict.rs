@@ -1,13 +1,14 @@
 //! The result of a decision: what to do now, or what to wait for.
 
 use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use cluster::command::Change;
 use cluster::reason::MissingEvidence;
 use cluster::{Action, NodeId, Term};
+use derive_more::Display;
 
 use crate::state::{View, retry};
 
@@ -53,19 +54,25 @@ impl Verdict {
 }
 
 /// Why nothing happens right now. Shown in `status` and in logs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Waiting {
     /// The own server has not been probed yet.
+    #[display("for the first look at the own server")]
     FirstProbe,
     /// Nobody has claimed the cluster yet.
+    #[display("for somebody to make the cluster")]
     Cluster,
     /// This node is no member (any more).
+    #[display("for this node to be a member")]
     Membership,
     /// An operator must decide about this member.
+    #[display("for an operator: {_0}")]
     Operator(String),
     /// C-3 does not hold yet.
+    #[display("for more reports: {_0}")]
     Positions(MissingEvidence),
     /// C-3 holds only by WAL that may be an older copy.
+    #[display("{}", unverified_wal(restored, unverified, &list(awaited)))]
     UnverifiedWal {
         /// Members whose WAL directory was replaced.
         restored: BTreeSet<NodeId>,
@@ -75,10 +82,13 @@ pub enum Waiting {
         awaited: BTreeSet<NodeId>,
     },
     /// Nobody who reported can lead.
+    #[display("for a node that may lead")]
     Candidate,
     /// The elected leader is opening its server.
+    #[display("for {_0} to open its server")]
     Opening(NodeId),
     /// A deed failed and will be tried again.
+    #[display("to try '{what}' again: {why}")]
     Retry {
         /// What kind.
         what: &'static str,
@@ -86,62 +96,47 @@ pub enum Waiting {
         why: String,
     },
     /// Must leave the commit rule before its directory is rebuilt (C-10) or its server restarted.
+    #[display("to be let out of the commit rule first")]
     LeavingRule,
     /// Too few would acknowledge commits while the own server restarts.
+    #[display("for others to acknowledge commits while its server restarts")]
     Acknowledgers,
     /// We have put a newer rule in force than the newest that we know is agreed.
+    #[display("for the store, which has agreed to more than this node knows")]
     News,
     /// The leader has not said what its history is.
+    #[display("for the leader of term {_0} to tell its history")]
     LeaderLineage(Term),
     /// The leader must checkpoint before it can be rewound to.
+    #[display("for the leader's first checkpoint")]
     LeaderCheckpoint,
     /// The store must be read before the server may acknowledge by lease (C-26).
+    #[display("for a first read of the store, from which its lease runs")]
     Lease,
     /// Reads that were granted under the rule before must come to their end (C-21).
+    #[display("for reads to end that rest on the rule before")]
     Reads,
     /// Members of a standby cluster are rebuilt one at a time.
+    #[display("for {_0} to be rebuilt first")]
     Rebuilt(NodeId),
     /// The cluster that ours follows must answer.
+    #[display("for the cluster that it follows")]
     Source,
     /// The successor of a switchover must take over.
+    #[display("for {_0} to take over")]
     Successor(NodeId),
 }
 
-impl fmt::Display for Waiting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Waiting::FirstProbe => f.write_str("for the first look at the own server"),
-            Waiting::Cluster => f.write_str("for somebody to make the cluster"),
-            Waiting::Membership => f.write_str("for this node to be a member"),
-            Waiting::Operator(why) => write!(f, "for an operator: {why}"),
-            Waiting::Positions(missing) => write!(f, "for more reports: {missing}"),
-            Waiting::UnverifiedWal { restored, unverified, awaited } => {
-                let awaited = list(awaited);
-                write!(f, "for {awaited} (TAN0671): acknowledged commits may be missing, because ")?;
-                if restored.is_empty() {
-                    write!(f, "the WAL of {} has not been verified since a reboot", list(unverified))?;
-                } else {
-                    write!(f, "the WAL of {} was restored from a copy", list(restored))?;
-                }
-                write!(f, ". Bring {awaited} back, or run 'tanist failover --accept-loss {awaited}'")
-            }
-            Waiting::Candidate => f.write_str("for a node that may lead"),
-            Waiting::Opening(node) => write!(f, "for {node} to open its server"),
-            Waiting::Retry { what, why } => write!(f, "to try '{what}' again: {why}"),
-            Waiting::LeavingRule => f.write_str("to be let out of the commit rule first"),
-            Waiting::Acknowledgers => {
-                f.write_str("for others to acknowledge commits while its server restarts")
-            }
-            Waiting::News => f.write_str("for the store, which has agreed to more than this node knows"),
-            Waiting::LeaderLineage(term) => write!(f, "for the leader of term {term} to tell its history"),
-            Waiting::LeaderCheckpoint => f.write_str("for the leader's first checkpoint"),
-            Waiting::Reads => f.write_str("for reads to end that rest on the rule before"),
-            Waiting::Lease => f.write_str("for a first read of the store, from which its lease runs"),
-            Waiting::Source => f.write_str("for the cluster that it follows"),
-            Waiting::Rebuilt(node) => write!(f, "for {node} to be rebuilt first"),
-            Waiting::Successor(node) => write!(f, "for {node} to take over"),
-        }
-    }
+fn unverified_wal(restored: &BTreeSet<NodeId>, unverified: &BTreeSet<NodeId>, awaited: &str) -> String {
+    let cause = if restored.is_empty() {
+        format!("the WAL of {} has not been verified since a reboot", list(unverified))
+    } else {
+        format!("the WAL of {} was restored from a copy", list(restored))
+    };
+    format!(
+        "for {awaited} (TAN0671): acknowledged commits may be missing, because {cause}. \
+         Bring {awaited} back, or run 'tanist failover --accept-loss {awaited}'"
+    )
 }
 
 /// Node names with commas between, as the command line takes them.

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use cluster::Durability;
 use host_config::store::Store;
 use playground::layout::{DEMO_MARK, Options, PlannedNode};
 use playground::{LocalCluster, PlaygroundError};
+use strum::VariantNames;
 
 use crate::globals::Globals;
 use crate::output;
@@ -37,8 +39,8 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         pg_bin: Option<PathBuf>,
         /// What an acknowledgement promises.
-        #[arg(long, value_enum)]
-        durability: Option<Mode>,
+        #[arg(long, value_parser = PossibleValuesParser::new(Durability::VARIANTS).try_map(|name| name.parse::<Durability>()))]
+        durability: Option<Durability>,
         /// Each node in a network namespace of its own (root).
         #[arg(long)]
         isolate: bool,
@@ -79,23 +81,6 @@ struct DirArgs {
     dir: PathBuf,
 }
 
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum Mode {
-    Quorum,
-    QuorumRelaxed,
-    Async,
-}
-
-impl From<Mode> for Durability {
-    fn from(mode: Mode) -> Durability {
-        match mode {
-            Mode::Quorum => Durability::Quorum,
-            Mode::QuorumRelaxed => Durability::QuorumRelaxed,
-            Mode::Async => Durability::Async,
-        }
-    }
-}
-
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     match &args.command {
         Command::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
@@ -105,7 +90,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 wal_witness: *wal_witness,
                 base_port: *base_port,
                 pg_bin: pg_bin.clone(),
-                durability: durability.map(Into::into),
+                durability: *durability,
                 binary: None,
                 isolate: *isolate,
                 store: store.clone(),

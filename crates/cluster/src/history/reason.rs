@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::step::Step;
@@ -239,12 +240,8 @@ impl fmt::Display for Reason {
             Reason::TermBegan { trigger, old_leader: None } => write!(f, "a leader is wanted: {trigger}"),
             Reason::Elected { leader, position, evidence, rule, planned } => {
                 let how = if *planned { "took over as planned" } else { "elected: most WAL" };
-                write!(
-                    f,
-                    "{leader} {how} ({}), heard from {}; commits wait for {rule}",
-                    position.lsn,
-                    names(evidence)
-                )
+                let (lsn, heard) = (position.lsn, names(evidence));
+                write!(f, "{leader} {how} ({lsn}), heard from {heard}; commits wait for {rule}")
             }
             Reason::Opened { leader, timeline, switch_lsn } => {
                 write!(f, "{leader} takes writes on timeline {timeline} from {switch_lsn}")
@@ -316,7 +313,8 @@ fn may_be_lost(f: &mut fmt::Formatter<'_>, leader: &NodeId, beyond: Lsn, time_ms
 }
 
 /// What is still missing before an election is safe (C-3).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("term {term} (leader {leader}, {rule}) {what}")]
 pub struct MissingEvidence {
     /// The term whose rule is not covered.
     pub term: Term,
@@ -329,23 +327,15 @@ pub struct MissingEvidence {
 }
 
 /// Which half of C-3 is not shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum NotShown {
     /// That nothing more can be acknowledged.
+    #[display("could still acknowledge")]
     Blocked,
     /// What has been acknowledged.
+    #[display("may have acknowledged more than is known")]
     Discovered,
     /// That the candidate has it all.
+    #[display("acknowledged more than the candidate has")]
     Reached,
-}
-
-impl fmt::Display for MissingEvidence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.what {
-            NotShown::Blocked => "could still acknowledge",
-            NotShown::Discovered => "may have acknowledged more than is known",
-            NotShown::Reached => "acknowledged more than the candidate has",
-        };
-        write!(f, "term {} (leader {}, {}) {what}", self.term, self.leader, self.rule)
-    }
 }

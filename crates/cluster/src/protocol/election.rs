@@ -9,8 +9,9 @@ use crate::protocol::sync_rule::SyncRule;
 use crate::types::{Lsn, MemberId, NodeId, Position, Term, Timeline};
 
 /// How far a term is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Phase {
     /// Members are being recruited: no leader yet.
     #[default]

@@ -20,14 +20,15 @@ use crate::types::{MemberId, Term};
 
 /// `ANY acks (standbys)`. Written only through `new`, so `acks == 0` exactly
 /// when `standbys` is empty (O-9: every rule with k = 0 is the leader-only rule).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "RawRule", into = "RawRule")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Debug)]
+#[serde(try_from = "RawRule")]
+#[debug("{}", self)]
 pub struct SyncRule {
     standbys: BTreeSet<MemberId>,
     acks: u32,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct RawRule {
     standbys: BTreeSet<MemberId>,
     acks: u32,
@@ -37,12 +38,6 @@ impl TryFrom<RawRule> for SyncRule {
     type Error = Unsatisfiable;
     fn try_from(raw: RawRule) -> Result<SyncRule, Unsatisfiable> {
         SyncRule::new(raw.standbys, raw.acks)
-    }
-}
-
-impl From<SyncRule> for RawRule {
-    fn from(rule: SyncRule) -> RawRule {
-        RawRule { standbys: rule.standbys, acks: rule.acks }
     }
 }
 
@@ -152,12 +147,6 @@ impl fmt::Display for SyncRule {
         }
         let names: alloc::vec::Vec<String> = self.standbys.iter().map(|m| m.node.to_string()).collect();
         write!(f, "any {} of {}", self.acks, names.join(", "))
-    }
-}
-
-impl fmt::Debug for SyncRule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

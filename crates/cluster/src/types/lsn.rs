@@ -5,17 +5,21 @@
 //! complete record first, so a later term beats a higher LSN (protocol 1.2).
 
 use alloc::string::{String, ToString};
-use core::fmt;
 use core::str::FromStr;
 
+use derive_more::{Debug, Display};
 use serde::{Deserialize, Serialize};
 
 use crate::mutant::{Mutant, on};
 use crate::types::term::Term;
 
 /// A byte position in the WAL, as PostgreSQL prints it: `16/B374D848`.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, Display,
+)]
 #[serde(try_from = "String", into = "String")]
+#[display("{:X}/{:X}", _0 >> 32, _0 & 0xFFFF_FFFF)]
+#[debug("{}", self)]
 pub struct Lsn(pub u64);
 
 impl Lsn {
@@ -26,18 +30,6 @@ impl Lsn {
     #[must_use]
     pub fn bytes_past(self, other: Lsn) -> u64 {
         self.0.saturating_sub(other.0)
-    }
-}
-
-impl fmt::Display for Lsn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:X}/{:X}", self.0 >> 32, self.0 & 0xFFFF_FFFF)
-    }
-}
-
-impl fmt::Debug for Lsn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 
@@ -71,25 +63,18 @@ impl From<Lsn> for String {
 }
 
 /// A PostgreSQL timeline id (TLI). 0 stands for none.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, Display,
+)]
 #[serde(transparent)]
+#[debug("tli {_0}")]
 pub struct Timeline(pub u32);
-
-impl fmt::Display for Timeline {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
-impl fmt::Debug for Timeline {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "tli {}", self.0)
-    }
-}
 
 /// How far a node's WAL reaches (C-1): the term of the timeline that owns the
 /// last complete record, then the end of that record. Ordered by term first.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, Debug, Display)]
+#[display("{term}:{lsn}")]
+#[debug("{}", self)]
 pub struct Position {
     /// Term of the timeline that owns the last complete record.
     pub term: Term,
@@ -117,18 +102,6 @@ impl Position {
     #[must_use]
     pub fn new(term: Term, lsn: Lsn) -> Position {
         Position { term, lsn }
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.term, self.lsn)
-    }
-}
-
-impl fmt::Debug for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -6,9 +6,9 @@
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use core::fmt;
 use core::str::FromStr;
 
+use derive_more::{Debug, Display};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +18,9 @@ pub(crate) const NODE_NAME_LENGTH_MAX: usize = 40;
 
 /// A node's name: lower-case letters, digits and inner dashes, starting with a
 /// letter. No underscore, so `MemberId` and slot names stay unambiguous.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema, Debug, Display)]
 #[serde(try_from = "String")]
+#[debug("{_0}")]
 pub struct NodeId(Arc<str>); // shared: every turn of an agent copies dozens
 
 impl NodeId {
@@ -69,22 +70,12 @@ impl Serialize for NodeId {
     }
 }
 
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// One life of a node's disk: the node and how often its disk began anew
 /// (1 is the first). Its text form `n2_1` is the `application_name` under which
 /// a standby acknowledges, so PostgreSQL counts incarnations too (C-8).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, Display)]
+#[display("{node}_{incarnation}")]
+#[debug("{}", self)]
 pub struct MemberId {
     /// Which node.
     pub node: NodeId,
@@ -104,18 +95,6 @@ impl MemberId {
     #[must_use]
     pub fn slot_name(&self) -> String {
         alloc::format!("tanist_{}_{}", self.node.as_str().replace('-', "_"), self.incarnation)
-    }
-}
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}_{}", self.node, self.incarnation)
-    }
-}
-
-impl fmt::Debug for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -1,10 +1,12 @@
 //! The identity of the store, which changes when an operator forces a new one.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// Which store a state comes from. One that was founded anew after the loss of its
 /// majority is another one, and whoever comes back with the old has to give way.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{generation}-{:04x}", id & 0xffff)]
 pub struct StoreId {
     /// Counts how often it was founded; 0 before there is a cluster.
     pub generation: u64,
@@ -37,11 +39,5 @@ impl StoreId {
             core::cmp::Ordering::Greater => StoreRelation::Newer,
             core::cmp::Ordering::Equal => StoreRelation::Rival,
         }
-    }
-}
-
-impl core::fmt::Display for StoreId {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "{}-{:04x}", self.generation, self.id & 0xffff)
     }
 }

@@ -4,15 +4,16 @@
 //! a lease must not look fresh because its holder was suspended. Moments of two
 //! hosts are never compared.
 
-use core::fmt;
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
+use derive_more::Debug;
 use serde::{Deserialize, Serialize};
 
 /// Time since an arbitrary origin of this host.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 #[serde(transparent)]
+#[debug("{}ms", _0.as_millis())]
 pub struct Time(pub Duration);
 
 impl Time {
@@ -34,11 +35,5 @@ impl Sub<Duration> for Time {
     type Output = Time;
     fn sub(self, d: Duration) -> Time {
         Time(self.0.saturating_sub(d))
-    }
-}
-
-impl fmt::Debug for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}ms", self.0.as_millis())
     }
 }

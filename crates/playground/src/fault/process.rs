@@ -9,7 +9,8 @@ use crate::layout::PlannedNode;
 use crate::local_cluster::LocalCluster;
 
 /// Which.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Target {
     /// The server's first process.
     Postmaster,
@@ -35,17 +36,7 @@ impl Target {
     /// In one word.
     #[must_use]
     pub fn word(self) -> &'static str {
-        match self {
-            Target::Postmaster => "postmaster",
-            Target::Backend => "backend",
-            Target::Walsender => "walsender",
-            Target::Walreceiver => "walreceiver",
-            Target::Startup => "startup",
-            Target::Checkpointer => "checkpointer",
-            Target::Agent => "agent",
-            Target::Guard => "guard",
-            Target::Node => "node",
-        }
+        self.into()
     }
 }
 

@@ -2,11 +2,11 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::fmt;
 
 use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
 use cluster::recruited::is_valid;
 use cluster::{ClusterState, MemberId, NodeId, Position, Refused, Term, Timeline};
+use derive_more::Display;
 
 use super::evidence::{expected_evidence, required_position};
 use super::loss::{self, Loss};
@@ -38,7 +38,8 @@ impl FailoverRequest {
 }
 
 /// What a failover would come to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
+#[display("{leader} leads term {term} from {}; {loss}", position.lsn)]
 pub struct Forecast {
     /// The term that would begin.
     pub term: Term,
@@ -48,12 +49,6 @@ pub struct Forecast {
     pub position: Position,
     /// What could be lost.
     pub loss: Loss,
-}
-
-impl fmt::Display for Forecast {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} leads term {} from {}; {}", self.leader, self.term, self.position.lsn, self.loss)
-    }
 }
 
 /// What the failover that is asked for would come to.

@@ -44,7 +44,7 @@ pub struct DeadMember {
 }
 
 /// Why no store is founded here.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From)]
 pub enum NewStoreError {
     /// There is a majority, or could be.
     Majority {
@@ -67,6 +67,7 @@ pub enum NewStoreError {
     /// Those to be declared dead are others than those that were named.
     Unnamed(BTreeSet<NodeId>),
     /// No leader could come of it.
+    #[from(ForecastError, Refused)]
     Unwise(ForecastError),
 }
 
@@ -127,18 +128,6 @@ impl fmt::Display for NewStoreError {
             ),
             NewStoreError::Unwise(why) => why.fmt(f),
         }
-    }
-}
-
-impl From<ForecastError> for NewStoreError {
-    fn from(why: ForecastError) -> NewStoreError {
-        NewStoreError::Unwise(why)
-    }
-}
-
-impl From<Refused> for NewStoreError {
-    fn from(why: Refused) -> NewStoreError {
-        NewStoreError::Unwise(why.into())
     }
 }
 

@@ -1,19 +1,23 @@
 //! Why a forecast refuses an operation, with its error code and advice.
 
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
 use cluster::{NodeId, Refused, SyncRule};
+use derive_more::{Display, From};
 
 use crate::standby_cluster::forecast::StandbyError;
 use crate::state::HEARD_MS;
 
 /// Why it is not done.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display, From)]
 pub enum ForecastError {
     /// `ClusterState::apply` would refuse it.
+    #[from]
     Refused(Refused),
     /// A node that is declared dead and is not.
+    #[display("{node} is alive: its agent was heard {heard_ms} ms ago, so it can't be declared dead")]
     Alive {
         /// Which.
         node: NodeId,
@@ -21,8 +25,10 @@ pub enum ForecastError {
         heard_ms: u64,
     },
     /// Somebody who is needed is not there.
+    #[display("a failover now could lose acknowledged commits{}", held_by(_0))]
     WouldLose(Vec<Absent>),
     /// Too few agents are heard to agree on anything.
+    #[display("{heard} of {seats} agents are heard, too few to agree on a failover")]
     NoMajority {
         /// How many are, this one included.
         heard: usize,
@@ -32,8 +38,12 @@ pub enum ForecastError {
     /// A copy is to be made anew whose member commits can't do without.
     Needed(RequiredStandby),
     /// A standby cluster would lose by it.
+    #[display("{}", _0.what)]
     Standby(StandbyError),
     /// Commits would have to wait for a server that is to be restarted.
+    #[display(
+        "without the server of {node} {there} other standbys can acknowledge commits now, and {needed} must"
+    )]
     Awaited {
         /// Whose.
         node: NodeId,
@@ -61,7 +71,7 @@ impl ForecastError {
 
     /// What to do about it, in one sentence.
     #[must_use]
-    pub fn advice(&self) -> alloc::string::String {
+    pub fn advice(&self) -> String {
         match self {
             ForecastError::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
             ForecastError::Needed(needed) => needed.advice(),
@@ -92,44 +102,12 @@ impl ForecastError {
     }
 }
 
-impl fmt::Display for ForecastError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ForecastError::Refused(why) => write!(f, "{why}"),
-            ForecastError::Standby(why) => f.write_str(&why.what),
-            ForecastError::Needed(needed) => write!(f, "{needed}"),
-            ForecastError::Awaited { node, there, needed } => write!(
-                f,
-                "without the server of {node} {there} other standbys can acknowledge commits now, and {needed} must"
-            ),
-            ForecastError::Alive { node, heard_ms } => {
-                write!(
-                    f,
-                    "{node} is alive: its agent was heard {heard_ms} ms ago, so it can't be declared dead"
-                )
-            }
-            ForecastError::NoMajority { heard, seats } => {
-                write!(f, "{heard} of {seats} agents are heard, too few to agree on a failover")
-            }
-            ForecastError::WouldLose(absent) if absent.is_empty() => {
-                f.write_str("a failover now could lose acknowledged commits, or could not be completed")
-            }
-            ForecastError::WouldLose(absent) => {
-                f.write_str("a failover now could lose acknowledged commits that only a missing node has: ")?;
-                for (i, a) in absent.iter().enumerate() {
-                    let comma = if i == 0 { "" } else { ", " };
-                    write!(f, "{comma}{a}")?;
-                }
-                Ok(())
-            }
-        }
+fn held_by(absent: &[Absent]) -> String {
+    if absent.is_empty() {
+        return ", or could not be completed".into();
     }
-}
-
-impl From<Refused> for ForecastError {
-    fn from(why: Refused) -> ForecastError {
-        ForecastError::Refused(why)
-    }
+    let all: Vec<String> = absent.iter().map(ToString::to_string).collect();
+    alloc::format!(" that only a missing node has: {}", all.join(", "))
 }
 
 /// A node that is needed and can't be counted on.
@@ -154,7 +132,10 @@ impl fmt::Display for Absent {
 }
 
 /// Nobody could acknowledge in a member's place.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
+#[display(
+    "{node} can't be made anew now: commits wait for {rule}, and nobody else could acknowledge in its place"
+)]
 pub struct RequiredStandby {
     /// Who is to be made anew.
     pub node: NodeId,
@@ -168,18 +149,8 @@ pub struct RequiredStandby {
     pub away: Vec<NodeId>,
 }
 
-impl fmt::Display for RequiredStandby {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RequiredStandby { node, rule, .. } = self;
-        write!(
-            f,
-            "{node} can't be made anew now: commits wait for {rule}, and nobody else could acknowledge in its place"
-        )
-    }
-}
-
 impl RequiredStandby {
-    fn advice(&self) -> alloc::string::String {
+    fn advice(&self) -> String {
         if self.paused {
             return "Nothing was changed; 'tanist resume' first: while paused nobody is let into the commit rule".into();
         }

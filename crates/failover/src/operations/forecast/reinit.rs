@@ -5,48 +5,39 @@
 //! there it would wait for ever after an answer that promised otherwise.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use cluster::command::{Change, Command, Member};
 use cluster::report::Leading;
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, NodeId, Term};
+use derive_more::Display;
 
 use super::refusal::{ForecastError, RequiredStandby};
 use crate::standby_cluster;
 use crate::state::ClusterSnapshot;
 
 /// How a copy would be made anew. In words: what the member does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum ReinitImpact {
     /// At once: no rule waits for it.
+    #[display("is made anew; no commit waits for it")]
     Free,
     /// Others acknowledge in its place.
+    #[display("leaves the commit rule and is then made anew")]
     Leaves,
     /// Nobody does, and the durability lets the leader go on alone.
+    #[display(
+        "leaves the commit rule and is then made anew; until it is back commits are on the leader's disk alone"
+    )]
     LeaderAlone,
     /// It is the only one and stays in the rule: copied beside its old directory.
+    #[display("is made anew; commits wait until it has caught up, as nobody else may acknowledge them")]
     CommitsWait,
     /// No leader is open, or this agent does not hear it.
+    #[display(
+        "is made anew once a leader is open that lets it out of the commit rule; this agent hears of none now"
+    )]
     Later,
-}
-
-impl fmt::Display for ReinitImpact {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ReinitImpact::Free => "is made anew; no commit waits for it",
-            ReinitImpact::Leaves => "leaves the commit rule and is then made anew",
-            ReinitImpact::LeaderAlone => {
-                "leaves the commit rule and is then made anew; until it is back commits are on the leader's disk alone"
-            }
-            ReinitImpact::CommitsWait => {
-                "is made anew; commits wait until it has caught up, as nobody else may acknowledge them"
-            }
-            ReinitImpact::Later => {
-                "is made anew once a leader is open that lets it out of the commit rule; this agent hears of none now"
-            }
-        })
-    }
 }
 
 /// What a `reinit` that is asked for now would come to.
