@@ -246,3 +246,13 @@ pub enum MemberState {
     /// Declared dead by an operator; may only come back as a new incarnation.
     WrittenOff,
 }
+
+impl MemberState {
+    /// A member that is being rebuilt may be waited for (O-4); one that is gone may not.
+    pub(crate) fn may_acknowledge(&self) -> bool {
+        match self {
+            Self::Voter | Self::Clone | Self::Catchup => true,
+            Self::Registered | Self::Removed | Self::Quarantined { .. } | Self::WrittenOff => false,
+        }
+    }
+}

@@ -182,6 +182,10 @@ pub enum Refused {
 }
 
 impl Refused {
+    pub(crate) fn unfit(node: &NodeId, why: &'static str) -> Refused {
+        Refused::CandidateUnfit { node: node.clone(), why: why.into() }
+    }
+
     /// The code under which `errors/` explains it.
     #[must_use]
     pub fn code(&self) -> &'static str {

@@ -272,13 +272,7 @@ impl ClusterState {
 
     /// Whether somebody who acknowledges is here to stay in another zone than `leader`.
     pub(crate) fn has_other_zone(&self, leader: &NodeId) -> bool {
-        let stays = |m: &Member| match m.state {
-            MemberState::Voter | MemberState::Clone | MemberState::Catchup => !m.leaving,
-            MemberState::Registered
-            | MemberState::Removed
-            | MemberState::WrittenOff
-            | MemberState::Quarantined { .. } => false,
-        };
+        let stays = |m: &Member| m.state.may_acknowledge() && !m.leaving;
         let acknowledges = |m: &Member| m.kind.keeps_wal() && m.acknowledges() && stays(m);
         self.members.iter().any(|(n, m)| acknowledges(m) && self.is_across(leader, n))
     }

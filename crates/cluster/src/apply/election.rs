@@ -43,7 +43,7 @@ pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<(), Refused> {
 
 /// Whether `node` may lead at all. An operator may name one that is tagged.
 pub(super) fn check_fit(s: &ClusterState, node: &NodeId, named: bool) -> Result<(), Refused> {
-    let unfit = |why: &'static str| Err(Refused::CandidateUnfit { node: node.clone(), why: why.into() });
+    let unfit = |why: &'static str| Err(Refused::unfit(node, why));
     let Some(m) = s.members.get(node) else { return Err(Refused::NoSuchNode(node.clone())) };
     if m.kind != Kind::Data {
         return unfit("it is a witness and has no database");
@@ -128,8 +128,8 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
 fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<(), Refused> {
     let again = s.ctl.leader.as_ref().is_none_or(|l| l == candidate);
     if s.ctl.paused && !s.ctl.asked && !again {
-        let why = "automatic failover is paused, and only the leader that was may lead again".into();
-        return Err(Refused::CandidateUnfit { node: candidate.node.clone(), why });
+        let why = "automatic failover is paused, and only the leader that was may lead again";
+        return Err(Refused::unfit(&candidate.node, why));
     }
     Ok(())
 }
@@ -144,11 +144,10 @@ fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Positio
     let needed = recruited(s, b.term, &b.evidence).map_err(Refused::NotRecruited)?;
     let own = b.evidence.iter().find(|e| e.member == b.leader && is_valid(s, b.term, e));
     let Some(Evidence { position: Some(base), lineage, .. }) = own else {
-        let why = "its own position is not known for this term".into();
-        return Err(Refused::CandidateUnfit { node: node.clone(), why });
+        return Err(Refused::unfit(node, "its own position is not known for this term"));
     };
     if lineage.timeline != b.parent_tli {
-        return Err(Refused::CandidateUnfit { node: node.clone(), why: "it is on another timeline".into() });
+        return Err(Refused::unfit(node, "it is on another timeline"));
     }
     if *base < needed && !on(Mutant::CandidateBehind) {
         let rule = s.rules.last().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
@@ -183,22 +182,11 @@ pub(super) fn check_opening_rule(
     if s.settings.durability == Durability::Async {
         return bad("durability 'async' waits for nobody");
     }
-    let usable = |m: &MemberId| s.member(m).is_some_and(|m| m.kind.keeps_wal() && may_acknowledge(&m.state));
+    let usable = |m: &MemberId| s.member(m).is_some_and(|m| m.kind.keeps_wal() && m.state.may_acknowledge());
     if rule.standbys().iter().all(usable) {
         Ok(())
     } else {
         bad("it names somebody who keeps no WAL, or whose word is not to be believed")
-    }
-}
-
-/// One that is being made anew may be waited for (O-4), one that is gone may not.
-fn may_acknowledge(state: &MemberState) -> bool {
-    match state {
-        MemberState::Voter | MemberState::Clone | MemberState::Catchup => true,
-        MemberState::Registered
-        | MemberState::Removed
-        | MemberState::Quarantined { .. }
-        | MemberState::WrittenOff => false,
     }
 }
 
@@ -230,8 +218,7 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
         return Err(Refused::WrongRule(*sub));
     }
     if s.sysid != 0 && s.sysid != *sysid {
-        let why = "its database has another system identifier".into();
-        return Err(Refused::CandidateUnfit { node: c.by.clone(), why });
+        return Err(Refused::unfit(&c.by, "its database has another system identifier"));
     }
     let Some(e) = s.elections.last_mut().filter(|e| e.term == *term) else {
         return Err(Refused::NotLeader(*term));
@@ -240,8 +227,7 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
         return Err(Refused::WrongTimeline { asked: timeline.0, next: e.tli.0 });
     }
     if !e.admits_switch(*switch_lsn) {
-        let why = "its timeline begins before the position that it was elected on".into();
-        return Err(Refused::CandidateUnfit { node: c.by.clone(), why });
+        return Err(Refused::unfit(&c.by, "its timeline begins before the position that it was elected on"));
     }
     e.opened = Some(Opening { switch_lsn: *switch_lsn, next_xid: *next_xid });
     s.sysid = *sysid;

@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 
 use super::election::push_rule;
+use super::operations::current_member;
 use crate::command::Command;
 use crate::history::reason::Reason;
 use crate::member::{Addresses, Kind, Member, MemberState, Registration};
@@ -25,6 +26,10 @@ fn registered(r: &Registration) -> Member {
     Member { kind, addresses, tags, ..Member::default() }
 }
 
+fn member_mut<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
+    s.members.get_mut(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))
+}
+
 /// The cluster begins, with a seat for whoever claims it.
 pub(super) fn claim(
     s: &mut ClusterState,
@@ -38,12 +43,11 @@ pub(super) fn claim(
         return Err(Refused::ClusterExists(s.cluster.clone()));
     }
     settings.check().map_err(|why| Refused::BadSettings(why.to_string()))?;
-    match members.get(&c.by) {
-        None => return Err(Refused::NoSuchNode(c.by.clone())),
-        Some(_) if members.len() > MEMBERS_MAX => {
-            return Err(Refused::BadSettings("too many members".to_string()));
-        }
-        Some(_) => {}
+    if !members.contains_key(&c.by) {
+        return Err(Refused::NoSuchNode(c.by.clone()));
+    }
+    if members.len() > MEMBERS_MAX {
+        return Err(Refused::BadSettings("too many members".to_string()));
     }
     s.cluster = cluster.to_string();
     (s.settings, s.settings_since) = (settings.clone(), s.revision);
@@ -62,8 +66,7 @@ pub(super) fn claim(
 pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
     let leader = MemberId::new(c.by.clone(), 1);
     if s.member(&leader).is_none_or(|m| m.kind != Kind::Data) {
-        let why = "it is a witness and has no database".into();
-        return Err(Refused::CandidateUnfit { node: c.by.clone(), why });
+        return Err(Refused::unfit(&c.by, "it is a witness and has no database"));
     }
     s.ctl.phase = Phase::Elected;
     s.ctl.leader = Some(leader.clone());
@@ -132,7 +135,7 @@ pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result
             "it is the last data node, and nobody could lead without it".into(),
         ));
     }
-    let Some(m) = s.members.get_mut(node) else { return Err(Refused::NoSuchNode(node.clone())) };
+    let m = member_mut(s, node)?;
     if m.state == MemberState::Removed {
         return Err(Refused::NothingToDo("it was taken out before".into()));
     }
@@ -159,10 +162,7 @@ pub(super) fn join(
     nonce: u64,
 ) -> Result<(), Refused> {
     let raft_id = s.raft_id_next;
-    let Some(m) = s.members.get_mut(node) else { return Err(Refused::NoSuchNode(node.clone())) };
-    if m.state == MemberState::Removed {
-        return Err(Refused::NoSuchNode(node.clone()));
-    }
+    let m = current_member(s, node)?;
     if m.raft_id != 0 && m.nonce == nonce {
         return Err(Refused::NothingToDo("it has joined by that request".into()));
     }
@@ -188,9 +188,7 @@ fn renew(m: &mut Member) {
 }
 
 pub(super) fn reincarnate(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<(), Refused> {
-    let Some(m) = s.members.get_mut(&member.node) else {
-        return Err(Refused::NoSuchNode(member.node.clone()));
-    };
+    let m = member_mut(s, &member.node)?;
     if m.incarnation != member.incarnation {
         return Err(Refused::StaleIncarnation(member.clone()));
     }
@@ -227,9 +225,7 @@ pub(super) fn set_state(
     {
         return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
-    let Some(m) = s.members.get_mut(&member.node) else {
-        return Err(Refused::NoSuchNode(member.node.clone()));
-    };
+    let m = member_mut(s, &member.node)?;
     // A witness has no copy that could be made anew.
     if !may_become(&m.state, to) || m.kind == Kind::Witness {
         return Err(Refused::BadMemberState { member: member.clone(), to: word(to).into() });
@@ -271,7 +267,7 @@ pub(super) fn reinit(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result
     if s.is_led_by(node) {
         return Err(Refused::LeaderStays(node.clone()));
     }
-    let Some(m) = s.members.get_mut(node) else { return Err(Refused::NoSuchNode(node.clone())) };
+    let m = member_mut(s, node)?;
     if m.kind == Kind::Witness {
         return Err(Refused::NothingToDo("a witness has no database".into()));
     }

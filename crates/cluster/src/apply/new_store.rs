@@ -51,8 +51,7 @@ impl ClusterState {
             return Err(Refused::NoSuchNode(unknown.clone()));
         }
         if dead.contains(by) {
-            let why = "it can't declare itself dead".into();
-            return Err(Refused::CandidateUnfit { node: by.clone(), why });
+            return Err(Refused::unfit(by, "it can't declare itself dead"));
         }
         if !self.members.iter().any(|(n, m)| m.is_data_voter() && !dead.contains(n)) {
             let why = "no data node would be left whose copy can be believed";
@@ -133,8 +132,7 @@ impl ClusterState {
         }
         // One that is being made anew may be waited for as well (O-4).
         let is_able = |m: &Member| {
-            let stays = matches!(m.state, MemberState::Voter | MemberState::Clone | MemberState::Catchup);
-            m.kind == Kind::Data && stays && !m.leaving && m.tags.delay_s == 0
+            m.kind == Kind::Data && m.state.may_acknowledge() && !m.leaving && m.tags.delay_s == 0
         };
         let several = self.members.values().filter(|m| is_able(m)).count() > 1;
         let acknowledge = self.members.values().filter(|m| m.is_wal_voter()).count();

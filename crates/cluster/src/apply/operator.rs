@@ -46,15 +46,12 @@ fn check_successor(s: &ClusterState, node: &NodeId) -> Result<(), Refused> {
         if s.next_restart() == Some(node) {
             return Ok(());
         }
-        return Err(Refused::CandidateUnfit { node: node.clone(), why: "it leads already".into() });
+        return Err(Refused::unfit(node, "it leads already"));
     }
     let named = |m: &MemberId| s.newest_rule().is_none_or(|r| r.rule.is_leader_only() || r.rule.names(m));
     match s.member_id(node) {
         Some(id) if named(&id) => Ok(()),
-        Some(_) | None => Err(Refused::CandidateUnfit {
-            node: node.clone(),
-            why: "it is not in the commit rule now".into(),
-        }),
+        Some(_) | None => Err(Refused::unfit(node, "it is not in the commit rule now")),
     }
 }
 

@@ -109,7 +109,7 @@ fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u
     } else {
         return Ok(());
     };
-    Err(Refused::CandidateUnfit { node: name.clone(), why: why.into() })
+    Err(Refused::unfit(name, why))
 }
 
 fn note_accepted(fleet: &mut Fleet, order: &RdsRequest) {

@@ -133,8 +133,7 @@ fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule
     check_opening_rule(s, leader, rule)?;
     let enough = |lsn: &_| order.least <= Point { timeline: parent_tli, lsn: *lsn };
     let Some(lsn) = said.position.map(|p| p.lsn).filter(enough) else {
-        let why = "it has less WAL than the operator was told would be kept".into();
-        return Err(Refused::CandidateUnfit { node: leader.node.clone(), why });
+        return Err(Refused::unfit(&leader.node, "it has less WAL than the operator was told would be kept"));
     };
     // The odd distance from our own timeline is the other cluster's to take.
     let tli = if reopens { Timeline(s.tli_next) } else { timeline_after(parent_tli, s.tli_next) };

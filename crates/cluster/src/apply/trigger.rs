@@ -75,8 +75,7 @@ fn check_operator(
     if let Some(node) = to {
         check_fit(s, node, true)?;
         if accept_loss.contains(node) {
-            let why = "it is declared dead in the same breath".into();
-            return Err(Refused::CandidateUnfit { node: node.clone(), why });
+            return Err(Refused::unfit(node, "it is declared dead in the same breath"));
         }
     }
     let known = |n: &&NodeId| s.members.get(*n).is_some_and(Member::has_seat);
