@@ -16,6 +16,7 @@ use cluster::rds::step::Step;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Phase, Switchover};
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
+use itertools::Itertools;
 
 use crate::operations::planned;
 use crate::outlook::{Outlook, outlook};
@@ -186,8 +187,7 @@ pub fn why(state: &ClusterState) -> String {
             || matches!(r, R::Rds(step) if over_rds(step))
     };
     let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
-    let all: Vec<String> = mine.map(|e| e.reason.to_string()).collect();
-    all.join("; ")
+    mine.map(|e| &e.reason).join("; ")
 }
 
 fn member(

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::endpoints::{self, Call};
 use crate::history::Entry;
 use crate::requests::Problem;
+use crate::status::Status;
 use connect::{Endpoint, Failure, Socket};
 pub use connect::{Trust, is_loopback};
 
@@ -165,6 +166,14 @@ impl Client {
                 Ok(None) | Err(_) => return best.map(|(answer, _)| answer).ok_or(last),
             }
         }
+    }
+
+    /// The status reported by the agent with the newest term and revision.
+    ///
+    /// # Errors
+    /// As `call`.
+    pub async fn current_status(&self) -> Result<Status, ClientError> {
+        self.best(endpoints::status(), |s| (s.term, s.revision)).await
     }
 
     /// The events after a revision, from the agent that knows the newest.

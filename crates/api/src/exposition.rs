@@ -4,6 +4,8 @@
 
 use std::fmt::{Display, Write as _};
 
+use itertools::Itertools;
+
 /// Which of the two forms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
@@ -82,8 +84,7 @@ impl Page {
 
 fn pairs(labels: &[(&str, &str)]) -> String {
     let escape = |v: &str| v.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    let pairs: Vec<String> = labels.iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).collect();
-    pairs.join(",")
+    labels.iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).join(",")
 }
 
 #[cfg(test)]

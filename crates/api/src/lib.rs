@@ -12,6 +12,8 @@ pub mod checkup;
 pub mod client;
 pub mod endpoints;
 pub mod exposition;
+#[cfg(test)]
+mod fixtures;
 pub mod hba;
 pub mod history;
 pub mod hosts;

@@ -145,13 +145,10 @@ fn words(o: &Outlook, lonely: bool, asynchronous: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{id, streaming};
     use cluster::command::Member;
-    use cluster::{ActiveRule, Lsn, NodeId, Term};
+    use cluster::{ActiveRule, Lsn, Term};
     use std::collections::BTreeSet;
-
-    fn id(name: &str) -> MemberId {
-        MemberId::new(NodeId::new(name).unwrap(), 1)
-    }
 
     /// n1 leads `nodes` members, `acks` of the others must acknowledge, and the first `replying` of them reply.
     fn foreseen(nodes: usize, acks: u32, replying: usize, mode: Durability) -> Outlook {
@@ -162,30 +159,15 @@ mod tests {
         let names: Vec<MemberId> = (1..=nodes).map(|i| id(&format!("n{i}"))).collect();
         let mut state = ClusterState::default();
         state.settings.durability = mode;
-        for (i, name) in names.iter().enumerate() {
-            let member = Member {
-                incarnation: 1,
-                raft_id: i as u64 + 1,
-                kind: Kind::Data,
-                state: MemberState::Voter,
-                ..Member::default()
-            };
+        for (raft_id, name) in (1..).zip(&names) {
+            let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
             state.members.insert(name.node.clone(), member);
         }
         let standbys = BTreeSet::from_iter(names[1..].iter().cloned());
         let rule = if acks == 0 { SyncRule::leader_only() } else { SyncRule::new(standbys, acks).unwrap() };
         (state.ctl.leader, state.ctl.paused) = (Some(names[0].clone()), paused);
         state.rules.push(ActiveRule { term: Term(0), leader: names[0].clone(), sub: 1, rule, mode });
-        let row = |member: &MemberId| StandbyProgress {
-            member: member.clone(),
-            streaming: true,
-            sent: Lsn(90),
-            write: Lsn(90),
-            flush: Lsn(90),
-            replay: Lsn(90),
-            reply_age_ms: 10,
-            replay_lag_ms: 0,
-        };
+        let row = |member: &MemberId| streaming(member.clone(), Lsn(90), 10);
         let leads = Leading {
             writable: true,
             end: Lsn(100),

@@ -234,13 +234,9 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
     }
     // Strings are read as on the command line: in any case, and with units.
     let mut typed = take_strings(&mut table, "");
-    typed.extend(
-        table
-            .get_mut("timing")
-            .and_then(Value::as_table_mut)
-            .map(|t| take_strings(t, "timing."))
-            .unwrap_or_default(),
-    );
+    if let Some(Value::Table(timing)) = table.get_mut("timing") {
+        typed.extend(take_strings(timing, "timing."));
+    }
     let rest = Value::Table(table)
         .try_into()
         .map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;

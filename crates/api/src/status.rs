@@ -138,6 +138,19 @@ pub struct MemberStatus {
     pub note: String,
 }
 
+impl Status {
+    /// Why the cluster takes no writes, or which member is not a running voter; `None` if all is well.
+    #[must_use]
+    pub fn why_unhealthy(&self) -> Option<String> {
+        if !self.writable {
+            return Some(format!("no writes are taken (term {}, {})", self.term, self.phase));
+        }
+        let up = |m: &MemberStatus| matches!(m.state.as_str(), "running" | "streaming");
+        let m = self.members.iter().find(|m| m.standing != "voter" || !up(m))?;
+        Some(format!("{} is {} ({})", m.name, m.state, m.standing))
+    }
+}
+
 impl MemberStatus {
     /// Whether it counts towards a majority: it has joined, and is not of a second site.
     #[must_use]

@@ -1,6 +1,6 @@
 //! Parses the times and durations that people type. Every flag and setting uses these functions.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::Disambiguation;
@@ -59,6 +59,18 @@ pub fn time(text: &str, now_ms: u64) -> Result<u64, String> {
         return Ok(unix_ms);
     }
     u64::try_from(timestamp(text)?.as_millisecond()).map_err(|_| out_of_range())
+}
+
+/// The current time, in Unix milliseconds.
+#[must_use]
+pub fn now_ms() -> u64 {
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+/// A duration in whole milliseconds, saturating.
+#[must_use]
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn timestamp(text: &str) -> Result<Timestamp, String> {

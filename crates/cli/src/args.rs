@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use api::times;
 
-use crate::output::now_ms;
-
 const YEAR_MS: u64 = 366 * 86_400_000;
 
 #[derive(clap::Args)]
@@ -17,7 +15,7 @@ pub struct WhenArgs {
 
 /// Unix milliseconds of a time within the next year.
 pub fn future_time(text: &str) -> Result<u64, String> {
-    let now = now_ms();
+    let now = times::now_ms();
     let at = times::time(text, now)?;
     match at.checked_sub(now) {
         None if text.parse::<u64>().is_ok() => {
@@ -31,8 +29,7 @@ pub fn future_time(text: &str) -> Result<u64, String> {
 
 /// Milliseconds of a duration.
 pub fn duration_ms(text: &str) -> Result<u64, String> {
-    let ms = u64::try_from(times::duration(text)?.as_millis()).ok();
-    let allowed = ms.filter(|ms| (1..=YEAR_MS).contains(ms));
+    let allowed = Some(times::millis(times::duration(text)?)).filter(|ms| (1..=YEAR_MS).contains(ms));
     allowed.ok_or_else(|| "the duration must be more than 0 and at most a year".to_string())
 }
 

@@ -1,9 +1,9 @@
-//! Finds the cluster's agents and the API token, and fetches the status.
+//! Finds the cluster's agents and the API token.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api::{Client, ClientError, Status, Trust, endpoints};
+use api::{Client, Trust};
 use host_config::address_book::each_once;
 use host_config::{HostConfig, each};
 use playground::LocalCluster;
@@ -84,11 +84,6 @@ fn agents(host: &HostConfig) -> Vec<String> {
     let own = each(&host.listen.api).next().unwrap_or_default();
     let own = own.replace("[::]", "[::1]").replace("0.0.0.0", "127.0.0.1");
     each_once(std::iter::once(own).chain(known).chain(others).map(|a| format!("http://{a}")))
-}
-
-/// The status reported by the agent with the newest term and revision.
-pub async fn current_status(client: &Client) -> Result<Status, ClientError> {
-    client.best(endpoints::status(), |s| (s.term, s.revision)).await
 }
 
 #[cfg(test)]

@@ -9,8 +9,6 @@ use api::requests::Done;
 use api::{Client, Status};
 use cluster::NodeId;
 
-use crate::client::current_status;
-
 /// Longest that a change of leaders is waited for while no member reports progress.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
 /// Between two looks.
@@ -38,7 +36,7 @@ pub async fn wait_for_leader(
     while advanced.elapsed() < limit {
         tokio::time::sleep(POLL_INTERVAL).await;
         // While leaders change an agent may have nothing to say.
-        let Ok(now) = current_status(client).await else { continue };
+        let Ok(now) = client.current_status().await else { continue };
         if now.rds.is_none() && now.members.iter().any(|m| m.progress.is_some()) {
             advanced = Instant::now();
         }

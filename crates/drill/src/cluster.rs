@@ -50,17 +50,9 @@ pub struct Survey {
 }
 
 impl Cluster {
-    /// How things are, by whoever knows the newest.
-    ///
-    /// # Errors
-    /// When no agent answers.
-    pub(crate) async fn status(&self) -> Result<Status, ClientError> {
-        self.client.best(endpoints::status(), |s| (s.term, s.revision)).await
-    }
-
     /// Looks at everything that could forbid a drill, and changes nothing.
     pub(crate) async fn survey(&self) -> Result<Survey, DrillError> {
-        let status = self.status().await?;
+        let status = self.client.current_status().await?;
         if let Some(why) = missing(&status, status.sync.names.len()) {
             return Err(DrillError::NotWhole(why));
         }
@@ -131,22 +123,19 @@ impl Cluster {
     pub(crate) async fn wait_whole(&self, before: &Survey, limit: Duration) -> Result<Instant, String> {
         let (began, mut since) = (Instant::now(), None);
         loop {
-            let status = self.status().await;
-            let why = match &status {
-                Ok(status) => missing(status, before.status.sync.names.len()).or_else(|| self.absent()),
+            let why = match self.client.current_status().await {
+                Ok(status) => missing(&status, before.status.sync.names.len()),
                 Err(_) => Some("no agent answers".to_string()),
             };
-            let Some(why) = why else {
-                let first = *since.get_or_insert_with(Instant::now);
-                if first.elapsed() >= STEADY {
-                    return Ok(first);
+            match why.or_else(|| self.stage.as_ref()?.missing_server()) {
+                Some(why) if began.elapsed() > limit => return Err(why),
+                Some(_) => since = None,
+                None => {
+                    let first = *since.get_or_insert_with(Instant::now);
+                    if first.elapsed() >= STEADY {
+                        return Ok(first);
+                    }
                 }
-                tokio::time::sleep(LOOK).await;
-                continue;
-            };
-            since = None;
-            if began.elapsed() > limit {
-                return Err(why);
             }
             tokio::time::sleep(LOOK).await;
         }
@@ -157,7 +146,7 @@ impl Cluster {
     pub(crate) async fn wait_handed_over(&self, before: &Status) {
         let began = Instant::now();
         while began.elapsed() < SWITCHOVER_LIMIT {
-            let now = self.status().await;
+            let now = self.client.current_status().await;
             let over =
                 |s: &Status| s.term > before.term || s.switchover.is_none() && began.elapsed() > STEADY;
             if now.as_ref().is_ok_and(over) {
@@ -165,13 +154,6 @@ impl Cluster {
             }
             tokio::time::sleep(LOOK).await;
         }
-    }
-
-    /// A node that was killed a moment ago is in the status for as long as nobody misses it.
-    fn absent(&self) -> Option<String> {
-        let stage = self.stage.as_ref()?;
-        let gone = stage.plan.data_nodes().find(|n| stage.pids(n).postmaster.is_none())?;
-        Some(format!("{} has no server yet", gone.name))
     }
 }
 
@@ -225,13 +207,8 @@ async fn log_in(url: &str) -> Result<(), String> {
 
 /// What keeps a cluster from being whole, in words; commits waited for `names` standbys before.
 pub(crate) fn missing(status: &Status, names: usize) -> Option<String> {
-    if !status.writable {
-        return Some(format!("no writes are taken (term {}, {})", status.term, status.phase));
-    }
-    let well =
-        |m: &MemberStatus| m.standing == "voter" && matches!(m.state.as_str(), "running" | "streaming");
-    if let Some(m) = status.members.iter().find(|m| !well(m)) {
-        return Some(format!("{} is {} ({})", m.name, m.state, m.standing));
+    if let Some(why) = status.why_unhealthy() {
+        return Some(why);
     }
     if status.degraded {
         return Some("commits are on the leader's disk alone".to_string());

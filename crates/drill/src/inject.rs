@@ -13,12 +13,12 @@ use std::time::Duration;
 use api::endpoints;
 use api::requests::{FaultBody, SwitchoverBody};
 use api::status::MemberStatus;
+use api::times::millis;
 use playground::fault::clock::Clock;
 use playground::{HEALTHY_LIMIT, LocalCluster, PlaygroundError};
 
 use crate::cluster::{Cluster, Survey};
 use crate::plan::{Fault, Step};
-use crate::time::millis;
 
 /// How far a clock jumps, in seconds.
 const JUMP_S: i64 = 3600;

@@ -16,7 +16,7 @@ use checker::register::{RegisterAccess, RegisterOperation};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
-use crate::load::fate_of;
+use crate::load::commit_outcome;
 use crate::server::Server;
 
 /// Registers at a time, each with a writer and a reader.
@@ -150,9 +150,7 @@ impl KeyClient {
                 "UPDATE register SET value = greatest(value, {value}) WHERE key = {key} RETURNING {TIMELINE}"
             );
             let a = self.ask(&mut line, &sql).await;
-            let timeline = a.timeline();
-            let deed = RegisterAccess::Write(value);
-            self.note(RegisterOperation { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
+            self.record(key, RegisterAccess::Write(value), &a);
         }
     }
 
@@ -163,14 +161,13 @@ impl KeyClient {
                 "UPDATE register SET reads = reads + 1 WHERE key = {key} RETURNING value, {TIMELINE}"
             );
             let a = self.ask(&mut line, &sql).await;
-            let (timeline, value) = (a.timeline(), a.row().and_then(|r| number(r, "value")));
             // Without its row it was given a value that nobody wrote, which the invariant finds.
-            let deed = RegisterAccess::Read(if a.fate == CommitOutcome::Acknowledged {
-                value.or(Some(u64::MAX))
-            } else {
-                None
-            });
-            self.note(RegisterOperation { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
+            let value = a.row().and_then(|r| number(r, "value")).unwrap_or(u64::MAX);
+            self.record(
+                key,
+                RegisterAccess::Read((a.fate == CommitOutcome::Acknowledged).then_some(value)),
+                &a,
+            );
         }
     }
 
@@ -193,7 +190,9 @@ impl KeyClient {
         }
     }
 
-    fn note(&self, touch: RegisterOperation) {
+    fn record(&self, key: u32, deed: RegisterAccess, answer: &Answer) {
+        let Answer { sent, ended, fate, .. } = *answer;
+        let touch = RegisterOperation { key, deed, sent, ended, fate, timeline: answer.timeline() };
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).touches.push(touch);
     }
 
@@ -212,11 +211,7 @@ impl KeyClient {
         };
         // The simple protocol: its answer is complete only after the commit.
         let done = tokio::time::timeout(ANSWER_LIMIT, client.simple_query(sql)).await;
-        let (fate, said) = match done {
-            Ok(Ok(said)) => (CommitOutcome::Acknowledged, said),
-            Ok(Err(e)) => (fate_of(&e), Vec::new()),
-            Err(_) => (CommitOutcome::Unknown, Vec::new()),
-        };
+        let (fate, said) = (commit_outcome(&done), done.ok().and_then(Result::ok).unwrap_or_default());
         if fate != CommitOutcome::Acknowledged {
             *line = None;
         }

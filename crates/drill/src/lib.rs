@@ -22,7 +22,6 @@ pub mod report;
 pub mod run;
 pub mod server;
 pub mod suite;
-mod time;
 mod traffic;
 pub mod verdict;
 

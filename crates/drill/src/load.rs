@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use checker::{CommitOutcome, History, Operation};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
 use crate::server::Server;
 
@@ -134,11 +135,7 @@ impl Writer {
             let sent = self.began.elapsed();
             let insert = format!("INSERT INTO ledger VALUES ({}, {seq})", self.manner.client);
             let done = tokio::time::timeout(self.manner.limit, client.batch_execute(&insert)).await;
-            let fate = match &done {
-                Ok(Ok(())) => CommitOutcome::Acknowledged,
-                Ok(Err(e)) => fate_of(e),
-                Err(_) => CommitOutcome::Unknown,
-            };
+            let fate = commit_outcome(&done);
             let operation =
                 Operation { client: self.manner.client, seq, sent, ended: self.began.elapsed(), fate };
             self.ledger.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
@@ -150,12 +147,17 @@ impl Writer {
     }
 }
 
-/// What an error says of the write: a server that refused it did not do it,
+/// The result of a statement that had a time limit.
+pub(crate) type Timed<T> = Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>;
+
+/// What a result says of the write: a server that refused it did not do it,
 /// unless it was being shut down while the commit waited.
-pub(crate) fn fate_of(e: &tokio_postgres::Error) -> CommitOutcome {
-    match e.as_db_error().map(|d| d.code().code()) {
-        Some("25006" | "57P03" | "53300") => CommitOutcome::Failed,
-        Some(_) | None => CommitOutcome::Unknown,
+pub(crate) fn commit_outcome<T>(done: &Timed<T>) -> CommitOutcome {
+    let is_refusal = |code: &SqlState| matches!(code.code(), "25006" | "57P03" | "53300");
+    match done {
+        Ok(Ok(_)) => CommitOutcome::Acknowledged,
+        Ok(Err(e)) if e.code().is_some_and(is_refusal) => CommitOutcome::Failed,
+        Ok(Err(_)) | Err(_) => CommitOutcome::Unknown,
     }
 }
 

@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use api::requests::Notice;
+use api::times::millis;
 use api::{Client, ClientError, endpoints};
 use serde::Serialize;
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, LOOK};
-use crate::time::millis;
 
 /// Between two notices.
 const EVERY: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ async fn herald(client: Client, notice: Arc<Mutex<Notice>>) {
 
 async fn look(cluster: Cluster, looks: Arc<Mutex<Vec<Sample>>>, began: Instant) {
     loop {
-        if let Ok(status) = cluster.status().await {
+        if let Ok(status) = cluster.client.current_status().await {
             let at_ms = millis(began.elapsed());
             let mut looks = looks.lock().unwrap_or_else(PoisonError::into_inner);
             let same = |l: &Sample| (l.term, &l.leader) == (status.term, &status.leader);

@@ -148,6 +148,14 @@ impl Fault {
         }
     }
 
+    fn needs_duration(self) -> bool {
+        match self {
+            Fault::Switchover | Fault::KillPostmaster | Fault::KillNode => false,
+            Fault::KillAgent | Fault::FreezeAgent | Fault::FreezePostmaster => true,
+            Fault::CutNetwork | Fault::SlowDisk | Fault::JumpClock => true,
+        }
+    }
+
     /// What is done to `node`, in words.
     #[must_use]
     pub fn words(self, node: &str) -> String {
@@ -182,30 +190,15 @@ impl Step {
     /// Whether it would do what it says.
     fn check(&self) -> Result<(), String> {
         let title = self.title();
-        match self.fault {
-            Fault::Switchover if self.on != "leader" => Err(format!(
+        if self.fault == Fault::Switchover && self.on != "leader" {
+            return Err(format!(
                 "{title} is a switchover, which is always away from the leader: 'on' has no place there"
-            )),
-            Fault::KillAgent
-            | Fault::FreezeAgent
-            | Fault::FreezePostmaster
-            | Fault::CutNetwork
-            | Fault::SlowDisk
-            | Fault::JumpClock
-                if self.for_s == 0.0 =>
-            {
-                Err(format!("{title} would be over at once: for_s says how many seconds it lasts"))
-            }
-            Fault::Switchover
-            | Fault::KillPostmaster
-            | Fault::KillNode
-            | Fault::KillAgent
-            | Fault::FreezeAgent
-            | Fault::FreezePostmaster
-            | Fault::CutNetwork
-            | Fault::SlowDisk
-            | Fault::JumpClock => Ok(()),
+            ));
         }
+        if self.fault.needs_duration() && self.for_s == 0.0 {
+            return Err(format!("{title} would be over at once: for_s says how many seconds it lasts"));
+        }
+        Ok(())
     }
 }
 

@@ -1,9 +1,11 @@
 //! Plays a plan: load first, then one fault after the other, each followed by the
 //! wait until the cluster is whole, and the reading back of every member.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use api::requests::Notice;
+use api::times::{millis, now_ms};
+use itertools::Itertools;
 
 use crate::cluster::{Cluster, LOOK, Survey};
 use crate::error::DrillError;
@@ -13,7 +15,6 @@ use crate::outcome::assemble::{Recording, assemble, cpu_time};
 use crate::outcome::verify::read_back;
 use crate::outcome::{LeftOut, Outcome, Played};
 use crate::plan::{Fault, Plan, Step};
-use crate::time::millis;
 use crate::traffic::Load;
 use crate::traffic::transport::Transport;
 
@@ -72,11 +73,11 @@ pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<
         why.is_none()
     });
     if plan.steps.is_empty() && !left_out.is_empty() {
-        let why: Vec<String> = left_out.iter().map(|l| format!("{}: {}", l.name, l.why)).collect();
-        return Err(DrillError::Nothing { plan: plan.name, why: why.join("; ") });
+        let why = left_out.iter().map(|l| format!("{}: {}", l.name, l.why)).join("; ");
+        return Err(DrillError::Nothing { plan: plan.name, why });
     }
     cluster.try_logins(&survey.status).await?;
-    Ok(PreparedDrill { cluster, survey, plan, left_out, table: format!("tanist_drill_{}", unix_ms()) })
+    Ok(PreparedDrill { cluster, survey, plan, left_out, table: format!("tanist_drill_{}", now_ms()) })
 }
 
 /// After a drill that was broken off: guards undo what they did for it as soon as they
@@ -102,7 +103,7 @@ pub async fn play(
     let (notice, postgres) = take_stage(&cluster, &plan, &transport).await?;
     let began_cpu = cpu_time();
     let load = Load::start(&transport, &plan.load);
-    let began_ms = unix_ms();
+    let began_ms = now_ms();
     let of = notice.of;
     let monitor = Monitor::begin(&cluster, Notice { began_ms, ..notice }, load.began);
     if let Err(why) = flows(&load).await {
@@ -137,14 +138,11 @@ pub async fn play(
     tell(&Progress::Begins(took, "every member is read back".to_string()));
     let requests = load.finish().await;
     let cpu = cpu_time().saturating_sub(began_cpu);
-    let now = cluster.status().await.unwrap_or_else(|_| survey.status.clone());
+    let now = cluster.client.current_status().await.unwrap_or_else(|_| survey.status.clone());
     let members = read_back(&cluster, &now, &transport.rows(), &requests).await;
     transport.clear_away().await;
-    tell(&Progress::Ends(format!(
-        "{} of {}",
-        members.iter().filter(|m| m.unread.is_none()).count(),
-        members.len()
-    )));
+    let read = members.iter().filter(|m| m.unread.is_none()).count();
+    tell(&Progress::Ends(format!("{read} of {}", members.len())));
     let events = cluster.client.history_since(0).await.unwrap_or_default();
     let recording = Recording { began_ms, took, cpu, requests, members, events, postgres, healed, undone };
     let mut outcome = assemble(&cluster, &now, plan, recording, played, left_out);
@@ -160,7 +158,7 @@ async fn take_stage(
     plan: &Plan,
     transport: &Transport,
 ) -> Result<(Notice, String), DrillError> {
-    let (of, began_ms) = (u32::try_from(plan.steps.len()).unwrap_or(u32::MAX), unix_ms());
+    let (of, began_ms) = (u32::try_from(plan.steps.len()).unwrap_or(u32::MAX), now_ms());
     let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
     claim(&cluster.client, &notice).await?;
     // It may wait for a standby for longer than a claim lasts.
@@ -186,7 +184,7 @@ async fn take(
     place: &str,
     tell: &dyn Fn(&Progress),
 ) -> Result<Played, String> {
-    let status = cluster.status().await.map_err(|e| e.to_string())?;
+    let status = cluster.client.current_status().await.map_err(|e| e.to_string())?;
     let node = Survey::aim(&status, step).ok_or(format!("there is no '{}' now", step.on))?;
     let (at, what) = (load.began.elapsed(), step.fault.words(&node.name));
     tell(&Progress::Begins(at, format!("{place} {what}")));
@@ -207,7 +205,7 @@ async fn take(
         clear_away(cluster, step, &node).await?;
         whole = cluster.wait_whole(before, HEAL_LIMIT).await;
     }
-    let now = cluster.status().await.map_err(|e| e.to_string())?;
+    let now = cluster.client.current_status().await.map_err(|e| e.to_string())?;
     let stayed = step.fault == Fault::Switchover && now.leader == status.leader;
     let trouble = match &whole {
         Err(why) => Some(format!("not whole again within {} s: {why}", HEAL_LIMIT.as_secs())),
@@ -265,8 +263,4 @@ async fn go_on(load: &Load, plan: &Plan) {
         }
         tokio::time::sleep(LOOK).await;
     }
-}
-
-fn unix_ms() -> u64 {
-    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }

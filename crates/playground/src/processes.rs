@@ -2,6 +2,9 @@
 
 use std::fs;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 /// The processes of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pids {
@@ -27,6 +30,11 @@ pub(crate) fn child_of(parent: i32, word: &str) -> Option<i32> {
 #[must_use]
 pub fn running(verb: &str, config: &str) -> Option<i32> {
     everybody().find(|pid| has(*pid, &[verb, config]))
+}
+
+/// Sends a signal; `false` if that failed.
+pub(crate) fn send(pid: i32, signal: Signal) -> bool {
+    kill(Pid::from_raw(pid), signal).is_ok()
 }
 
 fn everybody() -> impl Iterator<Item = i32> {

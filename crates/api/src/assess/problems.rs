@@ -5,9 +5,12 @@ use cluster::policy::is_on;
 use cluster::report::{Leading, Report};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, SyncRule};
+use itertools::Itertools;
 
 use crate::requests::Problem;
 use crate::status::{MemberStatus, minority};
+
+const BRING_STANDBY_BACK: &str = "bring a standby back; it acknowledges again by itself";
 
 pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
     Problem { code: code.to_string(), what, advice: advice.to_string() }
@@ -15,12 +18,8 @@ pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
 
 /// WAL without a base is no second copy ((g), C-15).
 pub(crate) fn one_copy() -> Problem {
-    Problem {
-        code: "TAN0622".to_string(),
-        what: "commits wait for a witness alone: its WAL keeps them, and the database has one copy"
-            .to_string(),
-        advice: "bring a standby back; it acknowledges again by itself".to_string(),
-    }
+    let what = "commits wait for a witness alone: its WAL keeps them, and the database has one copy".into();
+    problem("TAN0622", what, BRING_STANDBY_BACK)
 }
 
 /// The rule has shrunk below what the settings ask for, so that writes go on.
@@ -29,7 +28,7 @@ pub(crate) fn few_acks(state: &ClusterState, acks: u32) -> Option<Problem> {
     (0 < acks && acks < asked && state.settings.durability != Durability::Async).then(|| Problem {
         code: "TAN0647".to_string(),
         what: format!("commits wait for {acks} of the {asked} standbys that the setting acks asks for"),
-        advice: "bring a standby back; it acknowledges again by itself".to_string(),
+        advice: BRING_STANDBY_BACK.to_string(),
     })
 }
 
@@ -65,20 +64,17 @@ pub(crate) fn old_store<'a>(
 /// Nothing can be agreed: the leader goes on, and nobody could follow it.
 pub(crate) fn no_etcd(trouble: &str) -> Problem {
     let (code, why) = trouble.split_once(": ").unwrap_or(("TAN0217", trouble));
-    Problem {
-        code: code.to_string(),
-        what: format!("nobody can be elected, and nothing can be changed: {why}"),
-        advice: "a leader that takes writes goes on meanwhile; should it fail, nobody follows it".to_string(),
-    }
+    let what = format!("nobody can be elected, and nothing can be changed: {why}");
+    let advice = "a leader that takes writes goes on meanwhile; should it fail, nobody follows it";
+    problem(code, what, advice)
 }
 
 /// The same where the members agree among themselves, and only `heard` of `all` who vote are there.
 pub(crate) fn no_majority((heard, all): (usize, usize)) -> Problem {
-    Problem {
-        code: "TAN0649".to_string(),
-        what: format!("nobody can be elected, and nothing can be changed: only {heard} of {all} voters are heard"),
-        advice: "the leader goes on meanwhile; bring the others back, or, if they are gone for good, see 'tanist force-new-store --dry-run'".to_string(),
-    }
+    let what =
+        format!("nobody can be elected, and nothing can be changed: only {heard} of {all} voters are heard");
+    let advice = "the leader goes on meanwhile; bring the others back, or, if they are gone for good, see 'tanist force-new-store --dry-run'";
+    problem("TAN0649", what, advice)
 }
 
 /// Whether commits are to reach another zone, and may be acknowledged without.
@@ -91,11 +87,9 @@ pub(crate) fn is_one_zone(state: &ClusterState, rule: &SyncRule, leader: &Member
 
 pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
     let zone = state.members.get(&leader.node).map_or("", |m| m.tags.zone.as_str());
-    Problem {
-        code: "TAN0646".to_string(),
-        what: format!("commits are acknowledged within zone '{zone}' alone, and are to reach another"),
-        advice: "bring a standby of another zone back; it acknowledges again by itself".to_string(),
-    }
+    let what = format!("commits are acknowledged within zone '{zone}' alone, and are to reach another");
+    let advice = "bring a standby of another zone back; it acknowledges again by itself";
+    problem("TAN0646", what, advice)
 }
 
 /// Commits that nobody acknowledges: too few synchronous standbys reply, or their replies do not advance.
@@ -140,7 +134,7 @@ fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatu
         return format!("no action is needed while {name} makes progress ({work})");
     }
     let away = members.iter().filter(|m| m.state == "unreachable" && m.standing != "registered");
-    let away: Vec<&str> = away.map(|m| m.name.as_str()).collect();
+    let names = away.map(|m| &m.name).join(", ");
     let mut advice = "wait a moment".to_string();
     if state.ctl.phase == Phase::Open && !leader_heard {
         advice += "; ask another agent too, with --api URL, as this one may be cut off";
@@ -148,20 +142,15 @@ fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatu
     if state.ctl.paused {
         advice += "; automatic failover is paused: 'tanist resume', or 'tanist failover' for this once";
     }
-    if away.is_empty() {
+    if names.is_empty() {
         return advice + "; if it lasts, look at the leader's server and at the logs of the agents";
     }
-    let names = away.join(", ");
-    if minority(members).is_some() {
-        return advice
-            + &format!(
-                "; if it lasts, bring {names} back; if most are gone for good, 'tanist force-new-store --dry-run' says what going on without them could lose"
-            );
-    }
-    advice
-        + &format!(
-            "; if it lasts, bring {names} back, as the only other copy of a commit may be there; what is gone for good is given up with 'tanist failover --accept-loss NODE', and --dry-run says what that could lose"
-        )
+    let if_gone = if minority(members).is_some() {
+        "; if most are gone for good, 'tanist force-new-store --dry-run' says what going on without them could lose"
+    } else {
+        ", as the only other copy of a commit may be there; what is gone for good is given up with 'tanist failover --accept-loss NODE', and --dry-run says what that could lose"
+    };
+    format!("{advice}; if it lasts, bring {names} back{if_gone}")
 }
 
 /// Of the cluster as a whole and of each member.
@@ -173,16 +162,13 @@ pub(crate) fn problems(
     of_members: Vec<Problem>,
 ) -> Vec<Problem> {
     let mut all = Vec::new();
-    let mut add = |code: &str, what: String, advice: &str| all.push(problem(code, what, advice));
     if !open {
-        add("TAN0610", no_writes(state, leader_heard, members), &until_writes(state, leader_heard, members));
+        let what = no_writes(state, leader_heard, members);
+        all.push(problem("TAN0610", what, &until_writes(state, leader_heard, members)));
     }
     if lonely {
-        add(
-            "TAN0611",
-            "commits are on the leader's disk alone, and a failover is refused meanwhile".into(),
-            "bring a standby back; it acknowledges again by itself",
-        );
+        let what = "commits are on the leader's disk alone, and a failover is refused meanwhile".into();
+        all.push(problem("TAN0611", what, BRING_STANDBY_BACK));
     }
     all.extend(of_members);
     let mut add = |code: &str, what: String, advice: &str| all.push(problem(code, what, advice));

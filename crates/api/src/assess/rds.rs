@@ -6,6 +6,7 @@ use cluster::NodeId;
 use cluster::rds::observation::REACH_MS;
 use cluster::rds::{Instance, InstanceMembership, OBSERVERS_MIN, Observers};
 use cluster::state::Phase;
+use itertools::Itertools;
 
 use super::problems::problem;
 use crate::outlook::Outlook;
@@ -137,12 +138,8 @@ fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &Instance) -> Vec
     let troubles: BTreeSet<&String> = panel.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
     let told = |trouble: &String| {
         let who = panel.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
-        let who: Vec<&str> = who.map(|(who, ..)| who.as_str()).collect();
-        problem(
-            "TAN0923",
-            format!("{name} for {}: {trouble}", who.join(", ")),
-            "it is tried again; if it lasts, mend what is named",
-        )
+        let what = format!("{name} for {}: {trouble}", who.map(|(who, ..)| who).join(", "));
+        problem("TAN0923", what, "it is tried again; if it lasts, mend what is named")
     };
     let id = &instance.id;
     let left = match instance.standing {
@@ -192,6 +189,9 @@ fn member(panel: &Observers<'_>, name: &NodeId, instance: &Instance, leads: bool
         }
         (InstanceMembership::Serving, Some(_)) => ("voter", "catching-up"),
     };
+    let is_serving = instance.standing == InstanceMembership::Serving;
+    let prefix = if is_serving { String::new() } else { format!("{standing}; ") };
+    let multi_az = if instance.shape.multi_az { ", Multi-AZ" } else { "" };
     let zone = instance.shape.zone.as_ref().unwrap_or(&instance.id.region);
     MemberStatus {
         name: name.to_string(),
@@ -203,15 +203,7 @@ fn member(panel: &Observers<'_>, name: &NodeId, instance: &Instance, leads: bool
         postgres: instance.address.clone(),
         standing: standing.into(),
         tags: [("zone".to_string(), zone.clone())].into(),
-        note: format!(
-            "{}RDS: {status}, {zone}{}",
-            if instance.standing == InstanceMembership::Serving {
-                String::new()
-            } else {
-                format!("{standing}; ")
-            },
-            if instance.shape.multi_az { ", Multi-AZ" } else { "" }
-        ),
+        note: format!("{prefix}RDS: {status}, {zone}{multi_az}"),
         ..MemberStatus::default()
     }
 }

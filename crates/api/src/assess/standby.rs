@@ -6,6 +6,7 @@ use cluster::report::{FROM_ARCHIVE, Report, ServerState};
 use cluster::standby_cluster::{SourceServer, Stage};
 use cluster::{ClusterState, NodeId};
 
+use super::problems::problem;
 use crate::requests::Problem;
 use crate::standby::SourceStatus;
 use crate::status::{REPORT_AGE_MS_MAX, Status};
@@ -66,11 +67,8 @@ fn state_of(sight: Option<&SourceServer>, asked: bool) -> &'static str {
 
 fn no_wal(report: &Report, source: &str, why: &str) -> Problem {
     let why = report.source.as_ref().and_then(|look| look.as_ref().err()).map_or(why, String::as_str);
-    Problem {
-        code: "TAN0690".to_string(),
-        what: format!("{} does not stream from '{source}': {why}", report.member.node),
-        advice: "look at that cluster and at the line to it; 'tanist site promote --dry-run' says what taking over would lose".to_string(),
-    }
+    let advice = "look at that cluster and at the line to it; 'tanist site promote --dry-run' says what taking over would lose";
+    problem("TAN0690", format!("{} does not stream from '{source}': {why}", report.member.node), advice)
 }
 
 #[cfg(test)]

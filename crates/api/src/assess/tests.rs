@@ -1,13 +1,10 @@
 //! Unit tests of `assess`.
 
 use super::*;
-use cluster::report::{Leading, ServerReport, StandbyProgress};
+use crate::fixtures::{id, streaming};
+use cluster::report::{Leading, ServerReport};
 use cluster::{ActiveRule, SyncRule, Term};
 use std::collections::BTreeSet;
-
-fn id(name: &str) -> MemberId {
-    MemberId::new(NodeId::new(name).unwrap(), 1)
-}
 
 /// What status says where n1 leads, commits wait for one of n2 and n3, and these replied
 /// so many milliseconds ago.
@@ -26,16 +23,7 @@ fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)
     (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
     let mode = state.settings.durability;
     state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
-    let row = |(name, reply_age_ms): &(&str, u64)| StandbyProgress {
-        member: id(name),
-        streaming: true,
-        sent: Lsn::ZERO,
-        write: Lsn::ZERO,
-        flush: Lsn::ZERO,
-        replay: Lsn::ZERO,
-        reply_age_ms: *reply_age_ms,
-        replay_lag_ms: 0,
-    };
+    let row = |(name, reply_age_ms): &(&str, u64)| streaming(id(name), Lsn::ZERO, *reply_age_ms);
     let standbys = replies.iter().map(row).collect();
     let leading = Leading { writable: true, standbys, ..Leading::default() };
     let report = Report { leading: Some(leading), ..Report::first(id("n1")) };

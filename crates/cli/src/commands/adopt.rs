@@ -10,7 +10,7 @@ use anyhow::Result;
 use cluster::NodeId;
 use serde_json::json;
 
-use crate::client::{self, CONFIG, current_status};
+use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
 use crate::output::terminal::confirm;
@@ -102,7 +102,7 @@ async fn takes_writes() -> bool {
     while began.elapsed() < WRITES_LIMIT {
         let client = host_config::HostConfig::load(Path::new(CONFIG)).map(|host| client::of_host(&host));
         if let Ok(client) = client
-            && current_status(&client).await.is_ok_and(|status| status.writable)
+            && client.current_status().await.is_ok_and(|status| status.writable)
         {
             return true;
         }

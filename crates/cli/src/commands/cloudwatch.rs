@@ -12,7 +12,6 @@ use serde_json::json;
 use tokio::time::MissedTickBehavior;
 
 use crate::args::aws_duration;
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::logging::log_to_stderr;
 use crate::output;
@@ -43,7 +42,7 @@ pub struct Args {
 /// The first round must succeed, so that what is set up wrongly is seen at once; later ones may fail.
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     let first = data(&status);
     if args.dry_run {
         output::print(&render(&first, args, globals.json));
@@ -60,7 +59,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        let now = current_status(client).await.map(|now| data(&now)).unwrap_or_else(|why| {
+        let now = client.current_status().await.map(|now| data(&now)).unwrap_or_else(|why| {
             tracing::warn!("{why}");
             vec![datum(&status.cluster, None, ("Writable", "None", 0.0))]
         });

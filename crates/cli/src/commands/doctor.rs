@@ -10,7 +10,6 @@ use api::{Client, ClientError, endpoints};
 use doctor::{Diagnosis, Facts, Finding, Host, Level};
 use tokio::task::JoinSet;
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::{self, now_ms};
 
@@ -42,7 +41,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 async fn gather(client: &Client) -> Result<Facts> {
-    let before = current_status(client).await?;
+    let before = client.current_status().await?;
     if before.rds.is_some() {
         anyhow::bail!(
             "TAN0920: the servers of this cluster are Amazon's. 'tanist status' and 'tanist rds status' say what would hurt"
@@ -60,7 +59,7 @@ async fn gather(client: &Client) -> Result<Facts> {
             (name, Err(why)) => drop(facts.silent.insert(name, reason(&why))),
         }
     }
-    facts.status = current_status(client).await?;
+    facts.status = client.current_status().await?;
     facts.before = before;
     Ok(facts)
 }

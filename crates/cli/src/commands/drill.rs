@@ -17,7 +17,6 @@ use drill::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
 use playground::LocalCluster;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output;
 
@@ -215,7 +214,7 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Clu
     };
     let Some(stage) = stage else {
         // That nobody answers is the more useful answer.
-        if current_status(&named).await?.rds.is_some() {
+        if named.current_status().await?.rds.is_some() {
             anyhow::bail!(
                 "TAN0920: the servers of this cluster are Amazon's. 'tanist failover' and 'tanist rds failover' rehearse there"
             );

@@ -7,7 +7,6 @@ use api::endpoints;
 use api::requests::FailoverBody;
 use cluster::NodeId;
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::print_done;
@@ -32,7 +31,7 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     // The term is read first: should the request arrive twice, the second ends nothing.
-    let before = current_status(client).await?;
+    let before = client.current_status().await?;
     let (to, accept_loss) = (args.to.clone(), args.accept_loss.clone());
     let mut body = FailoverBody { term: Some(before.term), to, accept_loss, dry_run: true };
     if !args.dry_run && (!args.accept_loss.is_empty() || before.rds.is_some()) && !globals.yes {

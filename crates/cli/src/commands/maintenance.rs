@@ -10,7 +10,6 @@ use api::{Client, Status, endpoints};
 use cluster::NodeId;
 
 use crate::args::{WhenArgs, duration_ms};
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::print_done;
 
@@ -61,7 +60,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<Done> {
     let began = Instant::now();
     while began.elapsed() < BEGIN_LIMIT {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Ok(now) = current_status(client).await else { continue };
+        let Ok(now) = client.current_status().await else { continue };
         let member = now.members.iter().find(|m| m.name == node.as_str());
         let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
         if free && (now.writable || now.source.is_some()) {

@@ -16,7 +16,7 @@ use api::{Client, endpoints};
 use host_config::HostConfig;
 use serde_json::json;
 
-use crate::client::{self, CONFIG, current_status};
+use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
 use crate::output::terminal::confirm;
@@ -42,7 +42,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = api::Client { token: Some(client::token(&host.token_file)?), ..client::of_host(&host) };
     let look = async || -> Result<(Release, Status, bool)> {
         let release = Release::look(&host, &config, to.as_deref()).await?;
-        let status = current_status(&client).await?;
+        let status = client.current_status().await?;
         let primary = release.server.as_ref().is_some_and(|s| !s.is_standby());
         may_go(&status, host.name.as_str(), primary).map_err(NotToRelease)?;
         Ok((release, status, primary))
@@ -63,7 +63,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         }
         release.stop().await.map_err(|why| release.undo(&why))?;
         let holds = |now: Status| now.term == status.term && now.paused;
-        if primary && status.members.len() > 1 && !current_status(&client).await.is_ok_and(holds) {
+        if primary && status.members.len() > 1 && !client.current_status().await.is_ok_and(holds) {
             return Err(release.undo("no other member confirms that it still leads").into());
         }
         if let Some(server) = &release.server {

@@ -12,7 +12,6 @@ use api::{Client, endpoints};
 use cluster::{NodeId, Reason};
 
 use crate::args::WhenArgs;
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::{self, print_done};
 
@@ -47,7 +46,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.cancel {
         return print_done(&client.call(endpoints::cancel_restart()).await?, globals.json);
     }
-    let before = current_status(client).await?;
+    let before = client.current_status().await?;
     let body = RestartBody {
         nodes: args.nodes.iter().cloned().collect(),
         leader_first: args.leader_first,
@@ -73,7 +72,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
     while news.elapsed() < NEWS_LIMIT {
         tokio::time::sleep(POLL_INTERVAL).await;
         // While leaders change an agent may have nothing to say.
-        let Ok(now) = current_status(client).await else { continue };
+        let Ok(now) = client.current_status().await else { continue };
         let Ok(events) = client.history_since(seen).await else { continue };
         if now.members.iter().any(|m| m.progress.is_some()) {
             news = Instant::now();

@@ -6,7 +6,6 @@ use anyhow::Result;
 use api::endpoints;
 use api::operations::PlanStatus;
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::{self, Clock, print_done};
 
@@ -32,7 +31,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             if id == "switchover" { endpoints::cancel_switchover() } else { endpoints::cancel_plan(id) };
         return print_done(&client.call(call).await?, globals.json);
     }
-    let plans = current_status(client).await?.plans;
+    let plans = client.current_status().await?.plans;
     if globals.json {
         output::print(&serde_json::to_string(&plans)?);
     } else if plans.is_empty() {

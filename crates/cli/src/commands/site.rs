@@ -19,7 +19,6 @@ use api::status::MemberStatus;
 use api::{Client, ClientError, Status, endpoints};
 use cluster::NodeId;
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::{self, print_done};
@@ -61,7 +60,7 @@ enum Command {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     match &args.command {
         None | Some(Command::Show) => {
             let [first, second] = sites(&status);
@@ -220,7 +219,7 @@ async fn retire(client: &Client, name: &str) -> Result<()> {
 async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String> {
     let began = Instant::now();
     while began.elapsed() < ACKNOWLEDGE_LIMIT {
-        let now = current_status(client).await?;
+        let now = client.current_status().await?;
         let there = |m: &&MemberStatus| m.sync && second.iter().any(|s| s.name == m.name);
         if let Some(found) = now.members.iter().find(there) {
             return Ok(found.name.clone());

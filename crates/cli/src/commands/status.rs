@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::Status;
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::output::{self, Clock, summary, terminal};
 
@@ -14,7 +13,7 @@ use crate::output::{self, Clock, summary, terminal};
 pub struct Args {}
 
 pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
-    let status = current_status(&globals.client()?).await?;
+    let status = globals.client()?.current_status().await?;
     if globals.json {
         output::print(&serde_json::to_string(&status)?);
     } else {

@@ -8,7 +8,6 @@ use api::requests::SwitchoverBody;
 use cluster::NodeId;
 
 use crate::args::WhenArgs;
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::print_done;
@@ -36,7 +35,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.cancel {
         return print_done(&client.call(endpoints::cancel_switchover()).await?, globals.json);
     }
-    let before = current_status(client).await?;
+    let before = client.current_status().await?;
     let body = SwitchoverBody { to: args.to.clone(), at_ms: args.when.at, dry_run: args.dry_run };
     let done = client.call(endpoints::switchover(&body)).await?;
     if args.dry_run || args.no_wait || args.when.at.is_some() {

@@ -2,8 +2,7 @@
 //!
 //! A `Clock` holds the current time, so that output can be tested.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
+use api::times::now_ms;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -92,15 +91,6 @@ pub fn lasted(ms: u64) -> String {
         s @ 7_200..=172_799 => format!("{} h", s / 3_600),
         s => format!("{} days", s / 86_400),
     }
-}
-
-/// Now, Unix milliseconds.
-pub fn now_ms() -> u64 {
-    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
-pub fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Unix milliseconds as the local time of day.

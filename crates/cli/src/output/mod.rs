@@ -14,8 +14,9 @@ use api::requests::Done;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
+pub use api::times::{millis, now_ms};
 pub use api::units::{bytes, span};
-pub use clock::{Clock, lasted, millis, now_ms, time_of_day};
+pub use clock::{Clock, lasted, time_of_day};
 pub use text::{sentence, sparkline, table, wrap};
 
 /// Prints a line. A closed pipe is ignored, so that an operation in progress continues.

@@ -14,7 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::rates::VitalsByName;
-use crate::client::current_status;
 
 /// Between two rounds of questions.
 pub const ROUND: Duration = Duration::from_secs(1);
@@ -65,7 +64,7 @@ impl Poller {
 
     /// Asks everybody once.
     pub async fn round(&mut self) -> Round {
-        let status = current_status(&self.client).await;
+        let status = self.client.current_status().await;
         // Without an answer to the first question the others would only take time.
         let Ok(known) = &status else {
             return Round { status, events: Vec::new(), vitals: VitalsByName::new(), drill: None };

@@ -75,22 +75,15 @@ fn away_from_the_leader(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{Kind, Member, MemberState};
-    use crate::types::Term;
-    use crate::types::{MemberId, NodeId};
+    use crate::member::{Member, MemberState};
+    use crate::types::{MemberId, NodeId, Term};
 
     fn state(seats: &[u64]) -> ClusterState {
         let mut state = ClusterState::default();
         state.ctl.term = Term(1);
-        for id in seats {
-            let member = Member {
-                incarnation: 1,
-                raft_id: *id,
-                kind: Kind::Data,
-                state: MemberState::Voter,
-                ..Member::default()
-            };
-            state.members.insert(NodeId::new(&alloc::format!("n{id}")).unwrap(), member);
+        for &raft_id in seats {
+            let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+            state.members.insert(NodeId::new(&alloc::format!("n{raft_id}")).unwrap(), member);
         }
         state
     }

@@ -58,21 +58,16 @@ impl Connections {
     /// PostgreSQL's own words.
     pub async fn take(&self) -> Result<Option<Taken<'_>>, Error> {
         let place = self.places.acquire().await.expect("it is never closed");
-        let connection = match self.idle() {
-            Some(connection) => connection,
-            None => {
-                let _login = self.logins.acquire().await.expect("it is never closed");
-                // Somebody may have given one back meanwhile.
-                match self.idle() {
-                    Some(connection) => connection,
-                    None => match self.open().await? {
-                        Some(connection) => connection,
-                        None => return Ok(None),
-                    },
-                }
+        let mut connection = self.idle();
+        if connection.is_none() {
+            let _login = self.logins.acquire().await.expect("it is never closed");
+            // Somebody may have given one back meanwhile.
+            connection = self.idle();
+            if connection.is_none() {
+                connection = self.open().await?;
             }
-        };
-        Ok(Some(Taken { connection, from: self, _place: place }))
+        }
+        Ok(connection.map(|connection| Taken { connection, from: self, _place: place }))
     }
 
     fn idle(&self) -> Option<Connection> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::history::Entry;
+use api::times::millis;
 use checker::{CommitOutcome, History, gap};
 use nix::sys::resource::{UsageWho, getrusage};
 
@@ -15,7 +16,6 @@ use super::{CloseUp, Environment, Errors, Event, LeftOut, Outcome, Overhead, Pla
 use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::server::without_password;
-use crate::time::millis;
 use crate::traffic::request::{Kind, Request};
 use crate::traffic::writes;
 
@@ -141,7 +141,7 @@ fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
         step.gap_at_ms = millis(begin);
         step.gap_ms = millis(until.saturating_sub(begin));
         let within = |r: &&Request| r.ended >= from && r.ended < to;
-        let bad = recording.requests.iter().filter(within).filter(|r| r.fate != CommitOutcome::Acknowledged);
+        let bad = recording.requests.iter().filter(within).filter(|r| !r.is_acknowledged());
         step.errors = bad.count() as u64;
         close_ups.push(close_up(&recording.requests, from, (begin, until)));
     }
@@ -150,8 +150,7 @@ fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
 
 /// Every such time, not only the longest of a step.
 fn away(requests: &[Request], took: Duration) -> Vec<(u64, u64)> {
-    let good =
-        requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && matches!(r.kind, Kind::Write(_)));
+    let good = requests.iter().filter(|r| r.is_acknowledged_write());
     let mut moments: Vec<Duration> = good.map(|r| r.ended).filter(|at| *at < took).collect();
     if moments.is_empty() {
         return vec![(0, millis(took))];
@@ -173,17 +172,13 @@ fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -
     let first = if near { ms(struck).min(begin) } else { begin };
     let window_ms = ((first - around).max(0.0), end + around);
     let inside = |r: &&Request| (window_ms.0..=window_ms.1).contains(&ms(r.ended));
-    let shown: Vec<&Request> = requests.iter().filter(inside).collect();
-    let good = |r: &&&Request| r.fate == CommitOutcome::Acknowledged && matches!(r.kind, Kind::Write(_));
+    let shown = requests.iter().filter(inside);
+    let written = shown.clone().filter(|r| r.is_acknowledged_write());
     CloseUp {
         window_ms,
         gap_ms: (begin, end),
-        writes: shown
-            .iter()
-            .filter(good)
-            .map(|r| (ms(r.ended), ms(r.ended.saturating_sub(r.sent))))
-            .collect(),
-        errors: shown.iter().filter(|r| r.fate != CommitOutcome::Acknowledged).map(|r| ms(r.ended)).collect(),
+        writes: written.map(|r| (ms(r.ended), ms(r.ended.saturating_sub(r.sent)))).collect(),
+        errors: shown.filter(|r| !r.is_acknowledged()).map(|r| ms(r.ended)).collect(),
     }
 }
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use checker::CommitOutcome;
+use api::times::millis;
 use serde::Serialize;
 
-use crate::time::millis;
 use crate::traffic::request::{Kind, Request};
 
 /// Slices of a drill's time, at most.
@@ -40,14 +39,14 @@ fn latency(mut all: Vec<Duration>) -> Latency {
 
 /// Of all requests that were answered and that `counts` chooses.
 pub fn latency_of(requests: &[Request], counts: impl Fn(&Kind) -> bool) -> Latency {
-    let good = requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && counts(&r.kind));
+    let good = requests.iter().filter(|r| r.is_acknowledged() && counts(&r.kind));
     latency(good.map(|r| r.ended.saturating_sub(r.sent)).collect())
 }
 
 /// Requests that were not answered as they should be, by SQLSTATE.
 pub fn errors(requests: &[Request]) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
-    for r in requests.iter().filter(|r| r.fate != CommitOutcome::Acknowledged) {
+    for r in requests.iter().filter(|r| !r.is_acknowledged()) {
         *all.entry(String::from_utf8_lossy(&r.code).into_owned()).or_default() += 1;
     }
     all
@@ -80,18 +79,17 @@ pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
         let mine = &requests[first..requests.partition_point(|r| r.ended < to)];
         let seconds = to.saturating_sub(from).as_secs_f64().max(0.001);
         let good = |wanted: fn(&Kind) -> bool| {
-            let count =
-                mine.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && wanted(&r.kind)).count();
+            let count = mine.iter().filter(|r| r.is_acknowledged() && wanted(&r.kind)).count();
             f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds
         };
         let (writes, reads) =
             (good(|k| matches!(k, Kind::Write(_))), good(|k| matches!(k, Kind::Read { .. })));
-        let answered = mine.iter().any(|r| r.fate == CommitOutcome::Acknowledged);
+        let answered = mine.iter().any(Request::is_acknowledged);
         all.push(Slice {
             at_ms: millis(from),
             writes,
             reads,
-            errors: mine.iter().filter(|r| r.fate != CommitOutcome::Acknowledged).count() as u64,
+            errors: mine.iter().filter(|r| !r.is_acknowledged()).count() as u64,
             latency: answered.then(|| latency_of(mine, |_| true)),
         });
     }
@@ -101,6 +99,7 @@ pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use checker::CommitOutcome;
 
     fn write(at: u64, took: u64, fate: CommitOutcome) -> Request {
         let ms = Duration::from_millis;

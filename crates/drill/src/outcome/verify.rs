@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::times::millis;
+use checker::History;
 use checker::invariant::{ack_durable, no_resurrect};
-use checker::{CommitOutcome, History};
 use serde::Serialize;
 
 use crate::cluster::{Cluster, LOOK};
 use crate::load::row_key;
 use crate::server::Server;
-use crate::time::millis;
 use crate::traffic::request::{Kind, Request};
 use crate::traffic::transport::words;
 use crate::traffic::writes;
@@ -110,12 +110,12 @@ fn compare(history: &History, rows: &[Key]) -> MemberFindings {
 /// How old what reads showed was: since the first write that one lacked had been acknowledged.
 pub fn stale(requests: &[Request]) -> Stale {
     let written = |r: &Request| match r.kind {
-        Kind::Write(seq) if r.fate == CommitOutcome::Acknowledged => Some(((r.client, seq), r.ended)),
+        Kind::Write(seq) if r.is_acknowledged() => Some(((r.client, seq), r.ended)),
         Kind::Write(_) | Kind::Read { .. } | Kind::Connect => None,
     };
     let acknowledged: BTreeMap<Key, Duration> = requests.iter().filter_map(written).collect();
     let mut found = Stale::default();
-    for r in requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged) {
+    for r in requests.iter().filter(|r| r.is_acknowledged()) {
         let Kind::Read { known, seen } = r.kind else { continue };
         found.reads += 1;
         if seen >= known {
@@ -132,6 +132,7 @@ pub fn stale(requests: &[Request]) -> Stale {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use checker::CommitOutcome;
 
     fn request(kind: Kind, at: u64, fate: CommitOutcome) -> Request {
         let ms = Duration::from_millis;

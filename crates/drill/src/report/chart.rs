@@ -5,6 +5,8 @@
 
 use std::fmt::Write;
 
+use itertools::Itertools;
+
 use super::{escape, number, span};
 use crate::outcome::Outcome;
 use crate::outcome::statistics::{Latency, Slice};
@@ -73,9 +75,7 @@ fn label(y: f64, text: &str) -> String {
 fn leaders(o: &Outcome, x: &dyn Fn(f64) -> f64) -> String {
     let (top, height) = LEADERS;
     let mut out = label(top + height / 2.0 + 4.0, "leads");
-    let mut names: Vec<&str> = o.terms.iter().filter_map(|l| l.leader.as_deref()).collect();
-    names.sort_unstable();
-    names.dedup();
+    let names: Vec<&str> = o.terms.iter().filter_map(|l| l.leader.as_deref()).sorted().dedup().collect();
     let ends = o.terms.iter().skip(1).map(|l| l.at_ms).chain([o.took_ms]);
     for (i, (look, end)) in o.terms.iter().zip(ends).enumerate() {
         let Some(leader) = &look.leader else { continue };
@@ -162,7 +162,7 @@ fn rates(all: &[Slice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     let y = |rate: f64| top + height * (1.0 - rate / most);
     let line = |value: &dyn Fn(&Slice) -> f64| {
         let point = |(i, s): (usize, &Slice)| format!("{:.1} {:.1}", x(middle(all, i, total)), y(value(s)));
-        all.iter().enumerate().map(point).collect::<Vec<_>>().join("L")
+        all.iter().enumerate().map(point).join("L")
     };
     let (writes, both) = (line(&|s| s.writes), line(&|s| s.writes + s.reads));
     let base = y(0.0);

@@ -10,6 +10,8 @@ mod page;
 use std::fs::OpenOptions;
 use std::path::Path;
 
+use itertools::Itertools;
+
 use crate::error::DrillError;
 
 pub use junit::junit;
@@ -74,12 +76,7 @@ fn span(ms: f64) -> String {
 
 /// With a thin space between thousands.
 fn count(n: u64) -> String {
-    let digits = n.to_string();
-    let first = digits.len() % 3;
-    let (head, rest) = digits.split_at(first);
-    let groups = rest.as_bytes().chunks(3).map(|c| String::from_utf8_lossy(c).into_owned());
-    let groups = std::iter::once(head.to_string()).filter(|h| !h.is_empty()).chain(groups);
-    groups.collect::<Vec<_>>().join("\u{202f}")
+    n.to_string().as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).join("\u{202f}")
 }
 
 /// A whole number as one that can be drawn; times of a drill are far below what f64 can't hold.

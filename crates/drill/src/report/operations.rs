@@ -16,7 +16,7 @@ fn line(r: &Request) -> String {
     let mut line = match r.kind {
         Kind::Write(row) => json!({ "kind": "write", "row": row }),
         Kind::Read { known, seen } => {
-            json!({ "kind": "read", "known": known, "seen": (r.fate == CommitOutcome::Acknowledged).then_some(seen) })
+            json!({ "kind": "read", "known": known, "seen": r.is_acknowledged().then_some(seen) })
         }
         Kind::Connect => json!({ "kind": "connect" }),
     };
@@ -27,7 +27,7 @@ fn line(r: &Request) -> String {
         CommitOutcome::Failed => "failed",
         CommitOutcome::Unknown => "unknown",
     });
-    if r.fate != CommitOutcome::Acknowledged {
+    if !r.is_acknowledged() {
         line["error"] = json!(String::from_utf8_lossy(&r.code));
     }
     line.to_string()

@@ -20,6 +20,16 @@ pub struct Request {
     pub code: [u8; 5],
 }
 
+impl Request {
+    pub fn is_acknowledged(&self) -> bool {
+        self.fate == CommitOutcome::Acknowledged
+    }
+
+    pub fn is_acknowledged_write(&self) -> bool {
+        self.is_acknowledged() && matches!(self.kind, Kind::Write(_))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The client's row of this number.

@@ -11,7 +11,7 @@ use super::http::{self, Endpoint};
 use super::request::{Kind, REQUEST_LIMIT, SILENT};
 use crate::app::TABLE;
 use crate::cluster::Cluster;
-use crate::load::fate_of;
+use crate::load::{Timed, commit_outcome};
 use crate::server::Server;
 
 /// A client that is neither let in nor refused for so long has an error.
@@ -32,6 +32,9 @@ pub struct Transport {
     name: String,
     endpoint: Option<Endpoint>,
 }
+
+/// A request, its outcome and its error code, as `Request` records them.
+type Reply = (Kind, CommitOutcome, [u8; 5]);
 
 pub enum Connection {
     /// To a server, or a proxy.
@@ -152,12 +155,7 @@ impl Transport {
     }
 
     /// Writes row `seq` of a client.
-    pub async fn write(
-        &self,
-        connection: &mut Connection,
-        client: u32,
-        seq: u64,
-    ) -> (Kind, CommitOutcome, [u8; 5]) {
+    pub async fn write(&self, connection: &mut Connection, client: u32, seq: u64) -> Reply {
         let (fate, code) = match connection {
             Connection::Http(connection) => {
                 let asked = timeout(REQUEST_LIMIT, connection.write(&self.key(client, seq))).await;
@@ -165,19 +163,14 @@ impl Transport {
             }
             Connection::Sql(connection) => {
                 let insert = format!("INSERT INTO {} (client, seq) VALUES ({client}, {seq})", self.name);
-                judged(&timeout(REQUEST_LIMIT, connection.batch_execute(&insert)).await)
+                outcome_and_code(&timeout(REQUEST_LIMIT, connection.batch_execute(&insert)).await)
             }
         };
         (Kind::Write(seq), fate, code)
     }
 
     /// Asks how far a client's rows are, of which `known` was acknowledged.
-    pub async fn read(
-        &self,
-        connection: &mut Connection,
-        client: u32,
-        known: u64,
-    ) -> (Kind, CommitOutcome, [u8; 5]) {
+    pub async fn read(&self, connection: &mut Connection, client: u32, known: u64) -> Reply {
         let (seen, fate, code) = match connection {
             Connection::Http(connection) => {
                 let asked = timeout(REQUEST_LIMIT, connection.find(&self.key(client, known))).await;
@@ -192,7 +185,7 @@ impl Transport {
     async fn newest(&self, connection: &Client, client: u32) -> (u64, CommitOutcome, [u8; 5]) {
         let ask = format!("SELECT coalesce(max(seq), 0) FROM {} WHERE client = {client}", self.name);
         let done = timeout(REQUEST_LIMIT, connection.simple_query(&ask)).await;
-        let (fate, code) = judged(&done);
+        let (fate, code) = outcome_and_code(&done);
         let rows = done.ok().and_then(Result::ok).unwrap_or_default();
         let first = rows.iter().find_map(|m| match m {
             SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
@@ -207,15 +200,11 @@ pub(crate) fn words(e: &tokio_postgres::Error) -> String {
     e.as_db_error().map_or_else(|| e.to_string(), |d| d.message().to_string())
 }
 
-fn judged<T>(
-    done: &Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>,
-) -> (CommitOutcome, [u8; 5]) {
-    match done {
-        Ok(Ok(_)) => (CommitOutcome::Acknowledged, *b"00000"),
-        Ok(Err(e)) => {
-            let code = e.as_db_error().and_then(|d| d.code().code().as_bytes().try_into().ok());
-            (fate_of(e), code.unwrap_or(SILENT))
-        }
-        Err(_) => (CommitOutcome::Unknown, SILENT),
-    }
+fn outcome_and_code<T>(done: &Timed<T>) -> (CommitOutcome, [u8; 5]) {
+    let code = match done {
+        Ok(Ok(_)) => Some(*b"00000"),
+        Ok(Err(e)) => e.code().and_then(|code| code.code().as_bytes().try_into().ok()),
+        Err(_) => None,
+    };
+    (commit_outcome(done), code.unwrap_or(SILENT))
 }

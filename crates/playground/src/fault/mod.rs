@@ -8,20 +8,16 @@ pub mod link;
 pub mod power;
 pub mod process;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 use crate::error::PlaygroundError;
 use crate::layout::PlannedNode;
 use crate::local_cluster::LocalCluster;
-
-fn send(pid: Option<i32>, signal: Signal) -> bool {
-    pid.is_some_and(|pid| kill(Pid::from_raw(pid), signal).is_ok())
-}
+use crate::processes::send;
 
 /// `kill -9` of the postmaster alone.
 pub fn kill_postmaster(stage: &LocalCluster, node: &PlannedNode) -> bool {
-    send(stage.pids(node).postmaster, Signal::SIGKILL)
+    stage.pids(node).postmaster.is_some_and(|pid| send(pid, Signal::SIGKILL))
 }
 
 /// Every process of a node at once, as when its host is lost.
@@ -31,17 +27,17 @@ pub fn kill_node(stage: &LocalCluster, node: &PlannedNode) {
 
 /// Stops the agent where it stands (SIGSTOP).
 pub fn freeze_agent(stage: &LocalCluster, node: &PlannedNode) -> bool {
-    send(stage.pids(node).agent, Signal::SIGSTOP)
+    stage.pids(node).agent.is_some_and(|pid| send(pid, Signal::SIGSTOP))
 }
 
 /// `kill -9` of the agent alone.
 pub fn kill_agent(stage: &LocalCluster, node: &PlannedNode) -> bool {
-    send(stage.pids(node).agent, Signal::SIGKILL)
+    stage.pids(node).agent.is_some_and(|pid| send(pid, Signal::SIGKILL))
 }
 
 /// Stops the postmaster where it stands (SIGSTOP).
 pub fn freeze_postmaster(stage: &LocalCluster, node: &PlannedNode) -> bool {
-    send(stage.pids(node).postmaster, Signal::SIGSTOP)
+    stage.pids(node).postmaster.is_some_and(|pid| send(pid, Signal::SIGSTOP))
 }
 
 /// Cuts a node's link silently; only where nodes have namespaces of their own.

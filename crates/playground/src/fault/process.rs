@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 use crate::layout::PlannedNode;
 use crate::local_cluster::LocalCluster;
+use crate::processes::send;
 
 /// Which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
@@ -75,7 +75,7 @@ fn by_title(stage: &LocalCluster, node: &PlannedNode, word: &str) -> Vec<i32> {
 
 /// Ends them with SIGKILL; how many there were.
 pub fn end(pids: &[i32]) -> usize {
-    pids.iter().filter(|pid| kill(Pid::from_raw(**pid), Signal::SIGKILL).is_ok()).count()
+    pids.iter().filter(|pid| send(**pid, Signal::SIGKILL)).count()
 }
 
 /// Processes that stand still, until this is dropped.
@@ -85,7 +85,7 @@ pub struct Frozen(Vec<i32>);
 /// Stops them with SIGSTOP.
 #[must_use]
 pub fn freeze(pids: &[i32]) -> Frozen {
-    let stopped = pids.iter().filter(|pid| kill(Pid::from_raw(**pid), Signal::SIGSTOP).is_ok());
+    let stopped = pids.iter().filter(|pid| send(**pid, Signal::SIGSTOP));
     Frozen(stopped.copied().collect())
 }
 
@@ -102,7 +102,7 @@ impl Drop for Frozen {
         for pid in &self.0 {
             // Whoever has the number now and does not stand still is somebody else.
             if guard::tree::state_of(*pid) == Some('T') {
-                let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
+                send(*pid, Signal::SIGCONT);
             }
         }
     }

@@ -18,7 +18,7 @@ use postgres::RunAs;
 use crate::error::{PlaygroundError, dir_error, material};
 use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
 use crate::netns::Network;
-use crate::processes::{Pids, child_of, running};
+use crate::processes::{Pids, child_of, running, send};
 use crate::provision::{program, reachable, write};
 
 /// Longest that a cluster may take to be whole.
@@ -43,6 +43,10 @@ pub struct LocalCluster {
 /// Follows the pointer that `reachable` may have left in `dir`.
 fn actual_dir(dir: &Path) -> PathBuf {
     fs::read_to_string(dir.join("moved-to")).map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()))
+}
+
+fn open_log(path: &Path) -> Result<fs::File, PlaygroundError> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path).map_err(dir_error(path))
 }
 
 /// A folder that holds something else is left alone: `down --wipe` removes all of it.
@@ -238,8 +242,7 @@ impl LocalCluster {
         }
         let dir = self.plan.node_dir(node);
         let path = dir.join("tanist.log");
-        let log =
-            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(dir_error(&path))?;
+        let log = open_log(&path)?;
         let log_again = log.try_clone().map_err(dir_error(&path))?;
         let mut command = match self.plan.network {
             Some(network) => network.command(&self.plan.dir, &self.plan.binary, &node.name, &node.address)?,
@@ -272,8 +275,7 @@ impl LocalCluster {
             // Whatever a guard that died has left.
             return self.kill(node);
         };
-        let pid = nix::unistd::Pid::from_raw(guard);
-        let _ = nix::sys::signal::kill(pid, signal);
+        send(guard, signal);
         let began = Instant::now();
         while self.pids(node).guard.is_some() && began.elapsed() < limit {
             std::thread::sleep(Duration::from_millis(20));
@@ -286,7 +288,7 @@ impl LocalCluster {
         let pids = self.pids(node);
         let tree = guard::tree::pids(&self.plan.node_dir(node).join("pgdata"));
         for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {
-            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL);
+            send(pid, Signal::SIGKILL);
         }
     }
 
@@ -319,7 +321,7 @@ impl LocalCluster {
         if first.writable {
             return Some(first);
         }
-        self.client().best(endpoints::status(), |s| (s.term, s.revision)).await.ok()
+        self.client().current_status().await.ok()
     }
 
     /// Waits until a leader takes writes and every member is a voter in its place.
@@ -344,22 +346,20 @@ impl LocalCluster {
 
     /// What keeps the cluster from being whole, in words.
     fn missing(&self, status: &Status) -> String {
-        if !status.writable {
-            return format!("no writes are taken (term {}, {})", status.term, status.phase);
-        }
-        let well = |m: &api::status::MemberStatus| {
-            m.standing == "voter" && matches!(m.state.as_str(), "running" | "streaming")
-        };
-        if let Some(m) = status.members.iter().find(|m| !well(m)) {
-            return format!("{} is {} ({})", m.name, m.state, m.standing);
-        }
-        // A node that was stopped a moment ago is in the status for as long as nobody misses it.
-        if let Some(node) = self.plan.data_nodes().find(|n| self.pids(n).postmaster.is_none()) {
-            return format!("{} has no server yet", node.name);
+        if let Some(why) = status.why_unhealthy().or_else(|| self.missing_server()) {
+            return why;
         }
         let standbys = self.plan.wal_nodes().count() - 1;
         let in_rule = self.plan.durability == Durability::Async || status.sync.names.len() == standbys;
         if in_rule { String::new() } else { format!("commits wait for {:?} only", status.sync.names) }
+    }
+
+    /// Names a data node without a postmaster. The status shows a stopped node as running until its
+    /// failure is detected.
+    #[must_use]
+    pub fn missing_server(&self) -> Option<String> {
+        let node = self.plan.data_nodes().find(|n| self.pids(n).postmaster.is_none())?;
+        Some(format!("{} has no server yet", node.name))
     }
 
     /// The processes of a node that run now.

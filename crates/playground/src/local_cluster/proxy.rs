@@ -1,19 +1,16 @@
 //! The proxy of a local cluster: it stands alone, as on an application's host, so
 //! that it survives the loss of any node.
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
-use super::LocalCluster;
+use super::{LocalCluster, open_log};
 use crate::error::{PlaygroundError, dir_error};
 use crate::layout::PlannedProxy;
-use crate::processes::running;
+use crate::processes::{running, send};
 
 /// Longest that the proxy may take to listen.
 const LISTEN_LIMIT: Duration = Duration::from_secs(15);
@@ -29,9 +26,7 @@ impl LocalCluster {
     /// `Folder`, `Unhealthy`.
     pub fn start_proxy(&self) -> Result<(), PlaygroundError> {
         let Some(proxy) = self.plan.proxy.filter(|_| self.proxy_pid().is_none()) else { return Ok(()) };
-        let path = self.plan.dir.join("proxy.log");
-        let log =
-            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(dir_error(&path))?;
+        let log = open_log(&self.plan.dir.join("proxy.log"))?;
         let mut command = Command::new(&self.plan.binary);
         command.arg("proxy").arg("--config").arg(self.plan.dir.join("proxy.toml"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).current_dir("/");
@@ -40,11 +35,8 @@ impl LocalCluster {
         while !listens(proxy) {
             if began.elapsed() > LISTEN_LIMIT {
                 let why = "the proxy does not listen; its log is proxy.log".to_string();
-                return Err(PlaygroundError::Unhealthy {
-                    waited: LISTEN_LIMIT,
-                    why,
-                    dir: self.plan.dir.display().to_string(),
-                });
+                let dir = self.plan.dir.display().to_string();
+                return Err(PlaygroundError::Unhealthy { waited: LISTEN_LIMIT, why, dir });
             }
             std::thread::sleep(LOOK);
         }
@@ -56,7 +48,7 @@ impl LocalCluster {
         let began = Instant::now();
         while let Some(pid) = self.proxy_pid() {
             let signal = if began.elapsed() > STOP_LIMIT { Signal::SIGKILL } else { Signal::SIGTERM };
-            let _ = kill(Pid::from_raw(pid), signal);
+            send(pid, signal);
             std::thread::sleep(LOOK);
         }
     }

@@ -6,7 +6,6 @@ use anyhow::{Result, bail};
 use api::{Client, endpoints};
 use host_config::HostConfig;
 
-use crate::client::current_status;
 use crate::patroni::export::render;
 
 #[derive(clap::Args)]
@@ -22,7 +21,7 @@ pub struct Args {
 /// The file's text.
 pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
     let config = HostConfig::load(&args.config)?;
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     let member = status.members.iter().find(|m| m.name == config.name.as_str());
     let Some(member) = member.filter(|_| config.postgres.is_some() && status.cluster == config.cluster)
     else {

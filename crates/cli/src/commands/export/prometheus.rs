@@ -5,8 +5,6 @@ use api::{Client, Status};
 use neighbours::text::{one_line, yaml};
 use serde::Serialize;
 
-use crate::client::current_status;
-
 /// The rules, so that the program alone is enough to have them.
 const ALERTS: &str = include_str!("../../../../../packaging/prometheus/alerts.yml");
 /// The same for Grafana.
@@ -32,7 +30,7 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
         (true, _) => ALERTS.to_string(),
         (_, true) => DASHBOARD.to_string(),
         (false, false) => {
-            let status = current_status(client).await?;
+            let status = client.current_status().await?;
             let groups = groups(&status, &args.proxy);
             if json { serde_json::to_string(&groups)? } else { scrape(&status, &groups) }
         }

@@ -7,8 +7,6 @@ use neighbours::libpq::{Want, strings};
 use neighbours::{Address, Server};
 use serde_json::json;
 
-use crate::client::current_status;
-
 #[derive(clap::Args)]
 pub struct HaproxyArgs {
     /// Where those who write connect.
@@ -90,7 +88,7 @@ fn servers(status: &Status) -> Result<Vec<Server>> {
 }
 
 pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<String> {
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     let servers = servers(&status)?;
     let check = args.login.clone().map_or(Check::Http, Check::Login);
     let deaf: Vec<&str> = servers.iter().filter(|s| s.api.is_none()).map(|s| s.name.as_str()).collect();
@@ -107,7 +105,7 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
 }
 
 pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     let servers = servers(&status)?;
     let Some(leader) = servers.iter().find(|s| s.leads) else {
         bail!(
@@ -119,7 +117,7 @@ pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
 }
 
 pub async fn libpq(client: &Client, args: &LibpqArgs, json: bool) -> Result<String> {
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     let want = if args.read { Want::Read } else { Want::Write };
     let all = strings(&servers(&status)?, want, &args.user, &args.database);
     let chosen: Vec<_> = all.iter().filter(|s| args.driver.as_ref().is_none_or(|d| d == s.driver)).collect();

@@ -11,7 +11,6 @@ use rds::probe::Login;
 
 use super::plan::unfit;
 use crate::args::duration_ms;
-use crate::client::current_status;
 use crate::commands::init;
 use crate::output;
 
@@ -123,7 +122,8 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
 }
 
 pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<ExitCode> {
-    let old = current_status(client)
+    let old = client
+        .current_status()
         .await?
         .rds
         .ok_or_else(|| unfit("this cluster runs servers of its own: see 'tanist settings'".into()))?;

@@ -16,7 +16,6 @@ use api::standby::{FollowBody, LOSES, LinkBody, NOT_YET, PromoteBody, SourceStat
 use api::{Client, ClientError, Status, endpoints};
 
 use super::POLL_INTERVAL;
-use crate::client::current_status;
 use crate::link_file::{read_link, unusable};
 use crate::output::terminal::confirm;
 use crate::output::{self, print_done, summary};
@@ -159,7 +158,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
 async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {
     let began = Instant::now();
     while began.elapsed() < OUTCOME_LIMIT {
-        if let Some(status) = current_status(client).await.ok().filter(&holds) {
+        if let Some(status) = client.current_status().await.ok().filter(&holds) {
             return Ok(status);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
