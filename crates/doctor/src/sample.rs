@@ -121,3 +121,14 @@ pub fn fires(
     assert_eq!(run(&facts), [], "once mended");
     found
 }
+
+/// Like `fires`, for a check that fires while `item` is in the list that `list` selects.
+#[track_caller]
+pub fn fires_with<T: Clone>(
+    run: fn(&Facts) -> Vec<Finding>,
+    code: &str,
+    list: impl Fn(&mut Facts) -> &mut Vec<T>,
+    item: T,
+) -> Vec<Finding> {
+    fires(run, code, |f| list(f).push(item.clone()), |f| list(f).clear())
+}

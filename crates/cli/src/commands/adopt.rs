@@ -62,8 +62,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         ));
     }
     if args.dry_run {
-        output::print(&if globals.json { json!({ "plan": plan }).to_string() } else { plan.join("\n") });
-        return Ok(ExitCode::SUCCESS);
+        return output::finish(globals.json, &json!({ "plan": plan }), &plan.join("\n"));
     }
     if !globals.json {
         output::print(&plan.join("\n"));
@@ -78,22 +77,14 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let started = start.starts_with("systemctl") && execute(&start) && takes_writes().await;
-    if globals.json {
-        output::print(
-            &json!({ "config": path, "start": start, "started": started, "plan": plan }).to_string(),
-        );
-    } else if started {
-        output::print(&format!(
-            "\nIt takes writes again, as {} of cluster '{}'. Add another host: tanist member add NAME",
-            args.name, args.cluster
-        ));
+    let member = format!("{} of cluster '{}'", args.name, args.cluster);
+    let text = if started {
+        format!("\nIt takes writes again, as {member}. Add another host: tanist member add NAME")
     } else {
-        output::print(&format!(
-            "\nIt is stopped, and {} of cluster '{}'. Start it now, and see 'tanist status': {start}",
-            args.name, args.cluster
-        ));
-    }
-    Ok(ExitCode::SUCCESS)
+        format!("\nIt is stopped, and {member}. Start it now, and see 'tanist status': {start}")
+    };
+    let document = json!({ "config": path, "start": start, "started": started, "plan": plan });
+    output::finish(globals.json, &document, &text)
 }
 
 /// Whether this host's new agent says so before long.

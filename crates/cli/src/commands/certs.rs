@@ -1,15 +1,15 @@
 //! `certs`: when certificates end, new ones for everybody, and one for a proxy.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use api::certificates::{Document, ForProxy, HALF_WAY, HostCertificate, RotateBody, SecretsBody};
+use api::certificates::{Document, ForProxy, HALF_WAY, HostCertificate, RotateBody, SecretsBody, TrustedCa};
 use api::client::ClientError;
 use api::{Client, endpoints};
 use cluster::NodeId;
+use itertools::Itertools;
 use peers::certs::Issued;
 
 use crate::globals::Globals;
@@ -20,14 +20,8 @@ const FINGERPRINT_LEN: usize = 12;
 /// Longest that new passwords are carried on to members that do not take them.
 const SECRETS_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// When each member's ends, and whom it believes.
     Show,
     /// A new certificate for every member. Nobody fails over, and no client notices.
@@ -57,25 +51,20 @@ enum Command {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    match &args.command {
-        Command::Show => {
+    match args {
+        Args::Show => {
             let all = client.call(endpoints::show_certificates()).await?;
-            output::print(&if globals.json {
-                serde_json::to_string(&all)?
-            } else {
-                render(&all, &Clock::local())
-            });
-            Ok(ExitCode::SUCCESS)
+            output::finish(globals.json, &all, &render(&all, &Clock::local()))
         }
-        Command::Rotate { secrets: true, keep_superuser, .. } => {
+        Args::Rotate { secrets: true, keep_superuser, .. } => {
             secrets(client, *keep_superuser, globals.json).await
         }
-        Command::Rotate { authority, finish, .. } => {
+        Args::Rotate { authority, finish, .. } => {
             let body = RotateBody { authority: *authority, finish: *finish };
             let done = client.call(endpoints::rotate_certificates(&body)).await?;
             print_done(&done, globals.json)
         }
-        Command::Proxy { name, to } => proxy(client, name, to, globals.json).await,
+        Args::Proxy { name, to } => proxy(client, name, to, globals.json).await,
     }
 }
 
@@ -96,23 +85,17 @@ fn render(all: &Document, clock: &Clock) -> String {
     let short = |print: &str| print.chars().take(FINGERPRINT_LEN).collect::<String>();
     rows.extend(all.iter().map(|(name, said)| match said {
         Ok(HostCertificate { until_ms, by, believed, .. }) => {
-            let believed: Vec<String> = believed
-                .iter()
-                .map(|b| format!("{} until {}", short(&b.print), clock.date(b.until_ms)))
-                .collect();
-            vec![name.clone(), clock.date(*until_ms), short(by), believed.join(", ")]
+            let trusted = |b: &TrustedCa| format!("{} until {}", short(&b.print), clock.date(b.until_ms));
+            vec![name.clone(), clock.date(*until_ms), short(by), believed.iter().map(trusted).join(", ")]
         }
         Err(why) => vec![name.clone(), "not known".into(), String::new(), why.clone()],
     }));
     let half_way = |said: &Result<HostCertificate, String>| said.as_ref().is_ok_and(|c| c.replaces_secrets);
-    let half_way: Vec<&str> =
-        all.iter().filter(|(_, said)| half_way(said)).map(|(n, _)| n.as_str()).collect();
+    let half_way = all.iter().filter(|(_, said)| half_way(said)).map(|(name, _)| name).join(", ");
     let mut text = output::table(&rows);
     if !half_way.is_empty() {
-        let _ = write!(
-            text,
-            "\n\nNew passwords are half way there: old ones are good still on {}. 'tanist certs rotate --secrets' goes on",
-            half_way.join(", ")
+        text += &format!(
+            "\n\nNew passwords are half way there: old ones are good still on {half_way}. 'tanist certs rotate --secrets' goes on"
         );
     }
     text
@@ -131,16 +114,11 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     issued.save_as(&folder, "proxy")?;
     std::fs::write(folder.join("ca.crt"), &given.authorities).with_context(unwritten)?;
     std::fs::write(&config, text(&folder, &given)).with_context(unwritten)?;
-    if json {
-        output::print(&serde_json::json!({ "config": config }).to_string());
-        return Ok(ExitCode::SUCCESS);
-    }
-    output::print(&format!(
-        "Copy '{}' to the proxy's host, at the same path, and start it there:\n",
-        folder.display()
-    ));
-    output::print(&format!("tanist proxy --config {}", config.display()));
-    Ok(ExitCode::SUCCESS)
+    let (from, file) = (folder.display(), config.display());
+    let next = format!(
+        "Copy '{from}' to the proxy's host, at the same path, and start it there:\n\ntanist proxy --config {file}"
+    );
+    output::finish(json, &serde_json::json!({ "config": config }), &next)
 }
 
 fn text(folder: &std::path::Path, given: &ForProxy) -> String {

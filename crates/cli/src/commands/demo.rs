@@ -210,13 +210,8 @@ fn report(
     }
     output::print("\nWhat the cluster says happened:");
     for e in entries {
-        output::print(&format!(
-            "  {}  term {:<3} {:<4} {}",
-            output::time_of_day(e.at_ms),
-            e.term,
-            e.by,
-            e.what
-        ));
+        let at = output::time_of_day(e.at_ms);
+        output::print(&format!("  {at}  term {:<3} {:<4} {}", e.term, e.by, e.what));
     }
     output::print("\nWrites were away for:");
     for (name, ms) in &gaps {

@@ -14,6 +14,7 @@ use drill::plan::{CLIENTS_MAX, Fault, Plan, TIME_S_MAX};
 use drill::run::{PreparedDrill, leave};
 use drill::server::without_password;
 use drill::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
+use itertools::Itertools;
 use playground::LocalCluster;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -99,16 +100,16 @@ fn share(text: &str) -> Result<f64, String> {
 /// Runs a drill.
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.list {
-        list(globals.json)?;
-        return Ok(ExitCode::SUCCESS);
+        let all = suite::all();
+        let rows: Vec<Vec<String>> = all.iter().map(|p| vec![p.name.clone(), p.about.clone()]).collect();
+        return output::finish(globals.json, &all, &output::table(&rows));
     }
     let plan = wanted(args)?;
     can_be_written(args)?;
     let cluster = find_cluster(args, globals.client()?, globals.has_token_file()).await?;
     let stand = ready(cluster, plan, args.plan.is_some()).await?;
     if args.dry_run {
-        print_dry_run(&stand, globals.json);
-        return Ok(ExitCode::SUCCESS);
+        return print_dry_run(&stand, globals.json);
     }
     confirm(&stand, globals.yes)?;
     let (cluster, table) = (stand.cluster.clone(), stand.table.clone());
@@ -175,17 +176,6 @@ fn files(args: &Args) -> impl Iterator<Item = (&Path, Renderer)> {
     all.into_iter().filter_map(|(path, text)| Some((path.as_deref()?, text)))
 }
 
-fn list(json: bool) -> Result<()> {
-    let all = suite::all();
-    if json {
-        output::print(&serde_json::to_string(&all)?);
-        return Ok(());
-    }
-    let rows: Vec<Vec<String>> = all.iter().map(|p| vec![p.name.clone(), p.about.clone()]).collect();
-    output::print(&output::table(&rows));
-    Ok(())
-}
-
 /// The plan, with what the command line says of it.
 fn wanted(args: &Args) -> Result<Plan, DrillError> {
     let mut plan = suite::find(args.plan.as_deref().unwrap_or(suite::DEFAULT))?;
@@ -247,18 +237,13 @@ fn hits(stand: &PreparedDrill) -> Vec<String> {
     stand.plan.steps.iter().map(words).collect()
 }
 
-fn print_dry_run(stand: &PreparedDrill, json: bool) {
-    if json {
-        let document = serde_json::json!({ "dry_run": true, "plan": stand.plan, "left_out": stand.left_out });
-        return output::print(&document.to_string());
-    }
-    output::print(&format!(
-        "On {}, with {} clients at work:",
-        stand.survey.status.cluster, stand.plan.load.clients
-    ));
-    hits(stand).iter().for_each(|line| output::print(&format!("  {line}")));
-    stand.left_out.iter().for_each(|l| output::print(&format!("  left out: {}: {}", l.name, l.why)));
-    output::print("Nothing was touched.");
+fn print_dry_run(drill: &PreparedDrill, json: bool) -> Result<ExitCode> {
+    let (cluster, clients) = (&drill.survey.status.cluster, drill.plan.load.clients);
+    let left_out = drill.left_out.iter().map(|l| format!("left out: {}: {}", l.name, l.why));
+    let steps = hits(drill).into_iter().chain(left_out).map(|line| format!("  {line}\n")).join("");
+    let text = format!("On {cluster}, with {clients} clients at work:\n{steps}Nothing was touched.");
+    let document = serde_json::json!({ "dry_run": true, "plan": drill.plan, "left_out": drill.left_out });
+    output::finish(json, &document, &text)
 }
 
 /// Somebody's own cluster is only hurt when a person, or --yes, says so.
@@ -285,14 +270,10 @@ fn confirm(stand: &PreparedDrill, yes: bool) -> Result<(), DrillError> {
 fn show(progress: &Progress) {
     let mut out = std::io::stdout().lock();
     let _ = match progress {
-        Progress::Begins(at, text) => write!(out, "{:>8}  {text}", seconds(*at)),
+        Progress::Begins(at, text) => write!(out, "{:>6.1} s  {text}", at.as_secs_f64()),
         Progress::Ends(text) => writeln!(out, ": {text}"),
     };
     let _ = out.flush();
-}
-
-fn seconds(at: Duration) -> String {
-    format!("{:.1} s", at.as_secs_f64())
 }
 
 fn gap(ms: u64) -> String {
@@ -329,5 +310,5 @@ fn command() -> String {
         shell_word(&word)
     };
     let words = std::env::args().skip(1).map(quoted);
-    std::iter::once("tanist".to_string()).chain(words).collect::<Vec<_>>().join(" ")
+    std::iter::once("tanist".to_string()).chain(words).join(" ")
 }

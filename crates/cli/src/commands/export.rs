@@ -14,14 +14,8 @@ use anyhow::Result;
 use crate::globals::Globals;
 use crate::output;
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// A scrape configuration for every agent; with --json, targets for file_sd_configs.
     Prometheus(prometheus::Args),
     /// HAProxy's configuration: a port for those who write, another for those who read.
@@ -38,13 +32,13 @@ enum Command {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let text = match &args.command {
-        Command::Prometheus(args) => prometheus::text(client, args, globals.json).await?,
-        Command::Haproxy(args) => routers::haproxy(client, args, globals.json).await?,
-        Command::PatroniYaml(args) => patroni_yaml::text(client, args, globals.json).await?,
-        Command::Pgbouncer => routers::pgbouncer(client, globals.json).await?,
-        Command::Libpq(args) => routers::libpq(client, args, globals.json).await?,
-        Command::Systemd(args) => systemd::text(args, globals.json)?,
+    let text = match args {
+        Args::Prometheus(args) => prometheus::text(client, args, globals.json).await?,
+        Args::Haproxy(args) => routers::haproxy(client, args, globals.json).await?,
+        Args::PatroniYaml(args) => patroni_yaml::text(client, args, globals.json).await?,
+        Args::Pgbouncer => routers::pgbouncer(client, globals.json).await?,
+        Args::Libpq(args) => routers::libpq(client, args, globals.json).await?,
+        Args::Systemd(args) => systemd::text(args, globals.json)?,
     };
     output::print(text.trim_end());
     Ok(ExitCode::SUCCESS)

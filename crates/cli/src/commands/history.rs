@@ -25,7 +25,7 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let mut since = args.since.unwrap_or(0);
-    let mut printer = Printer::new(terminal::width());
+    let mut printer = Printer { width: terminal::width(), ..Printer::default() };
     let mut entries = client.history_since(since).await?;
     if globals.json && !args.follow {
         output::print(&serde_json::to_string(&entries)?);
@@ -51,6 +51,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 /// What was printed last: headings are printed once.
+#[derive(Default)]
 struct Printer {
     width: usize,
     term: Option<u64>,
@@ -58,10 +59,6 @@ struct Printer {
 }
 
 impl Printer {
-    fn new(width: usize) -> Printer {
-        Printer { width, term: None, date: None }
-    }
-
     fn lines(&mut self, entries: &[Entry], clock: &Clock) -> Vec<String> {
         let mut lines = Vec::new();
         if self.date.is_none() && !entries.is_empty() {
@@ -109,7 +106,7 @@ mod tests {
 
     #[test]
     fn events_stand_below_their_term_and_their_day() {
-        let mut printer = Printer::new(60);
+        let mut printer = Printer { width: 60, ..Printer::default() };
         let said = printer.lines(&events(), &Clock::utc(AT)).join("\n");
         assert_eq!(said, include_str!("testdata/history.txt").trim_end(), "\n{said}");
         assert!(printer.lines(&[], &Clock::utc(AT)).is_empty());

@@ -9,14 +9,8 @@ use neighbours::text::one_line;
 use crate::globals::Globals;
 use crate::{output, patroni};
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// PgBouncer's ini file, as a configuration of the proxy: TOML on stdout, what was left out on stderr.
     Pgbouncer {
         /// Its pgbouncer.ini.
@@ -27,7 +21,7 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct PatroniArgs {
+pub struct PatroniArgs {
     /// One host's patroni.yml, or its configuration directory.
     file: PathBuf,
     /// What 'patronictl show-config' printed; it takes the place of bootstrap.dcs.
@@ -46,13 +40,13 @@ enum Part {
 
 /// Prints it.
 pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
-    match &args.command {
-        Command::Pgbouncer { file } => {
+    match args {
+        Args::Pgbouncer { file } => {
             let import = proxy::pgbouncer::import(file)?;
             import.warnings.iter().for_each(|warning| eprintln!("left out: {warning}"));
             print!("{}", import.toml);
         }
-        Command::Patroni(args) => of_patroni(args, globals.json)?,
+        Args::Patroni(args) => of_patroni(args, globals.json)?,
     }
     Ok(ExitCode::SUCCESS)
 }

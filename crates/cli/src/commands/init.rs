@@ -47,12 +47,10 @@ pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> 
         (None, None) => host::init(&place, &args.cluster, &args.name)?,
     };
     hand_over_unit(&path)?;
-    if json {
-        output::print(&json!({ "config": path, "start": start_command(&path) }).to_string());
-        return Ok(ExitCode::SUCCESS);
-    }
-    output::print(&format!("Cluster '{}' begins on this host, as {}.\n", args.cluster, args.name));
-    output::print(&format!("Start it:         {}", start_command(&path)));
-    output::print("Add another host: tanist member add NAME");
-    Ok(ExitCode::SUCCESS)
+    let start = start_command(&path);
+    let text = format!(
+        "Cluster '{}' begins on this host, as {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
+        args.cluster, args.name
+    );
+    output::finish(json, &json!({ "config": path, "start": start }), &text)
 }

@@ -35,8 +35,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.renew {
         let name = host::renew(&args.host.dir, &token).await?;
         let said = format!("{name} has a new certificate; its agent takes it within seconds, if it runs");
-        output::print(&if globals.json { json!({ "said": said }).to_string() } else { format!("{said}.") });
-        return Ok(ExitCode::SUCCESS);
+        return output::finish(globals.json, &json!({ "said": said }), &format!("{said}."));
     }
     let place = args.host.place(args.pgdata.as_deref())?;
     let (config, path) = match &args.pgdata {
@@ -53,13 +52,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         None => host::join(&place, &token).await?,
     };
     hand_over_unit(&path)?;
-    if globals.json {
-        output::print(&json!({ "config": path, "start": start_command(&path) }).to_string());
-        return Ok(ExitCode::SUCCESS);
-    }
-    output::print(&format!("This host is {} of cluster '{}' now.\n", config.name, config.cluster));
-    output::print(&format!("Start it: {}", start_command(&path)));
-    Ok(ExitCode::SUCCESS)
+    let start = start_command(&path);
+    let text =
+        format!("This host is {} of cluster '{}' now.\n\nStart it: {start}", config.name, config.cluster);
+    output::finish(globals.json, &json!({ "config": path, "start": start }), &text)
 }
 
 fn token(given: &str) -> Result<Token> {

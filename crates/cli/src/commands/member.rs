@@ -15,14 +15,8 @@ use self::tags::TagArgs;
 use crate::globals::Globals;
 use crate::output::{self, print_done};
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// Let a host join: prints a token that is good once, for an hour, and what to run there.
     Add {
         /// Its name.
@@ -55,8 +49,8 @@ enum Command {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let done = match &args.command {
-        Command::Add { name, address, witness, wal_witness, tags } => {
+    let done = match args {
+        Args::Add { name, address, witness, wal_witness, tags } => {
             let kind = match (witness, wal_witness) {
                 (_, true) => Kind::WalWitness,
                 (true, false) => Kind::Witness,
@@ -70,23 +64,19 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             let registration = Registration { kind, addresses, tags };
             client.call(endpoints::add_member(&MemberBody { name: name.clone(), registration })).await?
         }
-        Command::Set { name, tags } => client.call(endpoints::set_tags(name, &tags.body())).await?,
-        Command::Remove { name } => client.call(endpoints::remove_member(name)).await?,
+        Args::Set { name, tags } => client.call(endpoints::set_tags(name, &tags.body())).await?,
+        Args::Remove { name } => client.call(endpoints::remove_member(name)).await?,
     };
     print_done(&done, globals.json)
 }
 
 async fn invite(client: &Client, name: &NodeId, body: &InviteBody, json: bool) -> Result<ExitCode> {
     let invited = client.call(endpoints::invite(name, body)).await?;
-    if json {
-        output::print(&serde_json::to_string(&invited)?);
-        return Ok(ExitCode::SUCCESS);
-    }
-    output::print(&format!(
-        "{name} may join until {}. On that host:\n",
-        output::time_of_day(invited.until_ms)
-    ));
-    output::print(&format!("tanist join --address HOST --token {}\n", invited.token));
-    output::print(&format!("HOST is how the others reach {name}. The token is good once."));
-    Ok(ExitCode::SUCCESS)
+    let (until, token) = (output::time_of_day(invited.until_ms), &invited.token);
+    let text = format!(
+        "{name} may join until {until}. On that host:\n\n\
+         tanist join --address HOST --token {token}\n\n\
+         HOST is how the others reach {name}. The token is good once."
+    );
+    output::finish(json, &invited, &text)
 }

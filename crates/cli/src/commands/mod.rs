@@ -1,7 +1,8 @@
 //! The commands, each in a file that is named as the command is typed.
 //!
 //! A command's module has an `Args` type and a `run(&Args, &Globals)` function. To add one, write the
-//! module and enter it below. Doc comments on clap items are help text.
+//! module and enter it below, with `#[command(subcommand)]` if `Args` is an enum of subcommands.
+//! Doc comments on clap items are help text.
 
 mod adopt;
 mod agent;
@@ -97,12 +98,15 @@ commands! {
     /// The proxy alone: one address for clients, wherever the leader is.
     Proxy => proxy,
     /// What a neighbour, such as Prometheus, must know of the cluster.
+    #[command(subcommand)]
     Export => export in block_on,
     /// HAProxy, PgBouncer and the DNS learn at once who leads; runs beside them.
     Steer => steer in block_on,
     /// Another program's configuration, in our terms.
+    #[command(subcommand)]
     Import => import,
     /// A local cluster, left running in the background.
+    #[command(subcommand)]
     Playground => playground in block_on,
     /// A local cluster under load: switchover, crash, lost node, and a verdict.
     Demo => demo in block_on,
@@ -139,12 +143,15 @@ commands! {
     /// Make a member's copy of the database anew.
     Reinit => reinit in block_on,
     /// Settings of PostgreSQL and of the cluster, and who may connect: for all members at once.
+    #[command(subcommand)]
     Settings => settings in block_on,
     /// When certificates end, and new ones for everybody.
+    #[command(subcommand)]
     Certs => certs in block_on,
     /// A second site or a standby cluster: who is there, and how the two change places.
     Site => site in block_on,
     /// Add or remove members.
+    #[command(subcommand)]
     Member => member in block_on,
     /// AWS RDS: read replicas, Multi-AZ, metrics, and observers that fail over to a replica.
     Rds => rds in block_on,

@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use cluster::Durability;
 use host_config::store::Store;
+use itertools::Itertools;
 use playground::layout::{DEMO_MARK, Options, PlannedNode};
 use playground::{LocalCluster, PlaygroundError};
 use strum::VariantNames;
@@ -14,14 +15,8 @@ use strum::VariantNames;
 use crate::globals::Globals;
 use crate::output;
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// Make it where there is none, start what does not run, return when it is healthy.
     Up {
         #[command(flatten)]
@@ -75,15 +70,15 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct DirArgs {
+pub struct DirArgs {
     /// The cluster's folder.
     #[arg(long, default_value = "./playground")]
     dir: PathBuf,
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
-    match &args.command {
-        Command::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
+    match args {
+        Args::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
             let options = Options {
                 dir: at.dir.clone(),
                 nodes: *nodes,
@@ -99,8 +94,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             adopt(&stage);
             show(&stage, globals.json)?;
         }
-        Command::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
-        Command::Start { node, at } => {
+        Args::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
+        Args::Start { node, at } => {
             let stage = LocalCluster::open(&at.dir)?;
             adopt(&stage);
             match node {
@@ -110,7 +105,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             stage.start_proxy()?;
             show(&stage, globals.json)?;
         }
-        Command::Stop { node, at } => {
+        Args::Stop { node, at } => {
             let stage = LocalCluster::open(&at.dir)?;
             match node {
                 Some(name) => stage.stop(named(&stage, name)?),
@@ -118,7 +113,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             }
             show(&stage, globals.json)?;
         }
-        Command::Down { at, wipe } => {
+        Args::Down { at, wipe } => {
             match LocalCluster::open(&at.dir) {
                 Ok(stage) => stage.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
@@ -167,7 +162,7 @@ fn show(stage: &LocalCluster, json: bool) -> Result<()> {
     if std::fs::canonicalize("playground").ok() == std::fs::canonicalize(&document.dir).ok() {
         output::print("  Next: 'tanist status', 'tanist switchover', 'tanist playground down'");
     } else {
-        let apis = document.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
+        let apis = document.nodes.iter().map(|node| node.api.as_str()).join(",");
         let token = document.token_file.display();
         output::print(&format!("  For other commands, set TANIST_API={apis} and TANIST_TOKEN_FILE={token}"));
     }

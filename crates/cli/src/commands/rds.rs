@@ -152,7 +152,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             (plan::failover(aws, &id(&t.id).await?, to.as_deref()).await?, &t.options)
         }
     };
-    execute::execute(aws, &plan, options, globals.yes, globals.json).await
+    execute::execute(aws, &plan, options, globals).await
 }
 
 /// An ARN needs no default `region`. Calls go by name, so one of another account must not pass for its namesake here.

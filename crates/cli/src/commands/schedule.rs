@@ -32,14 +32,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return print_done(&client.call(call).await?, globals.json);
     }
     let plans = client.current_status().await?.plans;
-    if globals.json {
-        output::print(&serde_json::to_string(&plans)?);
-    } else if plans.is_empty() {
-        output::print("Nothing is planned.");
-    } else {
-        output::print(&output::table(&rows(&plans, &Clock::local())));
-    }
-    Ok(ExitCode::SUCCESS)
+    let table = output::table(&rows(&plans, &Clock::local()));
+    output::finish(globals.json, &plans, if plans.is_empty() { "Nothing is planned." } else { &table })
 }
 
 fn rows(plans: &[PlanStatus], clock: &Clock) -> Vec<Vec<String>> {

@@ -7,7 +7,7 @@ mod hba;
 
 use std::process::ExitCode;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use api::settings::{self, Body, Document, Restart, Taken};
 use api::{Client, endpoints};
 use cluster::Settings;
@@ -19,14 +19,8 @@ use self::editor::edited;
 use crate::globals::Globals;
 use crate::output::{self, Clock};
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// All of them, as text that 'edit' and 'diff' take.
     Show,
     /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3s proxy.pool.size=40. An empty value undoes one.
@@ -61,24 +55,21 @@ enum Command {
     /// Who may connect: the rules of pg_hba.conf, for every member and proxy.
     Hba(HbaArgs),
     /// Which system's user is which role: lines of pg_ident.conf for every member.
-    Ident(IdentArgs),
+    Ident {
+        #[command(subcommand)]
+        command: Option<LineCommand>,
+    },
 }
 
 #[derive(Clone, Copy, clap::Args)]
-struct ChangeArgs {
+pub struct ChangeArgs {
     /// Only say what would happen.
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(clap::Args)]
-struct IdentArgs {
-    #[command(subcommand)]
-    command: Option<LineCommand>,
-}
-
-#[derive(clap::Args)]
-struct HbaArgs {
+pub struct HbaArgs {
     #[command(subcommand)]
     command: Option<HbaCommand>,
     /// With --json, list the built-in rules too.
@@ -102,7 +93,7 @@ enum HbaCommand {
 }
 
 #[derive(clap::Subcommand)]
-enum LineCommand {
+pub enum LineCommand {
     /// Add a line after the others.
     Add {
         /// As it stands in the file.
@@ -126,13 +117,13 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     // Who is cut off answers with what it knew.
     let now = client.best(endpoints::show_settings(), |d| d.since).await?;
-    match &args.command {
-        Command::Show if globals.json => output::print(&serde_json::to_string(&now)?),
-        Command::Show => show(&now),
-        Command::Diff { with } => diff(&now, with.as_deref(), globals.json)?,
-        Command::History if globals.json => output::print(&serde_json::to_string(&now.old)?),
-        Command::History => history(&now),
-        Command::Set { pairs, change } => {
+    match args {
+        Args::Show if globals.json => output::print(&serde_json::to_string(&now)?),
+        Args::Show => show(&now),
+        Args::Diff { with } => return diff(&now, with.as_deref(), globals.json),
+        Args::History if globals.json => output::print(&serde_json::to_string(&now.old)?),
+        Args::History => history(&now),
+        Args::Set { pairs, change } => {
             let mut wanted = now.settings.clone();
             let mut remarks = Vec::new();
             for pair in pairs {
@@ -144,7 +135,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             taken.remarks.extend(remarks);
             print_result(&taken, globals.json)?;
         }
-        Command::Edit { file, change } => {
+        Args::Edit { file, change } => {
             let Some(text) = edited(&now, file.as_deref(), globals.yes)? else {
                 output::print("Nothing was changed.");
                 return Ok(ExitCode::SUCCESS);
@@ -161,18 +152,16 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             print_result(&asked.map_err(|why| text.kept(&why))?, globals.json)?;
             text.forget();
         }
-        Command::Undo { revision, change } => {
+        Args::Undo { revision, change } => {
+            let none = "TAN0032: there are no settings to go back to. Nothing was changed";
             let wanted = match revision {
                 Some(revision) => of_revision(&now, *revision)?.clone(),
-                None => match now.old.last() {
-                    Some(old) => old.settings.clone(),
-                    None => bail!("TAN0032: there are no settings to go back to. Nothing was changed"),
-                },
+                None => now.old.last().context(none)?.settings.clone(),
             };
             print_result(&put(client, wanted, now.since, *change).await?, globals.json)?;
         }
-        Command::Hba(args) => hba(client, &now, args, globals.json).await?,
-        Command::Ident(args) => lines(client, &now, File::Ident, args.command.as_ref(), globals.json).await?,
+        Args::Hba(args) => hba(client, &now, args, globals.json).await?,
+        Args::Ident { command } => lines(client, &now, File::Ident, command.as_ref(), globals.json).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -286,7 +275,7 @@ fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
     }
 }
 
-fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
+fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<ExitCode> {
     let changes = match with.map(|with| (with, with.parse::<u64>())) {
         None => now.old.last().map(|old| old.settings.all_differences(&now.settings)).unwrap_or_default(),
         Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
@@ -297,14 +286,8 @@ fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
             "note: one side was read without the cluster's token, so its hidden values appear as changes"
         );
     }
-    if json {
-        output::print(&serde_json::to_string(&changes)?);
-    } else if changes.is_empty() {
-        output::print("Nothing differs.");
-    } else {
-        changes.iter().for_each(|line| output::print(line));
-    }
-    Ok(())
+    let text = if changes.is_empty() { "Nothing differs.".to_string() } else { changes.join("\n") };
+    output::finish(json, &changes, &text)
 }
 
 /// Newest first.
@@ -313,18 +296,13 @@ fn history(now: &Document) {
     let mut rows = vec![["REVISION", "SINCE", "BY", "CHANGED"].map(ToString::to_string).to_vec()];
     let next =
         now.old.iter().skip(1).map(|old| (old.since, &old.settings)).chain([(now.since, &now.settings)]);
-    let mut all: Vec<Vec<String>> = Vec::new();
-    for (old, (since, settings)) in now.old.iter().zip(next) {
+    let all = now.old.iter().zip(next).map(|(old, (since, settings))| {
         let when = format!("{} {}", clock.date(old.until_ms), clock.time(old.until_ms));
-        all.push(vec![
-            since.to_string(),
-            when,
-            old.by.to_string(),
-            cluster::redact::differences(&old.settings.differences(settings)),
-        ]);
-    }
+        let changed = cluster::redact::differences(&old.settings.differences(settings));
+        vec![since.to_string(), when, old.by.to_string(), changed]
+    });
     let first = now.old.first().map_or(now.since, |old| old.since);
-    rows.extend(all.into_iter().rev());
+    rows.extend(all.collect::<Vec<_>>().into_iter().rev());
     rows.push(vec![first.to_string(), String::new(), String::new(), "the oldest that is kept".to_string()]);
     output::print(&output::table(&rows));
 }

@@ -63,17 +63,13 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let status = client.current_status().await?;
     match &args.command {
         None | Some(Command::Show) => {
-            let [first, second] = sites(&status);
             if let Some(source) = &status.source {
-                output::print(&standby::render(&status, source, globals.json));
-            } else if globals.json {
-                let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
-                let all = serde_json::json!({ "first": names(&first), "second": names(&second) });
-                output::print(&all.to_string());
-            } else {
-                output::print(&render(&first, &second));
+                return standby::show(&status, source, globals.json);
             }
-            Ok(ExitCode::SUCCESS)
+            let [first, second] = sites(&status);
+            let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
+            let document = serde_json::json!({ "first": names(&first), "second": names(&second) });
+            output::finish(globals.json, &document, &render(&first, &second))
         }
         Some(Command::Link(args)) => standby::link(client, &status, args, globals.json).await,
         Some(Command::Follow(args)) => standby::follow(client, args, globals.yes, globals.json).await,

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::Status;
+use itertools::Itertools;
 
 use crate::globals::Globals;
 use crate::output::{self, Clock, summary, terminal};
@@ -14,12 +15,7 @@ pub struct Args {}
 
 pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
     let status = globals.client()?.current_status().await?;
-    if globals.json {
-        output::print(&serde_json::to_string(&status)?);
-    } else {
-        output::print(&render(&status, &Clock::local(), terminal::width()));
-    }
-    Ok(ExitCode::SUCCESS)
+    output::finish(globals.json, &status, &render(&status, &Clock::local(), terminal::width()))
 }
 
 fn render(s: &Status, clock: &Clock, width: usize) -> String {
@@ -39,18 +35,13 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
         add(&format!("Next failure: {outlook}"));
     }
     add(&summary::sync_rule(s));
-    let wrong = s.problems.iter().flat_map(|p| {
-        let (what, advice) = summary::problem(s, p);
-        let first = what.as_ref().unwrap_or(&advice);
-        let first = output::wrap(&format!("! {first}"), width);
-        first.into_iter().chain(what.iter().flat_map(|_| indented(&advice, width)).collect::<Vec<_>>())
-    });
-    let wrong: Vec<String> = wrong.collect();
-    out.push(if wrong.is_empty() {
-        "Nothing is wrong, nothing to do.".to_string()
-    } else {
-        wrong.join("\n")
-    });
+    if s.problems.is_empty() {
+        out.push("Nothing is wrong, nothing to do.".to_string());
+    }
+    for (what, advice) in s.problems.iter().map(|p| summary::problem(s, p)) {
+        out.extend(output::wrap(&format!("! {}", what.as_ref().unwrap_or(&advice)), width));
+        out.extend(what.iter().flat_map(|_| indented(&advice, width)));
+    }
     out.push(String::new());
     out.push(members(s));
     if !s.proxies.is_empty() {
@@ -68,9 +59,7 @@ fn members(s: &Status) -> String {
     let head = ["server", "role", "state", "timeline", "WAL end", "lag", "behind", "acks", ""];
     let mut rows = vec![head.iter().map(ToString::to_string).collect::<Vec<_>>()];
     // Only of interest in the middle of an upgrade.
-    let mut builds = s.members.iter().map(|m| &m.build).filter(|b| !b.is_empty());
-    let first = builds.next();
-    let differ = builds.any(|b| Some(b) != first);
+    let differ = !s.members.iter().map(|m| &m.build).filter(|b| !b.is_empty()).all_equal();
     for m in &s.members {
         let follows = m.role == "standby" || m.role == "wal-witness";
         let known = |text: Option<String>| text.unwrap_or("-".to_string());
@@ -79,7 +68,7 @@ fn members(s: &Status) -> String {
             if m.role == "standby" { known(m.replay_lag_ms.map(output::span)) } else { String::new() };
         let build = if differ && !m.build.is_empty() { format!("Tanist {}", m.build) } else { String::new() };
         let doing = m.progress.clone().or_else(|| m.trouble.clone()).unwrap_or_else(|| m.note.clone());
-        let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).collect::<Vec<_>>().join(", ");
+        let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).join(", ");
         let acks = if m.sync { "yes" } else { "" };
         let (role, state) = (m.role.clone(), m.state.clone());
         let or_dash = |text: String, none: &str| if text == none { "-".to_string() } else { text };

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use api::requests::Done;
+use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
@@ -36,10 +37,15 @@ pub async fn stdout_closed() {
     std::future::pending().await
 }
 
+/// Prints the result of a command: `document` with `--json`, otherwise `text`.
+pub fn finish(json: bool, document: &impl Serialize, text: &str) -> Result<ExitCode> {
+    print(&if json { serde_json::to_string(document)? } else { text.to_string() });
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Prints the result of a mutating request, as text or JSON.
 pub fn print_done(done: &Done, json: bool) -> Result<ExitCode> {
-    print(&if json { serde_json::to_string(done)? } else { format!("{}.", done.said) });
-    Ok(ExitCode::SUCCESS)
+    finish(json, done, &format!("{}.", done.said))
 }
 
 /// Flushes stdout after a write. A closed pipe is not an error, but a full disk is.

@@ -1,15 +1,15 @@
 //! Text layout: tables, sentences, wrapping and sparklines.
 
+use itertools::Itertools;
+
 /// Rows in columns as wide as their widest word.
 pub fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |c: usize| rows.iter().filter_map(|r| r.get(c)).map(|w| w.chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
-    let line = |row: &Vec<String>| {
-        let words: Vec<String> = row.iter().zip(&widths).map(|(w, width)| format!("{w:<width$}")).collect();
-        words.join("  ").trim_end().to_string()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    let line =
+        |row: &Vec<String>| row.iter().zip(&widths).map(|(w, width)| format!("{w:<width$}")).join("  ");
+    rows.iter().map(|row| line(row).trim_end().to_string()).join("\n")
 }
 
 /// With its first letter large and a full stop: advice begins small, as it follows a code.

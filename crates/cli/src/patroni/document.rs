@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use neighbours::text::one_line;
 use serde_json::{Map, Value};
 
@@ -114,12 +115,11 @@ impl Document {
         file.places.retain(|key, _| !dynamic_only.contains(key));
         let places = places(&file, dynamic.as_ref());
         let (file, dynamic) = (Value::from(file.value), dynamic.map(|dynamic| Value::from(dynamic.value)));
-        let mut passwords: Vec<String> = dynamic.iter().chain([&file]).flat_map(secrets::all_in).collect();
+        let found = dynamic.iter().chain([&file]).flat_map(secrets::all_in);
         // The scope and the name are printed anyway, and commands often contain them.
         let public = [&file["scope"], &file["name"]].map(scalar);
-        passwords.retain(|password| !public.iter().flatten().any(|name| name == password));
-        passwords.sort();
-        passwords.dedup();
+        let passwords =
+            found.filter(|found| !public.iter().flatten().contains(found)).sorted().dedup().collect();
         let (left_out, notes) = (Vec::new(), Vec::new());
         let mut it =
             Document { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };

@@ -7,6 +7,7 @@ use api::checkup::shell_word;
 use cluster::NodeId;
 use cluster::command::Kind;
 use host_config::{HostConfig, check_address, host_port};
+use itertools::Itertools;
 use serde_json::Value;
 
 use super::document::{Document, Refusal, scalar, truth};
@@ -42,7 +43,7 @@ pub fn config(document: &mut Document) -> Result<HostConfig, Refusal> {
     };
     let mut config = place.config(&scope, &name, Kind::Data).map_err(|e| e.to_string())?;
     if let Some((hosts, port)) = api {
-        config.listen.api = hosts.iter().map(|host| host_port(host, port)).collect::<Vec<_>>().join(", ");
+        config.listen.api = hosts.iter().map(|host| host_port(host, port)).join(", ");
     }
     api_access(document, &mut config);
     config.hooks.on_role_change = hook(document, "postgresql.callbacks.on_role_change", " \"$@\"");
@@ -195,8 +196,8 @@ fn tags(document: &mut Document, name: &NodeId) {
         upstream.map(|from| format!("--upstream {from}")),
         delay.map(|delay| format!("--delay {}", shell_word(&delay))),
     ];
-    let flags: Vec<String> = flags.into_iter().flatten().collect();
+    let flags = flags.into_iter().flatten().join(" ");
     if !flags.is_empty() {
-        document.note(&format!("once it is a member: tanist member set {name} {}", flags.join(" ")));
+        document.note(&format!("once it is a member: tanist member set {name} {flags}"));
     }
 }

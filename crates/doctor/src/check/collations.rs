@@ -85,7 +85,7 @@ fn there(m: &Member<'_>, d: &Database, c: &Collation) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::{fires, fires_with};
 
     fn other() -> Collation {
         Collation { name: String::new(), recorded: "2.36".into(), actual: "2.41".into() }
@@ -93,12 +93,7 @@ mod tests {
 
     #[test]
     fn a_standby_that_sorts_differently_is_named() {
-        let found = fires(
-            changed,
-            "TAN0767",
-            |f| f.server("n2").databases[0].collations.push(other()),
-            |f| f.server("n2").databases[0].collations.clear(),
-        );
+        let found = fires_with(changed, "TAN0767", |f| &mut f.server("n2").databases[0].collations, other());
         assert!(found[0].what.starts_with("n2 sorts"), "{found:?}");
     }
 

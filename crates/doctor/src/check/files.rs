@@ -40,29 +40,19 @@ pub fn libraries(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::fires_with;
     use api::checkup::FileError;
 
     #[test]
     fn a_line_that_postgresql_refuses_is_put_out_of_force() {
         let error = FileError { file: "/pgdata/postgresql.conf".into(), line: 7, why: "unrecognized".into() };
-        let found = fires(
-            errors,
-            "TAN0755",
-            |f| f.server("n2").file_errors.push(error.clone()),
-            |f| f.server("n2").file_errors.clear(),
-        );
+        let found = fires_with(errors, "TAN0755", |f| &mut f.server("n2").file_errors, error);
         let command = found[0].command.as_ref().unwrap();
         assert!(command.starts_with("sed -i '7s/^/# /' /pgdata/postgresql.conf"), "{command}");
     }
 
     #[test]
     fn a_library_that_is_not_there_is_named() {
-        fires(
-            libraries,
-            "TAN0756",
-            |f| f.server("n3").missing_libraries.push("timescaledb".into()),
-            |f| f.server("n3").missing_libraries.clear(),
-        );
+        fires_with(libraries, "TAN0756", |f| &mut f.server("n3").missing_libraries, "timescaledb".into());
     }
 }

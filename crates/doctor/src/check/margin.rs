@@ -88,13 +88,13 @@ pub fn acknowledgements(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::{fires, fires_with};
     use api::requests::Problem;
 
     #[test]
     fn what_status_shows_is_told_with_its_own_code() {
         let paused = Problem { code: "TAN0613".into(), what: "paused".into(), advice: "resume".into() };
-        fires(known, "TAN0613", |f| f.status.problems.push(paused.clone()), |f| f.status.problems.clear());
+        fires_with(known, "TAN0613", |f| &mut f.status.problems, paused);
     }
 
     #[test]

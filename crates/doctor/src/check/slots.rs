@@ -117,7 +117,7 @@ pub fn logical(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::{fires, fires_with};
 
     fn slot(name: &str, wal_status: &str, logical: bool) -> Slot {
         Slot {
@@ -129,24 +129,20 @@ mod tests {
         }
     }
 
-    fn with(s: Slot) -> impl Fn(&mut Facts) {
-        move |f| f.server("n1").slots.push(s.clone())
-    }
-
-    fn dropped(f: &mut Facts) {
-        f.server("n1").slots.clear();
+    fn slots(f: &mut Facts) -> &mut Vec<Slot> {
+        &mut f.server("n1").slots
     }
 
     #[test]
     fn a_member_whose_slot_has_lost_wal_is_copied_anew() {
-        let found = fires(at_risk, "TAN0757", with(slot("tanist_n2_1", "lost", false)), dropped);
+        let found = fires_with(at_risk, "TAN0757", slots, slot("tanist_n2_1", "lost", false));
         assert!(found[0].fix.contains("tanist reinit n2"), "{found:?}");
-        fires(at_risk, "TAN0757", with(slot("backup", "unreserved", false)), dropped);
+        fires_with(at_risk, "TAN0757", slots, slot("backup", "unreserved", false));
     }
 
     #[test]
     fn a_slot_that_nobody_reads_is_dropped_and_members_slots_are_not() {
-        let found = fires(unused, "TAN0758", with(slot("old'one", "reserved", false)), dropped);
+        let found = fires_with(unused, "TAN0758", slots, slot("old'one", "reserved", false));
         assert!(found[0].command.as_ref().unwrap().contains("pg_drop_replication_slot("), "{found:?}");
         let mut facts = crate::sample::healthy();
         facts.server("n2").slots.push(slot("tanist_n3_1", "reserved", false));
@@ -158,6 +154,6 @@ mod tests {
         let copy = |f: &mut Facts| {
             ["n2", "n3"].iter().for_each(|n| f.server(n).slots.push(slot("cdc", "reserved", true)));
         };
-        fires(logical, "TAN0759", with(slot("cdc", "reserved", true)), copy);
+        fires(logical, "TAN0759", |f| slots(f).push(slot("cdc", "reserved", true)), copy);
     }
 }

@@ -79,15 +79,15 @@ pub fn open(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::fires_with;
 
     #[test]
     fn unlogged_tables_become_logged() {
-        let found = fires(
+        let found = fires_with(
             unlogged,
             "TAN0761",
-            |f| f.server("n1").databases[0].unlogged.push("public.cache".into()),
-            |f| f.server("n1").databases[0].unlogged.clear(),
+            |f| &mut f.server("n1").databases[0].unlogged,
+            "public.cache".into(),
         );
         assert!(found[0].command.as_ref().unwrap().contains("ALTER TABLE public.cache SET LOGGED"));
     }
@@ -95,24 +95,14 @@ mod tests {
     #[test]
     fn a_prepared_transaction_that_was_left_is_ended() {
         let left = Prepared { gid: "order-7".into(), database: "app".into(), age_ms: 3_600_000 };
-        fires(
-            prepared,
-            "TAN0762",
-            |f| f.server("n1").prepared.push(left.clone()),
-            |f| f.server("n1").prepared.clear(),
-        );
+        fires_with(prepared, "TAN0762", |f| &mut f.server("n1").prepared, left);
     }
 
     #[test]
     fn a_forgotten_transaction_is_ended_and_a_busy_one_is_told_of() {
         let long = |idle: bool| Transaction { pid: 42, role: "app".into(), idle, age_ms: 7_200_000 };
         for (idle, level) in [(true, Level::Harm), (false, Level::Remark)] {
-            let found = fires(
-                open,
-                "TAN0778",
-                |f| f.server("n1").transactions.push(long(idle)),
-                |f| f.server("n1").transactions.clear(),
-            );
+            let found = fires_with(open, "TAN0778", |f| &mut f.server("n1").transactions, long(idle));
             assert_eq!((found[0].level, found[0].command.is_some()), (level, idle));
         }
     }

@@ -6,12 +6,13 @@ use anyhow::{Result, bail};
 use api::{Client, endpoints};
 use host_config::HostConfig;
 
+use crate::client::CONFIG;
 use crate::patroni::export::render;
 
 #[derive(clap::Args)]
 pub struct Args {
     /// The configuration of the member whose file it is to be.
-    #[arg(long, value_name = "FILE", default_value = "/etc/tanist/tanist.toml")]
+    #[arg(long, value_name = "FILE", default_value = CONFIG)]
     config: PathBuf,
     /// The etcd that Patroni is to use, separated by commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]

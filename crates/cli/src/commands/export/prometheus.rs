@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use api::{Client, Status};
+use itertools::Itertools;
 use neighbours::text::{one_line, yaml};
 use serde::Serialize;
 
@@ -83,8 +84,7 @@ fn scrape(status: &Status, groups: &[Group]) -> String {
         // An agent names its cluster itself; of one that is down, and of proxies, Prometheus must.
         out.push("    honor_labels: true".to_string());
         out.push("    static_configs:".to_string());
-        let targets: Vec<String> = group.targets.iter().map(|target| yaml(target)).collect();
-        out.push(format!("      - targets: [{}]", targets.join(", ")));
+        out.push(format!("      - targets: [{}]", group.targets.iter().map(|t| yaml(t)).join(", ")));
         out.push(format!("        labels: {{ cluster: {} }}", yaml(&group.labels.cluster)));
     }
     out.join("\n")

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::plan::Plan;
 use crate::args::aws_duration;
+use crate::globals::Globals;
 use crate::output;
 use crate::output::terminal::confirm;
 
@@ -41,13 +42,7 @@ pub struct ExecuteArgs {
     timeout: Option<Duration>,
 }
 
-pub async fn execute(
-    aws: &Aws,
-    plan: &Plan,
-    options: &ExecuteArgs,
-    yes: bool,
-    json: bool,
-) -> Result<ExitCode> {
+pub async fn execute(aws: &Aws, plan: &Plan, options: &ExecuteArgs, globals: &Globals) -> Result<ExitCode> {
     let what = plan.order.to_string();
     let description = match plan.is_begun {
         true => {
@@ -56,13 +51,13 @@ pub async fn execute(
         false => format!("{}\n  Time: {}\n  Data: {}", output::sentence(&what), plan.time, plan.data),
     };
     // Whoever is asked must have seen it.
-    if json {
+    if globals.json {
         eprintln!("{description}")
     } else {
         output::print(&description)
     }
     if !options.dry_run && !plan.is_begun {
-        if !yes {
+        if !globals.yes {
             confirm("RDS is told now")?;
         }
         aws.order(&plan.order, || true).await?;
@@ -84,8 +79,7 @@ pub async fn execute(
         "what": what, "time": plan.time, "data": plan.data, "states": states, "said": said,
         "dry_run": options.dry_run, "ordered": !options.dry_run && !plan.is_begun, "done": !options.dry_run && !options.no_wait,
     });
-    output::print(&if json { document.to_string() } else { format!("{said}.") });
-    Ok(ExitCode::SUCCESS)
+    output::finish(globals.json, &document, &format!("{said}."))
 }
 
 /// Its name, what shows that it is done, and the usual limit in minutes.

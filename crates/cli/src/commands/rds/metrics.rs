@@ -55,8 +55,7 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
     }
     let document =
         json!({ "instance": id, "health": health, "period_seconds": period_s, "metrics": documents });
-    output::print(&if json { document.to_string() } else { output::table(&rows) });
-    Ok(ExitCode::SUCCESS)
+    output::finish(json, &document, &output::table(&rows))
 }
 
 /// A period without a point stays empty: that is when the instance was down.

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::{Client, endpoints};
 use cluster::rds::{Fleet, InstanceId, Policy};
+use itertools::Itertools;
 use rds::Aws;
 use rds::probe::Login;
 
@@ -131,28 +132,20 @@ pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<Ex
     if new != old {
         client.call(endpoints::set_rds_policy(&new)).await?;
     }
-    output::print(&if json { serde_json::to_string(&new)? } else { render(&new) });
-    Ok(ExitCode::SUCCESS)
+    output::finish(json, &new, &render(&new))
 }
 
 fn render(policy: &Policy) -> String {
     let proof =
         policy.password_file.as_ref().map_or("IAM tokens".into(), |file| format!("the password in {file}"));
-    let groups: Vec<String> =
-        policy.fence_groups.iter().map(|(region, group)| format!("{region}={group}")).collect();
+    let groups = policy.fence_groups.iter().map(|(region, group)| format!("{region}={group}")).join(", ");
+    let no_groups = "none: a deposed primary is only renamed and stopped";
     let seconds = |ms: u64| format!("{} s", ms / 1000);
     let rows = [
         ("loss bound", seconds(policy.loss_bound_ms)),
         ("gone after", seconds(policy.gone_after_ms)),
         ("patience", seconds(policy.patience_ms)),
-        (
-            "fence groups",
-            if groups.is_empty() {
-                "none: a deposed primary is only renamed and stopped".into()
-            } else {
-                groups.join(", ")
-            },
-        ),
+        ("fence groups", if groups.is_empty() { no_groups.into() } else { groups }),
         ("login", format!("{} in {}, with {proof}", policy.user, policy.database)),
         ("roots", policy.ca_file.clone()),
     ];

@@ -36,7 +36,7 @@ pub async fn soon<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, 
 pub async fn list(aws: &Aws, json: bool) -> Result<ExitCode> {
     let all = aws.instances(aws.region()?).await?;
     let rows: Vec<Row> = all.into_iter().map(|described| Row { described, lag_seconds: None }).collect();
-    Ok(print(&rows, &[], &format!("There is no instance in {}.", aws.region()?), json))
+    print(&rows, &[], &format!("There is no instance in {}.", aws.region()?), json)
 }
 
 pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<ExitCode> {
@@ -48,13 +48,13 @@ pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<Exi
         let source = rows.iter().find(|row| replica.source.as_ref() == Some(&row.described.instance.id));
         problems.extend(source.into_iter().flat_map(|source| differences(replica, &source.described)));
     }
-    Ok(print(&rows, &problems, &format!("There is no instance in {place}."), json))
+    print(&rows, &problems, &format!("There is no instance in {place}."), json)
 }
 
 pub async fn replicas(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<ExitCode> {
     let (mut rows, problems) = related(aws, id.as_ref()).await?;
     rows.retain(|row| row.described.source.is_some() && (id.is_none() || row.described.source == id));
-    Ok(print(&rows, &problems, "There is no read replica.", json))
+    print(&rows, &problems, "There is no read replica.", json)
 }
 
 /// An instance, the members of a DB cluster, or all of the region.
@@ -139,18 +139,14 @@ fn differences(replica: &Description, source: &Description) -> Vec<String> {
     all.into_iter().flatten().collect()
 }
 
-fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> ExitCode {
-    if json {
-        output::print(&json!({ "instances": rows, "problems": problems }).to_string());
-        return ExitCode::SUCCESS;
-    }
+fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> Result<ExitCode> {
     let head = ["instance", "role", "status", "zone", "Multi-AZ", "class", "engine", "endpoint"]
         .map(String::from)
         .to_vec();
     let table: Vec<_> = std::iter::once(head).chain(rows.iter().map(cells)).collect();
-    output::print(&if rows.is_empty() { none.to_string() } else { output::table(&table) });
-    problems.iter().for_each(|problem| output::print(&format!("! {}.", problem.trim_end_matches('.'))));
-    ExitCode::SUCCESS
+    let mut text = if rows.is_empty() { none.to_string() } else { output::table(&table) };
+    text.extend(problems.iter().map(|problem| format!("\n! {}.", problem.trim_end_matches('.'))));
+    output::finish(json, &json!({ "instances": rows, "problems": problems }), &text)
 }
 
 fn cells(Row { described: one, lag_seconds }: &Row) -> Vec<String> {
@@ -190,10 +186,7 @@ pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: boo
             e.message.clone(),
         ]
     };
-    output::print(&match events.is_empty() {
-        _ if json => json!({ "events": events }).to_string(),
-        true => format!("No event in {region} in that time."),
-        false => output::table(&events.iter().map(line).collect::<Vec<_>>()),
-    });
-    Ok(ExitCode::SUCCESS)
+    let table = output::table(&events.iter().map(line).collect::<Vec<_>>());
+    let text = if events.is_empty() { format!("No event in {region} in that time.") } else { table };
+    output::finish(json, &json!({ "events": events }), &text)
 }

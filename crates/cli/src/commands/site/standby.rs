@@ -169,14 +169,12 @@ async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool
 }
 
 /// `tanist site` in a standby cluster.
-pub fn render(status: &Status, source: &SourceStatus, json: bool) -> String {
-    if json {
-        return serde_json::json!({ "source": source, "members": status.members }).to_string();
-    }
+pub fn show(status: &Status, source: &SourceStatus, json: bool) -> Result<ExitCode> {
     let mut rows = vec![["server", "state", "timeline", "WAL end", "lacks"].map(String::from).to_vec()];
     rows.extend(status.members.iter().filter(|m| m.role == "standby").map(|m| {
         let lacks = m.lag_bytes.map_or("not known".into(), |bytes| format!("{bytes} bytes"));
         vec![m.name.clone(), m.state.clone(), m.timeline.to_string(), m.lsn.clone(), lacks]
     }));
-    format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows))
+    let text = format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows));
+    output::finish(json, &serde_json::json!({ "source": source, "members": status.members }), &text)
 }
