@@ -294,4 +294,6 @@ fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
 }
 
 #[cfg(test)]
+pub(crate) mod fixtures;
+#[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+pub use cluster::policy::LIMITS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

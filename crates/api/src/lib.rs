@@ -12,8 +12,6 @@ pub mod checkup;
 pub mod client;
 pub mod endpoints;
 pub mod exposition;
-#[cfg(test)]
-mod fixtures;
 pub mod hba;
 pub mod history;
 pub mod hosts;

@@ -145,7 +145,7 @@ fn words(o: &Outlook, lonely: bool, asynchronous: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{id, streaming};
+    use crate::assess::fixtures::{id, streaming};
     use cluster::command::Member;
     use cluster::{ActiveRule, Lsn, Term};
     use std::collections::BTreeSet;

@@ -6,6 +6,7 @@ use anyhow::Result;
 use api::Client;
 
 use crate::client;
+use crate::output::{self, terminal};
 
 #[derive(clap::Args)]
 pub struct Globals {
@@ -30,6 +31,18 @@ impl Globals {
     /// A client for the cluster that the flags, the environment or this host's configuration name.
     pub fn client(&self) -> Result<Client> {
         client::discover(self.api.as_deref(), self.token_file.as_deref(), self.api_ca_file.as_deref())
+    }
+
+    /// Asks the user whether `what` is to be done, unless `--yes` was given.
+    pub fn confirm(&self, what: &str) -> Result<()> {
+        if self.yes { Ok(()) } else { terminal::confirm(what) }
+    }
+
+    /// Prints text for people, unless `--json` was given.
+    pub fn print_text(&self, text: &str) {
+        if !self.json {
+            output::print(text);
+        }
     }
 
     /// Whether the flag or the environment names a token file.

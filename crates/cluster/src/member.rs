@@ -224,26 +224,34 @@ impl Member {
 }
 
 /// A member's standing.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberState {
     /// May join, has not yet.
     #[default]
+    #[display("registered")]
     Registered,
     /// Its directory is being made or rewound; its promise blocks, its position says nothing.
+    // By a rewind or by a new copy: which of the two only its agent knows.
+    #[display("being rebuilt")]
     Clone,
     /// Streams, but is not yet up with the leader.
+    #[display("catching up")]
     Catchup,
     /// Its position may be believed.
+    #[display("a voter")]
     Voter,
     /// Taken out.
+    #[display("removed")]
     Removed,
     /// Its past is not this cluster's, or its word not to be believed.
+    #[display("quarantined")]
     Quarantined {
         /// Why, in one sentence.
         why: String,
     },
     /// Declared dead by an operator; may only come back as a new incarnation.
+    #[display("written off")]
     WrittenOff,
 }
 

@@ -15,21 +15,9 @@ use strum::{Display, EnumString, VariantNames};
 use crate::mutant::{Mutant, on};
 
 /// What an acknowledged commit promises (protocol 1.5).
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    Serialize,
-    Deserialize,
-    JsonSchema,
-    Display,
-    EnumString,
-    VariantNames,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
+#[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Durability {
     /// Flushed on the leader and on k standbys, always.

@@ -165,6 +165,11 @@ impl ClusterState {
         self.members.get(&id.node).filter(|m| m.incarnation == id.incarnation)
     }
 
+    /// Every member with the id of its current incarnation, in the order of their names.
+    pub fn member_ids(&self) -> impl Iterator<Item = (MemberId, &Member)> {
+        self.members.iter().map(|(node, m)| (MemberId::new(node.clone(), m.incarnation), m))
+    }
+
     /// The current incarnation of `node`.
     #[must_use]
     pub fn member_id(&self, node: &NodeId) -> Option<MemberId> {

@@ -53,6 +53,21 @@ impl Finding {
         }
     }
 
+    /// One of [`Level::Danger`].
+    pub fn danger(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
+        Finding::new(code, Level::Danger, what, then, fix)
+    }
+
+    /// One of [`Level::Harm`].
+    pub fn harm(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
+        Finding::new(code, Level::Harm, what, then, fix)
+    }
+
+    /// One of [`Level::Remark`].
+    pub fn remark(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
+        Finding::new(code, Level::Remark, what, then, fix)
+    }
+
     /// Adds the command that mends it, to be run by root or the server's user on the host `on`.
     pub fn run(self, on: &str, command: String) -> Finding {
         // Names in a database may hold anything; what a terminal would not show as it is, nobody should paste.

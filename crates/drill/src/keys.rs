@@ -163,11 +163,8 @@ impl KeyClient {
             let a = self.ask(&mut line, &sql).await;
             // Without its row it was given a value that nobody wrote, which the invariant finds.
             let value = a.row().and_then(|r| number(r, "value")).unwrap_or(u64::MAX);
-            self.record(
-                key,
-                RegisterAccess::Read((a.fate == CommitOutcome::Acknowledged).then_some(value)),
-                &a,
-            );
+            let value = (a.fate == CommitOutcome::Acknowledged).then_some(value);
+            self.record(key, RegisterAccess::Read(value), &a);
         }
     }
 

@@ -1,10 +1,11 @@
 //! Reads every member back by itself and says what was lost.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use checker::invariant::{ack_durable, no_resurrect};
 use checker::{CommitOutcome, History};
+use itertools::Itertools;
 use playground::LocalCluster;
 
 use crate::load::read_back_of;
@@ -44,12 +45,8 @@ impl Findings {
 /// Whether a member holds the last acknowledged write of every client. WAL is replayed in order, so
 /// what it lacks then will never come.
 fn has_caught_up(history: &History, held: &BTreeSet<(u32, u64)>) -> bool {
-    let mut last = BTreeMap::new();
-    for write in history.with(CommitOutcome::Acknowledged) {
-        let seq = last.entry(write.client).or_insert(write.seq);
-        *seq = write.seq.max(*seq);
-    }
-    last.into_iter().all(|key| held.contains(&key))
+    let writes = history.with(CommitOutcome::Acknowledged).map(|write| (write.client, write.seq));
+    writes.into_grouping_map().max().into_iter().all(|key| held.contains(&key))
 }
 
 /// Reads back every data node, giving each time to catch up.

@@ -38,7 +38,7 @@ const RULES: [Rule; 15] = [
     ("replace_resigned", replace_resigned),
     ("recruit_and_elect", recruit_and_elect),
     ("lead", lead),
-    ("succeed", succeed),
+    ("succeed", switchover::take_over),
     ("replace_missing", replace_missing),
     ("restart", restart::follow_suit),
 ];
@@ -256,11 +256,6 @@ fn lead_open(view: &View<'_>) -> Verdict {
         verdict.action = Verdict::act(view, Action::Checkpoint { term }).action;
     }
     verdict
-}
-
-/// A switchover whose successor we are.
-fn succeed(view: &View<'_>) -> Option<Verdict> {
-    switchover::take_over(view)
 }
 
 /// Somebody else leads, or should: it resigned, got stuck or is missed.

@@ -1,7 +1,7 @@
 //! Unit tests of `assess`.
 
+use super::fixtures::{id, streaming};
 use super::*;
-use crate::fixtures::{id, streaming};
 use cluster::report::{Leading, ServerReport};
 use cluster::{ActiveRule, SyncRule, Term};
 use std::collections::BTreeSet;

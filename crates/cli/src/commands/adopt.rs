@@ -13,7 +13,6 @@ use serde_json::json;
 use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
-use crate::output::terminal::confirm;
 use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command, takeover_plan};
 
 /// Longest that an adopted server is waited for.
@@ -64,12 +63,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.dry_run {
         return output::finish(globals.json, &json!({ "plan": plan }), &plan.join("\n"));
     }
-    if !globals.json {
-        output::print(&plan.join("\n"));
-    }
-    if !globals.yes {
-        confirm("It is restarted now")?;
-    }
+    globals.print_text(&plan.join("\n"));
+    globals.confirm("It is restarted now")?;
     // While somebody read that, another may have taken over.
     let running = Running::look(&pgdata)?;
     running.unlogged_tables(args.discard_unlogged)?;

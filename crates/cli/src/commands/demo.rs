@@ -54,11 +54,6 @@ struct Demo {
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
-    let log = |text: &str| {
-        if !globals.json {
-            output::print(text);
-        }
-    };
     let began = Instant::now();
     let options = Options {
         dir: args.dir.clone(),
@@ -68,7 +63,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         pg_bin: args.pg_bin.clone(),
         ..Options::default()
     };
-    log(&format!("Making a cluster of {} nodes...", args.nodes));
+    globals.print_text(&format!("Making a cluster of {} nodes...", args.nodes));
     clear_away_former(&args.dir)?;
     let up = LocalCluster::up(&options).await;
     // Also where it did not come up: what is left of it is ours.
@@ -78,7 +73,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         std::fs::write(made.plan.dir.join(DEMO_MARK), "")?;
     }
     let stage = up?;
-    log(&format!("It is whole after {}.", output::span(millis(began.elapsed()))));
+    globals.print_text(&format!("It is whole after {}.", output::span(millis(began.elapsed()))));
     // Clients come in by the front door, as an application does.
     let url = stage.document().write_url;
     let no_writes = |e: String| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs");

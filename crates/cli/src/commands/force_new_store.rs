@@ -9,7 +9,6 @@ use cluster::NodeId;
 
 use crate::globals::Globals;
 use crate::output::print_done;
-use crate::output::terminal::confirm;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -29,9 +28,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.dry_run {
         return print_done(&foreseen, globals.json);
     }
-    if !globals.yes {
-        confirm(&foreseen.said)?;
-    }
+    globals.confirm(&foreseen.said)?;
     body.dry_run = false;
     print_done(&client.call(endpoints::new_store(&body)).await?, globals.json)
 }

@@ -12,7 +12,6 @@ use serde_json::json;
 
 use crate::globals::Globals;
 use crate::output;
-use crate::output::terminal::confirm;
 use crate::setup::{HostArgs, hand_over_unit, start_command, takeover_plan};
 
 #[derive(clap::Args)]
@@ -41,12 +40,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let (config, path) = match &args.pgdata {
         Some(pgdata) => {
             let running = Running::look(pgdata)?;
-            if !globals.json {
-                output::print(&takeover_plan(&running, &place).join("\n"));
-            }
-            if !globals.yes {
-                confirm("It is restarted now")?;
-            }
+            globals.print_text(&takeover_plan(&running, &place).join("\n"));
+            globals.confirm("It is restarted now")?;
             adopt::join(&running, &place, &token).await?
         }
         None => host::join(&place, &token).await?,

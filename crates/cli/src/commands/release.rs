@@ -19,7 +19,6 @@ use serde_json::json;
 use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
-use crate::output::terminal::confirm;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -49,13 +48,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     };
     let (release, status, _) = look().await?;
     let plan = plan(release.server.as_ref(), &status);
-    if !globals.json {
-        output::print(&plan.join("\n"));
-    }
+    globals.print_text(&plan.join("\n"));
     if !args.dry_run {
-        if !globals.yes {
-            confirm("Tanist ends on this host now")?;
-        }
+        globals.confirm("Tanist ends on this host now")?;
         // While somebody read that, another may have taken over.
         let (release, status, primary) = look().await?;
         if primary {
@@ -73,9 +68,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let server = release.server.as_ref();
     if globals.json {
         let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(Plain::unit));
-        output::print(
-            &json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit }).to_string(),
-        );
+        let document = json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit });
+        output::print(&document.to_string());
     } else if !args.dry_run {
         output::print(&format!(
             "\n{} is released. {}",

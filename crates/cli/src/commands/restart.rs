@@ -58,9 +58,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }
-    if !globals.json {
-        output::print(&format!("{}.", done.said));
-    }
+    globals.print_text(&format!("{}.", done.said));
     print_done(&wait_for_restart(client, before.revision, globals.json).await?, globals.json)
 }
 

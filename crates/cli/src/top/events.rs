@@ -16,11 +16,8 @@ pub fn rows(state: &State, width: usize, tall: usize) -> Vec<Line<'static>> {
     let scroll = state.scroll.min(all.saturating_sub(1));
     let newest_first = || state.events.iter().rev().skip(scroll).take(room);
     let wide = newest_first().map(|e| state.clock.brief(e.at_ms).len()).max().unwrap_or(0);
-    let term = if width >= WITH_TERM {
-        newest_first().map(|e| e.term.to_string().len() + 7).max().unwrap_or(0)
-    } else {
-        0
-    };
+    let term =
+        if width >= WITH_TERM { newest_first().map(|e| digits(e.term) + 7).max().unwrap_or(0) } else { 0 };
     let indent = 1 + wide + 2 + term;
     let (mut lines, mut shown, mut before) = (Vec::new(), 0, None);
     for event in newest_first() {
@@ -44,4 +41,8 @@ pub fn rows(state: &State, width: usize, tall: usize) -> Vec<Line<'static>> {
     let heading = styled(" What happened, the newest first", ACCENT);
     lines.insert(0, heading.align_right(&place, width, FAINT));
     lines
+}
+
+fn digits(n: u64) -> usize {
+    n.to_string().len()
 }

@@ -1,7 +1,7 @@
 //! Who belongs: claim, add, join, standing, remove.
 
 use alloc::collections::BTreeMap;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::vec;
 
 use super::election::push_rule;
@@ -228,13 +228,13 @@ pub(super) fn set_state(
     let m = member_mut(s, &member.node)?;
     // A witness has no copy that could be made anew.
     if !may_become(&m.state, to) || m.kind == Kind::Witness {
-        return Err(Refused::BadMemberState { member: member.clone(), to: word(to).into() });
+        return Err(Refused::BadMemberState { member: member.clone(), to: to.to_string().into() });
     }
     if matches!(to, MemberState::Catchup) {
         m.reinit = false;
     }
     m.state = to.clone();
-    let state = String::from(word(to));
+    let state = to.to_string();
     s.note(c, Reason::MemberNow { member: member.clone(), state });
     Ok(())
 }
@@ -247,19 +247,6 @@ fn may_become(from: &MemberState, to: &MemberState) -> bool {
         M::Voter => matches!(from, M::Catchup),
         M::Quarantined { .. } => matches!(from, M::Voter | M::Catchup | M::Clone),
         M::Registered | M::Removed | M::WrittenOff => false,
-    }
-}
-
-fn word(state: &MemberState) -> &'static str {
-    match state {
-        MemberState::Registered => "registered",
-        // By a rewind or by a new copy: which of the two only its agent knows.
-        MemberState::Clone => "being rebuilt",
-        MemberState::Catchup => "catching up",
-        MemberState::Voter => "a voter",
-        MemberState::Removed => "removed",
-        MemberState::Quarantined { .. } => "quarantined",
-        MemberState::WrittenOff => "written off",
     }
 }
 

@@ -92,13 +92,9 @@ impl Lineage {
         if root == Some(self.timeline) {
             return true;
         }
-        let mut real: Vec<Branch> = Vec::new();
-        for (i, b) in self.ancestors.iter().enumerate() {
-            let left_at_birth = i > 0 && self.ancestors.get(i - 1).is_some_and(|p| p.end == b.end);
-            if !left_at_birth {
-                real.push(*b);
-            }
-        }
+        // A timeline that ends where its parent ends was left at its birth.
+        let mut real = self.ancestors.clone();
+        real.dedup_by_key(|b| b.end);
         let adopted = real.iter().position(|b| Some(b.timeline) == root).unwrap_or(0);
         real.drain(..adopted);
         let children = real.iter().skip(1).map(|b| b.timeline).chain([self.timeline]);

@@ -1,15 +1,14 @@
 //! Whether the agents' API protects the cluster's token.
 
 use crate::facts::names;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Agents that accept the token without TLS, or cannot use their configured files.
 pub fn unprotected(facts: &Facts) -> Vec<Finding> {
     let unusable = facts.hosts.iter().filter_map(|(name, host)| {
         let why = host.checkup.file_problem.as_ref()?;
-        Some(Finding::new(
+        Some(Finding::harm(
             "TAN0679",
-            Level::Harm,
             format!("the agent of {name} cannot use a certificate or token file ({why})"),
             "Clients that depend on that certificate or token may be refused.",
             "repair the file; the agent reads it again within seconds",
@@ -18,9 +17,8 @@ pub fn unprotected(facts: &Facts) -> Vec<Finding> {
     let plain: Vec<&String> =
         facts.hosts.iter().filter(|(_, h)| h.checkup.plain_tokens).map(|(n, _)| n).collect();
     let plain = (!plain.is_empty()).then(|| {
-        Finding::new(
+        Finding::remark(
             "TAN0677",
-            Level::Remark,
             format!("the API of {} accepts tokens over plain HTTP", names(&plain)),
             "A script or an older client can send the cluster's token over the network unencrypted.",
             "set require_tls = true in the [api] table of each host's configuration, and reload Tanist",

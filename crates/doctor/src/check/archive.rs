@@ -2,7 +2,7 @@
 //! whether there is one.
 
 use crate::facts::Member;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 fn archives(m: &Member<'_>) -> bool {
     m.next("archive_mode").is_some_and(|v| !matches!(v.as_str(), "off" | "false" | "no" | "0"))
@@ -27,7 +27,7 @@ pub fn failing(facts: &Facts) -> Vec<Finding> {
     };
     let then =
         format!("WAL is kept until it is archived: the disk of {} fills, and then writes stop.", leader.name);
-    vec![Finding::new("TAN0772", Level::Harm, what, then, fix)]
+    vec![Finding::harm("TAN0772", what, then, fix)]
 }
 
 /// Standbys that would not archive once they lead.
@@ -38,9 +38,8 @@ pub fn ends(facts: &Facts) -> Vec<Finding> {
     };
     let finding = |m: Member<'_>| {
         let lacks = if archives(&m) { "no archive_command" } else { "archive_mode = off" };
-        Finding::new(
+        Finding::harm(
             "TAN0773",
-            Level::Harm,
             format!("{} archives its WAL, and {} has {lacks}", leader.name, m.name),
             format!("When {} leads, the archive has a gap, and backups can't be restored beyond it.", m.name),
             format!(
@@ -55,9 +54,8 @@ pub fn ends(facts: &Facts) -> Vec<Finding> {
 /// No archive at all, which may be meant.
 pub fn none(facts: &Facts) -> Vec<Finding> {
     let Some(leader) = facts.leader().filter(|m| !archives(m)) else { return Vec::new() };
-    vec![Finding::new(
+    vec![Finding::remark(
         "TAN0774",
-        Level::Remark,
         format!("{} archives no WAL", leader.name),
         "A failover needs none, but what is deleted by mistake is deleted on every member at once.",
         "have a backup tool archive WAL, with archive_mode and archive_command alike on every member",
@@ -97,6 +95,6 @@ mod tests {
             |f| f.set("n1", "archive_mode", "off"),
             |f| f.set("n1", "archive_mode", "on"),
         );
-        assert_eq!(found[0].level, Level::Remark);
+        assert_eq!(found[0].level, crate::Level::Remark);
     }
 }

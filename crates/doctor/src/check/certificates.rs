@@ -41,7 +41,7 @@ pub fn half_rotated(facts: &Facts) -> Vec<Finding> {
         let hosts: Vec<&str> = hosts.map(|(name, _)| name.as_str()).collect();
         (!hosts.is_empty()).then(|| {
             let what = format!("a rotation is not finished: {old} still good on {}", names(&hosts));
-            Finding::new("TAN0784", Level::Harm, what, "Whoever it was to shut out still gets in.", fix)
+            Finding::harm("TAN0784", what, "Whoever it was to shut out still gets in.", fix)
         })
     };
     // Several of the operator's own, of which no member has a key, may be meant.

@@ -5,7 +5,7 @@
 
 use api::units::span;
 
-use crate::{Facts, Finding, Host, Level};
+use crate::{Facts, Finding, Host};
 
 const APART_MS_MIN: i64 = 1_000;
 
@@ -28,9 +28,8 @@ pub fn apart(facts: &Facts) -> Vec<Finding> {
         let surely = (own - base).abs() - doubt - own_doubt;
         let way = if own > base { "ahead of" } else { "behind" };
         (surely >= APART_MS_MIN).then(|| {
-            Finding::new(
+            Finding::harm(
                 "TAN0771",
-                Level::Harm,
                 format!("the clock of {name} is {} {way} that of {leader}", span((own - base).unsigned_abs())),
                 format!("When {name} leads, now() jumps by as much: rows get times out of order, and what expires does so too early or too late."),
                 format!("have {name} and {leader} follow the same time servers; 'chronyc tracking' tells whether they do"),

@@ -5,7 +5,7 @@ use api::checkup::{Collation, Database};
 
 use crate::facts::Member;
 use crate::finding::identifier;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Before PostgreSQL 16, `REINDEX DATABASE` also locks the system catalogs, which blocks logins and can deadlock with
 /// other sessions. Their indexes do not depend on a collation's version.
@@ -51,9 +51,8 @@ fn here(leader: &Member<'_>, d: &Database) -> Finding {
     let statements: Vec<String> = [reindex].into_iter().chain(refresh).collect();
     let all: Vec<String> =
         d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
-    Finding::new(
+    Finding::danger(
         "TAN0767",
-        Level::Danger,
         format!(
             "indexes of database {} were built with other collation versions: {}",
             d.name,
@@ -66,9 +65,8 @@ fn here(leader: &Member<'_>, d: &Database) -> Finding {
 }
 
 fn there(m: &Member<'_>, d: &Database, c: &Collation) -> Finding {
-    Finding::new(
+    Finding::danger(
         "TAN0767",
-        Level::Danger,
         format!(
             "{} sorts text of database {} by version {} of {}, and its indexes were built by {}",
             m.name,

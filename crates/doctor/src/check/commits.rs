@@ -4,7 +4,7 @@ use api::checkup::CommitOverride;
 
 use crate::facts::Member;
 use crate::finding::identifier;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 const NAME: &str = "synchronous_commit";
 
@@ -34,9 +34,8 @@ fn by_name(leader: &Member<'_>, found: &CommitOverride) -> Finding {
             format!("ROLE {} IN DATABASE {}", identifier(role), identifier(database)),
         ),
     };
-    Finding::new(
+    Finding::danger(
         "TAN0760",
-        Level::Danger,
         format!("{who} has {NAME} = {value}"),
         "Its last commits before a failover are lost, though it was told that they are done.",
         "take the setting back; it holds for new sessions",
@@ -47,9 +46,8 @@ fn by_name(leader: &Member<'_>, found: &CommitOverride) -> Finding {
 fn by_server(m: &Member<'_>) -> Finding {
     let value = m.next(NAME).unwrap_or_default();
     let file = m.setting(NAME).map_or("", |s| &s.file);
-    let found = Finding::new(
+    let found = Finding::danger(
         "TAN0760",
-        Level::Danger,
         format!("the server of {} has {NAME} = {value}, from {file}", m.name),
         format!("While {} leads, commits are acknowledged that a failover loses.", m.name),
         "take the setting back",

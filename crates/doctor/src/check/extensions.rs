@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::facts::names;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// One finding for each extension, with everybody who lacks it.
 pub fn missing(facts: &Facts) -> Vec<Finding> {
@@ -17,9 +17,8 @@ pub fn missing(facts: &Facts) -> Vec<Finding> {
     }
     let finding = |((database, extension), members): ((&str, &str), Vec<&str>)| {
         let who = names(&members);
-        Finding::new(
+        Finding::danger(
             "TAN0768",
-            Level::Danger,
             format!("database {database} has the extension '{extension}', and its files are not on {who}"),
             format!("Statements that need it fail as soon as {} leads.", members.join(" or ")),
             format!("install the package with '{extension}' on {who}, of the version that the others have"),

@@ -1,6 +1,6 @@
 //! What keeps a server from starting again, though it runs now.
 
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Lines that PostgreSQL refuses.
 pub fn errors(facts: &Facts) -> Vec<Finding> {
@@ -8,9 +8,8 @@ pub fn errors(facts: &Facts) -> Vec<Finding> {
     let finding = |(m, e): (crate::facts::Member<'_>, &api::checkup::FileError)| {
         let file = api::checkup::shell_word(&e.file);
         let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
-        Finding::new(
+        Finding::danger(
             "TAN0755",
-            Level::Danger,
             format!("{}: {} line {}: {}", m.name, e.file, e.line, e.why),
             format!("The server of {} does not start again, and takes no new settings until then.", m.name),
             "correct that line, or take it out",
@@ -25,9 +24,8 @@ pub fn libraries(facts: &Facts) -> Vec<Finding> {
     const NAME: &str = "shared_preload_libraries";
     let each = facts.members().flat_map(|m| m.server.missing_libraries.iter().map(move |l| (m, l)));
     let finding = |(m, library): (crate::facts::Member<'_>, &String)| {
-        let found = Finding::new(
+        let found = Finding::danger(
             "TAN0756",
-            Level::Danger,
             format!("{} has no library '{library}', which its {NAME} names", m.name),
             format!("The server of {} does not start again.", m.name),
             format!("install the package with '{library}' on {}, or take the name out of {NAME}", m.name),

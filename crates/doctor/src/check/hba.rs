@@ -1,7 +1,7 @@
 //! Who may log in here and not there: rules that somebody wrote into one member's `pg_hba.conf`.
 
 use crate::facts::Member;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Members whose file has more than Tanist writes into it.
 pub fn foreign(facts: &Facts) -> Vec<Finding> {
@@ -14,9 +14,8 @@ fn added(m: &Member<'_>) -> Finding {
     let out: String = lines.iter().map(|l| format!(" -e '{}s/^/# /'", l.line)).collect();
     let file = api::checkup::shell_word(lines.first().map_or("", |l| &l.file));
     let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
-    Finding::new(
+    Finding::harm(
         "TAN0770",
-        Level::Harm,
         format!("pg_hba.conf of {} has rules that Tanist did not write: {}", m.name, rules.join("; ")),
         format!("Whoever logs in by them can't when another member leads, nor at {} after its next start.", m.name),
         "let these clients log in with a password by SCRAM, which every member takes from every address, and take the rules out",

@@ -1,6 +1,6 @@
 //! Settings that matter once a member leads, and that nobody misses before.
 
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Settings without which a crash or a rewind leaves a damaged database.
 pub fn whole(facts: &Facts) -> Vec<Finding> {
@@ -11,9 +11,8 @@ pub fn whole(facts: &Facts) -> Vec<Finding> {
             names.push("wal_log_hints");
         }
         (!names.is_empty()).then(|| {
-            Finding::new(
+            Finding::danger(
                 "TAN0779",
-                Level::Danger,
                 format!("{} runs with {} off", m.name, crate::facts::names(&names)),
                 "After a crash its database may be damaged, and pg_rewind can't bring it back.",
                 format!("restart 'tanist run' on {}, which starts the server with them on", m.name),
@@ -29,9 +28,8 @@ pub fn read_only(facts: &Facts) -> Vec<Finding> {
     let is_on = |value: String| matches!(value.as_str(), "on" | "t" | "true" | "y" | "yes" | "1");
     let finding = |m: crate::facts::Member<'_>| {
         let file = m.setting(NAME).map_or("", |s| &s.file);
-        let found = Finding::new(
+        let found = Finding::danger(
             "TAN0781",
-            Level::Danger,
             format!("the server of {} has {NAME} on, from {file}", m.name),
             format!(
                 "While {} leads, clients' writes are refused, and 'tanist status' does not see it.",
@@ -50,9 +48,8 @@ pub fn wal_level(facts: &Facts) -> Vec<Finding> {
     let logical = |m: &crate::facts::Member<'_>| m.next(NAME).is_some_and(|v| v == "logical");
     let Some(leader) = facts.leader().filter(logical) else { return Vec::new() };
     let finding = |m: crate::facts::Member<'_>| {
-        Finding::new(
+        Finding::harm(
             "TAN0783",
-            Level::Harm,
             format!("{} has wal_level = logical and {} has not", leader.name, m.name),
             format!("When {} leads, logical replication from this cluster ends.", m.name),
             format!(

@@ -3,7 +3,7 @@
 
 use api::checkup::Login;
 
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Logins that were tried and refused.
 pub fn logins(facts: &Facts) -> Vec<Finding> {
@@ -42,9 +42,8 @@ fn passwords(facts: &Facts, role: &str, tried: &[(&str, &Login)]) -> Vec<Finding
     let finding = |from: &&str| {
         let dir = facts.hosts.get(*from).map_or("", |h| &h.checkup.secrets);
         let good = right.iter().find(|r| **r != *from).copied().unwrap_or("another member");
-        Finding::new(
+        Finding::danger(
             "TAN0753",
-            Level::Danger,
             format!("{from} has a wrong password for {role}: the others' servers refuse it"),
             format!("When another member leads, {from} can't follow it."),
             format!(
@@ -57,9 +56,8 @@ fn passwords(facts: &Facts, role: &str, tried: &[(&str, &Login)]) -> Vec<Finding
 
 /// No member's password fits: it was changed in the database.
 fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
-    let found = Finding::new(
+    let found = Finding::danger(
         "TAN0753",
-        Level::Danger,
         format!(
             "nobody can log in as {role}: its password in the database is not the one that the members have"
         ),
@@ -83,9 +81,8 @@ fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
 fn refused(from: &str, login: &Login) -> Option<Finding> {
     let why = login.refused.as_ref()?;
     let at = &login.at;
-    Some(Finding::new(
+    Some(Finding::danger(
         "TAN0753",
-        Level::Danger,
         format!("{from} can't log in at {at} as {}: {why}", login.role),
         format!("When {at} leads, {from} can't follow it."),
         format!("open the way from {from} to {at}'s PostgreSQL port; what else it takes, the message says"),

@@ -36,7 +36,7 @@ pub fn successor(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     };
     let then = format!("When {leader} fails, writes stay away until it is back.");
-    vec![Finding::new("TAN0750", Level::Danger, what, then, fix)]
+    vec![Finding::danger("TAN0750", what, then, fix)]
 }
 
 fn are(all: &[&str]) -> String {
@@ -62,7 +62,7 @@ pub fn voters(facts: &Facts) -> Vec<Finding> {
     };
     let what = format!("{heard} of {all} voters are there, and agreeing on a leader takes {}", all / 2 + 1);
     let then = "When one more host fails, nobody can be elected, and nothing can be agreed on.";
-    vec![Finding::new("TAN0751", Level::Danger, what, then, fix)]
+    vec![Finding::danger("TAN0751", what, then, fix)]
 }
 
 /// A commit rule that needs everybody it names, where the two above have nothing to say.
@@ -82,7 +82,7 @@ pub fn acknowledgements(facts: &Facts) -> Vec<Finding> {
         format!("bring {} back to streaming: 'tanist status' tells what keeps it", names(&away))
     };
     let what = format!("commits wait for {} of {}, and none is to spare", s.sync.acks, names(&s.sync.names));
-    vec![Finding::new("TAN0752", Level::Danger, what, &s.outlook.words, fix)]
+    vec![Finding::danger("TAN0752", what, &s.outlook.words, fix)]
 }
 
 #[cfg(test)]

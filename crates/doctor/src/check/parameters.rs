@@ -1,16 +1,10 @@
 //! Settings of which a standby needs as much as its leader (PostgreSQL's documentation,
 //! "Hot Standby", administrator's overview), and settings that wait for a restart.
 
-use crate::facts::{Member, names};
-use crate::{Facts, Finding, Level};
+use api::checkup::LIMITS;
 
-const FLOOR: [&str; 5] = [
-    "max_connections",
-    "max_worker_processes",
-    "max_wal_senders",
-    "max_prepared_transactions",
-    "max_locks_per_transaction",
-];
+use crate::facts::{Member, names};
+use crate::{Facts, Finding};
 
 /// What a member has of one setting: now, and after its next start.
 struct Has<'a> {
@@ -53,7 +47,7 @@ impl<'a> Has<'a> {
 
 /// Members that have less than another.
 pub fn uneven(facts: &Facts) -> Vec<Finding> {
-    FLOOR.iter().flat_map(|name| uneven_in(facts, name)).collect()
+    LIMITS.iter().flat_map(|name| uneven_in(facts, name)).collect()
 }
 
 fn uneven_in(facts: &Facts, name: &str) -> Vec<Finding> {
@@ -80,9 +74,8 @@ fn less(name: &str, l: &Lack<'_>) -> Finding {
     } else {
         format!("give {member} as much as {top}; to lower it everywhere, begin with the leader")
     };
-    let found = Finding::new(
+    let found = Finding::danger(
         "TAN0754",
-        Level::Danger,
         format!("{member} has {name} = {}, and {top} has {}", l.has, l.needs),
         format!(
             "PostgreSQL replays nothing where a standby has less than its leader: {member} does not start again as a standby, or its replay stops."
@@ -96,9 +89,8 @@ fn less(name: &str, l: &Lack<'_>) -> Finding {
 fn higher(name: &str, most: &Lack<'_>, lacks: &[Lack<'_>]) -> Finding {
     let others: Vec<&str> = lacks.iter().map(|l| l.member.name).collect();
     let (others, member) = (names(&others), most.top.name);
-    Finding::new(
+    Finding::danger(
         "TAN0754",
-        Level::Danger,
         format!("{member} has {name} = {}, and {others} only {}", most.needs, most.has),
         format!("Once {member} leads with that, replay stops on {others}."),
         format!("set it on all members, standbys first, or take it back on {member}"),
@@ -110,15 +102,14 @@ fn higher(name: &str, most: &Lack<'_>, lacks: &[Lack<'_>]) -> Finding {
 pub fn pending(facts: &Facts) -> Vec<Finding> {
     let told = |m: &Member<'_>, name: &str| {
         let libraries = name == "shared_preload_libraries" && !m.server.missing_libraries.is_empty();
-        libraries || (FLOOR.contains(&name) && !uneven_in(facts, name).is_empty())
+        libraries || (LIMITS.contains(&name) && !uneven_in(facts, name).is_empty())
     };
     let finding = |m: Member<'_>| {
         let waiting = m.server.settings.iter().filter(|(name, s)| s.pending && !told(&m, name));
         let waiting: Vec<&str> = waiting.map(|(name, _)| name.as_str()).collect();
         (!waiting.is_empty()).then(|| {
-            Finding::new(
+            Finding::remark(
                 "TAN0777",
-                Level::Remark,
                 format!(
                     "the server of {} takes changes of {} at its next start only",
                     m.name,
@@ -194,7 +185,7 @@ mod tests {
             f.server("n1").settings.get_mut("wal_level").unwrap().pending = waits;
         };
         let found = fires(pending, "TAN0777", |f| wait(f, true), |f| wait(f, false));
-        assert_eq!(found[0].level, Level::Remark);
+        assert_eq!(found[0].level, crate::Level::Remark);
         let mut facts = crate::sample::healthy();
         facts.set("n2", "max_connections", "50");
         facts.server("n2").settings.get_mut("max_connections").unwrap().pending = true;

@@ -1,7 +1,7 @@
 //! Whether a proxy would bring clients to the next leader.
 
 use crate::facts::names;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// No proxy follows the cluster: there is none, or it has died.
 pub fn absent(facts: &Facts) -> Vec<Finding> {
@@ -18,9 +18,8 @@ pub fn absent(facts: &Facts) -> Vec<Finding> {
     };
     let servers = facts.status.members.iter().filter(|m| !m.postgres.is_empty());
     let servers: Vec<&str> = servers.map(|m| m.postgres.as_str()).collect();
-    vec![Finding::new(
+    vec![Finding::remark(
         "TAN0780",
-        Level::Remark,
         format!("no proxy follows the cluster{direct}"),
         "A client that knows one host alone does not find the next leader.",
         format!(

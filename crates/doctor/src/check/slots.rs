@@ -6,7 +6,7 @@ use api::units::bytes;
 
 use crate::facts::Member;
 use crate::finding::literal;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// The slots of members, which their agents look after, begin so.
 const OURS: &str = "tanist_";
@@ -45,7 +45,7 @@ pub fn at_risk(facts: &Facts) -> Vec<Finding> {
                 ("Its reader must begin anew.".to_string(), "drop it, and make its reader anew".to_string())
             }
         };
-        let found = Finding::new("TAN0757", Level::Harm, what, then, fix);
+        let found = Finding::harm("TAN0757", what, then, fix);
         if lost && owner(facts, s).is_none() { found.run(leader.name, drop_it(&leader, s)) } else { found }
     };
     leader.server.slots.iter().filter(risky).map(finding).collect()
@@ -61,9 +61,8 @@ pub fn unused(facts: &Facts) -> Vec<Finding> {
         !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name) || !original(s))
     };
     let finding = |(m, s): (Member<'_>, &Slot)| {
-        Finding::new(
+        Finding::harm(
             "TAN0758",
-            Level::Harm,
             format!(
                 "nobody reads from slot {} on {}, and it keeps {} of WAL",
                 s.name,
@@ -98,9 +97,8 @@ pub fn logical(facts: &Facts) -> Vec<Finding> {
         "have it made with failover = true, so that the standbys keep a copy of it; drop it if nobody needs it"
     };
     let finding = |s: &Slot| {
-        let found = Finding::new(
+        let found = Finding::harm(
             "TAN0759",
-            Level::Harm,
             format!("logical slot {} is on {} alone", s.name, leader.name),
             "The next leader has no such slot: its subscriber stops, and what is written until it is made anew is missed.",
             fix,

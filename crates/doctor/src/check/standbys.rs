@@ -3,7 +3,7 @@
 use api::units::{bytes, span};
 
 use crate::facts::Member;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Behind by less is nothing to speak of: four segments.
 const BEHIND_BYTES_MIN: u64 = 64 << 20;
@@ -14,9 +14,8 @@ const BEHIND_MS_MIN: u64 = 10_000;
 pub fn paused(facts: &Facts) -> Vec<Finding> {
     let finding = |m: Member<'_>| {
         let backlog = bytes(m.server.replay_backlog_bytes);
-        Finding::new(
+        Finding::harm(
             "TAN0765",
-            Level::Harm,
             format!("replay is paused on {}, which has {backlog} still to replay", m.name),
             format!("Before {} can lead it has to replay all that came meanwhile, and writes stay away for so long.", m.name),
             "resume it",
@@ -42,9 +41,8 @@ pub fn behind(facts: &Facts) -> Vec<Finding> {
         let lacks = lacks.map(|n| format!("{} lacks {} of the leader's WAL", m.name, bytes(n)));
         let old = lags(m.replay_lag_ms, before.replay_lag_ms, BEHIND_MS_MIN).filter(|_| !is_paused(&m.name));
         let old = old.map(|ms| format!("{} is {} behind with its replay", m.name, span(ms)));
-        Some(Finding::new(
+        Some(Finding::harm(
             "TAN0766",
-            Level::Harm,
             format!("{}, and does not get nearer", lacks.or(old)?),
             format!("A failover to {} takes as much longer, and it acknowledges late or not at all.", m.name),
             "find what holds it up: its disk, its link to the leader, or its processor, on which one process replays",

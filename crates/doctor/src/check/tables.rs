@@ -21,9 +21,8 @@ pub fn unlogged(facts: &Facts) -> Vec<Finding> {
     let finding = |d: &Database| {
         let statements: Vec<String> =
             d.unlogged.iter().map(|t| format!("ALTER TABLE {t} SET LOGGED")).collect();
-        Finding::new(
+        Finding::harm(
             "TAN0761",
-            Level::Harm,
             format!("unlogged in database {}: {}", d.name, names(&d.unlogged)),
             "They are emptied by every failover, switchover and restart of the primary, even a clean one.",
             "have them logged, which writes each anew under a lock, if what is in them can't be made again",
@@ -38,9 +37,8 @@ pub fn prepared(facts: &Facts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |p: &Prepared| {
         let gid = literal(&p.gid);
-        Finding::new(
+        Finding::harm(
             "TAN0762",
-            Level::Harm,
             format!(
                 "transaction {gid} in database {} was prepared {} ago and not ended",
                 p.database,

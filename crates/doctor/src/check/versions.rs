@@ -22,9 +22,8 @@ fn printed(version: u32) -> String {
 pub fn postgres(facts: &Facts) -> Vec<Finding> {
     let running = differing(facts.members().map(|m| (m.name, printed(m.server.version))));
     let differ = running.map(|each| {
-        Finding::new(
+        Finding::remark(
             "TAN0769",
-            Level::Remark,
             format!("PostgreSQL is {each}"),
             "After a failover another release answers, with its own faults and fixes.",
             "finish the upgrade: standbys first, then a switchover, and the last one",
@@ -33,9 +32,8 @@ pub fn postgres(facts: &Facts) -> Vec<Finding> {
     let replaced = facts.members().filter_map(|m| {
         let files = m.checkup.programs.filter(|files| *files != m.server.version)?;
         let (runs, files) = (printed(m.server.version), printed(files));
-        Some(Finding::new(
+        Some(Finding::remark(
             "TAN0769",
-            Level::Remark,
             format!("{} runs PostgreSQL {runs}, and its files are of {files}", m.name),
             "Its next start, in a failover say, is the upgrade.",
             format!("restart 'tanist run' on {}, a standby first and the leader after a switchover", m.name),
@@ -82,9 +80,8 @@ fn etcd_bug(version: &str) -> Option<Finding> {
 fn agents(facts: &Facts) -> Vec<Finding> {
     let found = differing(facts.hosts.iter().map(|(name, h)| (name.as_str(), h.checkup.agent.clone())));
     let finding = |each: String| {
-        Finding::new(
+        Finding::remark(
             "TAN0775",
-            Level::Remark,
             format!("Tanist is {each}"),
             "They work together for as long as an upgrade takes; what is new works once all have it.",
             "install the same version everywhere, and restart the agents, which their servers outlive",

@@ -275,9 +275,8 @@ fn fill_up(state: &ClusterState, leader: &MemberId, standbys: &mut BTreeSet<Memb
     {
         return;
     }
-    for (node, m) in &state.members {
-        let id = MemberId::new(node.clone(), m.incarnation);
-        if m.is_wal_voter() && id != *leader && state.counts_for(&leader.node, node) {
+    for (id, m) in state.member_ids() {
+        if m.is_wal_voter() && id != *leader && state.counts_for(&leader.node, &id.node) {
             standbys.insert(id);
         }
     }

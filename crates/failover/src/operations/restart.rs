@@ -192,8 +192,7 @@ pub fn missing(
         Durability::Quorum => acks,
         Durability::QuorumRelaxed | Durability::Async => acks.min(state.left_without(&member.node)),
     };
-    let others = state.members.iter().filter(|(_, m)| m.is_wal_voter());
-    let others = others.map(|(n, m)| MemberId::new(n.clone(), m.incarnation));
+    let others = state.member_ids().filter(|(_, m)| m.is_wal_voter()).map(|(id, _)| id);
     let replies = |id: &MemberId| leading.is_some_and(|l| l.hears(id, reply_ms_max));
     let there = others.filter(|id| id != member && !leads(id) && replies(id)).count();
     (there < needed).then_some(AckShortfall { there, needed })

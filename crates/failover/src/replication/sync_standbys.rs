@@ -189,8 +189,7 @@ fn wanted(view: &View<'_>, current: &SyncRule) -> (SyncRule, BTreeSet<NodeId>) {
 
 /// Those who acknowledge because nobody else can: in the rule and replying, or fit to come into it.
 fn stand_ins<'a>(view: &'a View<'_>, current: &'a SyncRule) -> impl Iterator<Item = MemberId> + 'a {
-    let all = view.state.members.iter().filter(|(_, m)| m.may_stand_in());
-    let all = all.map(|(node, m)| MemberId::new(node.clone(), m.incarnation));
+    let all = view.state.member_ids().filter(|(_, m)| m.may_stand_in()).map(|(id, _)| id);
     all.filter(|id| if current.names(id) { view.replies(id) } else { may_grow(view, id) })
 }
 
@@ -288,13 +287,9 @@ pub fn next_towards(current: &SyncRule, wanted: &SyncRule) -> Option<SyncRule> {
 /// Takes out for good who was asked to leave and is out of the rules.
 #[must_use]
 pub fn let_go(view: &View<'_>) -> Option<Change> {
-    let gone = view
-        .state
-        .members
-        .iter()
-        .find(|(n, m)| m.leaving && !view.state.is_needed(&MemberId::new((*n).clone(), m.incarnation)));
-    let (node, _) = gone.filter(|_| view.phase() == Phase::Open)?;
-    Some(Change::RemoveMember { node: node.clone() })
+    let gone = view.state.member_ids().find(|(id, m)| m.leaving && !view.state.is_needed(id));
+    let (id, _) = gone.filter(|_| view.phase() == Phase::Open)?;
+    Some(Change::RemoveMember { node: id.node })
 }
 
 #[cfg(test)]

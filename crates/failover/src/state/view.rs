@@ -194,18 +194,12 @@ impl<'a> View<'a> {
 
     /// Members that could ever be elected, our own node included.
     pub(crate) fn data_voters(&self) -> impl Iterator<Item = (MemberId, &'a Member)> {
-        let state = self.state;
-        state
-            .members
-            .iter()
-            .filter(|(_, m)| m.is_data_voter())
-            .map(|(n, m)| (MemberId::new(n.clone(), m.incarnation), m))
+        self.state.member_ids().filter(|(_, m)| m.is_data_voter())
     }
 
     /// Members whom a commit may wait for, our own node included.
     pub(crate) fn wal_voters(&self) -> impl Iterator<Item = (MemberId, &'a Member)> {
-        let all = self.state.members.iter().filter(|(_, m)| m.is_wal_voter());
-        all.map(|(n, m)| (MemberId::new(n.clone(), m.incarnation), m))
+        self.state.member_ids().filter(|(_, m)| m.is_wal_voter())
     }
 
     /// Our turn when several agents could do the same: milliseconds to hold

@@ -18,7 +18,6 @@ use super::plan::Plan;
 use crate::args::aws_duration;
 use crate::globals::Globals;
 use crate::output;
-use crate::output::terminal::confirm;
 
 /// How far back events tell of an operation that may still be under way.
 pub const RECENT: Duration = Duration::from_secs(3600);
@@ -57,9 +56,7 @@ pub async fn execute(aws: &Aws, plan: &Plan, options: &ExecuteArgs, globals: &Gl
         output::print(&description)
     }
     if !options.dry_run && !plan.is_begun {
-        if !globals.yes {
-            confirm("RDS is told now")?;
-        }
+        globals.confirm("RDS is told now")?;
         aws.order(&plan.order, || true).await?;
     }
     let mut states = Vec::new();
