@@ -16,6 +16,7 @@ use cluster::rds::step::Step;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Phase, Switchover};
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
+use itertools::Itertools;
 
 use crate::operations::planned;
 use crate::outlook::{Outlook, outlook};
@@ -111,7 +112,7 @@ fn of_members(
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
         revision: state.revision,
-        phase: phase(state.ctl.phase).to_string(),
+        phase: state.ctl.phase.to_string(),
         leader: leader.map(|l| l.node.to_string()),
         since_ms: state.ctl.since_ms,
         why: why(state),
@@ -174,14 +175,6 @@ fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) ->
     }
 }
 
-fn phase(phase: Phase) -> &'static str {
-    match phase {
-        Phase::Open => "open",
-        Phase::Elected => "elected",
-        Phase::Revoking => "revoking",
-    }
-}
-
 /// Why the current term is led as it is: its newest telling event.
 #[must_use]
 pub fn why(state: &ClusterState) -> String {
@@ -194,8 +187,7 @@ pub fn why(state: &ClusterState) -> String {
             || matches!(r, R::Rds(step) if over_rds(step))
     };
     let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
-    let all: Vec<String> = mine.map(|e| e.reason.to_string()).collect();
-    all.join("; ")
+    mine.map(|e| &e.reason).join("; ")
 }
 
 fn member(
@@ -301,5 +293,7 @@ fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
     }
 }
 
+#[cfg(test)]
+pub(crate) mod fixtures;
 #[cfg(test)]
 mod tests;

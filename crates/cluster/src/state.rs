@@ -165,6 +165,11 @@ impl ClusterState {
         self.members.get(&id.node).filter(|m| m.incarnation == id.incarnation)
     }
 
+    /// Every member with the id of its current incarnation, in the order of their names.
+    pub fn member_ids(&self) -> impl Iterator<Item = (MemberId, &Member)> {
+        self.members.iter().map(|(node, m)| (MemberId::new(node.clone(), m.incarnation), m))
+    }
+
     /// The current incarnation of `node`.
     #[must_use]
     pub fn member_id(&self, node: &NodeId) -> Option<MemberId> {
@@ -272,13 +277,7 @@ impl ClusterState {
 
     /// Whether somebody who acknowledges is here to stay in another zone than `leader`.
     pub(crate) fn has_other_zone(&self, leader: &NodeId) -> bool {
-        let stays = |m: &Member| match m.state {
-            MemberState::Voter | MemberState::Clone | MemberState::Catchup => !m.leaving,
-            MemberState::Registered
-            | MemberState::Removed
-            | MemberState::WrittenOff
-            | MemberState::Quarantined { .. } => false,
-        };
+        let stays = |m: &Member| m.state.may_acknowledge() && !m.leaving;
         let acknowledges = |m: &Member| m.kind.keeps_wal() && m.acknowledges() && stays(m);
         self.members.iter().any(|(n, m)| acknowledges(m) && self.is_across(leader, n))
     }

@@ -3,7 +3,6 @@
 //!
 //! Never touches a cluster: whatever is wrong with a plan is said before.
 
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -110,8 +109,9 @@ fn calm() -> f64 {
 }
 
 /// What can be broken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "kebab-case")]
+#[display(rename_all = "kebab-case")]
 pub enum Fault {
     /// A planned change of leaders.
     Switchover,
@@ -148,6 +148,14 @@ impl Fault {
         }
     }
 
+    fn needs_duration(self) -> bool {
+        match self {
+            Fault::Switchover | Fault::KillPostmaster | Fault::KillNode => false,
+            Fault::KillAgent | Fault::FreezeAgent | Fault::FreezePostmaster => true,
+            Fault::CutNetwork | Fault::SlowDisk | Fault::JumpClock => true,
+        }
+    }
+
     /// What is done to `node`, in words.
     #[must_use]
     pub fn words(self, node: &str) -> String {
@@ -162,12 +170,6 @@ impl Fault {
             Fault::SlowDisk => format!("the disk of {node} does 25 writes a second and no more"),
             Fault::JumpClock => format!("the wall clock of {node} jumps an hour ahead"),
         }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
     }
 }
 
@@ -188,30 +190,15 @@ impl Step {
     /// Whether it would do what it says.
     fn check(&self) -> Result<(), String> {
         let title = self.title();
-        match self.fault {
-            Fault::Switchover if self.on != "leader" => Err(format!(
+        if self.fault == Fault::Switchover && self.on != "leader" {
+            return Err(format!(
                 "{title} is a switchover, which is always away from the leader: 'on' has no place there"
-            )),
-            Fault::KillAgent
-            | Fault::FreezeAgent
-            | Fault::FreezePostmaster
-            | Fault::CutNetwork
-            | Fault::SlowDisk
-            | Fault::JumpClock
-                if self.for_s == 0.0 =>
-            {
-                Err(format!("{title} would be over at once: for_s says how many seconds it lasts"))
-            }
-            Fault::Switchover
-            | Fault::KillPostmaster
-            | Fault::KillNode
-            | Fault::KillAgent
-            | Fault::FreezeAgent
-            | Fault::FreezePostmaster
-            | Fault::CutNetwork
-            | Fault::SlowDisk
-            | Fault::JumpClock => Ok(()),
+            ));
         }
+        if self.fault.needs_duration() && self.for_s == 0.0 {
+            return Err(format!("{title} would be over at once: for_s says how many seconds it lasts"));
+        }
+        Ok(())
     }
 }
 

@@ -10,10 +10,9 @@ use anyhow::Result;
 use cluster::NodeId;
 use serde_json::json;
 
-use crate::client::{self, CONFIG, current_status};
+use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
-use crate::output::terminal::confirm;
 use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command, takeover_plan};
 
 /// Longest that an adopted server is waited for.
@@ -62,15 +61,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         ));
     }
     if args.dry_run {
-        output::print(&if globals.json { json!({ "plan": plan }).to_string() } else { plan.join("\n") });
-        return Ok(ExitCode::SUCCESS);
+        return output::finish(globals.json, &json!({ "plan": plan }), &plan.join("\n"));
     }
-    if !globals.json {
-        output::print(&plan.join("\n"));
-    }
-    if !globals.yes {
-        confirm("It is restarted now")?;
-    }
+    globals.print_text(&plan.join("\n"));
+    globals.confirm("It is restarted now")?;
     // While somebody read that, another may have taken over.
     let running = Running::look(&pgdata)?;
     running.unlogged_tables(args.discard_unlogged)?;
@@ -78,22 +72,14 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let started = start.starts_with("systemctl") && execute(&start) && takes_writes().await;
-    if globals.json {
-        output::print(
-            &json!({ "config": path, "start": start, "started": started, "plan": plan }).to_string(),
-        );
-    } else if started {
-        output::print(&format!(
-            "\nIt takes writes again, as {} of cluster '{}'. Add another host: tanist member add NAME",
-            args.name, args.cluster
-        ));
+    let member = format!("{} of cluster '{}'", args.name, args.cluster);
+    let text = if started {
+        format!("\nIt takes writes again, as {member}. Add another host: tanist member add NAME")
     } else {
-        output::print(&format!(
-            "\nIt is stopped, and {} of cluster '{}'. Start it now, and see 'tanist status': {start}",
-            args.name, args.cluster
-        ));
-    }
-    Ok(ExitCode::SUCCESS)
+        format!("\nIt is stopped, and {member}. Start it now, and see 'tanist status': {start}")
+    };
+    let document = json!({ "config": path, "start": start, "started": started, "plan": plan });
+    output::finish(globals.json, &document, &text)
 }
 
 /// Whether this host's new agent says so before long.
@@ -102,7 +88,7 @@ async fn takes_writes() -> bool {
     while began.elapsed() < WRITES_LIMIT {
         let client = host_config::HostConfig::load(Path::new(CONFIG)).map(|host| client::of_host(&host));
         if let Ok(client) = client
-            && current_status(&client).await.is_ok_and(|status| status.writable)
+            && client.current_status().await.is_ok_and(|status| status.writable)
         {
             return true;
         }

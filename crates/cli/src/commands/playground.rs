@@ -4,22 +4,19 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use cluster::Durability;
 use host_config::store::Store;
+use itertools::Itertools;
 use playground::layout::{DEMO_MARK, Options, PlannedNode};
 use playground::{LocalCluster, PlaygroundError};
+use strum::VariantNames;
 
 use crate::globals::Globals;
 use crate::output;
 
-#[derive(clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub enum Args {
     /// Make it where there is none, start what does not run, return when it is healthy.
     Up {
         #[command(flatten)]
@@ -37,8 +34,8 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         pg_bin: Option<PathBuf>,
         /// What an acknowledgement promises.
-        #[arg(long, value_enum)]
-        durability: Option<Mode>,
+        #[arg(long, value_parser = PossibleValuesParser::new(Durability::VARIANTS).try_map(|name| name.parse::<Durability>()))]
+        durability: Option<Durability>,
         /// Each node in a network namespace of its own (root).
         #[arg(long)]
         isolate: bool,
@@ -73,39 +70,22 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct DirArgs {
+pub struct DirArgs {
     /// The cluster's folder.
     #[arg(long, default_value = "./playground")]
     dir: PathBuf,
 }
 
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum Mode {
-    Quorum,
-    QuorumRelaxed,
-    Async,
-}
-
-impl From<Mode> for Durability {
-    fn from(mode: Mode) -> Durability {
-        match mode {
-            Mode::Quorum => Durability::Quorum,
-            Mode::QuorumRelaxed => Durability::QuorumRelaxed,
-            Mode::Async => Durability::Async,
-        }
-    }
-}
-
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
-    match &args.command {
-        Command::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
+    match args {
+        Args::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
             let options = Options {
                 dir: at.dir.clone(),
                 nodes: *nodes,
                 wal_witness: *wal_witness,
                 base_port: *base_port,
                 pg_bin: pg_bin.clone(),
-                durability: durability.map(Into::into),
+                durability: *durability,
                 binary: None,
                 isolate: *isolate,
                 store: store.clone(),
@@ -114,8 +94,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             adopt(&stage);
             show(&stage, globals.json)?;
         }
-        Command::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
-        Command::Start { node, at } => {
+        Args::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
+        Args::Start { node, at } => {
             let stage = LocalCluster::open(&at.dir)?;
             adopt(&stage);
             match node {
@@ -125,7 +105,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             stage.start_proxy()?;
             show(&stage, globals.json)?;
         }
-        Command::Stop { node, at } => {
+        Args::Stop { node, at } => {
             let stage = LocalCluster::open(&at.dir)?;
             match node {
                 Some(name) => stage.stop(named(&stage, name)?),
@@ -133,7 +113,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             }
             show(&stage, globals.json)?;
         }
-        Command::Down { at, wipe } => {
+        Args::Down { at, wipe } => {
             match LocalCluster::open(&at.dir) {
                 Ok(stage) => stage.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
@@ -182,7 +162,7 @@ fn show(stage: &LocalCluster, json: bool) -> Result<()> {
     if std::fs::canonicalize("playground").ok() == std::fs::canonicalize(&document.dir).ok() {
         output::print("  Next: 'tanist status', 'tanist switchover', 'tanist playground down'");
     } else {
-        let apis = document.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
+        let apis = document.nodes.iter().map(|node| node.api.as_str()).join(",");
         let token = document.token_file.display();
         output::print(&format!("  For other commands, set TANIST_API={apis} and TANIST_TOKEN_FILE={token}"));
     }

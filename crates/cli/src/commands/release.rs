@@ -16,10 +16,9 @@ use api::{Client, endpoints};
 use host_config::HostConfig;
 use serde_json::json;
 
-use crate::client::{self, CONFIG, current_status};
+use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
-use crate::output::terminal::confirm;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -42,20 +41,16 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = api::Client { token: Some(client::token(&host.token_file)?), ..client::of_host(&host) };
     let look = async || -> Result<(Release, Status, bool)> {
         let release = Release::look(&host, &config, to.as_deref()).await?;
-        let status = current_status(&client).await?;
+        let status = client.current_status().await?;
         let primary = release.server.as_ref().is_some_and(|s| !s.is_standby());
         may_go(&status, host.name.as_str(), primary).map_err(NotToRelease)?;
         Ok((release, status, primary))
     };
     let (release, status, _) = look().await?;
     let plan = plan(release.server.as_ref(), &status);
-    if !globals.json {
-        output::print(&plan.join("\n"));
-    }
+    globals.print_text(&plan.join("\n"));
     if !args.dry_run {
-        if !globals.yes {
-            confirm("Tanist ends on this host now")?;
-        }
+        globals.confirm("Tanist ends on this host now")?;
         // While somebody read that, another may have taken over.
         let (release, status, primary) = look().await?;
         if primary {
@@ -63,7 +58,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         }
         release.stop().await.map_err(|why| release.undo(&why))?;
         let holds = |now: Status| now.term == status.term && now.paused;
-        if primary && status.members.len() > 1 && !current_status(&client).await.is_ok_and(holds) {
+        if primary && status.members.len() > 1 && !client.current_status().await.is_ok_and(holds) {
             return Err(release.undo("no other member confirms that it still leads").into());
         }
         if let Some(server) = &release.server {
@@ -73,9 +68,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let server = release.server.as_ref();
     if globals.json {
         let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(Plain::unit));
-        output::print(
-            &json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit }).to_string(),
-        );
+        let document = json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit });
+        output::print(&document.to_string());
     } else if !args.dry_run {
         output::print(&format!(
             "\n{} is released. {}",

@@ -19,7 +19,6 @@ use api::status::MemberStatus;
 use api::{Client, ClientError, Status, endpoints};
 use cluster::NodeId;
 
-use crate::client::current_status;
 use crate::globals::Globals;
 use crate::leader_change::{LeaderChange, wait_for_leader};
 use crate::output::{self, print_done};
@@ -61,20 +60,16 @@ enum Command {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let status = current_status(client).await?;
+    let status = client.current_status().await?;
     match &args.command {
         None | Some(Command::Show) => {
-            let [first, second] = sites(&status);
             if let Some(source) = &status.source {
-                output::print(&standby::render(&status, source, globals.json));
-            } else if globals.json {
-                let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
-                let all = serde_json::json!({ "first": names(&first), "second": names(&second) });
-                output::print(&all.to_string());
-            } else {
-                output::print(&render(&first, &second));
+                return standby::show(&status, source, globals.json);
             }
-            Ok(ExitCode::SUCCESS)
+            let [first, second] = sites(&status);
+            let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
+            let document = serde_json::json!({ "first": names(&first), "second": names(&second) });
+            output::finish(globals.json, &document, &render(&first, &second))
         }
         Some(Command::Link(args)) => standby::link(client, &status, args, globals.json).await,
         Some(Command::Follow(args)) => standby::follow(client, args, globals.yes, globals.json).await,
@@ -220,7 +215,7 @@ async fn retire(client: &Client, name: &str) -> Result<()> {
 async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String> {
     let began = Instant::now();
     while began.elapsed() < ACKNOWLEDGE_LIMIT {
-        let now = current_status(client).await?;
+        let now = client.current_status().await?;
         let there = |m: &&MemberStatus| m.sync && second.iter().any(|s| s.name == m.name);
         if let Some(found) = now.members.iter().find(there) {
             return Ok(found.name.clone());

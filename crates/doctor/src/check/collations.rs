@@ -5,7 +5,7 @@ use api::checkup::{Collation, Database};
 
 use crate::facts::Member;
 use crate::finding::identifier;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// Before PostgreSQL 16, `REINDEX DATABASE` also locks the system catalogs, which blocks logins and can deadlock with
 /// other sessions. Their indexes do not depend on a collation's version.
@@ -51,9 +51,8 @@ fn here(leader: &Member<'_>, d: &Database) -> Finding {
     let statements: Vec<String> = [reindex].into_iter().chain(refresh).collect();
     let all: Vec<String> =
         d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
-    Finding::new(
+    Finding::danger(
         "TAN0767",
-        Level::Danger,
         format!(
             "indexes of database {} were built with other collation versions: {}",
             d.name,
@@ -66,9 +65,8 @@ fn here(leader: &Member<'_>, d: &Database) -> Finding {
 }
 
 fn there(m: &Member<'_>, d: &Database, c: &Collation) -> Finding {
-    Finding::new(
+    Finding::danger(
         "TAN0767",
-        Level::Danger,
         format!(
             "{} sorts text of database {} by version {} of {}, and its indexes were built by {}",
             m.name,
@@ -85,7 +83,7 @@ fn there(m: &Member<'_>, d: &Database, c: &Collation) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::{fires, fires_with};
 
     fn other() -> Collation {
         Collation { name: String::new(), recorded: "2.36".into(), actual: "2.41".into() }
@@ -93,12 +91,7 @@ mod tests {
 
     #[test]
     fn a_standby_that_sorts_differently_is_named() {
-        let found = fires(
-            changed,
-            "TAN0767",
-            |f| f.server("n2").databases[0].collations.push(other()),
-            |f| f.server("n2").databases[0].collations.clear(),
-        );
+        let found = fires_with(changed, "TAN0767", |f| &mut f.server("n2").databases[0].collations, other());
         assert!(found[0].what.starts_with("n2 sorts"), "{found:?}");
     }
 

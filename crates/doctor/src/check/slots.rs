@@ -6,7 +6,7 @@ use api::units::bytes;
 
 use crate::facts::Member;
 use crate::finding::literal;
-use crate::{Facts, Finding, Level};
+use crate::{Facts, Finding};
 
 /// The slots of members, which their agents look after, begin so.
 const OURS: &str = "tanist_";
@@ -45,7 +45,7 @@ pub fn at_risk(facts: &Facts) -> Vec<Finding> {
                 ("Its reader must begin anew.".to_string(), "drop it, and make its reader anew".to_string())
             }
         };
-        let found = Finding::new("TAN0757", Level::Harm, what, then, fix);
+        let found = Finding::harm("TAN0757", what, then, fix);
         if lost && owner(facts, s).is_none() { found.run(leader.name, drop_it(&leader, s)) } else { found }
     };
     leader.server.slots.iter().filter(risky).map(finding).collect()
@@ -61,9 +61,8 @@ pub fn unused(facts: &Facts) -> Vec<Finding> {
         !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name) || !original(s))
     };
     let finding = |(m, s): (Member<'_>, &Slot)| {
-        Finding::new(
+        Finding::harm(
             "TAN0758",
-            Level::Harm,
             format!(
                 "nobody reads from slot {} on {}, and it keeps {} of WAL",
                 s.name,
@@ -98,9 +97,8 @@ pub fn logical(facts: &Facts) -> Vec<Finding> {
         "have it made with failover = true, so that the standbys keep a copy of it; drop it if nobody needs it"
     };
     let finding = |s: &Slot| {
-        let found = Finding::new(
+        let found = Finding::harm(
             "TAN0759",
-            Level::Harm,
             format!("logical slot {} is on {} alone", s.name, leader.name),
             "The next leader has no such slot: its subscriber stops, and what is written until it is made anew is missed.",
             fix,
@@ -117,7 +115,7 @@ pub fn logical(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::fires;
+    use crate::sample::{fires, fires_with};
 
     fn slot(name: &str, wal_status: &str, logical: bool) -> Slot {
         Slot {
@@ -129,24 +127,20 @@ mod tests {
         }
     }
 
-    fn with(s: Slot) -> impl Fn(&mut Facts) {
-        move |f| f.server("n1").slots.push(s.clone())
-    }
-
-    fn dropped(f: &mut Facts) {
-        f.server("n1").slots.clear();
+    fn slots(f: &mut Facts) -> &mut Vec<Slot> {
+        &mut f.server("n1").slots
     }
 
     #[test]
     fn a_member_whose_slot_has_lost_wal_is_copied_anew() {
-        let found = fires(at_risk, "TAN0757", with(slot("tanist_n2_1", "lost", false)), dropped);
+        let found = fires_with(at_risk, "TAN0757", slots, slot("tanist_n2_1", "lost", false));
         assert!(found[0].fix.contains("tanist reinit n2"), "{found:?}");
-        fires(at_risk, "TAN0757", with(slot("backup", "unreserved", false)), dropped);
+        fires_with(at_risk, "TAN0757", slots, slot("backup", "unreserved", false));
     }
 
     #[test]
     fn a_slot_that_nobody_reads_is_dropped_and_members_slots_are_not() {
-        let found = fires(unused, "TAN0758", with(slot("old'one", "reserved", false)), dropped);
+        let found = fires_with(unused, "TAN0758", slots, slot("old'one", "reserved", false));
         assert!(found[0].command.as_ref().unwrap().contains("pg_drop_replication_slot("), "{found:?}");
         let mut facts = crate::sample::healthy();
         facts.server("n2").slots.push(slot("tanist_n3_1", "reserved", false));
@@ -158,6 +152,6 @@ mod tests {
         let copy = |f: &mut Facts| {
             ["n2", "n3"].iter().for_each(|n| f.server(n).slots.push(slot("cdc", "reserved", true)));
         };
-        fires(logical, "TAN0759", with(slot("cdc", "reserved", true)), copy);
+        fires(logical, "TAN0759", |f| slots(f).push(slot("cdc", "reserved", true)), copy);
     }
 }

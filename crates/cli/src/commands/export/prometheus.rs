@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use api::{Client, Status};
+use itertools::Itertools;
 use neighbours::text::{one_line, yaml};
 use serde::Serialize;
-
-use crate::client::current_status;
 
 /// The rules, so that the program alone is enough to have them.
 const ALERTS: &str = include_str!("../../../../../packaging/prometheus/alerts.yml");
@@ -32,7 +31,7 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
         (true, _) => ALERTS.to_string(),
         (_, true) => DASHBOARD.to_string(),
         (false, false) => {
-            let status = current_status(client).await?;
+            let status = client.current_status().await?;
             let groups = groups(&status, &args.proxy);
             if json { serde_json::to_string(&groups)? } else { scrape(&status, &groups) }
         }
@@ -85,8 +84,7 @@ fn scrape(status: &Status, groups: &[Group]) -> String {
         // An agent names its cluster itself; of one that is down, and of proxies, Prometheus must.
         out.push("    honor_labels: true".to_string());
         out.push("    static_configs:".to_string());
-        let targets: Vec<String> = group.targets.iter().map(|target| yaml(target)).collect();
-        out.push(format!("      - targets: [{}]", targets.join(", ")));
+        out.push(format!("      - targets: [{}]", group.targets.iter().map(|t| yaml(t)).join(", ")));
         out.push(format!("        labels: {{ cluster: {} }}", yaml(&group.labels.cluster)));
     }
     out.join("\n")

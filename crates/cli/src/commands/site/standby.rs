@@ -16,7 +16,6 @@ use api::standby::{FollowBody, LOSES, LinkBody, NOT_YET, PromoteBody, SourceStat
 use api::{Client, ClientError, Status, endpoints};
 
 use super::POLL_INTERVAL;
-use crate::client::current_status;
 use crate::link_file::{read_link, unusable};
 use crate::output::terminal::confirm;
 use crate::output::{self, print_done, summary};
@@ -159,7 +158,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
 async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {
     let began = Instant::now();
     while began.elapsed() < OUTCOME_LIMIT {
-        if let Some(status) = current_status(client).await.ok().filter(&holds) {
+        if let Some(status) = client.current_status().await.ok().filter(&holds) {
             return Ok(status);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -170,14 +169,12 @@ async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool
 }
 
 /// `tanist site` in a standby cluster.
-pub fn render(status: &Status, source: &SourceStatus, json: bool) -> String {
-    if json {
-        return serde_json::json!({ "source": source, "members": status.members }).to_string();
-    }
+pub fn show(status: &Status, source: &SourceStatus, json: bool) -> Result<ExitCode> {
     let mut rows = vec![["server", "state", "timeline", "WAL end", "lacks"].map(String::from).to_vec()];
     rows.extend(status.members.iter().filter(|m| m.role == "standby").map(|m| {
         let lacks = m.lag_bytes.map_or("not known".into(), |bytes| format!("{bytes} bytes"));
         vec![m.name.clone(), m.state.clone(), m.timeline.to_string(), m.lsn.clone(), lacks]
     }));
-    format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows))
+    let text = format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows));
+    output::finish(json, &serde_json::json!({ "source": source, "members": status.members }), &text)
 }
