@@ -1,10 +1,12 @@
 //! A PostgreSQL with a proxy before it, both on ports of their own, both gone with the test.
 
 use std::fs;
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -50,6 +52,16 @@ fn run_ok(command: &mut Command) {
     assert!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
 }
 
+/// A tar archive of a new `pgdata`. Unpacking it takes a tenth of the time of initdb.
+static NEW_DATA_DIRECTORY: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let dir = folder();
+    let flags = ["-A", "trust", "-U", "postgres", "--no-sync", "-E", "UTF8", "--locale=C"];
+    run_ok(as_server("initdb").args(flags).arg("-D").arg(dir.path().join("pgdata")));
+    let packed = Command::new("tar").arg("-cC").arg(dir.path()).arg("pgdata").output().unwrap();
+    assert!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
+    packed.stdout
+});
+
 /// A PostgreSQL that trusts whoever comes.
 pub struct Postgres {
     pub dir: tempfile::TempDir,
@@ -60,9 +72,9 @@ pub struct Postgres {
 impl Postgres {
     pub fn start() -> Postgres {
         let dir = folder();
-        let pgdata = dir.path().join("pgdata");
-        let flags = ["-A", "trust", "-U", "postgres", "--no-sync", "-E", "UTF8", "--locale=C"];
-        run_ok(as_server("initdb").args(flags).arg("-D").arg(&pgdata));
+        let mut tar = Command::new("tar").arg("-xpC").arg(dir.path()).stdin(Stdio::piped()).spawn().unwrap();
+        tar.stdin.take().unwrap().write_all(&NEW_DATA_DIRECTORY).unwrap();
+        assert!(tar.wait().unwrap().success());
         Postgres::serve(dir)
     }
 
@@ -122,7 +134,8 @@ impl Postgres {
 
 /// One that PostgreSQL's user may write to.
 fn folder() -> tempfile::TempDir {
-    let dir = tempfile::Builder::new().prefix("tanist-proxy-").tempdir_in("/var/tmp").unwrap();
+    let parent = std::env::var("TANIST_TEST_DIR").unwrap_or("/var/tmp".to_string());
+    let dir = tempfile::Builder::new().prefix("tanist-proxy-").tempdir_in(parent).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     dir
 }
