@@ -41,7 +41,7 @@ const PG_BIN: &str = "TANIST_E2E_PG_BIN";
 
 /// A cluster of the usual size, on free ports and in a folder of its own.
 pub fn options(name: &str) -> Options {
-    let parent = std::env::var("TANIST_TEST_DIR").unwrap_or("/var/tmp".to_string());
+    let parent = std::env::var("TANIST_TEST_DATA_DIR").unwrap_or("/var/tmp".to_string());
     Options {
         dir: PathBuf::from(format!("{parent}/tanist-e2e-{}-{name}", std::process::id())),
         nodes: None,

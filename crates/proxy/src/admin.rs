@@ -23,7 +23,6 @@ mod table;
 pub(crate) mod tally;
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
@@ -64,7 +63,7 @@ pub(crate) async fn serve(
     let result = timeout(limit, enter(reactor, login, &mut socket, startup, origin)).await;
     match login.outcome(result, startup, origin) {
         Ok((may, _open, interrupt)) => session::run(reactor, &mut socket, may, &interrupt).await,
-        Err(error) => drop(timeout(Duration::from_secs(5), socket.write_all(&error)).await),
+        Err(error) => drop(timeout(crate::client::LAST_WORDS_LIMIT, socket.write_all(&error)).await),
     }
 }
 

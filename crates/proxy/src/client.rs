@@ -45,7 +45,7 @@ use crate::pool::pooled::PooledServer;
 use crate::pool::waiter::{HeldBytes, Waiter};
 
 /// Longest that last words may take to be sent.
-const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
 /// PostgreSQL's own words (`ProcessInterrupts` in tcop/postgres.c).
 const TOLD_TO_END: &str = "terminating connection due to administrator command";
 

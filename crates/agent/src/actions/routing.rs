@@ -153,7 +153,6 @@ mod tests {
             raft_id: 1,
             nonce: 1,
             kind: Kind::Data,
-
             state: MemberState::Voter,
             ..Member::default()
         };

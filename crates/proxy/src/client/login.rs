@@ -90,14 +90,15 @@ impl Login<'_> {
     ) -> Result<T, Vec<u8>> {
         let late = |_| Diagnostic::fatal("08006", "authentication took too long").to_bytes();
         result.map_err(late)?.map_err(|denied| {
-count(&self.ctx.counters.logins_failed);
-let Denied::Rejected(code, why) = denied else { return Vec::new() };
-// A stranger chose the names.
-let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
-let (user, database) = (text(startup.user()), text(startup.database()));
-tracing::info!(target: "proxy::auth", from = %origin.host_words(), user, database, code, %why, "a login was refused");
-Diagnostic::fatal(code, &why).to_bytes()
-})
+            count(&self.ctx.counters.logins_failed);
+            let Denied::Rejected(code, why) = denied else { return Vec::new() };
+            // A stranger chose the names.
+            let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
+            let (user, database) = (text(startup.user()), text(startup.database()));
+            let from = origin.host_words();
+            tracing::info!(target: "proxy::auth", %from, user, database, code, %why, "a login was refused");
+            Diagnostic::fatal(code, &why).to_bytes()
+        })
     }
 
     async fn log_in(

@@ -112,7 +112,6 @@ async fn connect(
     startup: &Startup,
 ) -> Result<Box<PooledServer>, Denied> {
     let ours = |name: &[u8]| OURS.contains(&name) || name.starts_with(PROTOCOL_OPTION);
-    // Who it is there is the pool's to say.
     let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).collect();
     let end = Instant::now() + ctx.config.hold.timeout;
     loop {

@@ -134,7 +134,7 @@ impl Postgres {
 
 /// One that PostgreSQL's user may write to.
 fn folder() -> tempfile::TempDir {
-    let parent = std::env::var("TANIST_TEST_DIR").unwrap_or("/var/tmp".to_string());
+    let parent = std::env::var("TANIST_TEST_DATA_DIR").unwrap_or("/var/tmp".to_string());
     let dir = tempfile::Builder::new().prefix("tanist-proxy-").tempdir_in(parent).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     dir
