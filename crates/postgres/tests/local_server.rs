@@ -156,6 +156,12 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     assert_eq!((probe.state, probe.lineage.timeline), (ServerState::Primary, Timeline(6)));
 }
 
+async fn wait_until_a_session_is_blocked(server: &Server) {
+    while server.sql("select count(*) from pg_locks where not granted") == "0" {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn password_verifiers_reach_neither_the_server_log_nor_the_statistics() {
     let dir = scratch();
@@ -171,10 +177,7 @@ async fn password_verifiers_reach_neither_the_server_log_nor_the_statistics() {
     let holder = postgres::sql::Sql::connect(&local.pg.site.dir, server.port).await.unwrap();
     holder.run("lock", "BEGIN; ALTER ROLE tanist_monitor CONNECTION LIMIT 5").await.unwrap();
     let watch = async {
-        let blocked = "select count(*) from pg_locks where not granted";
-        while server.sql(blocked) == "0" {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+        wait_until_a_session_is_blocked(&server).await;
         server.sql("select query from pg_stat_activity")
     };
     let (failed, activity) = tokio::join!(
