@@ -1,5 +1,7 @@
 //! Readers behind the proxy: who answers them, whatever happens meanwhile.
 
+use std::time::Instant;
+
 use playground::fault;
 use playground::fault::process::{Target, find, freeze};
 use playground::layout::PlannedNode;
@@ -33,17 +35,25 @@ async fn user(cluster: &TestCluster, name: &str) -> (String, String) {
     (of(&document.write_url), of(&document.read_url))
 }
 
-/// Reads one after the other until it is told to stop: how many, and how many the leader answered.
-async fn read_on(url: String, stop: watch::Receiver<bool>) -> (u32, u32) {
+/// One read and the server that answered it.
+#[derive(Debug)]
+struct Read {
+    sent: Instant,
+    port: i32,
+    by_primary: bool,
+}
+
+/// Reads in a loop until it is told to stop.
+async fn read_on(url: String, stop: watch::Receiver<bool>) -> Vec<Read> {
     let reader = client(&url).await;
-    let (mut all, mut by_leader) = (0, 0);
+    let mut reads = Vec::new();
     while !*stop.borrow() {
+        let sent = Instant::now();
         // Each time a statement of its own, which the driver closes together with what it asks next.
-        let row = reader.query_one("SELECT pg_is_in_recovery()", &[]).await.unwrap();
-        all += 1;
-        by_leader += u32::from(!row.get::<_, bool>(0));
+        let row = reader.query_one("SELECT inet_server_port(), NOT pg_is_in_recovery()", &[]).await.unwrap();
+        reads.push(Read { sent, port: row.get(0), by_primary: row.get(1) });
     }
-    (all, by_leader)
+    reads
 }
 
 async fn logins_at(cluster: &TestCluster, node: &PlannedNode, user: &str) -> i64 {
@@ -61,6 +71,7 @@ fn readers_never_meet_the_leader_while_a_replica_will_do() {
         let readers: Vec<_> =
             (0..4).map(|_| tokio::spawn(read_on(read_url.clone(), stopped.clone()))).collect();
         cluster.hand_over().await;
+        let switched = Instant::now();
         cluster.whole().await;
         let standby = cluster.standby().await;
         assert!(fault::kill_postmaster(&cluster.stage, &standby));
@@ -70,8 +81,15 @@ fn readers_never_meet_the_leader_while_a_replica_will_do() {
         assert_eq!(logins_at(&cluster, &leader, "reader").await, 0, "as the leader itself sees it");
         stop.send_replace(true);
         for reader in readers {
-            let (all, by_leader) = reader.await.unwrap();
-            assert!(all > 0 && by_leader == 0, "{by_leader} of {all} reads were the leader's");
+            let mut reads = reader.await.unwrap();
+            // The one read that is running on a standby while it is promoted finishes there.
+            let spans_promotion =
+                |read: &Read| read.sent < switched && read.port == i32::from(leader.postgres);
+            if let Some(last) = reads.iter().rposition(spans_promotion) {
+                reads.remove(last);
+            }
+            let by_primary: Vec<_> = reads.iter().filter(|read| read.by_primary).collect();
+            assert!(!reads.is_empty() && by_primary.is_empty(), "of {} reads: {by_primary:?}", reads.len());
         }
         cluster.end().await;
     });

@@ -324,6 +324,27 @@ fn whoever_is_elected_has_warm_connections_of_those_who_write() {
 }
 
 #[test]
+fn a_read_on_a_standby_that_is_promoted_finishes_there_and_the_next_goes_to_a_standby() {
+    told(async {
+        let mut cluster = Cluster::open("", |_| {}).await;
+        let (writer, reader) = (cluster.client(cluster.write).await, cluster.client(cluster.read).await);
+        let in_recovery =
+            async || reader.query_one("SELECT pg_is_in_recovery()", &[]).await.unwrap().get::<_, bool>(0);
+        reader.batch_execute("BEGIN").await.unwrap();
+        assert!(in_recovery().await);
+        let promoted = cluster.at(&reader).await;
+        let direct = cluster.servers[promoted].wait_until_client().await;
+        direct.query_one("SELECT pg_promote(true, 60)", &[]).await.unwrap();
+        cluster.say(5, promoted, |_| {});
+        cluster.wait_until_at(&writer, &[promoted]).await;
+
+        assert!(!in_recovery().await);
+        reader.batch_execute("COMMIT").await.unwrap();
+        assert_ne!(cluster.at(&reader).await, promoted);
+    });
+}
+
+#[test]
 fn nothing_reaches_a_leader_whose_term_is_over() {
     told(async {
         let mut cluster = Cluster::open("", |_| {}).await;
