@@ -16,7 +16,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     // Heartbeats keep to one thread, which costs least at rest; what may wait
     // for a disk or a server runs on others and never delays them.
     // Two of them, so that a blocking action delays neither the probe nor the next action.
-    let (heartbeats, actions) = (runtime("agent", 1)?, runtime("deeds", 2)?);
+    let (heartbeats, actions) = (runtime("agent", 1)?, runtime("actions", 2)?);
     let agent = agent::start::run(config, actions.handle().clone(), proxy::member::check);
     let ended = heartbeats.block_on(async { heartbeats.spawn(agent).await });
     guard::log::wait_until_written();
