@@ -126,11 +126,10 @@ impl TestCluster {
     pub async fn wait_until(&self, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
         let began = Instant::now();
         loop {
-            if let Some(status) = self.stage.status().await.filter(|s| holds(s)) {
-                return status;
+            match self.stage.status().await {
+                Some(status) if holds(&status) => return status,
+                now => assert!(began.elapsed() < PATIENCE, "waited in vain for {what}: {now:?}"),
             }
-            let now = self.stage.status().await;
-            assert!(began.elapsed() < PATIENCE, "waited in vain for {what}: {now:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -233,12 +232,16 @@ impl TestCluster {
     }
 }
 
-/// Looks often: what is waited for may be there for an instant only.
+/// Checks often, because a condition may hold only briefly. A check that starts a program would take a whole core from
+/// the cluster, so each pause is as long as the check before it.
 pub async fn wait_until(mut holds: impl FnMut() -> bool, what: &str) {
     let began = Instant::now();
+    let mut checked = began;
     while !holds() {
         assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(checked.elapsed().clamp(Duration::from_millis(1), Duration::from_millis(50)))
+            .await;
+        checked = Instant::now();
     }
 }
 
