@@ -1,12 +1,14 @@
-//! PostgreSQL's wire protocol as bytes and words, for whoever stands between
-//! a client and a server.
+//! PostgreSQL's wire protocol, for both ends of a connection and without I/O. Parsers take the bytes received so
+//! far, and encoders append to a buffer. The caller supplies sockets, clocks and random numbers.
 //!
-//! Bytes received so far go in; what they say, and how many of them it took,
-//! comes out. Sockets, clocks and random numbers are the caller's, so all of
-//! it can be tested byte by byte.
+//! | Phase | Modules | Main types |
+//! |---|---|---|
+//! | Startup | [`proxy_header`], [`start`] | [`start::Startup`], [`start::Version`] |
+//! | Authentication | [`scram`], [`md5`](mod@crate::md5) | [`scram::Verifier`], [`back::Authentication`] |
+//! | Queries | [`front`] (from clients), [`back`] (from servers) | [`front::Parse`], [`back::Diagnostic`] |
+//! | Framing, below the others | [`frame`] (reading), [`put`] (writing) | [`frame::Header`] |
 //!
-//! Never allocates by a length that a stranger wrote, and never shows a secret
-//! in a message or in `Debug`.
+//! No allocation is sized by an untrusted length field, and no error message or `Debug` output contains a secret.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
