@@ -11,7 +11,7 @@
 //! | Client state machine | [`session`] |
 //! | State of a server connection | [`backend`] ([`Backend`]), `expect` (the answers that it owes) |
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
-//! | Building blocks | [`sql`] (statement classification), [`pin`] (why a client keeps its server), [`plan`] |
+//! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`Plan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads) |
 #![no_std]
 #![forbid(unsafe_code)]
@@ -21,8 +21,8 @@ pub mod backend;
 mod expect;
 pub mod lease;
 pub mod merge;
-pub mod pin;
-pub mod plan;
+mod pin;
+mod plan;
 pub mod prepared;
 pub mod read_after;
 pub mod routes;

@@ -23,7 +23,6 @@ mod durability;
 mod effects;
 mod error;
 mod extended;
-mod inspect;
 mod loss;
 mod message;
 mod prepare;
@@ -35,7 +34,6 @@ mod settings_sync;
 mod sql_prepared;
 mod state;
 mod verdict;
-mod wrap;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -169,7 +167,10 @@ impl Session {
     /// Whether the server can be given back: nothing is owed, and nothing is left behind in it.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        self.rules.mode != Mode::Session && self.is_between() && self.pins.is_empty() && !self.settings.stale
+        self.rules.mode != Mode::Session
+            && self.is_between()
+            && self.pins.is_empty()
+            && !self.settings.is_stale()
     }
 
     /// Whether it is between two requests, with no transaction open.
@@ -184,7 +185,22 @@ impl Session {
     /// Whether something is owed to the client.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        !self.owed.is_empty() || self.pipeline.open
+        !self.owed.is_empty() || self.pipeline.is_open()
+    }
+
+    /// Whether the server is being asked about the session. The client should not be read meanwhile, so that the
+    /// server goes back to its pool before the next request, or the end of the connection, is seen.
+    #[must_use]
+    pub fn is_inspecting(&self) -> bool {
+        matches!(
+            self.owed.front(),
+            Some(Expect::Query(Requester::Ask | Requester::Probe | Requester::Pins | Requester::Restore))
+        )
+    }
+
+    /// Whether the server is answering a query that `asker` sent.
+    fn is_answering(&self, asker: Requester) -> bool {
+        matches!(self.owed.front(), Some(Expect::Query(first)) if *first == asker)
     }
 
     /// Whether no transaction is open and no answer is outstanding.

@@ -103,7 +103,7 @@ impl Session {
 
     /// The client ends its transaction. Who COMMITs and was told nothing yet must not take it for done.
     fn aborted_end(&mut self, out: &mut Out) {
-        let told = self.aborted.as_ref().is_none_or(|aborted| aborted.reported);
+        let told = self.aborted.as_ref().is_none_or(|aborted| aborted.is_reported());
         if told || self.statements.portal().verb == Verb::Rollback {
             out.to_client.make(|to| back::command_complete(to, b"ROLLBACK"));
         } else {
@@ -117,7 +117,7 @@ impl Session {
             out.to_client.make(|to| aborted.put_error(to));
         }
         // Of an extended batch nothing more is read.
-        self.pipeline.skipping = true;
+        self.pipeline.begin_skipping();
     }
 }
 

@@ -86,7 +86,8 @@ impl Session {
     /// `Step::Link`, at more cost.
     #[must_use]
     pub fn asks_for_server(&self, buf: &[u8]) -> bool {
-        let plain = !self.from_client.is_mid_message() && !self.pipeline.skipping && self.aborted.is_none();
+        let plain =
+            !self.from_client.is_mid_message() && !self.pipeline.is_skipping() && self.aborted.is_none();
         let Ok(Some(header)) = Header::read(buf) else { return false };
         let asks = matches!(header.tag, front::QUERY | front::PARSE | front::BIND);
         plain && self.refusal.is_empty() && asks && header.body(buf).is_some()
@@ -111,7 +112,7 @@ impl Session {
         if message.header.tag == front::TERMINATE {
             return Next::Stop(Step::End);
         }
-        if self.pipeline.skipping && message.header.tag != front::SYNC {
+        if self.pipeline.is_skipping() && message.header.tag != front::SYNC {
             return dropped(message);
         }
         if self.aborted.is_some() {
@@ -127,8 +128,8 @@ impl Session {
         if self.reset == Reset::Due {
             self.send_reset(backend, out);
         }
-        if let Some(invalidation) = self.statements.invalidation.take() {
-            self.fail_batch(invalidation.error(), out);
+        if let Some(error) = self.statements.take_error() {
+            self.fail_batch(error, out);
         }
         let cx = &mut Context { statement_cache, backend, out };
         match message.header.tag {
@@ -144,16 +145,16 @@ impl Session {
             }
             front::COPY_DONE | front::COPY_FAIL => {
                 self.retry.record(None, message.at);
-                self.pipeline.copying = false;
+                self.pipeline.end_copy();
                 self.owed.push_back(Expect::CopyEnd);
                 passed(message, &mut cx.out.to_server)
             }
-            front::FLUSH if self.owed.is_empty() && !self.pipeline.open => dropped(message),
+            front::FLUSH if !self.is_busy() => dropped(message),
             front::FLUSH => {
-                if self.pipeline.open {
+                if self.pipeline.is_open() {
                     self.record_for_retry(message);
                 }
-                self.pipeline.flushed = true;
+                self.pipeline.note_flush();
                 self.send_local_replies(cx.out);
                 passed(message, &mut cx.out.to_server)
             }
@@ -167,10 +168,10 @@ impl Session {
         let barred = self.pipeline.check_barrier(&self.owed);
         // What a COPY needs is part of what is under way.
         let goes_on = matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
-        let awaits = self.settings.applying
+        let awaits = self.settings.is_applying()
             || self.commit.is_proving()
             || self.commit.is_deferred()
-            || self.statements.verifying;
+            || self.statements.is_verifying();
         awaits || self.owed.len() >= OWED_MAX || barred && !goes_on
     }
 
@@ -185,14 +186,14 @@ impl Session {
         out.to_client.make(|to| to.extend_from_slice(&refusal));
         match tag {
             front::QUERY | front::FUNCTION_CALL | front::SYNC => self.answer_ready(out),
-            _ => self.pipeline.skipping = true,
+            _ => self.pipeline.begin_skipping(),
         }
         dropped(message)
     }
 
     /// Ends a request that no server has seen.
     pub(super) fn answer_ready(&mut self, out: &mut Out) {
-        self.pipeline.skipping = false;
+        self.pipeline.end_skipping();
         out.to_client.make(|to| back::ready(to, self.transaction()));
     }
 
@@ -221,13 +222,13 @@ impl Session {
 
     /// A request begins: one that begins when nothing is owed may be run again.
     pub(super) fn begin_request(&mut self) {
-        if self.owed.is_empty() && !self.pipeline.open {
+        if !self.is_busy() {
             self.pipeline.restart();
             self.retry.begin(self.rules.rides && self.transaction == Transaction::Idle);
             if self.transaction == Transaction::Idle {
-                self.commit.xid = None;
+                self.commit.forget_xid();
             }
-        } else if !self.pipeline.open
+        } else if !self.pipeline.is_open()
             && (self.pipeline.number() != self.pipeline.completed() || self.commit.is_proxy_driven())
         {
             self.retry.begin_next();
@@ -238,7 +239,7 @@ impl Session {
     pub(super) fn request_over(&mut self) {
         self.counts.answers = self.counts.answers.wrapping_add(1);
         self.retry.complete_first();
-        self.pipeline.answered = false;
+        self.pipeline.end_answer();
     }
 
     /// A request ends here: a query, a call, a Sync.
@@ -272,12 +273,12 @@ impl Session {
             return Next::Stop(Step::End);
         }
         if let Some(words) =
-            self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.open)
+            self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
         {
             return self.reject_query(message, words, cx);
         }
         let names = whole.is_some() && sql_prepared::may_name(&traits);
-        let busy = !self.owed.is_empty() && !self.pipeline.open;
+        let busy = !self.owed.is_empty() && !self.pipeline.is_open();
         if names && busy && sql::prepared_name(text).is_some() {
             // Which statement it means, and whether it succeeds, hangs on what is under way.
             return Next::Stop(Step::Wait);
@@ -285,14 +286,14 @@ impl Session {
         let named = if names { self.with_our_name(text) } else { None };
         self.begin_request();
         self.record_for_retry(message);
-        let in_batch = self.pipeline.open;
+        let in_batch = self.pipeline.is_open();
         self.drop_unnamed();
         self.end_request();
         cx.backend.unnamed = 0;
         self.note_statement(text, &traits, cx);
         if whole.is_none() {
             self.note_unread(text, cx);
-            self.scanner.active = true;
+            self.scanner.expect_more(true);
         }
         if let Some(named) = named {
             self.query_by_name(&named, &traits, in_batch, cx);
@@ -300,9 +301,10 @@ impl Session {
         }
         let ends = if whole.is_some() { Ends::of(&traits) } else { Ends::Maybe };
         if ends == Ends::Commit && !in_batch {
-            self.ask_xid(false, cx.out);
+            self.request_xid(false, cx.out);
         }
-        let wraps = whole.is_some() && !in_batch && self.wraps(&traits);
+        let alone = !in_batch && self.pipeline.requests() == 1 && self.may_wrap();
+        let wraps = whole.is_some() && alone && self.commit.may_wrap_query(&traits);
         if wraps {
             self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
@@ -316,6 +318,16 @@ impl Session {
             self.commit.end_wrap(&mut self.owed, cx.backend, cx.out);
         }
         next
+    }
+
+    /// Whether a write that begins now may run in a transaction of the proxy's.
+    pub(super) fn may_wrap(&self) -> bool {
+        self.rules.settle_autocommit && self.transaction == Transaction::Idle && self.owed.is_empty()
+    }
+
+    pub(super) fn request_xid(&mut self, in_batch: bool, out: &mut Out) {
+        let enabled = self.rules.settle_commits;
+        self.commit.request_xid(enabled, in_batch, self.transaction, &self.pipeline, &mut self.owed, out);
     }
 
     /// A simple query destroys it.
@@ -355,7 +367,7 @@ impl Session {
         self.record_for_retry(message);
         self.end_request();
         // Large objects are written so.
-        self.commit.wrote = true;
+        self.commit.note_statement(true);
         self.runs_code(false, cx);
         let function = wire::frame::int32(message.beginning()).map(|(oid, _)| oid);
         if function == Some(SET_CONFIG_FUNCTION) {
@@ -366,11 +378,11 @@ impl Session {
     }
 
     fn sync(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
-        self.pipeline.skipping = false;
+        self.pipeline.end_skipping();
         self.begin_request();
         // PostgreSQL reads over a Sync in the middle of a COPY (`CopyGetData` in commands/copyfromparse.c).
         // Were it sent, and the COPY had just failed, it would be answered after all.
-        if self.pipeline.copying {
+        if self.pipeline.is_copying() {
             return dropped(message);
         }
         self.record_for_retry(message);

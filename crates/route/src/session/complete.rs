@@ -4,7 +4,6 @@ use wire::back;
 
 use super::Session;
 use super::message::{Message, Reply};
-use super::state::Snapshot;
 use crate::backend::Backend;
 use crate::expect::{Ends, Expect, Requester};
 use crate::pin::Pin;
@@ -17,25 +16,28 @@ impl Session {
             self.tag(message.body().unwrap_or_default(), backend);
         }
         if message.header.tag == back::PORTAL_SUSPENDED {
-            self.settings.dirty |= self.effects.sets;
-            self.commit.snapshot = Snapshot::Taken;
+            self.settings.note_statement(self.effects.sets());
+            self.commit.note_snapshot();
         }
         let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
         let ends = match self.owed.front() {
             Some(Expect::Execute { ends, .. }) => {
                 let ends = *ends;
-                self.done();
+                self.owed.pop_front();
                 ends
             }
-            Some(Expect::Query(Requester::Client(ends))) if self.progress.ended == Ends::No => *ends,
+            Some(Expect::Query(Requester::Client(ends))) if self.progress.ended() == Ends::No => *ends,
             _ => Ends::No,
         };
         self.progress.note_statement(simple);
         if message.header.tag == back::COMMAND_COMPLETE {
             self.progress.note_completion(message.body().unwrap_or_default(), ends);
             self.check_durability(ends);
-            if let Some(reply) = self.unexpected_rollback(message, ends, out) {
-                return reply;
+            if message.body() == Some(b"ROLLBACK\0".as_slice()) {
+                let unreported = self.is_answering(Requester::Commit) && !self.progress.has_failed();
+                if self.commit.rolled_back(ends, unreported, &mut self.held, out) {
+                    return Reply::Swallow;
+                }
             }
         }
         // Said only once the commit is certain. In a batch it never says so: ReadyForQuery does.
@@ -44,21 +46,21 @@ impl Session {
             self.held.push_completion(&message.bytes[..message.there()]);
             return Reply::Swallow;
         }
-        Session::show_if(shown)
+        Reply::show_if(shown)
     }
 
     /// What a statement has left behind, by its tag.
     fn tag(&mut self, tag: &[u8], backend: &mut Backend) {
         let tag = tag.strip_suffix(b"\0").unwrap_or(tag);
-        self.settings.dirty |= self.effects.sets;
+        self.settings.note_statement(self.effects.sets());
         self.commit.note_tag(tag);
         if !self.pins.is_empty() {
             self.inspection.recheck_after(self.pins, tag);
         }
         match tag {
             // Which setting it was is not known.
-            b"SET" | b"RESET" | b"DO" if self.effects.unread => self.pins.add(Pin::Settings),
-            b"RESET" => self.settings.dirty = true,
+            b"SET" | b"RESET" | b"DO" if self.effects.has_unread() => self.pins.add(Pin::Settings),
+            b"RESET" => self.settings.note_statement(true),
             b"LISTEN" => self.pins.add(Pin::Listen),
             b"PREPARE" => self.pins.add(Pin::SqlPrepared),
             b"LOAD" => self.pins.add(Pin::Loaded),
@@ -69,8 +71,8 @@ impl Session {
             b"DISCARD ALL" => {
                 backend.forget_prepared();
                 self.statements.clear_named();
-                self.discarded();
-                self.settings.dirty = true;
+                self.inspection.discarded(&mut self.pins, &mut self.settings, &self.owed);
+                self.settings.note_statement(true);
             }
             _ => {}
         }

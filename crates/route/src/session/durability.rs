@@ -1,17 +1,14 @@
-//! Successes that are not shown as they come: a commit that may not have waited for the standbys, and one
-//! that was none because a question of ours had failed before it.
+//! Successes that are not shown as they come: a commit that may not have waited for the standbys.
 
-use wire::back::{self, Transaction};
+use wire::back::Transaction;
 
 use super::Session;
-use super::message::{Message, Reply};
 use crate::expect::{Ends, Expect, Requester};
-use crate::plan::Out;
 
 impl Session {
     /// A cancel for what is under way was passed on: a success that comes now may be one that did not wait.
     pub fn cancelled(&mut self) {
-        self.commit.cancelled = self.rules.rides;
+        self.commit.note_cancel(self.rules.rides);
     }
 
     /// Whether what is under way may be stopped when its client has gone: where that can't make a commit
@@ -32,58 +29,19 @@ impl Session {
     pub(super) fn check_durability(&mut self, ends: Ends) {
         let commits = match self.owed.front() {
             Some(Expect::Query(Requester::Commit)) => true,
-            Some(Expect::Query(Requester::Client(_))) | None => {
-                !self.commit.is_wrapped() && self.commits_now(ends)
-            }
-            Some(_) => !self.commit.is_wrapped() && self.is_for_client() && self.commits_now(ends),
+            _ => !self.commit.is_wrapped() && self.is_for_client() && self.commits_now(ends),
         };
         if self.rules.rides
             && commits
-            && (self.commit.cancelled || self.settings.hides_warnings())
+            && (self.commit.is_cancelled() || self.settings.hides_warnings())
             && !self.replay().only_reads()
         {
-            self.commit.cancelled = false;
-            self.commit.in_doubt = true;
+            self.commit.clear_cancel();
+            self.commit.require_proof();
         }
     }
 
     fn commits_now(&self, ends: Ends) -> bool {
-        self.transaction == Transaction::Idle && !self.progress.begun || ends != Ends::No
-    }
-
-    /// The block ended in a rollback that its client did not ask for: a question of ours had failed in it.
-    pub(super) fn unexpected_rollback(
-        &mut self,
-        message: &Message<'_>,
-        ends: Ends,
-        out: &mut Out,
-    ) -> Option<Reply> {
-        if message.body() != Some(b"ROLLBACK\0".as_slice()) {
-            return None;
-        }
-        if matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)))
-            && !self.held.has_error()
-            && !self.progress.failed
-        {
-            self.held.replace_with_error(&self.commit.take_error());
-        }
-        if ends == Ends::Commit && self.commit.has_error() {
-            let words = self.commit.take_error();
-            out.to_client.make(|to| to.extend_from_slice(&words));
-            return Some(Reply::Swallow);
-        }
-        self.commit.clear_error();
-        None
-    }
-
-    /// The client hears of a block that has failed without a word to it: the word is said now.
-    pub(super) fn report_deferred_error(&mut self, body: &[u8], out: &mut Out) -> bool {
-        if !self.commit.has_error() || back::field(body, b'C') != Some(b"25P02") {
-            return false;
-        }
-        let words = self.commit.take_error();
-        self.pipeline.answered = true;
-        out.to_client.make(|to| to.extend_from_slice(&words));
-        true
+        self.transaction == Transaction::Idle && !self.progress.has_begun() || ends != Ends::No
     }
 }

@@ -16,9 +16,10 @@ impl Session {
     #[inline]
     pub(super) fn note_statement(&mut self, text: &[u8], traits: &Traits, cx: &mut Context<'_>) {
         // The first of many words says nothing of the others.
-        self.commit.wrote |=
-            traits.many || matches!(traits.verb, Verb::Write | Verb::With | Verb::Copy | Verb::Other);
-        self.pipeline.barrier |= matches!(traits.verb, Verb::Deallocate | Verb::Discard) || traits.many;
+        let writes = matches!(traits.verb, Verb::Write | Verb::With | Verb::Copy | Verb::Other);
+        self.commit.note_statement(traits.many || writes);
+        self.pipeline
+            .raise_barrier_if(matches!(traits.verb, Verb::Deallocate | Verb::Discard) || traits.many);
         if *traits == (Traits { verb: Verb::Select, ..Traits::default() }) {
             return;
         }
@@ -37,31 +38,16 @@ impl Session {
     /// Notes a statement of which only `beginning` is known. The rest goes through the `Scanner`.
     #[cold]
     pub(super) fn note_unread(&mut self, beginning: &[u8], cx: &mut Context<'_>) {
-        self.effects.unread = true;
-        self.commit.wrote = true;
-        self.pipeline.barrier = true;
+        self.effects.note_unread();
+        self.commit.note_statement(true);
+        self.pipeline.raise_barrier_if(true);
         self.scanner.start(beginning, &mut self.pins);
         self.note_session_state(&Traits::default().unread(), cx);
     }
 
     fn note_session_state(&mut self, traits: &Traits, cx: &mut Context<'_>) {
-        self.effects.changes_input |= traits.block;
-        let pins = [
-            (traits.temporary, Pin::Temporary),
-            (traits.holds, Pin::HeldCursor),
-            (traits.locks, Pin::AdvisoryLock),
-        ];
-        for (_, pin) in pins.into_iter().filter(|(there, _)| *there) {
-            self.pins.add(pin);
-        }
-        // An attempt to lock may have failed.
-        if traits.locks || traits.unlocks {
-            self.inspection.recheck(self.pins, Pin::AdvisoryLock);
-        }
-        if traits.block {
-            self.inspection.check_all();
-        }
-        self.inspection.probe |= traits.calls && self.rules.mode != Mode::Session;
+        self.effects.note_traits(traits);
+        self.inspection.note_statement(traits, self.rules.mode != Mode::Session, &mut self.pins);
         if traits.opaque {
             self.runs_code(traits.reads_sequence, cx);
         }
@@ -70,14 +56,13 @@ impl Session {
     #[cold]
     fn note_settings(&mut self, text: &[u8], traits: &Traits) {
         self.settings.note_assignments(text, traits, &mut self.effects);
-        self.pipeline.barrier |= self.settings.has_restores();
-        self.effects.changes_input |= sql::may_change_input(text);
+        self.pipeline.raise_barrier_if(self.settings.has_restores());
+        self.effects.note_assignment(text, traits);
         if !traits.sets {
             return;
         }
-        self.effects.sets = true;
         // RESET goes back to the startup message's values, which are set again before anything else runs.
-        self.pipeline.barrier |= self.settings.has_startup_values();
+        self.pipeline.raise_barrier_if(self.settings.has_startup_values());
         if !self.settings.track(text) {
             self.pins.add(Pin::Settings);
         }

@@ -16,11 +16,12 @@ impl Session {
             return Reply::Stop(ServerStep::Fatal(message.there()));
         }
         self.send_local_replies(out);
-        self.pipeline.copying = false;
-        self.progress.failed |=
-            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)));
+        self.pipeline.end_copy();
+        if self.is_for_client() || self.is_answering(Requester::Commit) {
+            self.progress.fail();
+        }
         if matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_))))
-            && self.report_deferred_error(body, out)
+            && self.commit.report_error(body, &mut self.pipeline, out)
         {
             return Reply::Swallow;
         }
@@ -37,7 +38,7 @@ impl Session {
                 if self.holds_answers() {
                     self.held.push(&bytes);
                 } else {
-                    self.pipeline.answered = true;
+                    self.pipeline.note_forwarded(back::ERROR);
                     out.to_client.make(|to| to.extend_from_slice(&bytes));
                 }
                 self.batch_failed(backend);
@@ -72,15 +73,15 @@ impl Session {
                 return self.step_failed(taken, body, backend, out);
             }
         }
-        Session::show_if(self.is_for_client())
+        Reply::show_if(self.is_for_client())
     }
 
     fn query_failed(&mut self, asker: Requester, message: &Message<'_>, backend: &mut Backend) {
         let (error, code) = (&message.bytes[..message.there()], back::field(message.beginning(), b'C'));
         match asker {
-            Requester::Apply => self.settings.apply_error = error.to_vec(),
+            Requester::Apply => self.settings.fail_apply(error),
             // Cancelled: it is asked for again.
-            Requester::Prove if code == Some(b"57014") => self.commit.in_doubt = true,
+            Requester::Prove if code == Some(b"57014") => self.commit.require_proof(),
             Requester::Ask | Requester::Prove => backend.clean = false,
             // The block had failed before, and its client knows.
             Requester::Xid if code == Some(b"25P02") => {}
@@ -100,13 +101,13 @@ impl Session {
         backend: &mut Backend,
         out: &mut Out,
     ) -> Reply {
-        self.progress.failed = true;
-        let told = self.report_deferred_error(body, out);
+        self.progress.fail();
+        let told = self.commit.report_error(body, &mut self.pipeline, out);
         self.batch_failed(backend);
         if let Some(id) = taken {
             backend.spoil(id);
         }
-        Session::show_if(!told)
+        Reply::show_if(!told)
     }
 
     /// The server reads over everything up to Sync, so none of it is answered or done.

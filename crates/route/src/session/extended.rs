@@ -60,11 +60,14 @@ impl Session {
             return Next::Stop(Step::Wait);
         }
         self.begin_request();
-        if !self.pipeline.open && self.owed.is_empty() && self.is_one_write(message.bytes) {
+        if !self.pipeline.is_open()
+            && self.may_wrap()
+            && self.commit.may_wrap_batch(message.bytes, &self.statements)
+        {
             self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
         self.record_for_retry(message);
-        self.pipeline.open = true;
+        self.pipeline.open_batch();
         match message.header.tag {
             front::PARSE => self.parse(message, cx),
             front::BIND => self.bind(message, names, cx),
@@ -108,17 +111,6 @@ impl Session {
         self.statements.is_pending(name, means.map_or(id, |statement| statement.id), &self.pipeline)
     }
 
-    /// The client has seen nothing of the first request, and it left nothing behind; nor did those after it.
-    /// Gives whether the unnamed statement was changed.
-    pub(super) fn undo_renames(&mut self) -> bool {
-        let mut unnamed = false;
-        while let Some((name, old)) = self.retry.pop_rename() {
-            unnamed |= name.is_empty();
-            self.statements.set(name, old);
-        }
-        unnamed
-    }
-
     fn parse(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         let is_short = message.header.bytes() <= PARSE_BYTES_MAX as u64;
         let Some(parse) = message.body().filter(|_| is_short).and_then(Parse::read) else {
@@ -133,7 +125,7 @@ impl Session {
                 cx.backend.unnamed = 0;
             }
             self.note_unread(message.beginning(), cx);
-            self.scanner.active = message.body().is_none();
+            self.scanner.expect_more(message.body().is_none());
             self.owed.push_back(Expect::Parse { shown: true, undo: Vec::new() });
             return passed(message, &mut cx.out.to_server);
         };
@@ -277,12 +269,9 @@ impl Session {
         let unnamed = message.beginning().first() == Some(&0);
         let ends = self.statements.portal_ends(unnamed);
         if ends == Ends::Commit {
-            self.ask_xid(true, cx.out);
+            self.request_xid(true, cx.out);
         }
-        self.pipeline.may_end |= ends != Ends::No;
-        if unnamed && self.statements.portal_deallocates() {
-            self.pipeline.note_deallocation();
-        }
+        self.pipeline.note_execute(ends, unnamed && self.statements.portal_deallocates());
         let name = message.body().and_then(|execute| self.statements.take_deallocated(execute));
         let undo = name.and_then(|name| self.deallocate(&name, cx));
         self.owed.push_back(Expect::Execute { ends, undo });

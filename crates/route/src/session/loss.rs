@@ -73,6 +73,10 @@ enum Known {
     Nothing,
 }
 
+fn field(error: Option<&[u8]>, key: u8) -> Option<&str> {
+    core::str::from_utf8(back::field(error?, key)?).ok()
+}
+
 impl Session {
     /// Whether a FATAL error with this body may have ended only this connection, on purpose. If the server still
     /// accepts logins it has, and the client must get that error instead of a second try. `pg_terminate_backend`
@@ -87,7 +91,7 @@ impl Session {
             _ => false,
         };
         // While only a query of ours has begun, no statement of the client's can have been meant.
-        let ours = self.settings.applying || self.reset == Reset::Sent || self.is_inspecting();
+        let ours = self.settings.is_applying() || self.reset == Reset::Sent || self.is_inspecting();
         self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
@@ -97,12 +101,12 @@ impl Session {
         self.from_server = Stream::default();
         // The rest of a message that was on its way to the server goes nowhere.
         self.from_client.stop_forwarding();
-        self.scanner.active = false;
+        self.scanner.expect_more(false);
         self.reset = Reset::None;
         if cut_short {
             return Outcome::End;
         }
-        if self.settings.stale {
+        if self.settings.is_stale() {
             // It has set something, and was told so, and nobody can say what any more.
             self.pins.add(Pin::Settings);
         }
@@ -111,8 +115,8 @@ impl Session {
             out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
             return Outcome::End;
         }
-        self.settings.applying = false;
-        self.pipeline.copying = false;
+        self.settings.cancel_apply();
+        self.pipeline.end_copy();
         let requests = self.requests();
         let Some(first) = requests.first() else {
             // A batch that has failed and has no Sync yet is owed nothing but its error.
@@ -128,7 +132,7 @@ impl Session {
             Known::RolledBack => self.settled(Fate::NotCommitted, out),
             Known::Nothing => self.settled(Fate::Unknown, out),
             Known::Told => {
-                let sets = self.settings.dirty && self.progress.ended == Ends::Commit;
+                let sets = self.settings.is_dirty() && self.progress.ended() == Ends::Commit;
                 self.first_is_over(&requests, Verdict::Told, !sets, out)
             }
         }
@@ -138,15 +142,15 @@ impl Session {
     pub fn settled(&mut self, fate: Fate, out: &mut Out) -> Outcome {
         let requests = self.requests();
         let first = requests.first().copied().unwrap_or_default();
-        let retry = !self.pipeline.answered && self.may_retry(&requests, false);
-        let sets = self.settings.dirty;
+        let retry = !self.pipeline.is_answered() && self.may_retry(&requests, false);
+        let sets = self.settings.is_dirty();
         match fate {
             Fate::Committed if self.can_answer_success() => {
                 return self.first_is_over(&requests, Verdict::Done, !sets, out);
             }
             Fate::NotCommitted if retry => {
                 self.undo_all();
-                self.undo_renames();
+                self.statements.undo_renames(&mut self.retry);
                 self.reset_after_loss();
                 return Outcome::Again;
             }
@@ -175,7 +179,13 @@ impl Session {
         out: &mut Out,
     ) -> Outcome {
         match self.answer_first(requests, first, stays, out) {
-            Outcome::Goes => self.stays_if(stays, out),
+            // The client was told that its settings hold, but they were lost with the server.
+            Outcome::Goes if !stays => {
+                self.pins.add(Pin::Settings);
+                let words = self.fatal_error(None).unwrap_or_default();
+                out.to_client.make(|to| to.extend_from_slice(&words));
+                Outcome::End
+            }
             outcome => outcome,
         }
     }
@@ -189,13 +199,14 @@ impl Session {
         leaves: bool,
         out: &mut Out,
     ) -> Outcome {
-        let retry = leaves && requests.len() > 1 && !self.progress.begun && self.may_retry(requests, true);
+        let retry =
+            leaves && requests.len() > 1 && !self.progress.has_begun() && self.may_retry(requests, true);
         if !retry {
             self.answer_lost(requests, first, out);
             return Outcome::Goes;
         }
         self.retry.keep_first_names();
-        self.undo_renames();
+        self.statements.undo_renames(&mut self.retry);
         self.retry.drop_first();
         self.answer_lost(&requests[..1], first, out);
         Outcome::Again
@@ -215,17 +226,6 @@ impl Session {
         single && there && !self.retry.repeats_from(skipped) && harmless()
     }
 
-    /// A client that was told that its settings hold can't stay when they went with its server.
-    fn stays_if(&mut self, known: bool, out: &mut Out) -> Outcome {
-        if known {
-            return Outcome::Goes;
-        }
-        self.pins.add(Pin::Settings);
-        let words = self.fatal_error(None).unwrap_or_default();
-        out.to_client.make(|to| to.extend_from_slice(&words));
-        Outcome::End
-    }
-
     /// The request that must be handed in again.
     pub fn take_retry(&mut self) -> Vec<u8> {
         self.retry.take()
@@ -237,10 +237,7 @@ impl Session {
         if self.rules.rides && pin.is_none() {
             return None;
         }
-        let said = fatal_body.and_then(|body| {
-            let text = |key| back::field(body, key).and_then(|b| core::str::from_utf8(b).ok());
-            Some((text(b'C')?, text(b'M')?))
-        });
+        let said = field(fatal_body, b'C').zip(field(fatal_body, b'M'));
         let (code, message) = said.unwrap_or(("08006", "the server closed the connection unexpectedly"));
         let why = pin.map_or_else(Default::default, |p| {
             alloc::format!("This session {p}, so it can't be moved to another server.")
@@ -251,12 +248,10 @@ impl Session {
     /// A transaction that was open is gone; the client is told when it speaks next.
     fn abort_transaction(&mut self, fatal_body: Option<&[u8]>) {
         if self.transaction != Transaction::Idle {
-            let text =
-                |key| fatal_body.and_then(|b| back::field(b, key)).and_then(|b| core::str::from_utf8(b).ok());
             // Time limits of the server's own keep their words; everything else is a lost server.
-            let own = text(b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
+            let own = field(fatal_body, b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
             let words = rolled_back();
-            let message = own.and_then(|_| text(b'M')).unwrap_or(words.message);
+            let message = own.and_then(|_| field(fatal_body, b'M')).unwrap_or(words.message);
             self.aborted = Some(AbortedTransaction::new(own.unwrap_or(words.code), message, false));
         }
         self.reset_after_loss();
@@ -280,7 +275,7 @@ impl Session {
     /// Whether it said that it gives up: then all that it had said was read, and it began nothing more.
     /// It does not do so once it has committed (syncrep.c warns instead, and says nothing more).
     fn gave_up(&self, fatal_body: Option<&[u8]>) -> bool {
-        let Some(words) = fatal_body.filter(|_| !self.commit.in_doubt) else { return false };
+        let Some(words) = fatal_body.filter(|_| !self.commit.is_in_doubt()) else { return false };
         let severity = back::field(words, b'V').or_else(|| back::field(words, b'S'));
         let code = back::field(words, b'C').unwrap_or_default();
         // A crash of another backend (57P02) may come at any time; a PANIC may come while a commit is written.
@@ -293,11 +288,11 @@ impl Session {
         if self.commit.is_proving() {
             return self.known_by_xid(false);
         }
-        let ended = matches!(self.progress.ended, Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
-        let done = ended && !self.progress.ran_after_end && self.has_run_all();
-        let said = done || first.simple && self.progress.ended == first.ends && first.ends != Ends::No;
-        if self.progress.failed
-            || said && !self.commit.in_doubt && !self.commit.is_wrapped() && first.ends != Ends::Maybe
+        let ended = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
+        let done = ended && !self.progress.ran_after_end() && self.has_run_all();
+        let said = done || first.simple && self.progress.ended() == first.ends && first.ends != Ends::No;
+        if self.progress.has_failed()
+            || said && !self.commit.is_in_doubt() && !self.commit.is_wrapped() && first.ends != Ends::Maybe
         {
             return Known::Told;
         }
@@ -314,11 +309,11 @@ impl Session {
         if self.commit.begin_failed() {
             return Known::Nothing;
         }
-        if self.commit.is_wrapped() || self.progress.ended.then(first.ends) == Ends::Commit {
+        if self.commit.is_wrapped() || self.progress.ended().then(first.ends) == Ends::Commit {
             let unsent = self.commit.is_deferred() || self.commit.is_wrapping();
             return self.known_by_xid(gave_up || unsent || self.only_first && first.asked);
         }
-        let undone = match (self.progress.ended, first.ends) {
+        let undone = match (self.progress.ended(), first.ends) {
             (Ends::No, Ends::No) if self.transaction != Transaction::Idle => !self.may_commit_later(requests),
             (Ends::No, Ends::No) => {
                 let surely = || self.replay().first_only_reads() || !self.may_commit_later(requests);
@@ -347,7 +342,7 @@ impl Session {
     }
 
     fn known_by_xid(&self, never_begun: bool) -> Known {
-        match self.commit.xid {
+        match self.commit.xid() {
             Some(Some(xid)) => Known::Ask(xid),
             Some(None) => Known::Done,
             None if never_begun => Known::RolledBack,
@@ -400,7 +395,7 @@ impl Session {
                 any = false;
             }
         }
-        if any || self.pipeline.open && !self.pipeline.skipping {
+        if any || self.pipeline.is_open() && !self.pipeline.is_skipping() {
             requests.push(now);
         }
         requests

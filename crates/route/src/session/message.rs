@@ -117,3 +117,9 @@ pub enum Reply {
     Swallow,
     Stop(ServerStep),
 }
+
+impl Reply {
+    pub fn show_if(shown: bool) -> Reply {
+        if shown { Reply::Show } else { Reply::Swallow }
+    }
+}

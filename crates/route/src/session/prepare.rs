@@ -12,7 +12,6 @@ use wire::front::{self, Parse};
 
 use super::Session;
 use super::message::{Context, Message, Reply, ServerStep};
-use super::state::Invalidation;
 use crate::backend::Backend;
 use crate::expect::{Describing, Expect, Undo};
 use crate::pin::Pin;
@@ -36,7 +35,7 @@ impl Session {
 
     /// Whether constants are read as the tracked settings say.
     fn knows_settings(&self) -> bool {
-        !(self.effects.changes_input
+        !(self.effects.changes_input()
             || self.reported.changed_in_transaction()
             || self.pins.has(Pin::Settings))
     }
@@ -85,7 +84,7 @@ impl Session {
         let parsed = cx.statement_cache.tick();
         self.prepare(statement, parsed, None, cx);
         if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
-            self.statements.invalidation = Some(Invalidation::Syntax);
+            self.statements.invalidate_syntax();
             return cx.backend.spoil(statement.id);
         }
         match (&statement.shape, cx.backend.copy_of(statement.id)) {
@@ -94,7 +93,7 @@ impl Session {
                 self.describe(statement, name, parsed, cx);
                 // The Execute that follows waits for the answer.
                 cx.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
-                self.statements.verifying = true;
+                self.statements.begin_verification();
             }
             (None, _) => self.describe(statement, name, parsed, cx),
         }
@@ -157,7 +156,7 @@ impl Session {
             copy.shape = Some(shape.hash);
         }
         self.statements.described(describing, shape);
-        self.done();
+        self.owed.pop_front();
         Reply::Swallow
     }
 }

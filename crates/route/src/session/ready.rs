@@ -4,7 +4,7 @@ use wire::back::{self, Transaction};
 
 use super::Session;
 use super::message::{Message, ServerStep};
-use super::state::{Progress, Snapshot};
+use super::state::Progress;
 use crate::backend::Backend;
 use crate::expect::{Ends, Expect, Requester};
 use crate::plan::Out;
@@ -22,7 +22,7 @@ impl Session {
             self.owed.pop_front();
         }
         let asker = self.asker()?;
-        self.done();
+        self.owed.pop_front();
         while let Some(Expect::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
@@ -30,21 +30,21 @@ impl Session {
             self.pipeline.complete(1);
         }
         if asker.is_some() {
-            self.pipeline.copying = false;
+            self.pipeline.end_copy();
         }
         let clients = matches!(asker, Some(Requester::Client(_) | Requester::Commit));
-        let failed = self.progress.failed;
+        let failed = self.progress.has_failed();
         self.update_transaction(transaction, clients);
         let shown = match asker {
             None => false,
             Some(Requester::Client(_)) if self.commit.is_wrapped() => false,
-            Some(Requester::Client(_) | Requester::Commit) if self.commit.in_doubt => {
+            Some(Requester::Client(_) | Requester::Commit) if self.commit.is_in_doubt() => {
                 self.prove(message, backend, out);
                 false
             }
             Some(Requester::Client(_)) => {
                 self.answered_request();
-                self.commit.cancelled = false;
+                self.commit.clear_cancel();
                 true
             }
             Some(Requester::Commit) => {
@@ -61,9 +61,15 @@ impl Session {
             return Err(ServerStep::End);
         }
         self.restore(failed || transaction == Transaction::Failed, backend, out);
-        self.ask_xid_early(out);
+        if self.rules.settle_commits && self.transaction == Transaction::Open && !self.is_busy() {
+            self.commit.request_xid_early(&mut self.owed, out);
+        }
         self.refresh_settings(backend, out);
-        self.inspect(backend, out);
+        // A simple query would destroy an unnamed statement that cannot be sent again.
+        let may_query = self.is_idle() && !self.statements.has_long_unnamed();
+        if let Some((asker, text)) = self.inspection.next_query(may_query, backend) {
+            self.send_own(asker, text.as_bytes(), backend, out);
+        }
         Ok(shown)
     }
 
@@ -82,7 +88,11 @@ impl Session {
             Requester::Probe | Requester::Pins => {
                 self.inspection.finish(&mut self.pins, &mut self.settings, asker)
             }
-            Requester::Prove => self.proved(backend, out),
+            Requester::Prove => match self.commit.end_proof(&mut self.owed, backend, out) {
+                Some(true) => self.finish_commit(out),
+                Some(false) => self.unproven(out),
+                None => {}
+            },
             Requester::Begin | Requester::Unchecked | Requester::Client(_) | Requester::Commit => {}
         }
         Ok(())
@@ -97,12 +107,12 @@ impl Session {
             self.statements.close_portals();
             // A function may have changed a reported setting for good.
             let reported = self.reported.end_transaction();
-            self.settings.end_transaction(reported && self.effects.opaque);
+            self.settings.end_transaction(reported && self.effects.is_opaque());
         }
         if transaction == Transaction::Idle {
-            self.commit.snapshot = Snapshot::None;
+            self.commit.release_snapshot();
         }
-        if self.progress.failed {
+        if self.progress.has_failed() {
             self.inspection.recheck_all(self.pins);
         }
     }
@@ -110,9 +120,8 @@ impl Session {
     /// A request of the client's has its answer; a number that was known is of no use after its transaction.
     pub(super) fn answered_request(&mut self) {
         self.request_over();
-        // An unread text may still be among the requests pipelined behind it.
-        self.effects.unread &= self.is_busy();
-        if self.transaction == Transaction::Idle || self.progress.ended != Ends::No {
+        self.effects.end_request(self.is_busy());
+        if self.transaction == Transaction::Idle || self.progress.ended() != Ends::No {
             self.commit.transaction_ended(self.is_busy());
         }
         self.progress = Progress::default();
@@ -130,7 +139,7 @@ impl Session {
 
     /// Says what was held until the commit was certain.
     fn finish_commit(&mut self, out: &mut Out) {
-        self.commit.cancelled = false;
+        self.commit.clear_cancel();
         self.commit.finish();
         self.progress = Progress::default();
         self.held.release(out);
@@ -140,7 +149,7 @@ impl Session {
     /// A commit's wait was cut short: one of ours that waits shows that all before it is safe as well.
     /// Where that can't be done, for the client has gone on, nobody can say it.
     fn prove(&mut self, ready: &Message<'_>, backend: &mut Backend, out: &mut Out) {
-        self.commit.in_doubt = false;
+        self.commit.clear_doubt();
         if !self.is_idle() {
             self.unproven(out);
             return;
@@ -159,19 +168,5 @@ impl Session {
             super::verdict::unknown().put(to);
             back::ready(to, transaction);
         });
-    }
-
-    fn proved(&mut self, backend: &mut Backend, out: &mut Out) {
-        let cut_short = core::mem::take(&mut self.commit.in_doubt);
-        if cut_short && self.commit.may_prove_again() {
-            self.commit.send_proof(&mut self.owed, backend, out);
-            return;
-        }
-        self.commit.end_proof();
-        if backend.clean && !cut_short {
-            self.finish_commit(out);
-        } else {
-            self.unproven(out);
-        }
     }
 }

@@ -36,7 +36,7 @@ impl Session {
     /// until then `front` answers `Step::Wait`.
     pub fn attach(&mut self, backend: &mut Backend, out: &mut Out) {
         backend.unnamed = 0;
-        self.commit.on_standby = backend.on_standby();
+        self.commit.attach(backend);
         self.reset = Reset::None;
         let same = self.settings.share(backend);
         if same && !self.is_foreign(backend) {
@@ -136,7 +136,7 @@ impl Session {
 
     /// A statement that may run code is about to be sent.
     pub(super) fn runs_code(&mut self, reads_sequence: bool, cx: &mut Context<'_>) {
-        self.effects.opaque = true;
+        self.effects.note_code();
         if cx.backend.has_residue() {
             return;
         }

@@ -18,7 +18,7 @@ impl Session {
             matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_)) | Expect::Execute { .. }));
         theirs
             && !self.commit.is_wrapped()
-            && !self.pipeline.interrupted
+            && !self.pipeline.is_interrupted()
             && !self.commit.awaits_proof()
             && self.reset != Reset::Sent
     }
@@ -29,7 +29,7 @@ impl Session {
         let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
         let rows = rows_of(buf, simple);
         if rows > 0 {
-            self.pipeline.answered = true;
+            self.pipeline.note_forwarded(back::DATA_ROW);
         }
         let whole = simple && self.ends_plainly(&buf[rows..]);
         let passed = if whole { buf.len() } else { rows };
@@ -44,7 +44,7 @@ impl Session {
         if plain {
             self.owed.clear();
             self.pipeline.complete(1);
-            self.pipeline.copying = false;
+            self.pipeline.end_copy();
             self.update_transaction(Transaction::Idle, true);
             self.answered_request();
         }
@@ -56,13 +56,13 @@ impl Session {
     fn leaves_nothing(&self) -> bool {
         let simple = matches!(self.owed.front(), Some(Expect::Query(Requester::Client(Ends::No))));
         let sets = self.effects != Effects::default()
-            || self.settings.dirty
-            || self.settings.stale
+            || self.settings.is_dirty()
+            || self.settings.is_stale()
             || self.inspection.is_due();
-        let told = self.commit.cancelled
+        let told = self.commit.is_cancelled()
             || self.commit.has_error()
             || self.rules.rides && self.settings.hides_warnings();
-        simple && self.transaction == Transaction::Idle && !self.pipeline.open && !sets && !told
+        simple && self.transaction == Transaction::Idle && !self.pipeline.is_open() && !sets && !told
     }
 
     /// A row by itself, of the client's or of ours.
@@ -77,7 +77,7 @@ impl Session {
             Some(Expect::Query(Requester::Apply)) => reset_row(body, backend),
             _ => {}
         }
-        Session::show_if(self.is_for_client())
+        Reply::show_if(self.is_for_client())
     }
 }
 

@@ -7,12 +7,12 @@
 use alloc::vec::Vec;
 
 use wire::back::{self, Transaction};
-use wire::frame::{Header, int32};
+use wire::frame::Header;
 
 use super::Session;
 use super::message::{Message, Reply, ServerStep};
 use super::reset::Reset;
-use super::state::{Snapshot, split_messages};
+use super::state::split_messages;
 use crate::backend::Backend;
 use crate::expect::{Expect, Requester};
 use crate::pin::Pin;
@@ -35,8 +35,12 @@ impl Session {
                     return (at, ServerStep::More);
                 }
             }
-            if !self.pipeline.answered && !self.holds_answers() && is_cut_short(&buf[at..]) {
-                self.pipeline.interrupted = self.rules.rides && self.is_retryable_read();
+            if !self.pipeline.is_answered()
+                && !self.holds_answers()
+                && is_cut_short(&buf[at..])
+                && self.is_retryable_read()
+            {
+                self.pipeline.interrupt();
             }
             if self.shows_rows() {
                 at += self.pass_rows(&buf[at..], at, out);
@@ -70,8 +74,7 @@ impl Session {
                     false
                 }
                 Reply::Show => {
-                    // What comes after the end of a request belongs to the next.
-                    self.pipeline.answered = header.tag != back::READY;
+                    self.pipeline.note_forwarded(header.tag);
                     self.release_held(out);
                     out.to_client.pass(at..at + message.there());
                     true
@@ -83,7 +86,7 @@ impl Session {
             at += message.there();
             // What belongs to the next request need not be said before its server says something, unless the client
             // asks for it.
-            let next = header.tag == back::READY && !self.pipeline.flushed;
+            let next = header.tag == back::READY && !self.pipeline.is_flushed();
             if !next && (answers || header.tag == back::READY) {
                 self.send_local_replies(out);
             }
@@ -96,18 +99,18 @@ impl Session {
         let single =
             self.transaction == Transaction::Idle && !self.commit.is_wrapped() && !self.commit.awaits_proof();
         let reads = || self.commit.is_standby_read() || self.replay().first_only_reads();
-        single && self.is_busy() && !self.retry.first().is_empty() && reads()
+        self.rules.rides && single && self.is_busy() && !self.retry.first().is_empty() && reads()
     }
 
     /// Whether answers are held back so that the request can still be run again.
     pub(super) fn holds_answers(&self) -> bool {
-        (self.commit.is_wrapped() || self.pipeline.interrupted) && !self.pipeline.answered
+        (self.commit.is_wrapped() || self.pipeline.is_interrupted()) && !self.pipeline.is_answered()
     }
 
     /// Takes the partial answer that was held back. The caller sends it before the error of a backend that was
     /// terminated on purpose.
     pub fn take_interrupted_answer(&mut self) -> Vec<u8> {
-        if self.pipeline.interrupted { self.held.take() } else { Vec::new() }
+        if self.pipeline.is_interrupted() { self.held.take() } else { Vec::new() }
     }
 
     /// Whether the answer to a statement can still be kept back as a whole.
@@ -122,10 +125,6 @@ impl Session {
         next.is_none_or(Expect::is_clients)
     }
 
-    pub(super) fn show_if(shown: bool) -> Reply {
-        if shown { Reply::Show } else { Reply::Swallow }
-    }
-
     fn reply(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
         match message.header.tag {
             _ if self.reset == Reset::Sent => self.reset_reply(message, backend, out),
@@ -136,12 +135,11 @@ impl Session {
                 self.described(message, backend)
             }
             back::COPY_DATA | back::COPY_DONE | back::PARAMETER_DESCRIPTION => {
-                Session::show_if(self.is_for_client())
+                Reply::show_if(self.is_for_client())
             }
-            back::READY => match self.ready_for_query(message, backend, out) {
-                Ok(shown) => Session::show_if(shown),
-                Err(heard) => Reply::Stop(heard),
-            },
+            back::READY => {
+                self.ready_for_query(message, backend, out).map_or_else(Reply::Stop, Reply::show_if)
+            }
             back::COMMAND_COMPLETE | back::EMPTY_QUERY | back::PORTAL_SUSPENDED => {
                 self.complete(message, backend, out)
             }
@@ -151,24 +149,18 @@ impl Session {
             back::ROW_DESCRIPTION | back::NO_DATA => {
                 let shown = self.is_for_client();
                 if matches!(self.owed.front(), Some(Expect::Describe { .. })) {
-                    self.done();
+                    self.owed.pop_front();
                 }
-                Session::show_if(shown)
+                Reply::show_if(shown)
             }
             back::COPY_IN | back::COPY_OUT | back::COPY_BOTH => self.copy(message.header.tag),
             back::FUNCTION_RESULT => self.function_result(message),
             back::ERROR => self.error(message, backend, out),
             back::NOTICE => self.notice(message),
             back::PARAMETER_STATUS => self.parameter(message, backend),
-            back::NOTIFICATION => Session::show_if(self.pins.has(Pin::Listen)),
+            back::NOTIFICATION => Reply::show_if(self.pins.has(Pin::Listen)),
             _ => Reply::Stop(ServerStep::Broken),
         }
-    }
-
-    /// The first thing that was owed is done. What is ours to say after it is said
-    /// once the message that ended it has been shown.
-    pub(super) fn done(&mut self) {
-        self.owed.pop_front();
     }
 
     /// Says what is ours to say now.
@@ -182,10 +174,10 @@ impl Session {
     fn drain_local_replies(&mut self, out: &mut Out) {
         while let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
             if let Some(Expect::Said { tag, .. }) = self.owed.pop_front() {
-                if self.commit.in_doubt || self.holds_answers() {
+                if self.commit.is_in_doubt() || self.holds_answers() {
                     self.held.push_bare(tag);
                 } else {
-                    self.pipeline.answered = true;
+                    self.pipeline.note_forwarded(tag);
                     out.to_client.make(|to| back::bare(to, tag));
                 }
             }
@@ -199,8 +191,8 @@ impl Session {
             (back::BIND_COMPLETE, Some(Expect::Bind { .. })) => true,
             _ => return Reply::Stop(ServerStep::Broken),
         };
-        self.done();
-        Session::show_if(shown)
+        self.owed.pop_front();
+        Reply::show_if(shown)
     }
 
     fn copy(&mut self, tag: u8) -> Reply {
@@ -210,37 +202,17 @@ impl Session {
         let clients =
             matches!(self.owed.front(), Some(Expect::Execute { .. } | Expect::Query(Requester::Client(_))));
         if tag == back::COPY_IN && clients {
-            // Syncs that were sent ahead are read over while data is awaited. Anything else ends the COPY.
-            let mut read_over = false;
-            while let Some(Expect::Sync { .. }) = self.owed.get(1) {
-                self.owed.remove(1);
-                self.pipeline.complete(1);
-                read_over = matches!(self.owed.front(), Some(Expect::Execute { .. }));
-            }
-            // Then the one that ends its batch is still to come.
-            if read_over && !self.owed.iter().any(Expect::ends_ready) {
-                self.pipeline.open = true;
-            }
-            self.pipeline.copying = self.owed.len() == 1;
+            self.pipeline.begin_copy(&mut self.owed);
         }
-        Session::show_if(self.is_for_client())
+        Reply::show_if(self.is_for_client())
     }
 
     fn function_result(&mut self, message: &Message<'_>) -> Reply {
-        if !matches!(self.owed.front(), Some(Expect::Query(Requester::Xid))) {
-            self.commit.snapshot = Snapshot::Taken;
-            return Session::show_if(self.is_for_client());
+        if !self.is_answering(Requester::Xid) {
+            self.commit.note_snapshot();
+            return Reply::show_if(self.is_for_client());
         }
-        let body = message.body().unwrap_or_default();
-        let text = int32(body)
-            .filter(|(length, _)| *length >= 0)
-            .and_then(|(_, text)| core::str::from_utf8(text).ok());
-        let xid: Option<u64> = text.and_then(|text| text.parse().ok());
-        // 'None' counts for what came before the question: if it is asked again, that answer counts.
-        let again = self.owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Requester::Xid)));
-        if xid.is_some() || !again {
-            self.commit.xid = Some(xid);
-        }
+        self.commit.record_xid(message.body().unwrap_or_default(), &self.owed);
         Reply::Swallow
     }
 
@@ -248,12 +220,12 @@ impl Session {
         let body = message.body().unwrap_or_default();
         // syncrep.c: somebody cancelled the wait, or ended this backend, after it had committed on its own disk.
         if back::field(body, b'R') == Some(b"SyncRepWaitForLSN") {
-            self.commit.in_doubt = true;
-            return Session::show_if(!self.rules.rides && self.is_for_client());
+            self.commit.require_proof();
+            return Reply::show_if(!self.rules.rides && self.is_for_client());
         }
         // What triggers say while a commit of ours goes on is for the client.
-        let commits = matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)));
-        Session::show_if(self.is_for_client() || commits)
+        let commits = self.is_answering(Requester::Commit);
+        Reply::show_if(self.is_for_client() || commits)
     }
 
     fn parameter(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
@@ -261,11 +233,10 @@ impl Session {
             return Reply::Stop(ServerStep::Broken);
         };
         backend.report(name, value);
-        // Promoted, if it was a standby.
-        self.commit.on_standby &= backend.on_standby();
+        self.commit.check_promotion(backend);
         let name = core::str::from_utf8(name).unwrap_or_default();
-        let restoring = matches!(self.owed.front(), Some(Expect::Query(Requester::Restore)));
-        if self.settings.applying || restoring || self.settings.will_restore(name) {
+        let restoring = self.is_answering(Requester::Restore);
+        if self.settings.is_applying() || restoring || self.settings.will_restore(name) {
             // Told together once all of them are applied.
             return Reply::Swallow;
         }

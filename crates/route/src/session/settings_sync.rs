@@ -6,7 +6,7 @@
 use wire::back::Transaction;
 
 use super::message::ServerStep;
-use super::state::{ApplyError, Snapshot};
+use super::state::ApplyError;
 use super::{Mode, Session};
 use crate::backend::Backend;
 use crate::expect::Requester;
@@ -18,9 +18,7 @@ impl Session {
     /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
     pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
         self.send_own(Requester::Apply, query, backend, out);
-        self.settings.applying = true;
-        // Until the answer has come nobody else may believe anything of it.
-        backend.clean = false;
+        self.settings.begin_apply(backend);
     }
 
     pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), ServerStep> {
@@ -40,15 +38,15 @@ impl Session {
 
     /// Sets the startup values that the request which is now over has reset, unless it `failed`.
     pub(super) fn restore(&mut self, failed: bool, backend: &mut Backend, out: &mut Out) {
-        if !self.settings.has_restores() || !self.owed.is_empty() || self.pipeline.open {
+        if !self.settings.has_restores() || self.is_busy() {
             return;
         }
         let in_block = self.transaction == Transaction::Open;
-        let may_query = self.transaction == Transaction::Idle || self.commit.snapshot == Snapshot::Taken;
+        let may_query = self.transaction == Transaction::Idle || self.commit.has_snapshot();
         let query = self.settings.restore_query(failed, in_block, may_query, &mut self.reported, out);
         if !query.is_empty() {
             self.send_own(Requester::Restore, &query, backend, out);
-        } else if !(self.settings.stale && self.is_idle()) {
+        } else if !(self.settings.is_stale() && self.is_idle()) {
             // Otherwise `settings_refreshed` reports, after it has restored what was reset and committed before the error.
             self.reported.sync(backend, out);
         }
@@ -60,7 +58,7 @@ impl Session {
             return;
         }
         let effects = core::mem::take(&mut self.effects);
-        if !self.settings.stale {
+        if !self.settings.is_stale() {
             return;
         }
         let question = self.settings.begin_refresh(effects, self.pins, backend);

@@ -102,7 +102,7 @@ impl Session {
     /// DEALLOCATE is about to run: neither the client nor the server has what it names.
     pub(super) fn deallocate(&mut self, name: &[u8], cx: &mut Context<'_>) -> Option<Undo> {
         // In a block that has failed it fails as well.
-        if self.transaction == Transaction::Failed && !self.pipeline.may_end {
+        if self.transaction == Transaction::Failed && !self.pipeline.may_end() {
             return None;
         }
         // Another name of the client's for the same text stays.

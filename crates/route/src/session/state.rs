@@ -1,4 +1,4 @@
-//! The parts of a session's state. Fields that must change together are private. Each part takes what it needs of
+//! The parts of a session's state. Their fields are private. Each part takes what it needs of
 //! another as an argument.
 
 mod aborted;
@@ -17,7 +17,7 @@ mod statements;
 mod stream;
 
 pub use aborted::AbortedTransaction;
-pub use commit::{BARRIER, Commit, Snapshot, XID_FUNCTION};
+pub use commit::{BARRIER, Commit, XID_FUNCTION};
 pub use effects::Effects;
 pub use held::HeldAnswers;
 pub use inspection::Inspection;
@@ -28,5 +28,5 @@ pub use reported::ReportedParameters;
 pub use retry::{RETRY_BYTES_MAX, RetryBuffer};
 pub use scanner::Scanner;
 pub use settings::{ApplyError, TrackedSettings, is_spent};
-pub use statements::{Invalidation, Statements};
+pub use statements::Statements;
 pub use stream::Stream;

@@ -56,9 +56,9 @@ impl Session {
         // Those that are in the same block as the first share its fate.
         let mut shares = block && !matches!(first, Verdict::Done);
         let mut failed = block;
-        let answered_end = matches!(self.progress.ended, Ends::Commit | Ends::Rollback);
+        let answered_end = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback);
         for (index, request) in requests.iter().enumerate() {
-            let ends = if index == 0 && answered_end { self.progress.ended } else { request.ends };
+            let ends = if index == 0 && answered_end { self.progress.ended() } else { request.ends };
             let over = matches!(ends, Ends::Commit | Ends::Rollback);
             match first {
                 Verdict::Error(words) if index == 0 || shares && !(over && request.simple) => {
@@ -87,7 +87,7 @@ impl Session {
             // Of a batch that failed nothing more is read before its Sync.
             let good = index == 0 && matches!(first, Verdict::Told | Verdict::Done);
             if !request.whole && !good {
-                self.pipeline.skipping = true;
+                self.pipeline.begin_skipping();
             }
         }
         self.aborted =
@@ -97,10 +97,10 @@ impl Session {
         }
         self.undo_all();
         // Those behind it have changed nothing; nor has it, if its client has seen nothing of it.
-        if !matches!(first, Verdict::Error(_)) || self.pipeline.answered {
+        if !matches!(first, Verdict::Error(_)) || self.pipeline.is_answered() {
             self.retry.keep_first_names();
         }
-        if self.undo_renames() {
+        if self.statements.undo_renames(&mut self.retry) {
             // Who fails takes it away, a query or a Parse.
             self.statements.replace_unnamed(None);
         }
@@ -110,7 +110,7 @@ impl Session {
     /// What was kept back so that a statement could be run again, which it can't or need not be.
     #[inline]
     pub(super) fn release_held(&mut self, out: &mut Out) {
-        if self.commit.is_wrapped() || self.pipeline.interrupted {
+        if self.commit.is_wrapped() || self.pipeline.is_interrupted() {
             self.held.release(out);
         }
     }
@@ -157,7 +157,7 @@ impl Session {
     fn answer_success(&mut self, request: Request, out: &mut Out) {
         let held = self.held.take();
         let tag: &[u8] = if request.ends == Ends::Rollback { b"ROLLBACK" } else { b"COMMIT" };
-        let answered = self.commit.is_proxy_driven() || self.progress.ended != Ends::No;
+        let answered = self.commit.is_proxy_driven() || self.progress.ended() != Ends::No;
         out.to_client.make(|to| {
             to.extend_from_slice(&held);
             for expect in self.owed.iter().filter(|e| e.is_clients() || matches!(e, Expect::Said { .. })) {

@@ -11,7 +11,7 @@ const ABORTED: &str = "current transaction is aborted, commands ignored until en
 #[derive(Clone, Debug)]
 pub struct AbortedTransaction {
     /// The client has received the error.
-    pub reported: bool,
+    reported: bool,
     code: String,
     message: String,
 }
@@ -19,6 +19,10 @@ pub struct AbortedTransaction {
 impl AbortedTransaction {
     pub fn new(code: &str, message: &str, reported: bool) -> Self {
         Self { reported, code: code.into(), message: message.into() }
+    }
+
+    pub fn is_reported(&self) -> bool {
+        self.reported
     }
 
     /// Writes the error for a statement: the cause the first time, and 25P02 after that.

@@ -1,13 +1,30 @@
 //! The commit in progress: its transaction ID, the proxy's own transaction around a single statement, and the
 //! proof that the commit has reached the standbys.
+//!
+//! In a block the ID is asked for as soon as something was written, while its client
+//! thinks, so that it is known before the COMMIT is sent. Where that can't be
+//! seen, it is asked for in the same packet; PostgreSQL answers before it commits.
+//! A statement in a transaction of ours is committed only once its number is
+//! known: a link that is cut leaves nothing open then.
+//!
+//! The question takes the transaction's snapshot, like any query. So it is asked
+//! early only after a statement of the client's has taken that already.
 
 use alloc::vec::Vec;
+use core::mem::take;
 
-use wire::front;
+use wire::back::{self, Transaction};
+use wire::frame::int32;
+use wire::front::{self, BindNames, Parse};
 
+use super::held::HeldAnswers;
+use super::pipeline::Pipeline;
+use super::replay::split_messages;
+use super::statements::Statements;
 use crate::backend::Backend;
-use crate::expect::{Expect, Owed, Requester};
+use crate::expect::{Ends, Expect, Owed, Requester};
 use crate::plan::Out;
+use crate::sql::{self, Traits, Verb};
 
 /// `txid_current_if_assigned()` (`pg_proc.dat`): on every PostgreSQL from 10 on under this number.
 pub const XID_FUNCTION: u32 = 3348;
@@ -22,7 +39,7 @@ const PROOFS_MAX: u32 = 5;
 
 /// Whether the open transaction has taken its snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Snapshot {
+enum Snapshot {
     /// No statement that takes one has completed, so nothing was written either.
     #[default]
     None,
@@ -34,7 +51,7 @@ pub enum Snapshot {
 
 impl Snapshot {
     /// The state after a statement with this tag (`PlannedStmtRequiresSnapshot` in tcop/pquery.c).
-    pub fn after(self, tag: &[u8]) -> Snapshot {
+    fn after(self, tag: &[u8]) -> Snapshot {
         match tag {
             b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != Snapshot::None => Snapshot::Unknown,
             b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" | b"BEGIN" | b"START TRANSACTION" => self,
@@ -51,12 +68,12 @@ impl Snapshot {
 #[derive(Debug, Default)]
 pub struct Commit {
     /// The transaction's ID once the server has answered; `Some(None)` if it has written nothing and so has none.
-    pub xid: Option<Option<u64>>,
-    pub snapshot: Snapshot,
+    xid: Option<Option<u64>>,
+    snapshot: Snapshot,
     /// Judging by its statements, the open transaction has written.
-    pub wrote: bool,
+    wrote: bool,
     /// The server is a standby.
-    pub on_standby: bool,
+    on_standby: bool,
     /// A single statement runs in a transaction that the proxy has begun.
     wrapped: bool,
     /// That transaction ends with the client's next Sync.
@@ -68,9 +85,9 @@ pub struct Commit {
     /// The error of a query of the proxy's that has failed the transaction, until the client is told.
     error: Vec<u8>,
     /// A cancel was forwarded for the running request.
-    pub cancelled: bool,
+    cancelled: bool,
     /// A commit's wait for its standbys may have been cut short.
-    pub in_doubt: bool,
+    in_doubt: bool,
     /// `BARRIER` is running to show that such a commit is safe.
     proving: bool,
     /// How often it was sent.
@@ -78,6 +95,18 @@ pub struct Commit {
 }
 
 impl Commit {
+    pub fn xid(&self) -> Option<Option<u64>> {
+        self.xid
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.cancelled
+    }
+
+    pub fn is_in_doubt(&self) -> bool {
+        self.in_doubt
+    }
+
     pub fn is_wrapped(&self) -> bool {
         self.wrapped
     }
@@ -108,13 +137,8 @@ impl Commit {
         self.proving || self.in_doubt
     }
 
-    pub fn has_xid(&self) -> bool {
+    fn has_xid(&self) -> bool {
         matches!(self.xid, Some(Some(_)))
-    }
-
-    /// Whether the transaction may have written, and its ID is not known.
-    pub fn needs_xid(&self) -> bool {
-        self.wrote && !self.has_xid()
     }
 
     /// Whether the transaction ran on a standby and shows no sign of a write. A promoted standby reports its
@@ -123,12 +147,89 @@ impl Commit {
         self.on_standby && !self.wrote && !self.has_xid()
     }
 
-    /// Asks for the ID before the client commits.
-    pub fn request_xid_early(&mut self, owed: &mut Owed, out: &mut Out) {
-        self.wrote = false;
+    pub fn has_snapshot(&self) -> bool {
+        self.snapshot == Snapshot::Taken
+    }
+
+    pub fn attach(&mut self, backend: &Backend) {
+        self.on_standby = backend.on_standby();
+    }
+
+    pub fn check_promotion(&mut self, backend: &Backend) {
+        self.on_standby &= backend.on_standby();
+    }
+
+    /// Asks for the number of the transaction that is about to commit.
+    ///
+    /// A call ends the implicit transaction of an extended batch and closes its portals. So inside a
+    /// batch it is made only where a block is surely open.
+    pub fn request_xid(
+        &mut self,
+        enabled: bool,
+        in_batch: bool,
+        transaction: Transaction,
+        pipeline: &Pipeline,
+        owed: &mut Owed,
+        out: &mut Out,
+    ) {
+        // Asked already, and nothing of the client's came after the question.
+        let asked = owed.len() == 1 && matches!(owed.front(), Some(Expect::Query(Requester::Xid)));
+        if self.has_xid() || asked && transaction == Transaction::Open {
+            return;
+        }
+        // One that had none may have one by now.
         self.xid = None;
-        out.to_server.make(|to| front::call(to, XID_FUNCTION));
-        owed.push_back(Expect::Query(Requester::Xid));
+        let first = pipeline.requests() == 0 && !pipeline.may_end() && !self.is_wrapped();
+        let open = transaction == Transaction::Open && first;
+        if !enabled || transaction == Transaction::Failed || in_batch && !open {
+            return;
+        }
+        // In a DEFERRABLE transaction, taking the snapshot would make the COMMIT wait.
+        let runs = |e: &Expect| matches!(e, Expect::Query(Requester::Client(_)) | Expect::Execute { .. });
+        if transaction == Transaction::Open && self.snapshot == Snapshot::None && !owed.iter().any(runs) {
+            self.xid = Some(None);
+            return;
+        }
+        send_xid_request(owed, out);
+    }
+
+    /// Asks for the ID of a block that may have written. Call it only in an open block with nothing owed.
+    pub fn request_xid_early(&mut self, owed: &mut Owed, out: &mut Out) {
+        if !self.wrapped && self.wrote && !self.has_xid() && self.has_snapshot() {
+            self.wrote = false;
+            self.xid = None;
+            send_xid_request(owed, out);
+        }
+    }
+
+    /// Reads the FunctionCallResponse to the request for the ID, which is the first entry of `owed`.
+    pub fn record_xid(&mut self, body: &[u8], owed: &Owed) {
+        let text = int32(body)
+            .filter(|(length, _)| *length >= 0)
+            .and_then(|(_, text)| core::str::from_utf8(text).ok());
+        let xid: Option<u64> = text.and_then(|text| text.parse().ok());
+        // 'None' counts for what came before the question: if it is asked again, that answer counts.
+        let again = owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Requester::Xid)));
+        if xid.is_some() || !again {
+            self.xid = Some(xid);
+        }
+    }
+
+    pub fn forget_xid(&mut self) {
+        self.xid = None;
+    }
+
+    /// A statement is about to be sent.
+    pub fn note_statement(&mut self, may_write: bool) {
+        self.wrote |= may_write;
+    }
+
+    pub fn note_snapshot(&mut self) {
+        self.snapshot = Snapshot::Taken;
+    }
+
+    pub fn release_snapshot(&mut self) {
+        self.snapshot = Snapshot::None;
     }
 
     /// A statement has completed with this command tag.
@@ -140,6 +241,38 @@ impl Commit {
     pub fn transaction_ended(&mut self, pipelined: bool) {
         self.xid = None;
         self.wrote &= pipelined;
+    }
+
+    pub fn may_wrap_query(&self, traits: &Traits) -> bool {
+        is_write(traits) && !self.wrapped
+    }
+
+    /// Whether a whole batch is here, up to its Sync, that runs one writing statement and nothing else.
+    pub fn may_wrap_batch(&self, bytes: &[u8], statements: &Statements) -> bool {
+        if self.wrapped {
+            return false;
+        }
+        let (mut writes, mut binds, mut executes) = (false, 0, 0);
+        let mut parsed = None;
+        for (tag, body) in split_messages(bytes) {
+            match tag {
+                front::SYNC => return writes && binds == 1 && executes == 1,
+                front::PARSE => parsed = Parse::read(body),
+                front::BIND => {
+                    let Some(names) = BindNames::read(body) else { return false };
+                    let here = parsed.filter(|parse| parse.name == names.statement);
+                    writes = match here {
+                        Some(parse) => is_write(&sql::look(parse.text)),
+                        None => statements.get(names.statement).is_some_and(|s| is_write(&s.traits)),
+                    };
+                    binds += 1;
+                }
+                front::EXECUTE => executes += 1,
+                front::DESCRIBE | front::FLUSH => {}
+                _ => return false,
+            }
+        }
+        false
     }
 
     pub fn begin_wrap(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
@@ -154,15 +287,14 @@ impl Commit {
         self.wrapping = false;
         // A simple query destroys it.
         backend.unnamed = 0;
-        out.to_server.make(|to| front::call(to, XID_FUNCTION));
         self.deferred = true;
-        owed.push_back(Expect::Query(Requester::Xid));
+        send_xid_request(owed, out);
         owed.push_back(Expect::Query(Requester::Commit));
     }
 
     /// The ID is known, or there is none: sends the deferred COMMIT.
     pub fn send_deferred(&mut self, out: &mut Out) {
-        if core::mem::take(&mut self.deferred) {
+        if take(&mut self.deferred) {
             out.to_server.make(|to| front::query(to, b"COMMIT"));
         }
     }
@@ -183,16 +315,65 @@ impl Commit {
         !self.error.is_empty()
     }
 
-    pub fn take_error(&mut self) -> Vec<u8> {
-        core::mem::take(&mut self.error)
+    /// Sends the stored error in place of the 25P02 error `body` that it caused, and returns whether it did.
+    pub fn report_error(&mut self, body: &[u8], pipeline: &mut Pipeline, out: &mut Out) -> bool {
+        let replaces = self.has_error() && back::field(body, b'C') == Some(b"25P02");
+        if replaces {
+            pipeline.note_forwarded(back::ERROR);
+            out.to_client.make(|to| to.extend_from_slice(&take(&mut self.error)));
+        }
+        replaces
     }
 
-    pub fn clear_error(&mut self) {
+    /// Handles the tag ROLLBACK, and returns whether the stored error was sent in its place. `unreported` means
+    /// that it answers the proxy's COMMIT of a request that has not failed so far.
+    pub fn rolled_back(
+        &mut self,
+        ends: Ends,
+        unreported: bool,
+        held: &mut HeldAnswers,
+        out: &mut Out,
+    ) -> bool {
+        if unreported && !held.has_error() {
+            held.replace_with_error(&take(&mut self.error));
+        }
+        let replaces = ends == Ends::Commit && self.has_error();
+        if replaces {
+            out.to_client.make(|to| to.extend_from_slice(&take(&mut self.error)));
+        }
         self.error.clear();
+        replaces
     }
 
-    pub fn may_prove_again(&self) -> bool {
-        self.proofs < PROOFS_MAX
+    /// A cancel was forwarded. It matters only to a session that `proves` its commits.
+    pub fn note_cancel(&mut self, proves: bool) {
+        self.cancelled = proves;
+    }
+
+    pub fn clear_cancel(&mut self) {
+        self.cancelled = false;
+    }
+
+    /// The commit's wait for its standbys may have been cut short.
+    pub fn require_proof(&mut self) {
+        self.in_doubt = true;
+    }
+
+    /// The caller now either sends the proof or reports the outcome as unknown.
+    pub fn clear_doubt(&mut self) {
+        self.in_doubt = false;
+    }
+
+    /// Returns whether the proof has succeeded, or `None` if it was cut short and has been sent again.
+    pub fn end_proof(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) -> Option<bool> {
+        let cut_short = take(&mut self.in_doubt);
+        if cut_short && self.proofs < PROOFS_MAX {
+            self.send_proof(owed, backend, out);
+            return None;
+        }
+        self.proving = false;
+        self.proofs = 0;
+        Some(backend.clean && !cut_short)
     }
 
     pub fn send_proof(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
@@ -205,14 +386,18 @@ impl Commit {
         owed.push_back(Expect::Query(Requester::Prove));
     }
 
-    pub fn end_proof(&mut self) {
-        self.proving = false;
-        self.proofs = 0;
-    }
-
     /// Forgets the transaction after its server was lost.
     pub fn reset(&mut self) {
         self.error.clear();
-        *self = Commit { on_standby: self.on_standby, error: self.take_error(), ..Commit::default() };
+        *self = Commit { on_standby: self.on_standby, error: take(&mut self.error), ..Commit::default() };
     }
+}
+
+fn send_xid_request(owed: &mut Owed, out: &mut Out) {
+    out.to_server.make(|to| front::call(to, XID_FUNCTION));
+    owed.push_back(Expect::Query(Requester::Xid));
+}
+
+fn is_write(traits: &Traits) -> bool {
+    traits.verb == Verb::Write && !traits.many
 }

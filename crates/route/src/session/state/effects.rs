@@ -1,16 +1,67 @@
 //! What the statements of the current transaction may leave in the session, judging by their text.
 
+use crate::sql::{self, Traits};
+
 /// Forgotten once no transaction is open and nothing is owed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// A statement was sent that sets something if it succeeds.
-    pub sets: bool,
+    sets: bool,
     /// A setting that decides how constants are read may differ from the tracked one.
-    pub changes_input: bool,
+    changes_input: bool,
     /// Whether the last statement that named the role set it, as opposed to resetting it.
-    pub sets_role: Option<bool>,
+    sets_role: Option<bool>,
     /// A statement was sent that may run code.
-    pub opaque: bool,
+    opaque: bool,
     /// A text was sent that was not read completely or reliably.
-    pub unread: bool,
+    unread: bool,
+}
+
+impl Effects {
+    pub fn sets(&self) -> bool {
+        self.sets
+    }
+
+    pub fn changes_input(&self) -> bool {
+        self.changes_input
+    }
+
+    pub fn sets_role(&self) -> Option<bool> {
+        self.sets_role
+    }
+
+    pub fn is_opaque(&self) -> bool {
+        self.opaque
+    }
+
+    pub fn has_unread(&self) -> bool {
+        self.unread
+    }
+
+    pub fn note_traits(&mut self, traits: &Traits) {
+        self.changes_input |= traits.block;
+    }
+
+    /// Notes a statement that sets, resets or discards settings.
+    pub fn note_assignment(&mut self, text: &[u8], traits: &Traits) {
+        self.changes_input |= sql::may_change_input(text);
+        self.sets |= traits.sets;
+    }
+
+    pub fn note_role(&mut self, sets: bool) {
+        self.sets_role = Some(sets);
+    }
+
+    pub fn note_code(&mut self) {
+        self.opaque = true;
+    }
+
+    pub fn note_unread(&mut self) {
+        self.unread = true;
+    }
+
+    /// An unread text may still be among the requests that are `pipelined` behind the one that has ended.
+    pub fn end_request(&mut self, pipelined: bool) {
+        self.unread &= pipelined;
+    }
 }

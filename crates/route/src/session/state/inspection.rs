@@ -1,4 +1,10 @@
 //! The queries that ask a server what the client has left in its session, and which of them are due.
+//!
+//! Both queries run between two transactions, and the client's next request waits for their answer.
+//!
+//! - The *probe* follows a transaction that called a function or ran a utility statement. It is cheap, and shows
+//!   whether the role or `search_path` has changed or a temporary schema exists.
+//! - The *pin check* follows whatever may have ended the reason for a pin, or made one unseen.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,9 +13,10 @@ use wire::back;
 
 use super::settings::TrackedSettings;
 use crate::backend::Backend;
-use crate::expect::Requester;
+use crate::expect::{Expect, Owed, Requester};
 use crate::pin::{Pin, Pins};
 use crate::settings::{NO_ROLE, OWN_TRANSACTION, ROLE};
+use crate::sql::Traits;
 
 const PROBE: &str = "SELECT pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), \
     pg_catalog.pg_my_temp_schema() <> 0";
@@ -41,7 +48,7 @@ const REASONS: [(Pin, &str); 6] = [
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inspection {
     /// The probe is due.
-    pub probe: bool,
+    probe: bool,
     /// The pins to check, whether the client has them or not.
     to_check: Pins,
     /// The running query has returned its row.
@@ -53,13 +60,25 @@ impl Inspection {
         self.probe || !self.to_check.is_empty()
     }
 
-    /// Anything may have been left in the session.
-    pub fn check_all(&mut self) {
-        REASONS.iter().for_each(|(pin, _)| self.to_check.add(*pin));
-    }
-
-    pub fn skip(&mut self, pin: Pin) {
-        self.to_check.remove(pin);
+    /// Adds the pins and checks that a statement needs. Only a server that is `shared` between clients is probed.
+    pub fn note_statement(&mut self, traits: &Traits, shared: bool, pins: &mut Pins) {
+        let reasons = [
+            (traits.temporary, Pin::Temporary),
+            (traits.holds, Pin::HeldCursor),
+            (traits.locks, Pin::AdvisoryLock),
+        ];
+        for (_, pin) in reasons.into_iter().filter(|(there, _)| *there) {
+            pins.add(pin);
+        }
+        // An attempt to lock may have failed.
+        if traits.locks || traits.unlocks {
+            self.recheck(*pins, Pin::AdvisoryLock);
+        }
+        if traits.block {
+            // Anything may have been left in the session.
+            REASONS.iter().for_each(|(pin, _)| self.to_check.add(*pin));
+        }
+        self.probe |= traits.calls && shared;
     }
 
     /// The reason for a pin may have ended.
@@ -89,8 +108,29 @@ impl Inspection {
         }
     }
 
-    /// The query that is due.
-    pub fn next_query(&mut self, backend: &Backend) -> (Requester, String) {
+    /// DISCARD ALL has completed. The pins stay if more was sent behind it. The pin for temporary objects always
+    /// waits for the pin check, because a later error in the same batch can roll their removal back.
+    pub fn discarded(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, owed: &Owed) {
+        self.recheck_all(*pins);
+        let temporary = pins.has(Pin::Temporary);
+        let behind = owed.iter().skip(1).any(|expect| !matches!(expect, Expect::Sync { .. }));
+        if !behind {
+            pins.discard();
+            settings.forget_custom();
+        }
+        if temporary {
+            pins.add(Pin::Temporary);
+        }
+    }
+
+    /// The query that is due, if there is one and the session `may_query`.
+    pub fn next_query(&mut self, may_query: bool, backend: &Backend) -> Option<(Requester, String)> {
+        if backend.has_own_temporary {
+            self.to_check.remove(Pin::Temporary);
+        }
+        if !self.is_due() || !may_query {
+            return None;
+        }
         let mut text = String::from(OWN_TRANSACTION);
         let asker = if core::mem::take(&mut self.probe) {
             text.extend([
@@ -105,7 +145,7 @@ impl Inspection {
             text.extend(["SELECT ", &columns.join(", ")]);
             Requester::Pins
         };
-        (asker, text)
+        Some((asker, text))
     }
 
     /// The answer to the probe.
@@ -131,7 +171,7 @@ impl Inspection {
         let expected =
             tracked("search_path").map(String::as_bytes).or(backend.default_search_path.as_deref());
         if !same_role || expected != Some(path) {
-            settings.stale = true;
+            settings.invalidate();
             // A reload of the server's configuration may have changed it.
             backend.default_search_path = None;
         }
@@ -154,7 +194,7 @@ impl Inspection {
         let answered = core::mem::take(&mut self.answered);
         if asker == Requester::Probe {
             if !answered {
-                settings.stale = true;
+                settings.invalidate();
             }
             return;
         }

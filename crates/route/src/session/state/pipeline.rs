@@ -1,8 +1,8 @@
 //! The requests that the client has sent since nothing was owed, and how far their answers have got.
 
-use wire::front;
+use wire::{back, front};
 
-use crate::expect::{Expect, Owed};
+use crate::expect::{Ends, Expect, Owed};
 use crate::plan::Out;
 
 /// The progress of a DEALLOCATE or DISCARD in the open batch. The rest of the batch waits for its outcome, which
@@ -19,7 +19,7 @@ enum Deallocation {
 #[derive(Debug, Default)]
 pub struct Pipeline {
     /// An extended batch is open: messages were sent, and no Sync.
-    pub open: bool,
+    open: bool,
     /// Requests (simple queries, or batches up to Sync) since nothing was owed.
     requests: u32,
     /// The number of the request that is being sent. Wraps around.
@@ -27,23 +27,51 @@ pub struct Pipeline {
     /// The number of the first request that is not complete.
     completed: u32,
     /// The client has received a part of the first answer that is owed.
-    pub answered: bool,
+    answered: bool,
     /// The first request only reads, and the server exits before it ends. Its partial answer is held back.
-    pub interrupted: bool,
+    interrupted: bool,
     /// The client has asked for answers before the end of a request.
-    pub flushed: bool,
+    flushed: bool,
     /// Something in the open batch may end the transaction.
-    pub may_end: bool,
+    may_end: bool,
     deallocation: Deallocation,
     /// COPY FROM STDIN is running.
-    pub copying: bool,
+    copying: bool,
     /// Messages are dropped until Sync.
-    pub skipping: bool,
+    skipping: bool,
     /// The next request must wait until nothing is owed.
-    pub barrier: bool,
+    barrier: bool,
 }
 
 impl Pipeline {
+    pub fn is_open(&self) -> bool {
+        self.open
+    }
+
+    pub fn is_answered(&self) -> bool {
+        self.answered
+    }
+
+    pub fn is_interrupted(&self) -> bool {
+        self.interrupted
+    }
+
+    pub fn is_flushed(&self) -> bool {
+        self.flushed
+    }
+
+    pub fn may_end(&self) -> bool {
+        self.may_end
+    }
+
+    pub fn is_copying(&self) -> bool {
+        self.copying
+    }
+
+    pub fn is_skipping(&self) -> bool {
+        self.skipping
+    }
+
     pub fn requests(&self) -> u32 {
         self.requests
     }
@@ -68,6 +96,26 @@ impl Pipeline {
         self.flushed = false;
     }
 
+    pub fn open_batch(&mut self) {
+        self.open = true;
+    }
+
+    pub fn note_flush(&mut self) {
+        self.flushed = true;
+    }
+
+    pub fn note_execute(&mut self, ends: Ends, deallocates: bool) {
+        self.may_end |= ends != Ends::No;
+        if deallocates {
+            self.deallocation = Deallocation::Sent;
+        }
+    }
+
+    /// Makes the next request wait until nothing is owed, if `needed`.
+    pub fn raise_barrier_if(&mut self, needed: bool) {
+        self.barrier |= needed;
+    }
+
     /// A query, a function call or a Sync was sent.
     pub fn end_request(&mut self) {
         self.requests = self.requests.saturating_add(1);
@@ -85,14 +133,53 @@ impl Pipeline {
         self.completed = self.completed.wrapping_add(requests);
     }
 
+    /// A message of this type goes to the client. What follows ReadyForQuery belongs to the next request.
+    pub fn note_forwarded(&mut self, tag: u8) {
+        self.answered = tag != back::READY;
+    }
+
+    pub fn end_answer(&mut self) {
+        self.answered = false;
+    }
+
+    /// The server is exiting during a read that can be retried.
+    pub fn interrupt(&mut self) {
+        self.interrupted = true;
+    }
+
+    /// The first request has started COPY FROM STDIN.
+    pub fn begin_copy(&mut self, owed: &mut Owed) {
+        // Syncs that were sent ahead are read over while data is awaited. Anything else ends the COPY.
+        let mut read_over = false;
+        while let Some(Expect::Sync { .. }) = owed.get(1) {
+            owed.remove(1);
+            self.complete(1);
+            read_over = matches!(owed.front(), Some(Expect::Execute { .. }));
+        }
+        // Then the one that ends its batch is still to come.
+        if read_over && !owed.iter().any(Expect::ends_ready) {
+            self.open = true;
+        }
+        self.copying = owed.len() == 1;
+    }
+
+    pub fn end_copy(&mut self) {
+        self.copying = false;
+    }
+
+    /// Drops the rest of a batch that no server is running.
+    pub fn begin_skipping(&mut self) {
+        self.skipping = true;
+    }
+
+    pub fn end_skipping(&mut self) {
+        self.skipping = false;
+    }
+
     /// A batch has failed before its Sync was sent.
     pub fn skip_to_sync(&mut self) {
         self.skipping = true;
         self.open = true;
-    }
-
-    pub fn note_deallocation(&mut self) {
-        self.deallocation = Deallocation::Sent;
     }
 
     pub fn is_deallocating(&self) -> bool {

@@ -5,19 +5,39 @@ use crate::expect::Ends;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     /// It has failed, and the client was told.
-    pub failed: bool,
+    failed: bool,
     /// How its completed statements have ended the transaction.
-    pub ended: Ends,
+    ended: Ends,
     /// A statement ran after that end, and commits with the Sync.
-    pub ran_after_end: bool,
+    ran_after_end: bool,
     /// It has begun a transaction block.
-    pub begun: bool,
+    begun: bool,
 }
 
 impl Progress {
+    pub fn has_failed(&self) -> bool {
+        self.failed
+    }
+
+    pub fn ended(&self) -> Ends {
+        self.ended
+    }
+
+    pub fn ran_after_end(&self) -> bool {
+        self.ran_after_end
+    }
+
+    pub fn has_begun(&self) -> bool {
+        self.begun
+    }
+
     /// A statement has stopped running; `simple` if it is part of a simple query.
     pub fn note_statement(&mut self, simple: bool) {
         self.ran_after_end |= self.ended != Ends::No && !simple;
+    }
+
+    pub fn fail(&mut self) {
+        self.failed = true;
     }
 
     /// A statement has completed with this command tag.

@@ -10,7 +10,7 @@ pub struct Scanner {
     /// The length of the prefix of `SET_CONFIG` that ends the text scanned so far.
     matched: u8,
     /// The rest of the current message belongs to the text.
-    pub active: bool,
+    active: bool,
 }
 
 impl Scanner {
@@ -18,6 +18,11 @@ impl Scanner {
     pub fn start(&mut self, beginning: &[u8], pins: &mut Pins) {
         self.matched = 0;
         self.scan(beginning, pins);
+    }
+
+    /// Sets whether the rest of the current message belongs to the text.
+    pub fn expect_more(&mut self, more: bool) {
+        self.active = more;
     }
 
     /// Scans the next part of the current message, if active. `more` says whether another part follows.

@@ -60,17 +60,17 @@ pub struct TrackedSettings {
     /// Settings with a startup value that the last request resets, and whether only for the transaction.
     restores: Vec<(String, bool)>,
     /// The open transaction has set something.
-    pub dirty: bool,
+    dirty: bool,
     /// A finished transaction has set something, so `current` must be read from the server.
-    pub stale: bool,
+    stale: bool,
     /// The rows that were read so far.
     answer: Settings,
     /// One of those rows could not be kept.
     answer_is_partial: bool,
     /// The settings are being applied, and the client's messages wait.
-    pub applying: bool,
+    applying: bool,
     /// The error with which that has failed.
-    pub apply_error: Vec<u8>,
+    apply_error: Vec<u8>,
     /// How many servers in a row were replaced because it failed.
     unfit: u8,
 }
@@ -78,6 +78,18 @@ pub struct TrackedSettings {
 impl TrackedSettings {
     pub fn new(startup: Arc<Settings>) -> Self {
         Self { context: context_of(&startup), current: startup.clone(), startup, ..Self::default() }
+    }
+
+    pub fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
+    pub fn is_stale(&self) -> bool {
+        self.stale
+    }
+
+    pub fn is_applying(&self) -> bool {
+        self.applying
     }
 
     pub fn current(&self) -> &Settings {
@@ -114,6 +126,16 @@ impl TrackedSettings {
         matches!(set, Some("error" | "fatal" | "panic"))
     }
 
+    /// A statement has run; `sets` if it may have changed a setting.
+    pub fn note_statement(&mut self, sets: bool) {
+        self.dirty |= sets;
+    }
+
+    /// The server's settings may differ from the tracked ones.
+    pub fn invalidate(&mut self) {
+        self.stale = true;
+    }
+
     /// The transaction has ended; `changed` if it changed a setting without a statement that says so.
     pub fn end_transaction(&mut self, changed: bool) {
         self.stale |= self.dirty || changed;
@@ -143,7 +165,7 @@ impl TrackedSettings {
         for assignment in sql::assignments(text) {
             let restored = assignment.resets && restores && self.startup.contains_key(ROLE);
             if assignment.name == ROLE && !assignment.local && !restored {
-                effects.sets_role = Some(!assignment.resets);
+                effects.note_role(!assignment.resets);
             }
             if !restores {
                 continue;
@@ -199,7 +221,7 @@ impl TrackedSettings {
         let inherits =
             self.startup.contains_key(ROLE) || backend.base.iter().any(|base| base.contains_key(ROLE));
         let chose_none =
-            effects.sets_role.unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
+            effects.sets_role().unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
         let lists_no_role = backend.default_role.is_some() || inherits && chose_none;
         settings::question(self.custom.iter().chain(theirs), lists_no_role)
     }
@@ -259,6 +281,20 @@ impl TrackedSettings {
         right.remove(READ_AFTER);
         right.extend(self.current.get(READ_AFTER).map(|before| (READ_AFTER.into(), before.clone())));
         (Arc::new(right), true)
+    }
+
+    /// The query that applies the settings was sent. No other client may use the server until it has succeeded.
+    pub fn begin_apply(&mut self, backend: &mut Backend) {
+        self.applying = true;
+        backend.clean = false;
+    }
+
+    pub fn fail_apply(&mut self, error: &[u8]) {
+        self.apply_error = error.to_vec();
+    }
+
+    pub fn cancel_apply(&mut self) {
+        self.applying = false;
     }
 
     /// The query that applies the settings is over. `replaceable` says that the server holds nothing of the client's.

@@ -9,6 +9,7 @@ use wire::back::{self, Diagnostic};
 use wire::front;
 
 use super::pipeline::Pipeline;
+use super::retry::RetryBuffer;
 use crate::expect::{Describing, Ends, Expect, Owed, Requester, Undo};
 use crate::prepared::{NAMES_MAX, Shape, Statement};
 use crate::sql::{Traits, Verb};
@@ -18,13 +19,13 @@ const DEALLOCATING_MAX: usize = 16;
 
 /// Why a statement that was just prepared again must not run.
 #[derive(Clone, Copy, Debug)]
-pub enum Invalidation {
+enum Invalidation {
     ResultType,
     Syntax,
 }
 
 impl Invalidation {
-    pub fn error(self) -> Vec<u8> {
+    fn error(self) -> Vec<u8> {
         let mut bytes = Vec::new();
         match self {
             // Drivers recognize this error by the routine that raises it, and prepare the statement again.
@@ -74,12 +75,16 @@ pub struct Statements {
     named_ends: bool,
     deallocating: Vec<DeallocatingPortal>,
     /// The description of a statement that was prepared again is awaited.
-    pub verifying: bool,
+    verifying: bool,
     /// The statement that was just bound must not run.
-    pub invalidation: Option<Invalidation>,
+    invalidation: Option<Invalidation>,
 }
 
 impl Statements {
+    pub fn is_verifying(&self) -> bool {
+        self.verifying
+    }
+
     /// The number of named statements.
     pub fn len(&self) -> usize {
         self.names.len()
@@ -117,6 +122,17 @@ impl Statements {
 
     pub fn clear_named(&mut self) {
         self.names.clear();
+    }
+
+    /// The client has seen nothing of the first request, and it left nothing behind; nor did those after it.
+    /// Gives whether the unnamed statement was changed.
+    pub fn undo_renames(&mut self, retry: &mut RetryBuffer) -> bool {
+        let mut unnamed = false;
+        while let Some((name, old)) = retry.pop_rename() {
+            unnamed |= name.is_empty();
+            self.set(name, old);
+        }
+        unnamed
     }
 
     pub fn replace_unnamed(&mut self, statement: Option<Arc<Statement>>) -> Option<Arc<Statement>> {
@@ -240,6 +256,21 @@ impl Statements {
     /// The transaction has ended, and its portals with it.
     pub fn close_portals(&mut self) {
         self.deallocating.clear();
+    }
+
+    /// The client's next message waits for the description of a statement that was prepared again.
+    pub fn begin_verification(&mut self) {
+        self.verifying = true;
+    }
+
+    /// The statement that is being bound was prepared under other syntax settings.
+    pub fn invalidate_syntax(&mut self) {
+        self.invalidation = Some(Invalidation::Syntax);
+    }
+
+    /// The error for the statement that was just bound, if it must not run.
+    pub fn take_error(&mut self) -> Option<Vec<u8>> {
+        self.invalidation.take().map(Invalidation::error)
     }
 
     pub fn cancel_verification(&mut self) {
