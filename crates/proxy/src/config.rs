@@ -13,13 +13,12 @@ pub mod hba;
 pub(crate) mod live;
 mod peers;
 pub mod pgbouncer;
-pub(crate) mod pool;
-pub(crate) mod schema;
 pub(crate) mod server_tls;
 pub(crate) mod servers;
 pub(crate) mod settings;
 pub(crate) mod target;
 pub(crate) mod timeouts;
+pub(crate) mod types;
 pub(crate) mod unix_socket;
 
 use std::fs::File;

@@ -12,8 +12,8 @@ use crate::auth::secrets::SharedSecrets;
 use crate::client::tls::TlsTerminator;
 use crate::config::Config;
 use crate::config::live::keep;
-use crate::config::schema::value::Value;
-use crate::config::schema::{self, order};
+use crate::config::settings::schema::value::Value;
+use crate::config::settings::schema::{self, order};
 use crate::reactor::Reactor;
 use crate::server::tls::Connector;
 

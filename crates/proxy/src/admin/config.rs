@@ -4,8 +4,8 @@ use super::set::is_changeable;
 use super::table::{Column, Kind, Row};
 use crate::base::stats::STATS_PERIOD;
 use crate::config::Config;
-use crate::config::schema::value::Value;
-use crate::config::schema::{self, order};
+use crate::config::settings::schema::value::Value;
+use crate::config::settings::schema::{self, order};
 
 pub const COLUMNS: [Column; 4] =
     [("key", Kind::Text), ("value", Kind::Text), ("default", Kind::Text), ("changeable", Kind::Text)];

@@ -5,8 +5,8 @@
 use super::command::Refused;
 use crate::config::Config;
 use crate::config::pgbouncer::settings::idle;
-use crate::config::schema::value::Value;
-use crate::config::schema::{self, Setting, Zero};
+use crate::config::settings::schema::value::Value;
+use crate::config::settings::schema::{self, Setting, Zero};
 
 fn settable(name: &str) -> Option<&'static Setting> {
     schema::all().iter().find(|setting| setting.is_settable && setting.console_name() == name)
@@ -60,8 +60,8 @@ pub fn assignment(text: &str) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::pool::PoolMode;
-    use crate::config::schema::value::LONGEST;
+    use crate::config::settings::schema::value::LONGEST;
+    use crate::config::types::PoolMode;
     use std::time::Duration;
 
     #[test]

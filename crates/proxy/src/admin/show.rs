@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::client::context::ClientEntry;
 use crate::config::CONSOLE_NAMES;
 use crate::config::database::ANY;
-use crate::config::schema::value::Value as _;
+use crate::config::settings::schema::value::Value as _;
 use crate::config::target::Target;
 use crate::net::buffered::{BUFFER_BYTES, buffers_spare};
 use crate::net::stream;

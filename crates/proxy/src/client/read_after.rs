@@ -18,8 +18,8 @@ use route::read_after::{READ_AFTER, position as parse};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::control::Control;
-use crate::config::pool::Late;
 use crate::config::target::Target;
+use crate::config::types::Late;
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PooledServer;
 use crate::pool::waiter::Waiter;

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::pool::{PoolMode, ReadConsistency};
 use super::settings::{Database, TimeoutOverrides, UserLimits};
 use super::timeouts::Timeouts;
+use super::types::{PoolMode, ReadConsistency};
 use super::{Config, is_console};
 
 /// The name that stands for every database, or user, that has no entry.

@@ -124,7 +124,7 @@ mod tests {
     use crate::config::auth::AuthKind;
     use crate::config::database::{Reserve, Retention};
     use crate::config::hba::Method;
-    use crate::config::pool::PoolMode;
+    use crate::config::types::PoolMode;
     use std::time::Duration;
 
     pub(super) fn imported(text: &str) -> Result<(Config, Vec<String>), String> {

@@ -12,17 +12,20 @@
 //! methods of `Setting`. The type decides how a value is read and shown: a `Duration` is a positive number of seconds,
 //! and in an `Option<Duration>` 0 means none.
 
+mod derived;
+pub(crate) mod schema;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
+use self::schema::{Zero, section};
 use super::Sigterm;
 use super::auth::AuthKind;
 use super::client_tls::Verify;
 use super::forced_user::Password;
 use super::hba::Method;
-use super::pool::{Late, PoolMode, ReadConsistency};
-use super::schema::{Zero, derived, section};
 use super::server_tls::SslMode;
+use super::types::{Late, PoolMode, ReadConsistency};
 use crate::net::cidr::Network;
 use crate::net::tls_policy::TlsPolicy;
 

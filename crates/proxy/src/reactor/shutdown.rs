@@ -12,7 +12,7 @@ use wire::start::Replication;
 use super::Reactor;
 use crate::base::control::Order;
 use crate::client::context::ClientEntry;
-use crate::config::pool::PoolMode;
+use crate::config::types::PoolMode;
 use crate::pool::gates::ShutdownMode;
 
 /// Longest that clients may take to leave once the proxy ends.

@@ -10,8 +10,8 @@ use super::ini::{Entry, File, connection, shown};
 use super::value::{convert, insert, leading_integer, size};
 use super::{Draft, auth, invalid, listen};
 use crate::config::is_console;
-use crate::config::schema::value::Kind;
-use crate::config::schema::{self, Setting};
+use crate::config::settings::schema::value::Kind;
+use crate::config::settings::schema::{self, Setting};
 use crate::config::settings::{Database, UserLimits};
 use crate::net::stream;
 

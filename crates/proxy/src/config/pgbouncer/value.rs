@@ -3,8 +3,8 @@
 use toml::{Table, Value};
 
 use super::invalid;
-use crate::config::schema::Zero;
-use crate::config::schema::value::Kind;
+use crate::config::settings::schema::Zero;
+use crate::config::settings::schema::value::Kind;
 
 /// An integer of `[pgbouncer]`, as C reads it: `0x` begins a hexadecimal one and `0` an octal one.
 pub fn integer(text: &str) -> Option<i64> {

@@ -1,6 +1,6 @@
 //! The values of SHOW CONFIG that are computed from several settings, in PgBouncer's terms.
 
-use super::value::Value;
+use super::schema::value::Value;
 use crate::config::Config;
 use crate::config::auth::AuthKind;
 use crate::config::auth_query::DEFAULT_AUTH_QUERY;

@@ -1,6 +1,5 @@
 //! Turns the rows of `settings` into structs, parsers and a list of settings that can be inspected at run time.
 
-pub(super) mod derived;
 pub(crate) mod order;
 #[cfg(test)]
 mod reference;
@@ -187,8 +186,8 @@ macro_rules! section {
 
         const _: () = {
             use serde::Deserialize;
-            use $crate::config::schema::value::{Field, Kind, Value};
-            use $crate::config::schema::{Setting, split_key};
+            use $crate::config::settings::schema::value::{Field, Kind, Value};
+            use $crate::config::settings::schema::{Setting, split_key};
 
             impl<'de> Deserialize<'de> for $name {
                 fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -210,7 +209,7 @@ macro_rules! section {
 
             $(impl $derive for $name {
                 fn default() -> $name {
-                    $crate::config::schema::value::defaults()
+                    $crate::config::settings::schema::value::defaults()
                 }
             })?
 
@@ -242,7 +241,7 @@ macro_rules! section {
                 fn restore(&mut self, path: &str, old: &Self) -> bool {
                     match split_key(path) {
                         $((section!(@key $field $($key)?), rest) => self.$field.restore(rest, &old.$field),)+
-                        _ => $crate::config::schema::value::restore_whole(self, old),
+                        _ => $crate::config::settings::schema::value::restore_whole(self, old),
                     }
                 }
             }

@@ -14,8 +14,8 @@ use crate::config::auth::AuthKind;
 use crate::config::client_tls::Verify;
 use crate::config::forced_user::Password;
 use crate::config::hba::Method;
-use crate::config::pool::{Late, PoolMode, ReadConsistency};
 use crate::config::server_tls::SslMode;
+use crate::config::types::{Late, PoolMode, ReadConsistency};
 use crate::net::cidr::Network;
 use crate::net::tls_policy::TlsPolicy;
 
