@@ -8,6 +8,7 @@
 
 mod auth_query;
 pub(crate) mod cluster_hba;
+mod password;
 pub(crate) mod secrets;
 pub(crate) mod verifiers;
 
@@ -22,11 +23,13 @@ use wire::scram::server::{Offer, Server};
 use wire::scram::{Keys, Mechanism, Verifier};
 
 use self::auth_query::Found;
-use self::secrets::{Secret, SecretSource, Secrets, SharedSecrets};
+use self::password::Secret;
+use self::secrets::{SecretSource, Secrets, SharedSecrets};
 use crate::config::Config;
-use crate::config::hba::{Method, Rule};
+use crate::config::hba::Rule;
 use crate::config::live::LiveConfig;
 use crate::config::target::Target;
+use crate::config::types::Method;
 use crate::net::buffered::BufferedSocket;
 use crate::net::origin::Origin;
 use crate::pool::context::PoolContext;

@@ -1,34 +1,33 @@
 //! The configuration of a proxy: a TOML file or a `pgbouncer.ini`.
 //!
-//! `settings` is the table of all keys, and `schema` turns it into structs and parsers. The other modules validate one
-//! section each and resolve its values for a database or a user.
+//! `settings` is the table of all keys, with the structs and parsers generated from it, and `types` has the types of
+//! their values. The other modules validate one section each and resolve its values for a database or a user.
 
 pub(crate) mod auth;
 pub(crate) mod auth_query;
-pub(crate) mod client_tls;
+mod client_tls;
 pub(crate) mod database;
 pub mod file_mode;
-pub(crate) mod forced_user;
+mod forced_user;
 pub mod hba;
 pub(crate) mod live;
 mod peers;
 pub mod pgbouncer;
-pub(crate) mod server_tls;
-pub(crate) mod servers;
+mod server_tls;
+mod servers;
 pub(crate) mod settings;
 pub(crate) mod target;
 pub(crate) mod timeouts;
 pub(crate) mod types;
-pub(crate) mod unix_socket;
+mod unix_socket;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use host_config::ConfigError as FileError;
-use serde::Deserialize;
 
-use self::client_tls::Verify;
 use self::settings::ClientTls;
+use self::types::Verify;
 use crate::base::mailbox::THREADS_MAX;
 use crate::net::stream;
 use crate::net::tls_policy::TlsPolicy;
@@ -52,16 +51,6 @@ pub enum ConfigError {
         /// What, all of it.
         why: String,
     },
-}
-
-/// The shutdown mode that SIGTERM selects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Sigterm {
-    /// Disconnect each client between transactions, and all remaining clients after 30 s.
-    Drain,
-    /// Wait until every client has disconnected, as PgBouncer does.
-    WaitForClients,
 }
 
 impl Config {

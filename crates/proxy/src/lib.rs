@@ -32,7 +32,10 @@
 //! The `Follower` merges the agents' reports. Each `Reactor` derives its `Routing` from them, and on a change tells
 //! its pools to drop connections and its clients to leave servers that are no longer eligible.
 //!
-//! Threads share only `GlobalPools`, `GlobalClients` and the `Follower`. Everything else crosses threads as a job.
+//! Clients, pools and server connections belong to one thread; other threads reach them by jobs in `Mailboxes`. Threads
+//! share `GlobalPools` (limits, pauses, a `SharedPool` per pool), `GlobalClients`, the `Follower` (reports, leases, the
+//! cluster's HBA rules), `SharedSecrets` (with the `auth_query` cache), reloaded configurations, TLS state and the stop
+//! signal. The AWS client, the state of `reload::member` and the count of loaded configurations are statics.
 #![forbid(unsafe_code)]
 
 pub mod admin;

@@ -5,22 +5,24 @@
 //! (`share`). Connections that lead to a server which does not lead any more are
 //! closed and not given out.
 
-pub(crate) mod access;
+mod access;
 pub(crate) mod backoff;
 mod balance;
 pub(crate) mod context;
 mod database_locks;
 pub(crate) mod gates;
 pub(crate) mod global;
-pub(crate) mod idle;
+mod idle;
 mod lifetime;
 mod limits;
+mod load;
 mod login_check;
 pub(crate) mod open;
-pub(crate) mod outage;
+mod outage;
 pub(crate) mod parameter_cache;
 pub(crate) mod pooled;
 mod reserve;
+pub(crate) mod server_info;
 pub(crate) mod shared;
 mod transfer;
 pub(crate) mod wait_timeout;
@@ -37,10 +39,10 @@ use std::time::{Duration, Instant};
 use route::Session;
 
 use self::backoff::Backoff;
-use self::balance::LoadGuard;
 use self::context::PoolContext;
 use self::database_locks::LockWatch;
 use self::idle::Idle;
+use self::load::LoadGuard;
 use self::pooled::{PoolSlot, PooledServer};
 use self::shared::SharedPool;
 use self::waiter::{WaitGuard, Waiter};
@@ -116,7 +118,6 @@ impl Pool {
         Rc::new(Pool {
             strict: Cell::new(entry.is_strict(config)),
             wants: Cell::new(RouteRequest::of(config, &key.database, key.target)),
-            key,
             dbname: RefCell::new(dbname),
             share,
             totals: Totals::default(),
@@ -128,13 +129,14 @@ impl Pool {
             shed: RefCell::default(),
             warm: Warm::default(),
             lock_watch: LockWatch::new(),
-            paused: Cell::new(false),
+            paused: Cell::new(ctx.global.gates.is_paused(&key.database)),
             yielded: Cell::new(Instant::now()),
-            age: Cell::default(),
-            reserve: Cell::default(),
-            timeouts: Cell::default(),
+            age: Cell::new(config.age(&key.database)),
+            reserve: Cell::new(config.reserve(&key.database, &key.user)),
+            timeouts: Cell::new(config.timeouts(&key.database, &key.user)),
             backoff: Backoff::default(),
             credential: RefCell::default(),
+            key,
         })
     }
 
@@ -237,7 +239,7 @@ impl Pool {
         }
         if ctx.must_yield(self) {
             drop(server);
-            return ctx.global.threads.post_others(ctx.index, |ctx| ctx.pump_all());
+            return ctx.threads.post_others(ctx.index, |ctx| ctx.pump_all());
         }
         if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
             return self.hand_over(&ctx, server, thread);
@@ -370,7 +372,7 @@ impl Pool {
             let pause = match opened {
                 Ok(server) => {
                     pool.backoff.succeeded(&address);
-                    outage::connected(&ctx, &address);
+                    open::record_success(&ctx, &address);
                     pool.opened(server);
                     None
                 }
@@ -378,7 +380,7 @@ impl Pool {
                     tracing::debug!(database = %pool.key.database, why = %refusal.message, "no connection to a server");
                     if !refusal.ends || refusal.is_connection_failure() {
                         (ctx.on_login_failure)(&address);
-                        outage::failed(&ctx, &pool, &address, begun, &refusal);
+                        open::record_failure(&ctx, &pool, &address, begun, &refusal);
                     }
                     // The waiting clients may have been routed elsewhere meanwhile.
                     if refusal.ends && ctx.routing.borrow().admits(pool.wants.get(), &address) {
@@ -417,7 +419,7 @@ impl Pool {
         }
         if self.share.taken() >= self.share.size() && !self.close_oldest() {
             let key = self.key.clone();
-            ctx.global.threads.post_others(ctx.index, move |ctx| {
+            ctx.threads.post_others(ctx.index, move |ctx| {
                 let _ = ctx.pool_there(&key).map(|pool| pool.close_oldest());
             });
         }
@@ -439,7 +441,7 @@ impl Pool {
         ctx.pump_soon();
         if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
             let key = self.key.clone();
-            ctx.global.threads.post(thread, move |ctx| ctx.pool(&key).pump());
+            ctx.threads.post(thread, move |ctx| ctx.pool(&key).pump());
         }
     }
 

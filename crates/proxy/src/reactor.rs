@@ -80,6 +80,7 @@ pub struct Reactor {
 #[derive(Clone)]
 pub struct Shared {
     pub threads: Arc<Threads>,
+    pub pool_threads: Arc<Mailboxes<PoolContext>>,
     pub pools: Arc<GlobalPools>,
     pub clients: Arc<GlobalClients>,
     pub follower: Option<Arc<Follower>>,
@@ -98,7 +99,7 @@ pub struct Tls {
 impl Reactor {
     /// The reactor of thread `index`, without clients.
     pub fn new(index: usize, shared: Shared, config: Config, secrets: Secrets, tls: Tls) -> Rc<Reactor> {
-        let Shared { threads, pools, clients, follower, stops } = shared;
+        let Shared { threads, pool_threads, pools, clients, follower, stops } = shared;
         let config = Rc::new(LiveConfig::new(config));
         let dialer = Dialer {
             config: config.clone(),
@@ -111,7 +112,7 @@ impl Reactor {
             let hook = move |address: &Rc<str>| {
                 this.upgrade().into_iter().for_each(|this| this.on_login_failure(address))
             };
-            let pooler = Rc::new(PoolContext::new(index, pools, dialer, Box::new(hook)));
+            let pooler = Rc::new(PoolContext::new(index, pool_threads, pools, dialer, Box::new(hook)));
             Reactor {
                 auth: Authenticator {
                     config: config.clone(),

@@ -16,10 +16,11 @@ use crate::admin::metrics;
 use crate::auth::secrets::{SecretSource, Secrets, SharedSecrets};
 use crate::auth::verifiers::Verifiers;
 use crate::base::RunError;
-use crate::base::mailbox::{Inbox, THREADS_MAX};
+use crate::base::mailbox::{Inbox, Mailboxes, THREADS_MAX};
 use crate::client::global::GlobalClients;
 use crate::client::tls::TlsTerminator;
-use crate::config::{Cluster, Config, Sigterm};
+use crate::config::types::Sigterm;
+use crate::config::{Cluster, Config};
 use crate::listener::{Acceptor, ListenerOptions, accept, tcp, unix};
 use crate::net::stream::Stream;
 use crate::pool::context::PoolContext;
@@ -57,9 +58,10 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     let follower = parts.agents().map(|(identity, agents)| Arc::new(Follower::start(identity, agents)));
     let count = if config.threads == 0 { default_threads() } else { config.threads };
     let (threads, inboxes) = Threads::new(count);
-    let (pools, pool_inboxes) = GlobalPools::new(count);
+    let (pool_threads, pool_inboxes) = Mailboxes::new(count);
+    let (threads, pool_threads, pools) = (Arc::new(threads), Arc::new(pool_threads), GlobalPools::new(count));
     let clients = Arc::new(GlobalClients::new(count, follower.clone()));
-    let shared = Shared { threads: Arc::new(threads), pools, clients, follower, stops: Arc::default() };
+    let shared = Shared { threads, pool_threads, pools, clients, follower, stops: Arc::default() };
     let mut inboxes = inboxes.into_iter().zip(pool_inboxes).enumerate();
     let (_, (inbox, pool_inbox)) =
         inboxes.next().ok_or_else(|| RunError::File("there is no thread".to_string()))?;

@@ -2,7 +2,6 @@
 
 use wire::back::Diagnostic;
 
-use super::set;
 use crate::config::auth::unquote;
 use crate::pool::gates::ShutdownMode;
 
@@ -201,7 +200,22 @@ fn set(name: &str, text: &str) -> Option<Command> {
         return Some(Command::Ignored("SET"));
     }
     let behind = text.trim().trim_end_matches(';').trim().get("set".len()..)?;
-    set::assignment(behind).map(|(name, value)| Command::Set(name, value))
+    assignment(behind).map(|(name, value)| Command::Set(name, value))
+}
+
+/// Name and value of what follows SET: `name = value`, `name TO 'value'`.
+fn assignment(text: &str) -> Option<(String, String)> {
+    let text = text.trim();
+    let end = text.find(|c: char| c == '=' || c.is_whitespace())?;
+    let (name, rest) = text.split_at(end);
+    let rest = rest.trim_start();
+    let word = rest
+        .get(..3)
+        .filter(|w| w.to_ascii_lowercase().starts_with("to") && w.ends_with(char::is_whitespace));
+    let value = rest.strip_prefix('=').or_else(|| word.map(|w| &rest[w.len()..]))?.trim();
+    let value = value.strip_prefix('\'').map_or(Some(value), |v| v.strip_suffix('\''))?;
+    let whole = !value.contains([';', '\'']) && !name.is_empty();
+    whole.then(|| (name.to_ascii_lowercase(), value.to_string()))
 }
 
 /// The words, of which those in double quotes may be anything; `None` for what no command can be.
@@ -290,6 +304,23 @@ mod tests {
             ("reload now", "42601"),
         ] {
             assert_eq!(read(text).map_err(|r| r.code), Err(code), "{text}");
+        }
+    }
+
+    #[test]
+    fn assignments_are_read() {
+        for (text, name, value) in [
+            ("pool_mode=session", "pool_mode", "session"),
+            (" Query_Timeout = 1.5 ", "query_timeout", "1.5"),
+            ("admin_users='a, b'", "admin_users", "a, b"),
+            ("pool_mode TO 'session'", "pool_mode", "session"),
+            ("stats_users = ''", "stats_users", ""),
+        ] {
+            assert_eq!(assignment(text), Some((name.to_string(), value.to_string())), "{text}");
+        }
+        for text in ["", "pool_mode", "=1", "a = 'b", "a = b; show pools", "a too 1", "a é = 1", "a bé = 1"]
+        {
+            assert_eq!(assignment(text), None, "{text}");
         }
     }
 }

@@ -6,13 +6,13 @@ use tokio::time::{Instant, sleep_until};
 
 use super::ConsoleRole;
 use super::command::{Command, Refused, Show};
-use super::show::pin_words;
+use super::sockets::pin_words;
 use crate::base::control::Order;
 use crate::client::context::ClientEntry;
 use crate::config::is_console;
 use crate::config::live::keep;
 use crate::pool::Pool;
-use crate::pool::pooled::ServerInfo;
+use crate::pool::server_info::ServerInfo;
 use crate::reactor::shutdown::shutdown;
 use crate::reactor::{Interrupt, Reactor};
 use crate::reload::reload;

@@ -41,45 +41,12 @@ pub fn changed(config: &Config, key: &str, value: &str) -> Result<Config, Refuse
     Ok(config)
 }
 
-/// Name and value of what follows SET: `name = value`, `name TO 'value'`.
-#[must_use]
-pub fn assignment(text: &str) -> Option<(String, String)> {
-    let text = text.trim();
-    let end = text.find(|c: char| c == '=' || c.is_whitespace())?;
-    let (name, rest) = text.split_at(end);
-    let rest = rest.trim_start();
-    let word = rest
-        .get(..3)
-        .filter(|w| w.to_ascii_lowercase().starts_with("to") && w.ends_with(char::is_whitespace));
-    let value = rest.strip_prefix('=').or_else(|| word.map(|w| &rest[w.len()..]))?.trim();
-    let value = value.strip_prefix('\'').map_or(Some(value), |v| v.strip_suffix('\''))?;
-    let whole = !value.contains([';', '\'']) && !name.is_empty();
-    whole.then(|| (name.to_ascii_lowercase(), value.to_string()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::settings::schema::value::LONGEST;
     use crate::config::types::PoolMode;
     use std::time::Duration;
-
-    #[test]
-    fn assignments_are_read() {
-        for (text, name, value) in [
-            ("pool_mode=session", "pool_mode", "session"),
-            (" Query_Timeout = 1.5 ", "query_timeout", "1.5"),
-            ("admin_users='a, b'", "admin_users", "a, b"),
-            ("pool_mode TO 'session'", "pool_mode", "session"),
-            ("stats_users = ''", "stats_users", ""),
-        ] {
-            assert_eq!(assignment(text), Some((name.to_string(), value.to_string())), "{text}");
-        }
-        for text in ["", "pool_mode", "=1", "a = 'b", "a = b; show pools", "a too 1", "a é = 1", "a bé = 1"]
-        {
-            assert_eq!(assignment(text), None, "{text}");
-        }
-    }
 
     #[test]
     fn what_is_set_counts_and_what_is_no_value_does_not() {

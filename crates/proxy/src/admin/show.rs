@@ -425,16 +425,10 @@ fn pins(reactor: &Reactor) -> Vec<Row> {
             c.info.application_name.clone().into(),
             sockets::host(c.info.addresses.0).into(),
             server.map(|s| s.address.to_string()).into(),
-            pin_words(c.info.pins.get()).into(),
+            sockets::pin_words(c.info.pins.get()).into(),
         ]
     };
     pinned.map(row).collect()
-}
-
-/// Why a client keeps its server, in words.
-#[must_use]
-pub fn pin_words(pins: route::Pins) -> String {
-    pins.iter().map(|pin| pin.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 fn prepared(reactor: &Reactor) -> Vec<Row> {

@@ -6,14 +6,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
-use super::show::pin_words;
 use super::table::{Column, Kind, Row, Value};
 use crate::base::stats::micros;
 use crate::client::context::ClientEntry;
 use crate::client::info::ClientInfo;
 use crate::client::replication::word;
 use crate::net::stream;
-use crate::pool::pooled::ServerInfo;
+use crate::pool::server_info::ServerInfo;
 use crate::reactor::{Console, Reactor};
 
 use Kind::{Big, Int, Text};
@@ -137,6 +136,12 @@ fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
         client.map_or(String::new(), |c| pin_words(c.info.pins.get())).into(),
         role.into(),
     ]
+}
+
+/// Why a client keeps its server, in words.
+#[must_use]
+pub fn pin_words(pins: route::Pins) -> String {
+    pins.iter().map(|pin| pin.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// An address without its port; `unix` without an address, as PgBouncer has it.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use wire::front;
 
-use super::secrets::Secret;
+use super::password::Secret;
 use super::verifiers::KEPT;
 use super::{AuthRequest, Denied};
 use crate::base::lock;

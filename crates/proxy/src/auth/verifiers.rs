@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use api::verifier::Known;
 use wire::scram::Verifier;
 
-use super::secrets::Secret;
+use super::password::Secret;
 
 /// How long an answer is believed.
 pub const KEPT: Duration = Duration::from_secs(5);

@@ -53,10 +53,30 @@ pub struct ClientContext {
     told_drained: Cell<bool>,
 }
 
+/// A client's place among the others: free again when it is dropped, also if its login does not come to an end.
+pub(crate) struct ClientSlot(Rc<ClientContext>, Rc<Pool>, u32);
+
+impl ClientSlot {
+    pub(super) fn new(ctx: &Rc<ClientContext>, pool: &Rc<Pool>, pid: u32) -> ClientSlot {
+        pool.share.entered();
+        ctx.global.entered(ctx.pooler.index);
+        ClientSlot(ctx.clone(), pool.clone(), pid)
+    }
+}
+
+impl Drop for ClientSlot {
+    fn drop(&mut self) {
+        self.1.share.left();
+        self.0.clients.borrow_mut().remove(&self.2);
+        self.0.global.left(self.0.pooler.index);
+        self.0.pooler.global.emptied.notify_waiters();
+    }
+}
+
 impl ClientContext {
     pub fn new(global: Arc<GlobalClients>, pooler: Rc<PoolContext>) -> ClientContext {
         let config = pooler.config.clone();
-        let statement_cache = StatementCache::new(pooler.index as u64, pooler.global.threads.count() as u64);
+        let statement_cache = StatementCache::new(pooler.index as u64, pooler.threads.count() as u64);
         ClientContext {
             global,
             config,

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use wire::back::Diagnostic;
 use wire::start::{Startup, Version, negotiate};
 
-use super::context::{ClientContext, ClientEntry};
+use super::context::{ClientContext, ClientEntry, ClientSlot};
 use super::info::ClientInfo;
 use super::task::ClientTask;
 use super::{Client, LAST_WORDS_LIMIT, startup_params};
@@ -35,26 +35,6 @@ const TRIES_MAX: u32 = 50;
 
 /// How to reach a client that is in, and what is told of it.
 pub(crate) type Handles = (Rc<Control>, Rc<ClientInfo>);
-
-/// A client's place among the others: free again when it is dropped, also if its login does not come to an end.
-pub(crate) struct ClientSlot(Rc<ClientContext>, Rc<Pool>, u32);
-
-impl ClientSlot {
-    fn new(ctx: &Rc<ClientContext>, pool: &Rc<Pool>, pid: u32) -> ClientSlot {
-        pool.share.entered();
-        ctx.global.entered(ctx.pooler.index);
-        ClientSlot(ctx.clone(), pool.clone(), pid)
-    }
-}
-
-impl Drop for ClientSlot {
-    fn drop(&mut self) {
-        self.1.share.left();
-        self.0.clients.borrow_mut().remove(&self.2);
-        self.0.global.left(self.0.pooler.index);
-        self.0.pooler.global.emptied.notify_waiters();
-    }
-}
 
 /// One connection whose login is in progress.
 pub struct Login<'a> {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::time::{Sleep, sleep};
 
-use super::login::ClientSlot;
+use super::context::ClientSlot;
 use super::{Client, LAST_WORDS_LIMIT};
 
 /// Serves a client until it leaves.

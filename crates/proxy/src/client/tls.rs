@@ -6,8 +6,8 @@ use rustls::sign::SingleCertAndKey;
 use tokio_rustls::TlsAcceptor;
 
 use crate::base::RunError;
-use crate::config::client_tls::Verify;
 use crate::config::settings::ClientTls;
+use crate::config::types::Verify;
 use crate::net::certificate::verify::ClientVerifier;
 use crate::net::certificate::{self, in_file};
 

@@ -2,24 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-
 use super::Config;
-use super::hba::{Hba, Method};
+use super::hba::Hba;
 use super::settings::Auth;
-
-/// Where the secrets are that clients are asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum AuthKind {
-    /// With the cluster's servers.
-    Cluster,
-    File,
-    /// With a server, which is asked by a query for those that are not in the file.
-    Query,
-    /// Nowhere: clients are not asked for a password.
-    Trust,
-}
+use super::types::{AuthKind, Method};
 
 impl Auth {
     /// What can't be, of the section and of the rules in the same file.

@@ -1,12 +1,8 @@
 //! The settings for looking users up with a query (PgBouncer's `auth_query`).
 
-use super::auth::AuthKind;
-use super::settings::Database;
+use super::settings::{DEFAULT_AUTH_QUERY, Database};
+use super::types::AuthKind;
 use super::{Config, is_console};
-
-/// The query, unless the configuration has another.
-pub const DEFAULT_AUTH_QUERY: &str = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid \
-    WHERE rolname = $1 AND rolcanlogin AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())";
 
 /// Whom to ask, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,19 +1,7 @@
 //! The section `[tls]`: TLS towards clients.
 
-use serde::Deserialize;
-
 use super::settings::ClientTls;
-
-/// Whether clients must show a certificate. One that is shown must be good, whatever this says.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Verify {
-    /// They may.
-    #[default]
-    Optional,
-    /// They must, so they must speak TLS as well.
-    Required,
-}
+use super::types::Verify;
 
 impl ClientTls {
     /// What can't be.

@@ -5,16 +5,8 @@
 
 use std::fs::File;
 
-use serde::Deserialize;
-
 use super::Config;
 use super::file_mode::{NOT_OWNER, open_to};
-
-/// A password; it is never shown.
-#[derive(Clone, PartialEq, Eq, Deserialize, derive_more::Debug)]
-#[debug("(a password)")]
-#[serde(transparent)]
-pub struct Password(pub(crate) String);
 
 /// Whether whoever may read an open file with this configuration may know what is in it.
 ///

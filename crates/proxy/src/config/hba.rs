@@ -10,10 +10,9 @@
 
 use std::path::PathBuf;
 
-use serde::Deserialize;
-
 use self::ident::Maps;
 use super::settings::{IdentEntry, RuleEntry};
+use super::types::Method;
 use crate::net::cidr::Network;
 use crate::net::origin::Origin;
 
@@ -22,40 +21,6 @@ pub mod read;
 
 /// The largest file of rules or maps.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-
-/// How a client proves itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, strum::EnumString)]
-#[serde(rename_all = "kebab-case")]
-#[strum(serialize_all = "lowercase")]
-pub enum Method {
-    /// Not at all.
-    Trust,
-    /// It can't.
-    Reject,
-    /// By SCRAM.
-    #[serde(rename = "scram-sha-256")]
-    #[strum(serialize = "scram-sha-256")]
-    Scram,
-    /// By MD5; by SCRAM, if its secret is a verifier for that.
-    Md5,
-    /// By its password in clear.
-    Password,
-    /// By the name in its certificate.
-    Cert,
-    /// By the user that its process runs as; unix sockets only.
-    Peer,
-}
-
-impl Method {
-    /// Whether it asks for something that only a secret can tell right from wrong.
-    #[must_use]
-    pub fn needs_secrets(self) -> bool {
-        match self {
-            Method::Scram | Method::Md5 | Method::Password => true,
-            Method::Trust | Method::Reject | Method::Cert | Method::Peer => false,
-        }
-    }
-}
 
 /// Kinds of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]

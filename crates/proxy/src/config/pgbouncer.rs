@@ -121,10 +121,8 @@ mod input_tests;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::auth::AuthKind;
     use crate::config::database::{Reserve, Retention};
-    use crate::config::hba::Method;
-    use crate::config::types::PoolMode;
+    use crate::config::types::{AuthKind, Method, PoolMode};
     use std::time::Duration;
 
     pub(super) fn imported(text: &str) -> Result<(Config, Vec<String>), String> {

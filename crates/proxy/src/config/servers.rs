@@ -6,8 +6,8 @@ use rds::tls::trusting;
 use tokio_rustls::TlsConnector;
 
 use super::Config;
-use super::auth::AuthKind;
 use super::settings::Rds;
+use super::types::AuthKind;
 use crate::net::stream;
 
 impl Config {

@@ -19,15 +19,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use self::schema::{Zero, section};
-use super::Sigterm;
-use super::auth::AuthKind;
-use super::client_tls::Verify;
-use super::forced_user::Password;
-use super::hba::Method;
-use super::server_tls::SslMode;
-use super::types::{Late, PoolMode, ReadConsistency};
+use super::types::{AuthKind, Late, Method, Password, PoolMode, ReadConsistency, Sigterm, SslMode, Verify};
 use crate::net::cidr::Network;
 use crate::net::tls_policy::TlsPolicy;
+
+/// The query, unless the configuration has another.
+pub const DEFAULT_AUTH_QUERY: &str = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid \
+    WHERE rolname = $1 AND rolcanlogin AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())";
 
 /// The top-level keys that can be set for all proxies of a cluster. The others describe one host.
 pub const CLUSTER_WIDE: [&str; 15] = [

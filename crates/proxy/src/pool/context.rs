@@ -8,16 +8,16 @@ use std::time::{Instant, SystemTime};
 
 use tokio::sync::Notify;
 
-use super::balance::Loads;
 use super::global::GlobalPools;
-use super::pooled::ServerInfo;
-use super::wait_timeout::QUERY_TIMEOUT;
+use super::load::Loads;
+use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
+use crate::base::lock;
+use crate::base::mailbox::Mailboxes;
 use crate::base::stats::STATS_PERIOD;
 use crate::config::Config;
 use crate::config::live::LiveConfig;
 use crate::net::stream::Stream;
-use crate::server::Refusal;
 use crate::server::dialer::Dialer;
 use crate::server::tls::Connector;
 use crate::topology::routing::{RouteRequest, Routing};
@@ -32,6 +32,7 @@ pub type LoginFailureHook = Box<dyn Fn(&Rc<str>)>;
 pub struct PoolContext {
     /// The number of this thread, from 0.
     pub index: usize,
+    pub threads: Arc<Mailboxes<PoolContext>>,
     pub global: Arc<GlobalPools>,
     pub config: Rc<LiveConfig>,
     /// The time of the last tick.
@@ -64,12 +65,14 @@ impl PoolContext {
     /// A context without pools, routing to the configured servers.
     pub fn new(
         index: usize,
+        threads: Arc<Mailboxes<PoolContext>>,
         global: Arc<GlobalPools>,
         dialer: Dialer,
         on_login_failure: LoginFailureHook,
     ) -> PoolContext {
         PoolContext {
             index,
+            threads,
             global,
             config: dialer.config.clone(),
             now: Cell::new(Instant::now()),
@@ -92,7 +95,7 @@ impl PoolContext {
         for pool in self.pools() {
             pool.sweep();
             if pool.has_waiters() {
-                self.refuse_late(&pool);
+                pool.expire_waiters(self);
             }
             pool.rebalance(self);
             pool.keep_least();
@@ -142,20 +145,6 @@ impl PoolContext {
         self.pools().iter().for_each(|pool| pool.close_unwanted());
     }
 
-    /// Whoever has waited for too long is told why.
-    fn refuse_late(&self, pool: &Pool) {
-        let limit = self.config.hold.timeout;
-        if let Some(query) = pool.timeouts.get().query.filter(|query| *query < limit) {
-            pool.refuse_late(query, &Refusal::fatal("57014", QUERY_TIMEOUT));
-        }
-        let why = if pool.paused.get() {
-            format!("database \"{}\" was paused by an administrator", pool.key.database)
-        } else {
-            self.why_waiting(pool.wants.get())
-        };
-        pool.refuse_late(limit, &Refusal::for_now("57P03", why));
-    }
-
     fn end_period(&self) {
         let (newer, _) = self.periods.get();
         if newer.elapsed() >= STATS_PERIOD {
@@ -167,7 +156,7 @@ impl PoolContext {
     /// A connection to a server begins its life.
     pub fn register(&self, pool: &Rc<Pool>, address: Rc<str>, stream: &Stream, pid: u32) -> Rc<ServerInfo> {
         // No two threads give the same number.
-        let step = self.global.threads.count() as u64;
+        let step = self.threads.count() as u64;
         let last = self.server_id.get();
         self.server_id.set(if last == 0 { self.index as u64 + 1 } else { last + step });
         let info = Rc::new(ServerInfo {
@@ -203,6 +192,12 @@ impl PoolContext {
         self.servers().into_iter().filter(move |server| server.opened <= asked)
     }
 
+    /// Why the current primary can't be reached, if it can't.
+    pub fn primary_outage(&self) -> Option<String> {
+        let primary = self.routing.borrow().primary.clone()?;
+        lock(&self.global.outage).at(&primary, Instant::now()).map(ToString::to_string)
+    }
+
     /// What a client that waited in vain is told.
     #[must_use]
     pub fn why_waiting(&self, wants: RouteRequest) -> String {
@@ -233,10 +228,6 @@ impl PoolContext {
             return pool.clone();
         }
         let pool = Pool::new(self, key.clone());
-        pool.paused.set(self.global.gates.is_paused(&key.database));
-        pool.timeouts.set(self.config.timeouts(&key.database, &key.user));
-        pool.age.set(self.config.age(&key.database));
-        pool.reserve.set(self.config.reserve(&key.database, &key.user));
         self.pools.borrow_mut().insert(key.clone(), pool.clone());
         pool
     }
@@ -256,7 +247,7 @@ impl PoolContext {
     /// Whether one more login at a server may begin.
     #[must_use]
     pub fn may_log_in(&self) -> bool {
-        self.logins.get() < LOGINS_MAX.div_ceil(self.global.threads.count())
+        self.logins.get() < LOGINS_MAX.div_ceil(self.threads.count())
     }
 
     /// A login at a server begins.

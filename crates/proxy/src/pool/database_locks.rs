@@ -74,7 +74,7 @@ impl Pool {
         }
         last.set(Some(Instant::now()));
         let key = self.key.clone();
-        ctx.global.threads.post_all(move |ctx| {
+        ctx.threads.post_all(move |ctx| {
             if statement == Administration::CreateDatabase {
                 ctx.pool(&key).lock_watch.created.set(Some(Instant::now()));
             }

@@ -1,4 +1,4 @@
-//! What the pools of all threads share: limits, pauses, and the queues through which they pass connections.
+//! What the pools of all threads share: limits, pauses and the current outage.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -8,12 +8,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use super::PoolKey;
-use super::context::PoolContext;
 use super::gates::Gates;
 use super::outage::Outage;
 use super::shared::{Permit, SharedPool};
 use crate::base::lock;
-use crate::base::mailbox::{Inbox, Mailboxes};
 use crate::base::stats::micros;
 
 /// How much longer somebody in another pool must wait than anybody in this one before a connection of this one is
@@ -22,7 +20,7 @@ pub const YIELD_AFTER: Duration = Duration::from_millis(50);
 
 /// Shared by all threads. Its locks are not taken for a transaction.
 pub struct GlobalPools {
-    pub threads: Mailboxes<PoolContext>,
+    threads: usize,
     shares: Mutex<BTreeMap<PoolKey, Arc<SharedPool>>>,
     /// Bytes that clients have said who wait for a server.
     pub held: AtomicUsize,
@@ -58,11 +56,9 @@ fn starves(
 }
 
 impl GlobalPools {
-    /// So many, and the mailbox of each.
     #[must_use]
-    pub fn new(count: usize) -> (Arc<GlobalPools>, Vec<Inbox<PoolContext>>) {
-        let (threads, inboxes) = Mailboxes::new(count);
-        let global = GlobalPools {
+    pub fn new(threads: usize) -> Arc<GlobalPools> {
+        Arc::new(GlobalPools {
             threads,
             shares: Mutex::default(),
             held: AtomicUsize::new(0),
@@ -70,17 +66,15 @@ impl GlobalPools {
             gates: Gates::default(),
             emptied: Notify::new(),
             started: Instant::now(),
-        };
-        (Arc::new(global), inboxes)
+        })
     }
 
     /// What the pools with this key share, made when it is asked for first.
     #[must_use]
     pub fn share(&self, key: &PoolKey, size: usize) -> Arc<SharedPool> {
         let mut shares = lock(&self.shares);
-        let share = shares
-            .entry(key.clone())
-            .or_insert_with(|| Arc::new(SharedPool::new(size, self.threads.count())));
+        let share =
+            shares.entry(key.clone()).or_insert_with(|| Arc::new(SharedPool::new(size, self.threads)));
         share.clone()
     }
 

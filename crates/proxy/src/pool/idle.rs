@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use route::Session;
 
-use super::balance::Loads;
+use super::load::Loads;
 use super::pooled::PooledServer;
 use super::shared::SharedPool;
 

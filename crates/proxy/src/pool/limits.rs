@@ -49,7 +49,7 @@ impl PoolContext {
     /// Other threads close an idle connection of the same database, and one of the same user.
     fn ask_for_room(&self, pool: &Rc<Pool>) {
         let key = pool.key.clone();
-        self.global.threads.post_others(self.index, move |ctx| {
+        self.threads.post_others(self.index, move |ctx| {
             let pools = ctx.pools();
             let others = || pools.iter().filter(|p| p.key != key);
             let _ = others().filter(|p| p.key.database == key.database).any(|p| p.close_oldest());

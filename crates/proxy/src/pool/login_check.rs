@@ -70,7 +70,7 @@ impl Pool {
         }
         if self.share.idle_elsewhere(ctx.index) {
             let key = self.key.clone();
-            ctx.global.threads.post_others(ctx.index, move |ctx| {
+            ctx.threads.post_others(ctx.index, move |ctx| {
                 if let Some(pool) = ctx.pool_there(&key).filter(|pool| pool.idle.count() > 0) {
                     // Its idle connections may all turn out to be closed.
                     if !pool.check_on_idle() {
@@ -212,7 +212,7 @@ impl Pool {
     pub(super) fn close_retired(&self) {
         let Some(ctx) = self.context() else { return };
         let key = self.key.clone();
-        ctx.global.threads.post_all(move |ctx| {
+        ctx.threads.post_all(move |ctx| {
             if let Some(pool) = ctx.pool_there(&key) {
                 pool.close_unwanted();
             }

@@ -9,7 +9,9 @@ use tokio::time::timeout;
 
 use super::Pool;
 use super::context::PoolContext;
+use super::outage::REPORT_AFTER;
 use super::pooled::{PoolSlot, PooledServer};
+use crate::base::lock;
 use crate::config::target::Target;
 use crate::server::login::{self, LoginRequest, unreachable_at};
 use crate::server::{Connection, Refusal, connect_query};
@@ -58,6 +60,31 @@ pub async fn open_with(
         Ok(PooledServer::new(ctx, conn, slot))
     };
     timeout(ctx.config.timeouts.server_connect, opening).await.map_err(|_| timed_out(&address))?
+}
+
+/// A login at `address` that began at `begun` has failed.
+pub fn record_failure(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
+    // A server that only refuses one more connection still serves this pool's clients on the others.
+    let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.opening.get();
+    if serves || ctx.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
+        return;
+    }
+    let (now, timeout) = (Instant::now(), ctx.config.timeouts.server_connect);
+    // A final refusal is not retried, so it is reported at once.
+    let begun = begun.checked_sub(REPORT_AFTER).filter(|_| refusal.ends).unwrap_or(begun);
+    if lock(&ctx.global.outage).failed(address, &refusal.message, begun..now, timeout) {
+        tracing::warn!(
+            "TAN0817: cannot connect to the primary, and clients are waiting: {}",
+            refusal.message
+        );
+    }
+}
+
+/// A login at `address` has succeeded.
+pub fn record_success(ctx: &PoolContext, address: &str) {
+    if lock(&ctx.global.outage).connected(address) {
+        tracing::info!(%address, "connections to the primary succeed again");
+    }
 }
 
 fn timed_out(address: &str) -> Refusal {

@@ -2,16 +2,10 @@
 //!
 //! The agents can't see this themselves: the primary may be healthy, and only the path from here broken.
 
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::Pool;
-use super::context::PoolContext;
-use crate::base::lock;
-use crate::server::Refusal;
-
 /// Shorter runs of failures are part of any failover, and are not reported.
-const REPORT_AFTER: Duration = Duration::from_secs(2);
+pub const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// Time between two log lines about the same run of failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Waiting clients cause attempts all the time. If none has failed for this long beyond the connect timeout,
@@ -32,40 +26,9 @@ struct Failures {
     logged: Option<Instant>,
 }
 
-/// A login at `address` that began at `begun` has failed.
-pub fn failed(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
-    // A server that only refuses one more connection still serves this pool's clients on the others.
-    let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.opening.get();
-    if serves || ctx.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
-        return;
-    }
-    let (now, timeout) = (Instant::now(), ctx.config.timeouts.server_connect);
-    // A final refusal is not retried, so it is reported at once.
-    let begun = begun.checked_sub(REPORT_AFTER).filter(|_| refusal.ends).unwrap_or(begun);
-    if lock(&ctx.global.outage).failed(address, &refusal.message, begun..now, timeout) {
-        tracing::warn!(
-            "TAN0817: cannot connect to the primary, and clients are waiting: {}",
-            refusal.message
-        );
-    }
-}
-
-/// A login at `address` has succeeded.
-pub fn connected(ctx: &PoolContext, address: &str) {
-    if lock(&ctx.global.outage).connected(address) {
-        tracing::info!(%address, "connections to the primary succeed again");
-    }
-}
-
-/// Why the current primary can't be reached, if it can't.
-pub fn current(ctx: &PoolContext) -> Option<String> {
-    let primary = ctx.routing.borrow().primary.clone()?;
-    lock(&ctx.global.outage).at(&primary, Instant::now()).map(ToString::to_string)
-}
-
 impl Outage {
     /// Records a failed attempt; returns whether it is time to log it.
-    fn failed(
+    pub fn failed(
         &mut self,
         address: &str,
         why: &str,
@@ -88,11 +51,11 @@ impl Outage {
     }
 
     /// Ends the run of failures at `address`; returns whether it had been logged.
-    fn connected(&mut self, address: &str) -> bool {
+    pub fn connected(&mut self, address: &str) -> bool {
         self.0.take_if(|f| f.address == address).is_some_and(|f| f.logged.is_some())
     }
 
-    fn at(&self, address: &str, now: Instant) -> Option<&str> {
+    pub fn at(&self, address: &str, now: Instant) -> Option<&str> {
         let lasts =
             |f: &&Failures| f.address == address && f.last >= f.first + REPORT_AFTER && now < f.expires;
         self.0.as_ref().filter(lasts).map(|f| f.why.as_str())

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::access::Access;
-use super::balance::Spread;
+use super::load::Spread;
 use super::parameter_cache::ParameterCache;
 
 /// How much longer than any of its own somebody on another thread must wait to be served first.

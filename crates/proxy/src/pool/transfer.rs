@@ -61,7 +61,7 @@ impl Pool {
         let key = self.key.clone();
         let transfer = server.pack();
         // Without a transfer a slot has become free there.
-        ctx.global.threads.post(thread, move |ctx| {
+        ctx.threads.post(thread, move |ctx| {
             let pool = ctx.pool(&key);
             match transfer.map(|transfer| transfer.unpack(ctx, &pool)).transpose() {
                 Ok(Some(server)) => pool.give_back(server),
@@ -90,7 +90,7 @@ impl Pool {
         }
         if !served {
             let key = self.key.clone();
-            ctx.global.threads.post(asks, move |ctx| ctx.pool(&key).serve(false));
+            ctx.threads.post(asks, move |ctx| ctx.pool(&key).serve(false));
         }
     }
 
@@ -99,9 +99,9 @@ impl Pool {
         // Pools that share a limit want to know, on one thread as well.
         let served = !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
         self.share.waits(ctx.index, self.oldest(ctx).filter(|_| served));
-        if asks && ctx.global.threads.count() > 1 {
+        if asks && ctx.threads.count() > 1 {
             let (key, here) = (self.key.clone(), ctx.index);
-            ctx.global.threads.post_others(here, move |ctx| {
+            ctx.threads.post_others(here, move |ctx| {
                 if let Some(pool) = ctx.pool_there(&key) {
                     pool.lend(ctx, here);
                 }

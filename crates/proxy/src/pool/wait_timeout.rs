@@ -20,8 +20,22 @@ impl Pool {
         all.iter().filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
     }
 
+    /// Whoever has waited for too long is told why.
+    pub(super) fn expire_waiters(&self, ctx: &PoolContext) {
+        let limit = ctx.config.hold.timeout;
+        if let Some(query) = self.timeouts.get().query.filter(|query| *query < limit) {
+            self.refuse_late(query, &Refusal::fatal("57014", QUERY_TIMEOUT));
+        }
+        let why = if self.paused.get() {
+            format!("database \"{}\" was paused by an administrator", self.key.database)
+        } else {
+            ctx.why_waiting(self.wants.get())
+        };
+        self.refuse_late(limit, &Refusal::for_now("57P03", why));
+    }
+
     /// Whoever has waited longer than `limit` is refused.
-    pub fn refuse_late(&self, limit: Duration, refusal: &Refusal) {
+    fn refuse_late(&self, limit: Duration, refusal: &Refusal) {
         let next = || self.waiters.borrow_mut().pop_front_if(|w| w.gone.get() || w.since.elapsed() > limit);
         std::iter::from_fn(next).filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
     }

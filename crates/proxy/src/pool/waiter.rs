@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn bytes_that_wait_have_a_limit() {
-        let (global, _inboxes) = GlobalPools::new(1);
+        let global = GlobalPools::new(1);
         let one = HeldBytes::take(&global, 60, 100);
         assert!(one.is_some() && HeldBytes::take(&global, 41, 100).is_none());
         assert!(HeldBytes::take(&global, usize::MAX, 100).is_none());

@@ -11,7 +11,6 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::tally;
 use crate::config::target::Target;
-use crate::pool::outage;
 use crate::reactor::Reactor;
 use crate::reload::member;
 use crate::topology::routing::RouteRequest;
@@ -46,7 +45,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let addresses = config.listen.iter().chain(&config.listen_read);
     let mut all = ProxyStatus { listens: addresses.take(1).cloned().collect(), ..ProxyStatus::default() };
     all.enforces_hba = !config.auth.ignore_cluster_hba;
-    all.trouble = outage::current(&reactor.pooler);
+    all.trouble = reactor.pooler.primary_outage();
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     for (key, tally) in tally::by_key(&reactor.threads).await {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::admin::execute::set_paused;
 use crate::base::control::Order;
 use crate::base::stats::TICK;
-use crate::config::Sigterm;
+use crate::config::types::Sigterm;
 use crate::pool::gates::ShutdownMode;
 use crate::reactor::Reactor;
 use crate::reactor::shutdown::shutdown;

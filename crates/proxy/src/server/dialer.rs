@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 use super::tls::{Connector, request_tls};
 use crate::config::live::LiveConfig;
-use crate::config::server_tls::SslMode;
+use crate::config::types::SslMode;
 use crate::net::liveness;
 use crate::net::stream::{self, Stream};
 

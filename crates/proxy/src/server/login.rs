@@ -13,7 +13,7 @@ use wire::start::{Version, ask};
 use super::credential::ServerCredential;
 use super::dialer::Dialer;
 use super::{QueryError, Refusal, rds_iam, tls};
-use crate::config::server_tls::SslMode;
+use crate::config::types::SslMode;
 use crate::net::buffered::BufferedSocket;
 
 /// Longest message of a server during login.

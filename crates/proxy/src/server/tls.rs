@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use wire::start::ask::{self, SslAnswer};
 
-use crate::config::server_tls::SslMode;
 use crate::config::settings::ServerTls;
+use crate::config::types::SslMode;
 use crate::net::certificate::read_with_key;
 use crate::net::certificate::verify::{Roots, ServerVerifier};
 use crate::net::stream::Stream;

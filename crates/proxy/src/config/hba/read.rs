@@ -8,8 +8,9 @@
 
 use api::hba::Commas;
 
-use super::{Addresses, Kind, Method, Name, Rule};
+use super::{Addresses, Kind, Name, Rule};
 use crate::config::settings::RuleEntry;
+use crate::config::types::Method;
 use crate::net::cidr::Network;
 
 pub use api::hba::Word;

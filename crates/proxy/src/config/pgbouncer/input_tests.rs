@@ -2,7 +2,7 @@
 
 use super::import;
 use super::tests::{LEAST, imported};
-use crate::config::auth::AuthKind;
+use crate::config::types::AuthKind;
 
 fn import_bytes(name: &str, bytes: &[u8]) -> Result<String, String> {
     let dir = tempfile::tempdir().expect("a directory");

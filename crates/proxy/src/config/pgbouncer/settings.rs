@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::ini::{File, shown};
 use super::{Draft, auth, invalid, listen, tls, value};
-use crate::config::server_tls::SslMode;
 use crate::config::settings::schema::value::{Kind, LONGEST};
 use crate::config::settings::schema::{self, Setting, Zero, order};
+use crate::config::types::SslMode;
 
 /// Keys whose values PgBouncer compares without regard to case.
 const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslmode"];

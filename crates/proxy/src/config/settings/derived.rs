@@ -1,11 +1,8 @@
 //! The values of SHOW CONFIG that are computed from several settings, in PgBouncer's terms.
 
 use super::schema::value::Value;
-use crate::config::Config;
-use crate::config::auth::AuthKind;
-use crate::config::auth_query::DEFAULT_AUTH_QUERY;
-use crate::config::client_tls::Verify;
-use crate::config::hba::Method;
+use super::{Config, DEFAULT_AUTH_QUERY};
+use crate::config::types::{AuthKind, Method, Verify};
 use crate::net::stream::split_address;
 
 pub fn listen_addr(config: &Config) -> String {

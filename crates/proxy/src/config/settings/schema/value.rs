@@ -9,13 +9,9 @@ use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer};
 
 use super::Setting;
-use crate::config::Sigterm;
-use crate::config::auth::AuthKind;
-use crate::config::client_tls::Verify;
-use crate::config::forced_user::Password;
-use crate::config::hba::Method;
-use crate::config::server_tls::SslMode;
-use crate::config::types::{Late, PoolMode, ReadConsistency};
+use crate::config::types::{
+    AuthKind, Late, Method, Password, PoolMode, ReadConsistency, Sigterm, SslMode, Verify,
+};
 use crate::net::cidr::Network;
 use crate::net::tls_policy::TlsPolicy;
 

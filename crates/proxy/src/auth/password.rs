@@ -1,0 +1,131 @@
+//! One user's stored password: a SCRAM verifier, an MD5 hash or plain text.
+
+use subtle::ConstantTimeEq as _;
+use wire::scram::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT, Verifier};
+
+use crate::server::credential::{ServerCredential, prepared};
+
+/// What is known of one user.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Secret {
+    /// What a client's proof by SCRAM is held against.
+    Scram(Verifier),
+    /// The same for MD5: as good as the password where a server takes MD5.
+    Md5(String),
+    /// The password, and a verifier made of it.
+    Password(Vec<u8>, Verifier),
+}
+
+impl Secret {
+    /// Out of what stands in pg_authid or in a userlist: a verifier, an MD5 hash or a password. `None` for an empty
+    /// one: nobody can log in by that, in PostgreSQL neither.
+    ///
+    /// # Errors
+    /// What is wrong with it, in words that do not tell it.
+    pub fn of(text: &str) -> Result<Option<Secret>, String> {
+        if text.is_empty() {
+            return Ok(None);
+        }
+        if text.starts_with("SCRAM-SHA-256$") {
+            return Verifier::parse(text).map(|v| Some(Secret::Scram(v))).map_err(|e| e.to_string());
+        }
+        if wire::md5::response_from_stored(text, [0; wire::md5::SALT_BYTES]).is_some() {
+            return Ok(Some(Secret::Md5(text.to_string())));
+        }
+        let mut salt = vec![0; SALT_BYTES_DEFAULT];
+        getrandom::fill(&mut salt).map_err(|e| format!("no random bytes: {e}"))?;
+        let verifier = Verifier::from_password(&prepared(text.as_bytes()), salt, ITERATIONS_DEFAULT);
+        let verifier = verifier.map_err(|e| e.to_string())?;
+        Ok(Some(Secret::Password(text.as_bytes().to_vec(), verifier)))
+    }
+
+    /// What SCRAM needs; MD5's hash is not enough.
+    #[must_use]
+    pub fn verifier(&self) -> Option<&Verifier> {
+        match self {
+            Secret::Scram(verifier) | Secret::Password(_, verifier) => Some(verifier),
+            Secret::Md5(_) => None,
+        }
+    }
+
+    /// What MD5 needs; a verifier for SCRAM is not enough.
+    #[must_use]
+    pub fn md5(&self, user: &str) -> Option<String> {
+        match self {
+            Secret::Scram(_) => None,
+            Secret::Md5(stored) => Some(stored.clone()),
+            Secret::Password(password, _) => Some(wire::md5::stored(user.as_bytes(), password)),
+        }
+    }
+
+    /// Whether this is the user's password.
+    #[must_use]
+    pub fn is_password(&self, user: &str, password: &[u8]) -> bool {
+        match self {
+            Secret::Scram(verifier) => verifier.is_of_password(&prepared(password)),
+            Secret::Md5(stored) => {
+                wire::md5::stored(user.as_bytes(), password).as_bytes().ct_eq(stored.as_bytes()).into()
+            }
+            Secret::Password(right, _) => right.as_slice().ct_eq(password).into(),
+        }
+    }
+
+    /// What it is good for at a server, without a client's help.
+    #[must_use]
+    pub fn proof(&self) -> Option<ServerCredential> {
+        match self {
+            Secret::Scram(_) => None,
+            Secret::Md5(stored) => Some(ServerCredential::Md5(stored.clone())),
+            Secret::Password(password, _) => Some(ServerCredential::Password(password.clone())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// PostgreSQL's own, for user `clerk` and the password `secret`.
+    const MD5: &str = "md5";
+
+    fn secret(text: &str) -> Secret {
+        Secret::of(text).expect("it is one").expect("it is not empty")
+    }
+
+    #[test]
+    fn each_kind_knows_its_password() {
+        let verifier = Verifier::from_password(b"secret", vec![7; 16], 4096).expect("it is one").to_text();
+        let stored = wire::md5::stored(b"clerk", b"secret");
+        for text in ["secret", stored.as_str(), verifier.as_str()] {
+            assert!(secret(text).is_password("clerk", b"secret"), "{text}");
+            for wrong in [&b"Secret"[..], b"", b"secret ", text.as_bytes()] {
+                let is_itself = text == "secret" && wrong == b"secret";
+                assert_eq!(secret(text).is_password("clerk", wrong), is_itself, "{text} {wrong:?}");
+            }
+        }
+        assert!(!secret(&stored).is_password("another", b"secret"));
+        assert!(stored.starts_with(MD5));
+    }
+
+    #[test]
+    fn what_a_secret_is_good_for() {
+        let verifier = Verifier::from_password(b"secret", vec![7; 16], 4096).expect("it is one").to_text();
+        let stored = wire::md5::stored(b"clerk", b"secret");
+        let (plain, md5, scram) = (secret("secret"), secret(&stored), secret(&verifier));
+        assert!(plain.verifier().is_some() && md5.verifier().is_none() && scram.verifier().is_some());
+        assert_eq!((plain.md5("clerk"), md5.md5("clerk")), (Some(stored.clone()), Some(stored.clone())));
+        assert_eq!(scram.md5("clerk"), None);
+        let salt = [1, 2, 3, 4];
+        let right = wire::md5::response(b"clerk", b"secret", salt);
+        assert_eq!(plain.proof().and_then(|p| p.for_md5(b"clerk", salt)), Some(right.clone()));
+        let md5_proof = md5.proof().expect("it is as good as a password");
+        assert_eq!((md5_proof.for_md5(b"clerk", salt), md5_proof.for_scram().is_none()), (Some(right), true));
+        assert!(scram.proof().is_none());
+    }
+
+    #[test]
+    fn an_empty_secret_is_none() {
+        assert!(Secret::of("").expect("it is no mistake").is_none());
+        assert!(Secret::of("SCRAM-SHA-256$nonsense").is_err());
+    }
+}
