@@ -2,8 +2,8 @@
 
 use ratatui::text::Line;
 
-use super::frame::State;
 use super::line::{ACCENT, FAINT, LineExt, PLAIN, styled};
+use super::state::State;
 use crate::output;
 
 /// From this width on the term has a column of its own.

@@ -7,24 +7,20 @@
 //! nobody, and shows `-` for what nobody told.
 
 use api::Status;
-use api::history::Entry;
-use api::requests::{Notice, Problem};
+use api::requests::Problem;
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::Rect;
-use ratatui::style::Style;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::Widget;
 
-use super::line::{ACCENT, ALARM, FAINT, LineExt, PLAIN, STRONG, styled};
-use super::rates::Rates;
+use super::line::{ACCENT, ALARM, FAINT, LineExt, PLAIN, STRONG, paragraph, styled};
+use super::state::State;
 use super::{events, metrics, servers};
-use crate::output::{self, Clock, summary};
+use crate::output::summary;
 
 /// Smallest window that shows anything.
 pub const WIDTH_MIN: usize = 40;
 pub const HEIGHT_MIN: usize = 8;
-/// After so long without an answer what is shown may be over.
-pub const STALE_MS: u64 = 4_000;
 /// Lines that what happened should have, its heading among them.
 const EVENTS_WANTED: usize = 5;
 /// Compaction levels go from 0 to this; each leaves out more, to fit a smaller window.
@@ -33,58 +29,6 @@ const COMPACTION_MAX: u8 = 5;
 const PROBLEMS_MAX: usize = 3;
 /// Restarts under way and plans shown.
 const OPERATIONS_MAX: usize = 3;
-
-/// All that a frame shows.
-#[derive(Clone, Debug)]
-pub struct State {
-    pub clock: Clock,
-    /// What was told last, and when it was, Unix milliseconds.
-    pub status: Option<Status>,
-    pub updated_ms: u64,
-    /// Why nobody was heard yet.
-    pub error: String,
-    /// What happened, oldest first.
-    pub events: Vec<Entry>,
-    pub rates: Rates,
-    pub drill: Option<Notice>,
-    /// So many of the newest events are scrolled past.
-    pub scroll: usize,
-    /// The keys are explained.
-    pub help: bool,
-    /// What is about to be done, until it is confirmed.
-    pub prompt: Option<String>,
-    /// What came of the last key.
-    pub message: Option<String>,
-    /// Only ASCII: the terminal's locale knows no more.
-    pub plain: bool,
-    /// The last line tells the keys.
-    pub keys: bool,
-}
-
-impl State {
-    /// Nothing is known yet.
-    pub fn new(clock: Clock, plain: bool) -> State {
-        State {
-            updated_ms: clock.now_ms,
-            clock,
-            status: None,
-            error: "Asking the agents.".to_string(),
-            events: Vec::new(),
-            rates: Rates::default(),
-            drill: None,
-            scroll: 0,
-            help: false,
-            prompt: None,
-            message: None,
-            plain,
-            keys: true,
-        }
-    }
-
-    fn is_stale(&self) -> bool {
-        self.clock.now_ms.saturating_sub(self.updated_ms) > STALE_MS
-    }
-}
 
 /// Draws the state in at most `height` rows of `width` columns.
 pub fn frame(state: &State, width: usize, height: usize) -> Buffer {
@@ -205,22 +149,6 @@ fn problems(status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>>
         lines.extend(paragraph(&format!("! {more} more: 'tanist status' has them all."), width, 1, PLAIN));
     }
     lines
-}
-
-/// Wrapped text with a margin, at most `tall` lines, the last one with a mark where it goes on.
-pub fn paragraph(text: &str, width: usize, tall: usize, style: Style) -> Vec<Line<'static>> {
-    let inner = width.saturating_sub(2);
-    if text.chars().count() <= inner {
-        return vec![styled(&format!(" {text}"), style)];
-    }
-    // The first line begins two columns before the others.
-    let mut lines = output::wrap(text, inner.saturating_sub(2));
-    if lines.len() > tall {
-        lines.truncate(tall);
-        lines.iter_mut().last().into_iter().for_each(|l| l.push_str(".."));
-    }
-    let indent = |i: usize| if i == 0 { " " } else { "   " };
-    lines.iter().enumerate().map(|(i, l)| styled(&format!("{}{l}", indent(i)), style)).collect()
 }
 
 /// What is asked or was said, and the keys.

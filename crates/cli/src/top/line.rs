@@ -5,6 +5,8 @@
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
+use crate::output;
+
 pub const PLAIN: Style = Style::new();
 pub const STRONG: Style = Style::new().bold();
 pub const FAINT: Style = Style::new().dim();
@@ -18,6 +20,22 @@ const SOFT_HYPHEN: char = '\u{ad}';
 
 pub fn styled(text: &str, style: Style) -> Line<'static> {
     Line::default().append(text, style)
+}
+
+/// Wrapped text with a margin, at most `tall` lines, the last one with a mark where it goes on.
+pub fn paragraph(text: &str, width: usize, tall: usize, style: Style) -> Vec<Line<'static>> {
+    let inner = width.saturating_sub(2);
+    if text.chars().count() <= inner {
+        return vec![styled(&format!(" {text}"), style)];
+    }
+    // The first line begins two columns before the others.
+    let mut lines = output::wrap(text, inner.saturating_sub(2));
+    if lines.len() > tall {
+        lines.truncate(tall);
+        lines.iter_mut().last().into_iter().for_each(|l| l.push_str(".."));
+    }
+    let indent = |i: usize| if i == 0 { " " } else { "   " };
+    lines.iter().enumerate().map(|(i, l)| styled(&format!("{}{l}", indent(i)), style)).collect()
 }
 
 pub trait LineExt: Sized {

@@ -2,9 +2,9 @@
 
 use ratatui::text::Line;
 
-use super::frame::State;
 use super::line::{ACCENT, LineExt, PLAIN};
 use super::rates::Point;
+use super::state::State;
 use crate::output::{self, sparkline};
 
 /// From this width on two measures share a line.

@@ -12,6 +12,7 @@ mod rates;
 mod run;
 mod screen;
 mod servers;
+mod state;
 #[cfg(test)]
 mod tests;
 

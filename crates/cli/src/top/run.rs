@@ -12,9 +12,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::frame::{State, frame, text};
+use super::frame::{frame, text};
 use super::poll::{Poller, ROUND, Round};
 use super::screen::{self, Key, Screen};
+use super::state::State;
 use crate::output::{self, Clock, sentence, terminal};
 
 /// Events that one key passes, and a page of them.

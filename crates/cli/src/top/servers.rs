@@ -5,8 +5,8 @@ use api::status::MemberStatus;
 use ratatui::style::Style;
 use ratatui::text::Line;
 
-use super::frame::{State, paragraph};
-use super::line::{ACCENT, FAINT, LineExt, PLAIN, STRONG, styled};
+use super::line::{ACCENT, FAINT, LineExt, PLAIN, STRONG, paragraph, styled};
+use super::state::State;
 use crate::output::{self, summary};
 
 /// Blocks of the longest bar.

@@ -6,9 +6,10 @@ use api::Status;
 use api::vitals::{Server, Vitals};
 use ratatui::buffer::Buffer;
 
-use super::frame::{STALE_MS, State, frame, text};
+use super::frame::{frame, text};
 use super::line::{ACCENT, ALARM, FAINT, PLAIN, STRONG, styled};
 use super::screen::{changes, remove_colour};
+use super::state::{STALE_MS, State};
 use crate::fixtures::{AT, events, healthy, one_away};
 use crate::output::Clock;
 

@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use cluster::rds::observation::NOT_FOUND;
-use cluster::rds::step::RdsAction;
+use cluster::rds::step::{RdsAction, RdsRequest};
 use failover::rds::events::Stage;
 use failover::rds::status::is_settled;
 use rds::{Aws, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::plan::Plan;
 use crate::args::aws_duration;
 use crate::globals::Globals;
 use crate::output;
@@ -27,6 +26,21 @@ const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duratio
 const ABANDONED: &str = "failover-abandoned";
 /// The state that is shown when a recovery that was already in progress ends without a failover.
 const RECOVERED: &str = "recovered-without-failover";
+
+/// One change.
+pub struct Plan {
+    pub order: RdsRequest,
+    /// What it costs in time.
+    pub time: String,
+    /// In data, and in money.
+    pub data: String,
+    /// RDS is at it already, or through: it is only followed.
+    pub is_begun: bool,
+    /// Of a failover: the zone or the writer that is left.
+    pub from: Option<String>,
+    /// Of a failover: events up to this moment of Amazon's are of earlier ones.
+    pub after_ms: u64,
+}
 
 #[derive(clap::Args)]
 pub struct ExecuteArgs {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster::rds::InstanceId;
-use rds::{Aws, Point};
+use rds::{Aws, Error, Point};
 use serde_json::json;
 
 use crate::output::{self, lasted, now_ms, sparkline};
@@ -14,10 +14,17 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Of a plot, at most.
 const COLUMNS: u64 = 30;
 const LAG: &str = "ReplicaLag";
+/// Longest wait for what a command can do without.
+const SOON: Duration = Duration::from_secs(5);
+
+/// An answer from a region that may be down, or why there is none.
+pub async fn soon<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    rds::answer_within(SOON, call).await
+}
 
 /// By CloudWatch, if it has a value of the last minutes. RDS says -1 while it does not know.
 pub async fn lag_seconds(aws: &Aws, id: &InstanceId) -> Option<f64> {
-    let newest = super::status::soon(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
+    let newest = soon(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
     Some(newest.value).filter(|seconds| *seconds >= 0.0)
 }
 
@@ -42,10 +49,7 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
         let asked = aws.series(of, metric, last, Duration::from_secs(period_s));
         let points = match of.region == id.region {
             true => asked.await?,
-            false => super::status::soon(asked)
-                .await
-                .inspect_err(|why| eprintln!("{of}: {why}"))
-                .unwrap_or_default(),
+            false => soon(asked).await.inspect_err(|why| eprintln!("{of}: {why}")).unwrap_or_default(),
         };
         let title = if of == id { metric.to_string() } else { format!("{metric} {}", of.name) };
         rows.push(

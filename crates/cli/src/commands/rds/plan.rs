@@ -12,24 +12,8 @@ use failover::rds::status::{Condition, condition};
 use rds::Aws;
 use tokio::task::JoinSet;
 
-use super::execute::{ExecuteArgs, RECENT};
-use super::metrics::lag_seconds;
-use super::status::soon;
-
-/// One change.
-pub struct Plan {
-    pub order: RdsRequest,
-    /// What it costs in time.
-    pub time: String,
-    /// In data, and in money.
-    pub data: String,
-    /// RDS is at it already, or through: it is only followed.
-    pub is_begun: bool,
-    /// Of a failover: the zone or the writer that is left.
-    pub from: Option<String>,
-    /// Of a failover: events up to this moment of Amazon's are of earlier ones.
-    pub after_ms: u64,
-}
+use super::execute::{ExecuteArgs, Plan, RECENT};
+use super::metrics::{lag_seconds, soon};
 
 #[derive(clap::Args)]
 pub struct CreateArgs {

@@ -13,11 +13,9 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::metrics::lag_seconds;
+use super::metrics::{lag_seconds, soon};
 use crate::output::{self, Clock};
 
-/// Longest wait for what a command can do without.
-const SOON: Duration = Duration::from_secs(5);
 /// Of sources and replicas that are followed from one instance: RDS cascades three deep.
 const HOPS_MAX: usize = 6;
 
@@ -26,11 +24,6 @@ struct Row {
     #[serde(flatten)]
     described: Description,
     lag_seconds: Option<f64>,
-}
-
-/// An answer from a region that may be down, or why there is none.
-pub async fn soon<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-    rds::answer_within(SOON, call).await
 }
 
 pub async fn list(aws: &Aws, json: bool) -> Result<ExitCode> {
