@@ -1,7 +1,6 @@
 //! Which of our crates may use which: ARCHITECTURE.md shows their groups.
 //!
-//! A new arrow fails here until this table changes, so it is seen in review as
-//! the rare thing it is.
+//! A new dependency fails the check until it is added to this table, which makes it visible in review.
 
 /// A crate, and those of ours that it may name in its Cargo.toml (tests included).
 #[rustfmt::skip]
@@ -15,10 +14,10 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("route", &["wire", "cluster"]),
     // I/O.
     ("text-file", &[]),
-    ("host-config", &["text-file", "cluster"]),
-    ("api", &["host-config", "route", "text-file", "cluster"]),
-    ("peers", &["text-file", "cluster"]),
     ("os", &[]),
+    ("host-config", &["text-file", "cluster"]),
+    ("api", &["host-config", "route", "os", "text-file", "cluster"]),
+    ("peers", &["text-file", "cluster"]),
     ("guard", &["os"]),
     ("wal", &["os", "cluster"]),
     ("postgres", &["guard", "wal", "os", "text-file", "cluster"]),
@@ -60,10 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arrows_point_at_known_crates_and_form_no_circle() {
-        // The table is in building order but for the stages, so walk it with a bound instead of trusting that.
+    fn dependencies_are_known_crates_and_form_no_cycle() {
+        // A path that is longer than the table contains a cycle.
         fn depth(name: &str, budget: usize) -> usize {
-            assert!(budget > 0, "a circle through {name}");
+            assert!(budget > 0, "a cycle through {name}");
             let to = allowed(name).unwrap_or_else(|| panic!("{name} is not in the table"));
             to.iter().map(|t| 1 + depth(t, budget - 1)).max().unwrap_or(0)
         }
@@ -73,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_thinks_uses_only_what_thinks() {
+    fn pure_crates_depend_only_on_pure_crates() {
         for name in THINKING {
             assert!(allowed(name).expect("known").iter().all(|to| THINKING.contains(to)), "{name}");
         }

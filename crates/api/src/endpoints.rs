@@ -1,7 +1,8 @@
 //! Every route of `/v1`, declared once.
 //!
 //! An entry of the table becomes an [`Endpoint`] in [`ALL`] and a function that builds a typed [`Call`]. The agent
-//! serves it with its handler of the same name, and [`mod@openapi`] describes it.
+//! serves it with its handler of the same name, and [`mod@openapi`] describes it. A body type that only
+//! one route uses can be defined below the table.
 //!
 //! ```no_run
 //! # async fn example(client: api::Client) -> Result<(), api::ClientError> {
@@ -146,10 +147,17 @@ macro_rules! endpoints {
             }
         )*
 
-        /// Calls a macro with the names of all endpoints, in the order of [`endpoints::ALL`](crate::endpoints::ALL).
+        /// The request and response bodies of each endpoint, as a pair. The agent's handlers must match them.
+        #[allow(non_camel_case_types, unused_parens)]
+        pub mod bodies {
+            use super::*;
+            $(#[doc = $summary] pub type $name = (($($body)?), $response);)*
+        }
+
+        /// Calls a macro with each endpoint's name and `[path parameter]`, in the order of [`ALL`](crate::endpoints::ALL).
         #[macro_export]
         macro_rules! with_endpoint_names {
-            ($callback:ident) => { $callback!($($name)*) };
+            ($callback:ident) => { $callback!($($name $([$param])?)*) };
         }
     };
 }

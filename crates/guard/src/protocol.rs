@@ -16,6 +16,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+pub use os::Fault;
 use os::RunAs;
 
 /// Longest request.
@@ -110,26 +111,6 @@ impl Order {
     pub fn plain(fault: Fault, ms: u64) -> Order {
         Order { fault, ms, watched: false, spared: None }
     }
-}
-
-/// What a drill may ask for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Fault {
-    /// The agent stands still for so long (SIGSTOP), or until it is killed for its silence.
-    FreezeAgent,
-    /// The agent is killed, and not started again for so long.
-    KillAgent,
-    /// The postmaster stands still for so long (SIGSTOP).
-    FreezePostmaster,
-    /// The postmaster alone is killed.
-    KillPostmaster,
-    /// Guard, agent and server are killed at once, as when the host is lost.
-    KillNode,
-    /// Nothing comes or goes by the network, and nobody is told.
-    CutNetwork,
-    /// The server's disk does few writes a second.
-    SlowDisk,
 }
 
 /// How a postmaster is started.

@@ -12,7 +12,7 @@ pub mod file;
 mod host;
 pub mod replica;
 pub mod store;
-pub mod virtual_ip;
+mod virtual_ip;
 
 pub use access::{ApiAccess, PostgresTls};
 pub use address::check_address;
@@ -20,3 +20,4 @@ pub use host::{
     ConfigError, Hooks, HostConfig, Listed, Listen, Postgres, ProxyPorts, Tls, check_unit, each, host_port,
     wal_max_mb,
 };
+pub use virtual_ip::{Net, VirtualIp};

@@ -1,7 +1,6 @@
 //! An address that moves with the leader, as a host's configuration has it.
 
-use std::net::IpAddr;
-
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// Addresses of one host that move.
@@ -20,36 +19,30 @@ pub struct VirtualIp {
 /// `10.0.0.100/24`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Net {
-    /// The address.
-    pub ip: IpAddr,
-    /// Bits of its network.
-    pub prefix: u8,
-}
+pub struct Net(pub IpNet);
 
 impl TryFrom<String> for Net {
     type Error = String;
     fn try_from(text: String) -> Result<Net, String> {
-        let parts = text.split_once('/');
-        let net = parts.and_then(|(ip, bits)| Some(Net { ip: ip.parse().ok()?, prefix: bits.parse().ok()? }));
-        let bits_max = |net: &Net| if net.ip.is_ipv4() { 32 } else { 128 };
-        let net = net.filter(|net| (1..=bits_max(net)).contains(&net.prefix));
+        // `IpNet::from_str` would accept octets with leading zeros, which other tools read as octal.
+        let net =
+            text.split_once('/').and_then(|(ip, bits)| IpNet::new(ip.parse().ok()?, bits.parse().ok()?).ok());
+        let net = net.filter(|net| net.prefix_len() > 0).map(Net);
         net.ok_or_else(|| format!("'{text}' is no address with its network, such as 10.0.0.100/24"))
     }
 }
 
 impl From<Net> for String {
     fn from(net: Net) -> String {
-        format!("{}/{}", net.ip, net.prefix)
+        net.0.to_string()
     }
 }
 
 impl Net {
     /// Whether it is one that a host can have, and not its network's or everybody's.
     fn is_of_a_host(self) -> bool {
-        let (IpAddr::V4(ip), 1..=30) = (self.ip, self.prefix) else { return true };
-        let rest = u32::from(ip) & (u32::MAX >> self.prefix);
-        rest != 0 && rest != u32::MAX >> self.prefix
+        let IpNet::V4(net) = self.0 else { return true };
+        net.prefix_len() > 30 || ![net.network(), net.broadcast()].contains(&net.addr())
     }
 }
 
@@ -63,7 +56,7 @@ impl VirtualIp {
             return Err(format!("virtual_ip needs an interface and 1 to {ADDRESSES_MAX} addresses"));
         }
         for net in &self.addresses {
-            let ip = net.ip;
+            let ip = net.0.addr();
             let wrong = |why: &str| Err(format!("virtual_ip.addresses: {ip} {why}"));
             if ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || !net.is_of_a_host() {
                 return wrong("can't be the address of one host");
@@ -102,6 +95,8 @@ mod tests {
             "10.0.0.255/24",
             "127.0.0.1/8",
             "db1/24",
+            "010.0.0.100/24",
+            "10.0.0.100/0",
             "10.0.0.1/24",
         ];
         assert!(bad.iter().all(|address| check(address, "*").is_err()));

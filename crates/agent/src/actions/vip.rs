@@ -34,7 +34,7 @@ impl VipManager {
     #[must_use]
     pub fn begin(config: &HostConfig, guard: &Guard) -> VipManager {
         let all: Arc<[IpAddr]> =
-            config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.ip)).collect();
+            config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.0.addr())).collect();
         let hold = watch::Sender::new(None);
         if !all.is_empty() {
             tokio::spawn(tell(guard.clone(), hold.subscribe()));

@@ -1,13 +1,17 @@
 //! What all handlers share: parsing a request, submitting a change, and building the reply.
 
+use std::marker::PhantomData;
+
 use api::requests::{Done, Problem};
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command, MemberState};
 use cluster::{ClusterState, NodeId};
 use failover::forecast::ForecastError;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use store::SubmitError;
 
@@ -43,18 +47,63 @@ pub fn unreadable(error: &impl ToString) -> String {
     format!("the request can't be read: {}", text_file::without_values(&error.to_string()))
 }
 
-pub(super) type Answer = Result<Response, Response>;
+pub(super) type Answer<T = Response> = Result<T, Response>;
 
 pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8], advice: &str) -> Result<T, Response> {
     serde_json::from_slice(bytes).map_err(|e| bad_request(&unreadable(&e), advice))
 }
 
-/// Parses a body that may be left out.
-pub(super) fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Response> {
-    if bytes.is_empty() || bytes.as_ref() == b"null" {
-        return Ok(T::default());
+/// A request whose body should be a `B`. The handler parses it, because some checks must come first.
+pub(crate) struct Request<B = ()> {
+    pub head: Parts,
+    pub bytes: Bytes,
+    body: PhantomData<B>,
+}
+
+impl<B: Serialize + DeserializeOwned> Request<B> {
+    pub fn new(head: Parts, bytes: Bytes) -> Self {
+        Request { head, bytes, body: PhantomData }
     }
-    parse_body(bytes, "See the handbook")
+
+    /// A request without headers, for a call from another handler.
+    pub fn internal(body: &B) -> Self {
+        let (head, ()) = axum::http::Request::new(()).into_parts();
+        Request::new(head, serde_json::to_vec(body).unwrap_or_default().into())
+    }
+
+    pub fn required_body(&self, advice: &str) -> Answer<B> {
+        parse_body(&self.bytes, advice)
+    }
+
+    /// Parses a body that may be left out.
+    pub fn body(&self) -> Answer<B>
+    where
+        B: Default,
+    {
+        match &self.bytes[..] {
+            b"" | b"null" => Ok(B::default()),
+            _ => self.required_body("See the handbook"),
+        }
+    }
+}
+
+/// A successful response whose body is a `T`.
+pub(crate) struct Reply<T> {
+    pub response: Response,
+    body: PhantomData<T>,
+}
+
+impl<T> Reply<T> {
+    /// For a body that is streamed or already serialized. The caller must ensure that it is a `T`.
+    pub fn unchecked(response: impl IntoResponse) -> Self {
+        Reply { response: response.into_response(), body: PhantomData }
+    }
+}
+
+impl<T: Serialize> From<T> for Reply<T> {
+    fn from(body: T) -> Self {
+        Reply::unchecked(Json(body))
+    }
 }
 
 /// A node that was taken out has no store to ask: the client goes to the next.
@@ -89,8 +138,8 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
     })
 }
 
-pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> Response {
-    Json(Done { said: said.into(), term: state.ctl.term.0, dry_run }).into_response()
+pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> Done {
+    Done { said: said.into(), term: state.ctl.term.0, dry_run }
 }
 
 pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {

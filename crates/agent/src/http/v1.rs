@@ -1,27 +1,34 @@
-//! The handlers of `/v1`. Each has the name of its entry in [`api::endpoints`]; a missing one does not compile.
+//! The handlers of `/v1`. Each has the name of its entry in [`api::endpoints`].
+//!
+//! A handler takes the [`ApiState`], the path parameter if there is one, and a [`Request`] of the declared body. It
+//! returns the declared response, in a [`Reply`] if it sets headers. Any other signature does not compile.
 
-pub(crate) mod certificates;
-pub(crate) mod diagnostics;
+mod certificates;
+mod diagnostics;
 pub(crate) mod drill;
 pub(crate) mod events;
-pub(crate) mod join_tokens;
+mod join_tokens;
 pub(crate) mod members;
-pub(crate) mod new_store;
+mod new_store;
 pub(crate) mod operations;
 pub(crate) mod rds;
-pub(crate) mod secrets;
-pub(crate) mod session;
+mod secrets;
+mod session;
 pub(crate) mod settings;
-pub(crate) mod site;
+mod site;
 pub(crate) mod stats;
-pub(crate) mod status;
+mod status;
 pub(crate) mod switchover;
-pub(crate) mod tags;
+mod tags;
 mod timeline;
 
-use api::endpoints::{self, Endpoint};
+use std::marker::PhantomData;
+
+use api::endpoints::{self, Endpoint, bodies};
 use axum::Router;
+use axum::extract::{Path, State};
 use axum::http::Method;
+use axum::http::request::Parts;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use self::{
@@ -30,11 +37,17 @@ use self::{
     tags::*,
 };
 use super::ApiState;
+use super::reply::{Answer, Reply, Request};
 
 /// A router of the endpoints that `wanted` selects.
 pub(super) fn routes(wanted: fn(&Endpoint) -> bool) -> Router<ApiState> {
     macro_rules! handlers {
-        ($($name:ident)*) => { &[$(|method| on(method, $name)),*] };
+        ($($name:ident $([$param:ident])?)*) => {
+            &[$(|method| on(method, |State(api): State<ApiState>, $(Path($param): Path<String>,)? head: Parts, bytes| {
+                let handler = move |request| $name(api, $($param,)? request);
+                call(PhantomData::<bodies::$name>, Request::new(head, bytes), handler)
+            })),*]
+        };
     }
     let handlers: &[fn(MethodFilter) -> MethodRouter<ApiState>] = api::with_endpoint_names!(handlers);
     let selected = endpoints::ALL.iter().zip(handlers).filter(|(endpoint, _)| wanted(endpoint));
@@ -42,4 +55,14 @@ pub(super) fn routes(wanted: fn(&Endpoint) -> bool) -> Router<ApiState> {
         let method = endpoint.method.parse::<Method>().ok().and_then(|method| method.try_into().ok());
         router.route(endpoint.path, handler(method.expect("the table has only standard methods")))
     })
+}
+
+/// Runs the handler of an endpoint that is declared to take a `B` and return an `R`.
+async fn call<B, R, T: Into<Reply<R>>, F: Future<Output = Answer<T>>>(
+    _declared: PhantomData<(B, R)>,
+    request: Request<B>,
+    handler: impl FnOnce(Request<B>) -> F,
+) -> Answer {
+    let reply: Reply<R> = handler(request).await?.into();
+    Ok(reply.response)
 }

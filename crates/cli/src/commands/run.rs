@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use guard::GuardConfig;
 use guard::unit::Unit;
-use guard::vip::{Floating, Net};
+use guard::vip::Floating;
 use host_config::HostConfig;
 
 use crate::client::CONFIG;
@@ -50,10 +50,9 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let agent = command(&["agent", "--config"]);
     let trial = command(&["run", "--check", "--config"]);
     let pgdata = agent::pgdata(&config);
-    let net = |n: &host_config::virtual_ip::Net| Net { ip: n.ip, prefix: n.prefix };
     let floating = config.virtual_ip.as_ref().map(|v| Floating {
         interface: v.interface.clone(),
-        addresses: v.addresses.iter().map(net).collect(),
+        addresses: v.addresses.iter().map(|net| net.0).collect(),
     });
     let unit = unit(&config);
     let HostConfig { data_dir: dir, allow_drills, .. } = config;

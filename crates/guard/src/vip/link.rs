@@ -9,6 +9,7 @@ use std::num::NonZeroU32;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
@@ -20,7 +21,6 @@ use nix::sys::socket::{
 use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::net::{Protocol, SocketFlags, SocketType, socket_with};
 
-use super::Net;
 use super::frame::{self, Mac};
 
 /// Messages of rtnetlink(7).
@@ -51,7 +51,7 @@ const HEADER: usize = 16;
 const QUESTIONS: (u32, Duration) = (2, Duration::from_millis(80));
 
 /// Gives the interface this address for so many seconds; again: for so many from now on.
-pub fn add(interface: &str, net: Net, seconds: u32) -> Result<()> {
+pub fn add(interface: &str, net: IpNet, seconds: u32) -> Result<()> {
     // Not preferred: whatever this host sends by itself has another sender.
     let times = [0, seconds, 0, 0].iter().flat_map(|t: &u32| t.to_ne_bytes()).collect::<Vec<u8>>();
     let more = [attribute(LIFETIME, &times), attribute(FLAGS, &NO_CHECK.to_ne_bytes())].concat();
@@ -59,7 +59,7 @@ pub fn add(interface: &str, net: Net, seconds: u32) -> Result<()> {
 }
 
 /// Takes it away; nothing is wrong where it is not there.
-pub fn remove(interface: &str, net: Net) -> Result<()> {
+pub fn remove(interface: &str, net: IpNet) -> Result<()> {
     let gone =
         |e: &Error| [Errno::EADDRNOTAVAIL, Errno::ENODEV].iter().any(|n| e.raw_os_error() == Some(*n as i32));
     match about(interface, net).and_then(|message| ask(DELETE_ADDRESS, REQUEST, &message)) {
@@ -90,11 +90,11 @@ pub fn find(ip: IpAddr) -> Result<Option<bool>> {
 }
 
 /// The address and its interface (`struct ifaddrmsg`).
-fn about(interface: &str, net: Net) -> Result<Vec<u8>> {
+fn about(interface: &str, net: IpNet) -> Result<Vec<u8>> {
     let index = if_nametoindex(interface)?;
-    let family = if net.ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 } as u8;
-    let head = [&[family, net.prefix, 0, 0], index.to_ne_bytes().as_slice()].concat();
-    let ip = bytes_of(net.ip);
+    let family = if net.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 } as u8;
+    let head = [&[family, net.prefix_len(), 0, 0], index.to_ne_bytes().as_slice()].concat();
+    let ip = bytes_of(net.addr());
     Ok([head, attribute(LOCAL, &ip), attribute(OF_NETWORK, &ip)].concat())
 }
 

@@ -21,6 +21,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
+
 use crate::log::say;
 use crate::protocol::Hold;
 use crate::sys::boottime_ms;
@@ -46,22 +48,13 @@ const LEAVE_LIMIT: Duration = Duration::from_millis(500);
 /// Bits of `CapEff` in /proc/self/status (capabilities(7)).
 const RIGHTS: [(u32, &str); 2] = [(12, "CAP_NET_ADMIN"), (13, "CAP_NET_RAW")];
 
-/// An address and the length of its network's part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Net {
-    /// The address.
-    pub ip: IpAddr,
-    /// Bits of the network.
-    pub prefix: u8,
-}
-
 /// What moves with the leader, and where it is here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Floating {
     /// The interface, by name.
     pub interface: String,
     /// The addresses.
-    pub addresses: Vec<Net>,
+    pub addresses: Vec<IpNet>,
 }
 
 /// Whether this host has the address now; where that can't be told, it is taken to have it.
@@ -87,17 +80,17 @@ impl Floating {
             }
         }
         for net in &self.addresses {
-            let opened = link::Segment::open(&self.interface, net.ip);
+            let opened = link::Segment::open(&self.interface, net.addr());
             opened.map_err(|e| {
                 format!(
                     "the interface '{}' can't be used: {e}; 'ip link' lists those there are",
                     self.interface
                 )
             })?;
-            if matches!(link::find(net.ip), Ok(Some(true))) {
+            if matches!(link::find(net.addr()), Ok(Some(true))) {
                 return Err(format!(
                     "{} is an address of this host's own, for good: give one that nobody has, or take it off with 'ip address del'",
-                    net.ip
+                    net.addr()
                 ));
             }
         }
@@ -177,7 +170,7 @@ impl Addresses {
 
 /// One address, as the thread knows it.
 struct Vip {
-    net: Net,
+    net: IpNet,
     /// Since when we have it, when it was renewed last, and how often announced.
     held: Option<(Instant, Instant, usize)>,
     /// It is not tried for before then.
@@ -200,7 +193,7 @@ impl VipManager {
     fn run(mut self) {
         for vip in &mut self.vips {
             // Of the version before, or of a guard that was killed: to be kept or taken off as our own.
-            if matches!(link::find(vip.net.ip), Ok(Some(false))) {
+            if matches!(link::find(vip.net.addr()), Ok(Some(false))) {
                 vip.held = Some((Instant::now(), Instant::now(), 0));
             }
         }
@@ -236,7 +229,7 @@ fn lifetime_s(left_ms: u64) -> Option<u32> {
 impl Vip {
     fn take(&mut self, interface: &str, shared: &Shared) {
         self.again = Instant::now() + AGAIN;
-        let ip = self.net.ip;
+        let ip = self.net.addr();
         let taken = link::Segment::open(interface, ip).and_then(|segment| {
             if let Some(card) = segment.ask(ip)? {
                 let card = card.map(|byte| format!("{byte:02x}")).join(":");
@@ -265,14 +258,14 @@ impl Vip {
             && let Some(seconds) = left_ms(shared).and_then(lifetime_s)
         {
             // The guard stood still and the kernel took it off: somebody else may have it by now.
-            if matches!(link::find(self.net.ip), Ok(None)) {
-                say!("{} has gone from {interface} by itself", self.net.ip);
+            if matches!(link::find(self.net.addr()), Ok(None)) {
+                say!("{} has gone from {interface} by itself", self.net.addr());
                 (self.held, self.again) = (None, Instant::now());
                 return;
             }
             *renewed = Instant::now();
             if let Err(why) = link::add(interface, self.net, seconds) {
-                say!("TAN0522: {} can't be kept on {interface}: {why}; it is tried again", self.net.ip);
+                say!("TAN0522: {} can't be kept on {interface}: {why}; it is tried again", self.net.addr());
             }
         }
         let later = |n: usize| ANNOUNCE_LATER * u32::try_from(n + 1 - ANNOUNCE_MS.len()).unwrap_or(u32::MAX);
@@ -281,7 +274,7 @@ impl Vip {
         if since.elapsed() >= due {
             *announced += 1;
             // Who does not hear it asks when its cache has run out.
-            let _ = link::Segment::open(interface, self.net.ip).and_then(|s| s.announce(self.net.ip));
+            let _ = link::Segment::open(interface, self.net.addr()).and_then(|s| s.announce(self.net.addr()));
         }
     }
 
@@ -291,11 +284,11 @@ impl Vip {
         }
         match link::remove(interface, self.net) {
             Ok(()) => {
-                say!("{} is off {interface}", self.net.ip);
+                say!("{} is off {interface}", self.net.addr());
                 (self.held, self.again) = (None, Instant::now());
             }
             Err(why) => {
-                say!("TAN0522: {} can't be taken off {interface}: {why}; it is tried again", self.net.ip)
+                say!("TAN0522: {} can't be taken off {interface}: {why}; it is tried again", self.net.addr())
             }
         }
     }

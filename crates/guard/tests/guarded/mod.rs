@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use guard::cgroup::Cgroup;
 use guard::protocol::{Answer, Ask, Event, Start, Status};
-use guard::vip::{Floating, Net};
+use guard::vip::Floating;
 use guard::{GuardConfig, tree};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
@@ -144,7 +144,7 @@ fn make_floating() -> Floating {
     for line in ["link add eth0 type veth peer name far", "link set far up", "link set eth0 up"] {
         assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "{line}");
     }
-    let addresses = vec![Net { ip: FLOATING.parse().unwrap(), prefix: 24 }];
+    let addresses = vec![format!("{FLOATING}/24").parse().unwrap()];
     Floating { interface: "eth0".to_string(), addresses }
 }
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::operations::RestartBody;
+use api::operations::{RestartBody, WhenBody};
 use api::requests::{FailoverBody, Problem, SwitchoverBody};
 use axum::body::{Bytes, to_bytes};
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::command::Change;
@@ -25,7 +25,7 @@ use super::ApiState;
 use super::node::LocalNode;
 use crate::base::clock;
 use crate::http::access::BODY_BYTES_MAX;
-use crate::http::reply::{Answer, submit};
+use crate::http::reply::{Answer, Request, submit};
 use crate::http::v1::{members, operations, switchover};
 
 /// Longest that an answer waits for what was asked for.
@@ -112,7 +112,7 @@ async fn switch(api: ApiState, asked: SwitchoverRequest) -> Answer {
     }
     let at_ms = asked.scheduled_at.as_deref().map(|at| scheduled(at, "switchover")).transpose()?;
     let body = SwitchoverBody { to: asked.candidate.clone(), at_ms, ..SwitchoverBody::default() };
-    if let Err(no) = switchover::switchover(State(api.clone()), json(&body)).await {
+    if let Err(no) = switchover::switchover(api.clone(), Request::internal(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     if at_ms.is_some() {
@@ -136,14 +136,10 @@ pub(in crate::http) async fn failover(State(api): State<ApiState>, bytes: Bytes)
     }
     let term = api.store.state().ctl.term.0;
     let body = FailoverBody { to: Some(candidate.clone()), term: Some(term), ..FailoverBody::default() };
-    if let Err(no) = switchover::failover(State(api.clone()), json(&body)).await {
+    if let Err(no) = switchover::failover(api.clone(), Request::internal(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     Ok(moved(&api, "Fail", term, Some(&candidate)).await)
-}
-
-fn json(body: &impl serde::Serialize) -> Bytes {
-    serde_json::to_vec(body).unwrap_or_default().into()
 }
 
 /// What became of a change of leaders that was accepted in `term`.
@@ -172,7 +168,7 @@ pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> A
     if api.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
         return Ok(reply(StatusCode::NOT_FOUND, "no switchover is scheduled"));
     }
-    switchover::cancel_switchover(State(api)).await?;
+    switchover::cancel_switchover(api, Request::internal(&())).await?;
     Ok(reply(StatusCode::OK, "scheduled switchover deleted"))
 }
 
@@ -249,7 +245,7 @@ pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) 
     }
     let (me, before) = (api.config.name.clone(), postmaster(&api));
     let body = RestartBody { nodes: BTreeSet::from([me.clone()]), at_ms, ..RestartBody::default() };
-    if let Err(no) = operations::restart(State(api.clone()), json(&body)).await {
+    if let Err(no) = operations::restart(api.clone(), Request::internal(&body)).await {
         return Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await);
     }
     if at_ms.is_some() {
@@ -286,14 +282,14 @@ pub(in crate::http) async fn cancel_restart(State(api): State<ApiState>) -> Answ
 
 /// Every member's, where Patroni reloads one: settings are the cluster's here.
 pub(in crate::http) async fn reload(State(api): State<ApiState>) -> Answer {
-    operations::reload(State(api), Bytes::new()).await?;
+    operations::reload(api, Request::internal(&WhenBody::default())).await?;
     Ok(reply(StatusCode::ACCEPTED, "reload scheduled"))
 }
 
 /// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
 pub(in crate::http) async fn reinitialize(State(api): State<ApiState>) -> Answer {
     let me = api.config.name.to_string();
-    match members::reinit(State(api), Path(me)).await {
+    match members::reinit(api, me, Request::internal(&())).await {
         Ok(_) => Ok(reply(StatusCode::OK, "reinitialize started")),
         Err(no) => Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await),
     }

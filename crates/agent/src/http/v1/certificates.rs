@@ -9,10 +9,8 @@
 use std::collections::BTreeMap;
 
 use api::certificates::{Document, ForProxy, HostCertificate, RotateBody};
-use axum::Json;
-use axum::body::Bytes;
-use axum::extract::{Path, State};
-use axum::response::{IntoResponse, Response};
+use api::requests::Done;
+use axum::response::Response;
 use cluster::NodeId;
 use peers::certs::Authority;
 use peers::{Authorities, Bearer};
@@ -21,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, parse_node};
+use crate::http::reply::{Answer, Request, conflict, done, parse_node};
 use crate::rpc::Call;
 use crate::security::certificates::{self, ROTATION_LIMIT};
 
@@ -36,7 +34,7 @@ async fn ask_all<T: DeserializeOwned>(api: &ApiState, call: &Call) -> BTreeMap<N
 }
 
 /// The same of a step that everybody must do.
-async fn have_all(api: &ApiState, call: &Call) -> Result<(), Response> {
+async fn have_all(api: &ApiState, call: &Call) -> Answer<()> {
     let answers = ask_all::<bool>(api, call).await;
     let failed: Vec<String> =
         answers.into_iter().filter_map(|(node, said)| Some(format!("{node}: {}", said.err()?))).collect();
@@ -48,14 +46,13 @@ async fn have_all(api: &ApiState, call: &Call) -> Result<(), Response> {
     Err(conflict("TAN0660", &what, advice))
 }
 
-pub(crate) async fn show_certificates(State(api): State<ApiState>) -> Response {
+pub(crate) async fn show_certificates(api: ApiState, _: Request) -> Answer<Document> {
     let all = ask_all::<HostCertificate>(&api, &Call::Certificate).await;
-    let document: Document = all.into_iter().map(|(node, said)| (node.to_string(), said)).collect();
-    Json(document).into_response()
+    Ok(all.into_iter().map(|(node, said)| (node.to_string(), said)).collect())
 }
 
-pub(crate) async fn rotate_certificates(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: RotateBody = body(&bytes)?;
+pub(crate) async fn rotate_certificates(api: ApiState, request: Request<RotateBody>) -> Answer<Done> {
+    let asked = request.body()?;
     // Nothing begins while somebody is away who would miss it.
     have_all(&api, &Call::Here).await?;
     // A task of its own, so that it ends in order also when whoever asked has gone.
@@ -65,7 +62,7 @@ pub(crate) async fn rotate_certificates(State(api): State<ApiState>, bytes: Byte
 
 /// Rotates while every member lets nobody else. They are asked in one order, so of two the first
 /// member refuses one before that has taken anything.
-async fn alone(api: &ApiState, asked: &RotateBody) -> Answer {
+async fn alone(api: &ApiState, asked: &RotateBody) -> Answer<Done> {
     static HERE: Mutex<()> = Mutex::const_new(());
     let _here = HERE.try_lock().map_err(|_| not_now("this agent is rotating them already"))?;
     let state = api.shared.snapshot().state.clone();
@@ -86,7 +83,7 @@ fn not_now(why: &str) -> Response {
     conflict("TAN0660", &what, "Nobody is shut out; look at 'tanist certs show', and ask again")
 }
 
-async fn steps(api: &ApiState, asked: &RotateBody) -> Answer {
+async fn steps(api: &ApiState, asked: &RotateBody) -> Answer<Done> {
     let state = &api.shared.snapshot().state;
     if !asked.authority && !asked.finish {
         have_all(api, &Call::Renew { by: None }).await?;
@@ -124,7 +121,7 @@ fn cannot_sign(why: impl ToString) -> Response {
 }
 
 /// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
-fn newest(api: &ApiState, finish: bool) -> Result<(String, String, String), Response> {
+fn newest(api: &ApiState, finish: bool) -> Answer<(String, String, String)> {
     let all = Authorities::load(&api.config.tls.ca).map_err(cannot_sign)?;
     let signs = all.all().filter(|(print, _)| all.signer(print).is_some());
     let youngest = signs
@@ -143,7 +140,7 @@ fn newest(api: &ApiState, finish: bool) -> Result<(String, String, String), Resp
 }
 
 /// What a proxy on a host of its own needs.
-pub(crate) async fn proxy_certificate(State(api): State<ApiState>, Path(name): Path<String>) -> Answer {
+pub(crate) async fn proxy_certificate(api: ApiState, name: String, _: Request) -> Answer<ForProxy> {
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&api, true)?;
     let failed = |e: peers::PeersError| {
@@ -158,6 +155,5 @@ pub(crate) async fn proxy_certificate(State(api): State<ApiState>, Path(name): P
     tracing::info!(proxy = %Bearer::Proxy(name), "a certificate was given out");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());
-    Ok(Json(ForProxy { certificate, key, authorities, agents: agents.collect(), server_tls, rds_ca })
-        .into_response())
+    Ok(ForProxy { certificate, key, authorities, agents: agents.collect(), server_tls, rds_ca })
 }

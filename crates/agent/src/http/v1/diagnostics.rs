@@ -8,10 +8,7 @@
 use std::time::Duration;
 
 use api::checkup::{Checkup, HbaFileRule, Login, Unchecked, shell_word};
-use axum::Json;
-use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
 use host_config::HostConfig;
@@ -30,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use crate::base::clock;
 use crate::base::paths::{pgdata, server_dir};
 use crate::http::ApiState;
-use crate::http::reply::problem;
+use crate::http::reply::{Answer, Request, problem};
 use crate::security::server_tls;
 use crate::wal_witness::receiver::connect;
 
@@ -47,15 +44,14 @@ const INVALID_PASSWORD: &str = "28P01";
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-pub(crate) async fn checkup(State(api): State<ApiState>) -> Response {
+pub(crate) async fn checkup(api: ApiState, _: Request) -> Answer<Checkup> {
     let name = api.config.name.clone();
     // A task of its own: one whose client has gone keeps its turn until it is done.
     let examined = tokio::spawn(examine(api)).await.ok().flatten();
-    let Some(found) = examined else {
+    examined.ok_or_else(|| {
         let what = format!("{name} is being examined for somebody else");
-        return problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Ask again in a moment");
-    };
-    Json(found).into_response()
+        problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Ask again in a moment")
+    })
 }
 
 /// `None`: it is somebody else's turn for too long.

@@ -5,24 +5,22 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use api::requests::{Ability, Done, Fault, FaultBody, Notice};
-use axum::Json;
-use axum::body::Bytes;
-use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use guard::cgroup::throttle;
 use guard::fault::network;
-use guard::protocol::{Fault as GuardFault, Order};
+use guard::protocol::Order;
 use host_config::HostConfig;
 use os::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::base::paths;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, conflict, done, parse_body, problem};
+use crate::http::reply::{Answer, Request, conflict, done, problem};
 
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
+
+const NOTICE_ADVICE: &str = "Only 'tanist drill' says this";
 
 /// Where a running drill says what it does.
 #[derive(Debug, Default)]
@@ -61,41 +59,34 @@ impl DrillStatus {
     }
 }
 
-fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
-    parse_body(bytes, "Only 'tanist drill' says this")
-}
-
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(crate) async fn claim_drill(
-    State(api): State<ApiState>,
-    RawQuery(claimant): RawQuery,
-    bytes: Bytes,
-) -> Answer {
-    api.drill.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
+pub(crate) async fn claim_drill(api: ApiState, request: Request<Notice>) -> Answer<Done> {
+    let claimant = request.head.uri.query().unwrap_or_default().to_string();
+    api.drill.claim(request.required_body(NOTICE_ADVICE)?, claimant).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         conflict("TAN0728", &what, "Nothing was touched; wait until it is over")
     })?;
-    Ok(Json(Done::default()).into_response())
+    Ok(Done::default())
 }
 
-pub(crate) async fn show_drill(State(api): State<ApiState>) -> Json<Option<Notice>> {
-    Json(api.drill.read())
+pub(crate) async fn show_drill(api: ApiState, _: Request) -> Answer<Option<Notice>> {
+    Ok(api.drill.read())
 }
 
-pub(crate) async fn report_drill(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let notice = notice_in(&bytes)?;
+pub(crate) async fn report_drill(api: ApiState, request: Request<Notice>) -> Answer<Done> {
+    let notice = request.required_body(NOTICE_ADVICE)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if api.config.allow_drills {
         let _ = api.guard.drill(notice.verdict.is_none()).await;
     }
     *api.drill.lock() = Some(Pinned { notice, at: Instant::now(), claimant: None });
-    Ok(Json(Done::default()).into_response())
+    Ok(Done::default())
 }
 
-pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> Answer<Done> {
     allowed(&api)?;
     let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
-    let asked: FaultBody = parse_body(&bytes, advice)?;
+    let asked = request.required_body(advice)?;
     if let Some(why) = found_out(&api, asked.fault).await {
         let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
         let advice = &format!(
@@ -104,7 +95,7 @@ pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> A
         );
         return Err(conflict("TAN0510", &what, advice));
     }
-    let (fault, spared) = (by_the_guard(asked.fault), api_port(&api.config));
+    let (fault, spared) = (asked.fault, api_port(&api.config));
     let made = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
     made.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was touched; see the guard's log"))?;
     let said = format!("{:?} begins on {}", asked.fault, api.config.name);
@@ -112,16 +103,16 @@ pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> A
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
-pub(crate) async fn list_faults(State(api): State<ApiState>) -> Answer {
+pub(crate) async fn list_faults(api: ApiState, _: Request) -> Answer<Vec<Ability>> {
     allowed(&api)?;
     let mut all = Vec::new();
     for fault in Fault::ALL {
         all.push(Ability { fault, why_not: found_out(&api, fault).await });
     }
-    Ok(Json(all).into_response())
+    Ok(all)
 }
 
-fn allowed(api: &ApiState) -> Result<(), Response> {
+fn allowed(api: &ApiState) -> Answer<()> {
     if api.config.allow_drills {
         return Ok(());
     }
@@ -156,35 +147,9 @@ fn name(fault: Fault) -> String {
     serde_json::to_string(&fault).unwrap_or_default().trim_matches('"').to_string()
 }
 
-fn by_the_guard(fault: Fault) -> GuardFault {
-    match fault {
-        Fault::FreezeAgent => GuardFault::FreezeAgent,
-        Fault::KillAgent => GuardFault::KillAgent,
-        Fault::FreezePostmaster => GuardFault::FreezePostmaster,
-        Fault::KillPostmaster => GuardFault::KillPostmaster,
-        Fault::KillNode => GuardFault::KillNode,
-        Fault::CutNetwork => GuardFault::CutNetwork,
-        Fault::SlowDisk => GuardFault::SlowDisk,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// The way back: a fault that only the guard knew would stop the compiler here, as one
-    /// that only the API knew does above.
-    fn by_the_api(fault: GuardFault) -> Fault {
-        match fault {
-            GuardFault::FreezeAgent => Fault::FreezeAgent,
-            GuardFault::KillAgent => Fault::KillAgent,
-            GuardFault::FreezePostmaster => Fault::FreezePostmaster,
-            GuardFault::KillPostmaster => Fault::KillPostmaster,
-            GuardFault::KillNode => Fault::KillNode,
-            GuardFault::CutNetwork => Fault::CutNetwork,
-            GuardFault::SlowDisk => Fault::SlowDisk,
-        }
-    }
 
     #[test]
     fn a_drill_keeps_others_out_until_it_is_over() {
@@ -196,12 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn api_and_guard_know_the_same_faults_by_the_same_names() {
-        for asked in Fault::ALL {
-            let name = name(asked);
-            let quoted = format!("\"{name}\"");
-            let made: GuardFault = serde_json::from_str(&quoted).expect("the guard knows it");
-            assert_eq!((by_the_guard(asked), by_the_api(made)), (made, asked), "{name}");
-        }
+    fn faults_keep_their_released_names() {
+        let released =
+            "freeze-agent kill-agent freeze-postmaster kill-postmaster kill-node cut-network slow-disk";
+        assert_eq!(Fault::ALL.map(name).join(" "), released);
     }
 }

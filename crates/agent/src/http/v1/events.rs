@@ -18,13 +18,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use api::endpoints::EventStream;
 use api::proxies::ProxyStatus;
 use api::requests::Notice;
 use api::{Client, Status, Vitals, endpoints};
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::State;
-use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderName, StatusCode, header};
+use axum::response::IntoResponse;
 use cluster::command::MemberState;
 use cluster::policy::Settings;
 use http_body::Frame;
@@ -37,7 +37,7 @@ use tokio::time::{Instant, timeout};
 use super::settings::for_all;
 use super::timeline::{TimelineEntry, entries};
 use crate::base::clock;
-use crate::http::reply::problem;
+use crate::http::reply::{Answer, Reply, Request, problem};
 use crate::http::{ApiState, dashboard, origin};
 
 /// Most watchers of one agent.
@@ -69,17 +69,17 @@ struct LastSent {
     vitals: Option<Bytes>,
 }
 
-pub(crate) async fn events(State(api): State<ApiState>, headers: HeaderMap) -> Response {
+pub(crate) async fn events(api: ApiState, request: Request) -> Answer<Reply<EventStream>> {
     if !api.shared.snapshot().is_live() {
         let what = format!("the agent of {} stands still and knows nothing new", api.config.name);
         let advice = "Ask another agent, and look at this one's log and at its host's disk";
-        return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0651", &what, advice);
+        return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0651", &what, advice));
     }
     let (watcher, queue) = mpsc::channel(QUEUE_MAX);
     let Some(first) = api.subscribers.join(&api, watcher) else {
         let what = format!("{WATCHERS_MAX} dashboards watch this agent already");
         let advice = "Close one, or open the dashboard of another agent";
-        return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0650", &what, advice);
+        return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0650", &what, advice));
     };
     if first {
         tokio::spawn(tell(api.clone()));
@@ -90,7 +90,7 @@ pub(crate) async fn events(State(api): State<ApiState>, headers: HeaderMap) -> R
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     let answer = (as_it_comes, Body::new(EventBody(queue))).into_response();
-    origin::open_to_members(&api.shared.snapshot().state, &headers, answer)
+    Ok(Reply::unchecked(origin::open_to_members(&api.shared.snapshot().state, &request.head.headers, answer)))
 }
 
 /// A body that goes on for as long as somebody reads it.

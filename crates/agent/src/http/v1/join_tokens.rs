@@ -3,18 +3,13 @@
 use std::time::Duration;
 
 use api::hosts::{InviteBody, Invited};
-use axum::Json;
-use axum::body::Bytes;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::response::IntoResponse;
-use cluster::NodeId;
 use cluster::command::{Change, Invitation, Kind, Member, MemberState, Registration, Tags};
 use peers::{Authorities, identity};
 
 use crate::base::clock;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, parse_node, problem, submit};
+use crate::http::reply::{Answer, Request, conflict, parse_node, problem, submit};
 use crate::membership::admit::agents;
 use crate::membership::join::{HEARD_LATELY_MS, is_heard};
 use crate::security::token::Token;
@@ -27,8 +22,8 @@ pub const TOKEN_LIFE_MS: u64 = 3_600_000;
 const ASK_MAX: usize = 4;
 
 /// Registers a host if it is new, and gives it a token. One that was given before is void then.
-pub(crate) async fn invite(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
-    let (name, asked): (NodeId, InviteBody) = (parse_node(&node)?, body(&bytes)?);
+pub(crate) async fn invite(api: ApiState, node: String, request: Request<InviteBody>) -> Answer<Invited> {
+    let (name, asked) = (parse_node(&node)?, request.body()?);
     // A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
     // is waited out, so that only one that goes on speaking is refused.
     let snapshot = api.shared.wait_for(ECHO, |snapshot| !is_heard(snapshot, &name)).await;
@@ -62,7 +57,7 @@ pub(crate) async fn invite(State(api): State<ApiState>, Path(node): Path<String>
     let until_ms = clock::unix_ms() + TOKEN_LIFE_MS;
     let ticket = Invitation { sha256: token.sha256(), until_ms };
     submit(&api, Change::Invite { node: name.clone(), ticket }).await?;
-    Ok(Json(Invited { name, token: token.reveal(), until_ms }).into_response())
+    Ok(Invited { name, token: token.reveal(), until_ms })
 }
 
 /// Members that can answer: ourselves first, if we can.

@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use api::requests::MemberBody;
-use axum::body::Bytes;
-use axum::extract::{Path, State};
+use api::requests::{Done, MemberBody};
 use axum::http::StatusCode;
-use axum::response::Response;
 use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
 use failover::forecast;
@@ -15,13 +12,13 @@ use postgres::unlogged::Unlogged;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, conflict, done, has_seat, parse_body, parse_node, problem, submit, unwise};
+use crate::http::reply::{Answer, Request, conflict, done, has_seat, parse_node, problem, submit, unwise};
 use crate::rpc::{Call, StorageCall};
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn reinit(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {
+pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> Answer<Done> {
     let node = parse_node(&node)?;
     has_seat(&api)?;
     let foreseen =
@@ -33,7 +30,7 @@ pub(crate) async fn reinit(State(api): State<ApiState>, Path(node): Path<String>
 
 /// Refuses a re-clone that `node` could not store. A member that gives no answer is not refused: it
 /// repeats the check before it stops its server.
-async fn check_storage(api: &ApiState, node: &NodeId) -> Result<(), Response> {
+async fn check_storage(api: &ApiState, node: &NodeId) -> Answer<()> {
     let snapshot = api.shared.aged();
     let state = &snapshot.state;
     let is_heard = snapshot.scene().alive(node).is_some();
@@ -68,8 +65,8 @@ pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
     Some(format!("the rows of {tables}"))
 }
 
-pub(crate) async fn add_member(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: MemberBody = parse_body(&bytes, "See the handbook")?;
+pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> Answer<Done> {
+    let asked = request.required_body("See the handbook")?;
     check_addresses(&asked.registration.addresses)?;
     let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
     let state = submit(&api, change).await?;
@@ -82,7 +79,7 @@ pub(crate) async fn add_member(State(api): State<ApiState>, bytes: Bytes) -> Ans
 
 /// The agent that joins says its own addresses; what is given beforehand must
 /// be one where somebody could listen.
-fn check_addresses(given: &Addresses) -> Result<(), Response> {
+fn check_addresses(given: &Addresses) -> Answer<()> {
     let known = |a: &&String| !a.is_empty();
     for address in [&given.peers, &given.api, &given.postgres].into_iter().filter(known) {
         if let Err(why) = check_address(address) {
@@ -96,7 +93,7 @@ fn check_addresses(given: &Addresses) -> Result<(), Response> {
 
 /// Refuses to take the vote of one without whom most of the others are not there: nothing could be
 /// agreed any more, and in async nobody led.
-pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Result<(), Response> {
+pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Answer<()> {
     has_seat(api)?;
     let snapshot = api.shared.aged();
     let votes = snapshot.state.members.iter().filter(|(n, m)| *n != node && m.votes());
@@ -115,7 +112,7 @@ pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Result<(),
     Err(conflict("TAN0661", &what, &advice))
 }
 
-pub(crate) async fn remove_member(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {
+pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> Answer<Done> {
     let node = parse_node(&node)?;
     must_leave_a_majority(&api, &node)?;
     let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;

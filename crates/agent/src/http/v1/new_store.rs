@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::requests::NewStoreBody;
-use axum::body::Bytes;
-use axum::extract::State;
+use api::requests::{Done, NewStoreBody};
 use axum::http::StatusCode;
 use cluster::{Lsn, NodeId};
 use failover::forecast::{self, NewStoreError};
@@ -14,14 +12,14 @@ use crate::base::clock;
 use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, SEE_STATUS, body, conflict, done, problem};
+use crate::http::reply::{Answer, Request, SEE_STATUS, conflict, done, problem};
 use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn new_store(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: NewStoreBody = body(&bytes)?;
+pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> Answer<Done> {
+    let asked = request.body()?;
     let snapshot = api.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
     let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use api::operations::{MaintenanceBody, RestartBody, WhenBody};
-use axum::body::Bytes;
-use axum::extract::{Path, State};
+use api::requests::Done;
 use axum::http::StatusCode;
-use axum::response::Response;
 use cluster::command::{Change, Command};
 use cluster::plan::Task;
 use cluster::policy::{leader_goes_first, way_of_limit};
@@ -17,7 +15,7 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out::{judge, snapshot_with_missing_slots};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, done, parse_node, problem, submit, unwise};
+use crate::http::reply::{Answer, Request, done, parse_node, problem, submit, unwise};
 
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
@@ -25,18 +23,14 @@ fn later(at_ms: Option<u64>) -> Option<u64> {
 }
 
 /// Schedules a task and replies. `end` is the result of [`ends`], or empty.
-async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> Answer {
+async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> Answer<Done> {
     let said = format!("it is planned: {task}");
     let (state, when) = schedule(api, at_ms, task).await?;
     Ok(done(&state, format!("{said} {when}{end}"), false))
 }
 
 /// Schedules a task, and describes its number and time.
-async fn schedule(
-    api: &ApiState,
-    at_ms: u64,
-    task: Task,
-) -> Result<(std::sync::Arc<ClusterState>, String), Response> {
+async fn schedule(api: &ApiState, at_ms: u64, task: Task) -> Answer<(std::sync::Arc<ClusterState>, String)> {
     let state = submit(api, Change::Plan { at_ms, task }).await?;
     let id = state.plans.last().map_or(0, |p| p.id);
     let at = i64::try_from(at_ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
@@ -45,14 +39,14 @@ async fn schedule(
 
 /// What begins for a while is given its end first: so it never lasts because an answer was lost.
 /// Returns the words that add the end to the answer.
-async fn ends(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: Task) -> Result<String, Response> {
+async fn ends(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: Task) -> Answer<String> {
     let Some(for_ms) = for_ms else { return Ok(String::new()) };
     let (_, when) = schedule(api, from_ms.saturating_add(for_ms), task).await?;
     Ok(format!("; its end is planned {when}"))
 }
 
-pub(crate) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = body(&bytes)?;
+pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> Answer<Done> {
+    let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = request.body()?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&api, at, Task::Restart { nodes, leader_first, anyway }, "").await;
     }
@@ -121,13 +115,13 @@ fn foretold(state: &ClusterState, turns: &RestartPlan) -> String {
     said
 }
 
-pub(crate) async fn cancel_restart(State(api): State<ApiState>) -> Answer {
+pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> Answer<Done> {
     let state = submit(&api, Change::CancelRestart { why: None }).await?;
     Ok(done(&state, "nobody else is restarted; one that is at it goes on", false))
 }
 
-pub(crate) async fn reload(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let when: WhenBody = body(&bytes)?;
+pub(crate) async fn reload(api: ApiState, request: Request<WhenBody>) -> Answer<Done> {
+    let when = request.body()?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Reload, "").await;
     }
@@ -135,8 +129,8 @@ pub(crate) async fn reload(State(api): State<ApiState>, bytes: Bytes) -> Answer 
     Ok(done(&state, "every server reads its configuration again", false))
 }
 
-pub(crate) async fn pause(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let when: WhenBody = body(&bytes)?;
+pub(crate) async fn pause(api: ApiState, request: Request<WhenBody>) -> Answer<Done> {
+    let when = request.body()?;
     if later(when.at_ms).is_none() {
         // What is refused must not leave its end behind.
         let pause = Command { at_ms: 0, by: api.config.name.clone(), change: Change::Pause };
@@ -150,8 +144,8 @@ pub(crate) async fn pause(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     Ok(done(&state, format!("automatic failover is paused{end}"), false))
 }
 
-pub(crate) async fn resume(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let when: WhenBody = body(&bytes)?;
+pub(crate) async fn resume(api: ApiState, request: Request<WhenBody>) -> Answer<Done> {
+    let when = request.body()?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Resume, "").await;
     }
@@ -160,11 +154,11 @@ pub(crate) async fn resume(State(api): State<ApiState>, bytes: Bytes) -> Answer 
 }
 
 pub(crate) async fn maintenance(
-    State(api): State<ApiState>,
-    Path(node): Path<String>,
-    bytes: Bytes,
-) -> Answer {
-    let (node, asked) = (parse_node(&node)?, body::<MaintenanceBody>(&bytes)?);
+    api: ApiState,
+    node: String,
+    request: Request<MaintenanceBody>,
+) -> Answer<Done> {
+    let (node, asked) = (parse_node(&node)?, request.body()?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
         let end = ends(&api, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
@@ -204,7 +198,7 @@ async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, Foreca
     Ok(false)
 }
 
-pub(crate) async fn cancel_plan(State(api): State<ApiState>, Path(id): Path<String>) -> Answer {
+pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> Answer<Done> {
     let known = id.parse().map_err(|_| {
         let (code, what) = (Refused::NoSuchPlan(0).code(), format!("'{id}' is no number of a plan"));
         problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists them")

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use api::endpoints::Endpoint;
-use api::requests::FailoverBody;
-use axum::body::Bytes;
-use axum::extract::{Request, State};
+use api::requests::{Done, FailoverBody};
+use axum::extract::{self, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::command::Change;
@@ -15,13 +14,17 @@ use cluster::state::Phase;
 use cluster::{ClusterState, Refused, Term};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, submit};
+use crate::http::reply::{Answer, Request, conflict, done, submit};
 
 /// Of one verb, while other steps come between.
 const TRIES_MAX: u32 = 4;
 
 /// The layer before all routes. The store would refuse as well, but a forecast before it, for a reason that is not so.
-pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request, next: Next) -> Response {
+pub(crate) async fn refuse_others(
+    State(api): State<ApiState>,
+    request: extract::Request,
+    next: Next,
+) -> Response {
     let endpoint = Endpoint::find(request.method().as_str(), request.uri().path());
     let applies = request.method().is_safe() || endpoint.is_some_and(|endpoint| endpoint.over_rds);
     if applies || api.store.state().rds.is_none() {
@@ -31,7 +34,7 @@ pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request,
     }
 }
 
-pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: FailoverBody) -> Answer {
+pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: FailoverBody) -> Answer<Done> {
     let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
         return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
@@ -78,15 +81,15 @@ pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: Fail
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(crate) async fn set_rds_policy(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let step = Step::Set(body(&bytes)?);
+pub(crate) async fn set_rds_policy(api: ApiState, request: Request<cluster::rds::Policy>) -> Answer<Done> {
+    let step = Step::Set(request.body()?);
     let said = step.to_string();
     let state = take(&api, &api.store.state(), step).await?;
     Ok(done(&state, said, false))
 }
 
 /// Takes `step` in the term and phase of `seen`; a survey that comes between is no reason to refuse an operator.
-async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Result<Arc<ClusterState>, Response> {
+async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Answer<Arc<ClusterState>> {
     let (mut revision, mut tries) = (seen.revision, 1);
     loop {
         let taken = submit(api, Change::Rds { revision, step: Box::new(step.clone()) }).await;

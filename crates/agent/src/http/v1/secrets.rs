@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use api::certificates::{HALF_WAY, SecretsBody};
-use axum::body::Bytes;
-use axum::extract::State;
+use api::requests::Done;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
@@ -18,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, refuse};
+use crate::http::reply::{Answer, Request, conflict, done, refuse};
 use crate::rpc::{Call, SecretsCall};
 use crate::secret_rotation::state::{SecretSet, SecretsState};
 use crate::secret_rotation::steps::{self, MemberStates, Step};
@@ -28,14 +27,14 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(200);
 
-pub(crate) async fn rotate_secrets(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: SecretsBody = body(&bytes)?;
+pub(crate) async fn rotate_secrets(api: ApiState, request: Request<SecretsBody>) -> Answer<Done> {
+    let asked = request.body()?;
     // A task of its own: a client that goes away breaks no step off.
     let replaced = tokio::spawn(async move { replace(&api, &asked).await }).await;
     replaced.unwrap_or_else(|why| Err(half_way(&why.to_string())))
 }
 
-async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer {
+async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer<Done> {
     let (all, away) = standings(api).await;
     if steps::next(&all) == Step::Make {
         // Who is away now would know no password afterwards that is good.
@@ -159,7 +158,7 @@ fn not_now(what: &str, advice: &str) -> Response {
 }
 
 /// Makes a new set, known to this member alone, if nothing speaks against it.
-async fn begin(api: &ApiState, asked: &SecretsBody) -> Result<(), Response> {
+async fn begin(api: &ApiState, asked: &SecretsBody) -> Answer<()> {
     let snapshot = api.shared.aged();
     let believed =
         api.dispatcher.certificates.tell().map_err(|why| not_now(&why, "Look at the agent's log"))?;
@@ -183,7 +182,7 @@ async fn begin(api: &ApiState, asked: &SecretsBody) -> Result<(), Response> {
 }
 
 /// Whether the superuser's password is one that Tanist made and no client uses.
-async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> Result<bool, Response> {
+async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> Answer<bool> {
     let all = ask_each::<Option<Superuser>>(api, everybody(api, &SecretsCall::Superuser)).await;
     let (mut ours, mut clients) = (false, Vec::new());
     for (node, said) in all {

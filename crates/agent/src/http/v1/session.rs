@@ -4,34 +4,27 @@ use std::time::Duration;
 
 use api::endpoints::{Credentials, Session};
 use api::requests::Done;
-use axum::body::Bytes;
-use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{AppendHeaders, IntoResponse, Response};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::http::{StatusCode, header};
+use axum::response::AppendHeaders;
 use serde::Serialize;
 
 use crate::base::clock;
 use crate::http::access::is_token;
 use crate::http::listener::Connection;
-use crate::http::reply::{Answer, bad_request, problem};
+use crate::http::reply::{Answer, Reply, Request, bad_request, problem};
 use crate::http::{ApiState, cookie, origin};
 
 /// The token is asked for again after so long.
 pub const SESSION: Duration = Duration::from_secs(12 * 3600);
 
-pub(crate) async fn show_session(State(api): State<ApiState>, headers: HeaderMap) -> Response {
-    Json(Session { until_ms: cookie::until(&api.secret_store().tokens(), &headers) }).into_response()
+pub(crate) async fn show_session(api: ApiState, request: Request) -> Answer<Session> {
+    Ok(Session { until_ms: cookie::until(&api.secret_store().tokens(), &request.head.headers) })
 }
 
-pub(crate) async fn log_in(
-    State(api): State<ApiState>,
-    Extension(connection): Extension<Connection>,
-    headers: HeaderMap,
-    bytes: Bytes,
-) -> Answer {
-    origin::must_be_ours(&headers)?;
-    let asked: Credentials = serde_json::from_slice(&bytes).map_err(|_| {
+pub(crate) async fn log_in(api: ApiState, request: Request<Credentials>) -> Answer<Reply<Session>> {
+    origin::must_be_ours(&request.head.headers)?;
+    let asked = request.required_body("").map_err(|_| {
         // What can't be read may hold the token: it is not repeated.
         bad_request("the request can't be read", "Say {\"token\": \"…\"}")
     })?;
@@ -43,19 +36,20 @@ pub(crate) async fn log_in(
     let until = clock::unix_ms() + u64::try_from(SESSION.as_millis()).unwrap_or(0);
     // The token in use.
     let key = api.secret_store().tokens().first().copied().unwrap_or_default();
-    let cookie = cookie::issue(&key, until, SESSION, connection.is_tls);
+    let is_tls = request.head.extensions.get().is_some_and(|c: &Connection| c.is_tls);
+    let cookie = cookie::issue(&key, until, SESSION, is_tls);
     Ok(with_cookies([cookie], Session { until_ms: Some(until) }))
 }
 
-pub(crate) async fn log_out(State(api): State<ApiState>, headers: HeaderMap) -> Answer {
-    origin::must_be_ours(&headers)?;
+pub(crate) async fn log_out(api: ApiState, request: Request) -> Answer<Reply<Done>> {
+    origin::must_be_ours(&request.head.headers)?;
     // While there are two tokens, a cookie of either may be there.
     let cookies =
         api.secret_store().tokens().into_iter().map(|key| cookie::issue(&key, 0, Duration::ZERO, false));
     Ok(with_cookies(cookies, Done { said: "read-only again".into(), ..Done::default() }))
 }
 
-fn with_cookies(cookies: impl IntoIterator<Item = String>, body: impl Serialize) -> Response {
+fn with_cookies<T: Serialize>(cookies: impl IntoIterator<Item = String>, body: T) -> Reply<T> {
     let cookies = AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
-    (cookies, Json(body)).into_response()
+    Reply::unchecked((cookies, Json(body)))
 }

@@ -6,11 +6,7 @@ use std::collections::BTreeMap;
 use api::endpoints::Role;
 use api::proxies::ProxyStatus;
 use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
-use axum::body::Bytes;
-use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
 use cluster::command::{Change, Command};
 use cluster::policy::is_proxy_sql;
 use cluster::{ClusterState, NodeId, Settings, redact};
@@ -20,13 +16,13 @@ use peers::Bearer;
 use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsVerdict, judge};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, conflict, parse_body, problem, submit};
+use crate::http::reply::{Answer, Request, conflict, problem, submit};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(crate) async fn show_settings(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
+pub(crate) async fn show_settings(api: ApiState, request: Request) -> Answer<Document> {
     let snapshot = api.shared.snapshot();
     let state = &snapshot.state;
     let waiting = snapshot.reports.iter().filter_map(|(node, (report, _))| {
@@ -41,11 +37,11 @@ pub(crate) async fn show_settings(State(api): State<ApiState>, Extension(role): 
         proxies_pending: proxies_pending(&api, &state.settings),
         level: state.level,
     };
-    if role != Role::Admin {
+    if request.head.extensions.get::<Role>() != Some(&Role::Admin) {
         document.settings = for_all(&document.settings);
         document.old.iter_mut().for_each(|old| old.settings = for_all(&old.settings));
     }
-    Json(document).into_response()
+    Ok(document)
 }
 
 /// By member, why its proxy has not applied `settings`. An upgrade by reload leaves the old proxy running.
@@ -73,17 +69,17 @@ pub(crate) fn for_all(settings: &Settings) -> Settings {
     plain
 }
 
-pub(crate) async fn set_settings(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: Body = parse_body(&bytes, UNCHANGED)?;
+pub(crate) async fn set_settings(api: ApiState, request: Request<Body>) -> Answer<Taken> {
+    let asked = request.required_body(UNCHANGED)?;
     let mut settings = asked.settings;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
     // A client that does not know the proxy settings must not clear them.
-    let sent: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let sent: serde_json::Value = serde_json::from_slice(&request.bytes).unwrap_or_default();
     if sent["settings"].get("proxy").is_none() {
         settings.proxy = api.store.state().settings.proxy.clone();
     }
-    Ok(Json(change(&api, settings, asked.from, asked.dry_run).await?).into_response())
+    change(&api, settings, asked.from, asked.dry_run).await
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
@@ -92,7 +88,7 @@ pub(crate) async fn change(
     mut settings: Settings,
     from: Option<u64>,
     dry_run: bool,
-) -> Result<Taken, Response> {
+) -> Answer<Taken> {
     let mut values = settings.parameters.values().chain(&settings.hba).chain(settings.proxy.values());
     if values.any(|value| value.trim_matches('"') == HIDDEN) {
         let what = "these settings were read without the token, so some values are missing";
@@ -137,7 +133,7 @@ fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec
 
 /// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
 /// is open also then: it may be the newer ones that keep every server from answering.
-fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) -> Result<(), Response> {
+fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) -> Answer<()> {
     if judged.answered == 0 && !were_in_force {
         let why = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).join("; ");
         let what = scrubbed(format!("no PostgreSQL could be asked whether it takes them ({why})"), settings);

@@ -5,12 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::requests::Done;
 use api::standby::{FollowBody, LOSES, Link, LinkBody, PromoteBody};
-use axum::Json;
-use axum::body::Bytes;
-use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use cluster::command::{Change, Command, Kind, StandbyChange};
 use cluster::standby_cluster::{Source, SourceProbe};
 use cluster::state::Phase;
@@ -26,7 +24,7 @@ use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, body, conflict, done, refuse, submit};
+use crate::http::reply::{Answer, Request, conflict, done, refuse, submit};
 use crate::rpc::{Call, StandbyCall};
 use crate::security::server_tls;
 use crate::standby_cluster;
@@ -42,8 +40,8 @@ fn no_link(why: impl std::fmt::Display) -> Response {
     conflict("TAN0691", &format!("no link was made: {why}"), "See 'tanist site link --help'")
 }
 
-pub(crate) async fn link_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: LinkBody = body(&bytes)?;
+pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Answer<Link> {
+    let asked = request.body()?;
     let state = api.shared.snapshot().state.clone();
     if api.config.kind != Kind::Data {
         return Err(no_link("this is a witness; ask on a host with a database"));
@@ -78,7 +76,7 @@ pub(crate) async fn link_site(State(api): State<ApiState>, bytes: Bytes) -> Answ
             return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
         }
     }
-    Ok(Json(link).into_response())
+    Ok(link)
 }
 
 fn describe(
@@ -115,8 +113,8 @@ fn describe(
     standby_cluster::check(&link).map(|()| link)
 }
 
-pub(crate) async fn follow_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
+pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> Answer<Done> {
+    let FollowBody { link, rewind, force, dry_run } = request.body()?;
     let snapshot = api.shared.aged();
     let (state, source) = (&snapshot.state, &link.source);
     let unfit = |why: String| {
@@ -154,8 +152,8 @@ pub(crate) async fn follow_site(State(api): State<ApiState>, bytes: Bytes) -> An
     Ok(done(&*submit(&api, change).await?, said, false))
 }
 
-pub(crate) async fn promote_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: PromoteBody = body(&bytes)?;
+pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> Answer<Done> {
+    let asked = request.body()?;
     let state = api.shared.snapshot().state.clone();
     let look = match state.standby() {
         Some(follows) => {
@@ -189,7 +187,7 @@ async fn look(
     state: &Arc<ClusterState>,
     source: &Source,
     password: &str,
-) -> Result<SourceProbe, Response> {
+) -> Answer<SourceProbe> {
     let looks = ask_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
         let what = "no member could look at the other cluster";

@@ -1,17 +1,18 @@
 //! This member's statistics as JSON, and the Prometheus metrics.
 
+use api::Vitals;
 use api::exposition::Form;
-use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 
 use crate::http::ApiState;
+use crate::http::reply::{Answer, Request};
 use crate::telemetry::metrics::{MetricsInput, page};
 
-pub(crate) async fn vitals(State(api): State<ApiState>) -> Response {
-    Json(&*api.stats.vitals().await).into_response()
+pub(crate) async fn vitals(api: ApiState, _: Request) -> Answer<Vitals> {
+    Ok(Vitals::clone(&*api.stats.vitals().await))
 }
 
 pub(crate) async fn metrics(State(api): State<ApiState>, headers: HeaderMap) -> Response {

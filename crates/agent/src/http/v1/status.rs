@@ -2,44 +2,37 @@
 
 use std::sync::LazyLock;
 
+use api::Status;
 use api::history::Entry;
-use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::http::header;
-use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
 use crate::http::ApiState;
-use crate::http::reply::bad_request;
+use crate::http::reply::{Answer, Reply, Request, bad_request};
 
 /// Most history entries in one answer.
 pub const HISTORY_MAX: usize = 1000;
 
-pub(crate) async fn status(State(api): State<ApiState>) -> Response {
-    let snapshot = api.shared.aged();
-    Json(api.shared.status(&snapshot)).into_response()
+pub(crate) async fn status(api: ApiState, _: Request) -> Answer<Status> {
+    Ok(api.shared.status(&api.shared.aged()))
 }
 
-pub(crate) async fn openapi() -> Response {
+pub(crate) async fn openapi(_: ApiState, _: Request) -> Answer<Reply<serde_json::Value>> {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| api::endpoints::openapi::document().to_string());
-    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
+    Ok(Reply::unchecked(([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str())))
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Since {
+struct Since {
     since: Option<u64>,
 }
 
-pub(crate) async fn history(
-    State(api): State<ApiState>,
-    query: Result<Query<Since>, QueryRejection>,
-) -> Response {
-    let Ok(Query(q)) = query else {
-        return bad_request("'since' is not a number", "Give a revision");
-    };
+pub(crate) async fn history(api: ApiState, request: Request) -> Answer<Vec<Entry>> {
+    let Query(Since { since }) = Query::try_from_uri(&request.head.uri)
+        .map_err(|_| bad_request("'since' is not a number", "Give a revision"))?;
     let snapshot = api.shared.snapshot();
-    let since = q.since.unwrap_or(0);
+    let since = since.unwrap_or(0);
     let entries = snapshot.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
-    Json(entries.map(Entry::from).collect::<Vec<_>>()).into_response()
+    Ok(entries.map(Entry::from).collect())
 }

@@ -1,9 +1,6 @@
 //! Changes of the leader on request: switchover and manual failover.
 
-use api::requests::{FailoverBody, SwitchoverBody};
-use axum::body::Bytes;
-use axum::extract::State;
-use axum::response::Response;
+use api::requests::{Done, FailoverBody, SwitchoverBody};
 use cluster::Term;
 use cluster::command::{Change, Command};
 use cluster::rds::Observers;
@@ -13,11 +10,11 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, SEE_STATUS, body, conflict, done, has_seat, submit, unwise};
+use crate::http::reply::{Answer, Request, SEE_STATUS, conflict, done, has_seat, submit, unwise};
 
-pub(crate) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> Answer<Done> {
     has_seat(&api)?;
-    let asked: SwitchoverBody = body(&bytes)?;
+    let asked = request.body()?;
     let whom = foresee_switchover(&api, &asked).await?;
     if asked.dry_run {
         let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
@@ -33,7 +30,7 @@ pub(crate) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Ans
 /// Refuses at once what would only be called off later, and says to whom it
 /// would go. One that is for later is judged by what is agreed alone: who is
 /// healthy then, the leader sees then.
-async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Result<String, Response> {
+async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Answer<String> {
     let snapshot = api.shared.snapshot();
     let me = &api.config.name;
     let judged = if asked.at_ms.is_some_and(|at| at > clock::unix_ms()) {
@@ -47,16 +44,16 @@ async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Result<St
     judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
 }
 
-pub(crate) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {
+pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> Answer<Done> {
     let state = submit(&api, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
     Ok(done(&state, "the switchover was called off", false))
 }
 
 /// The request may name the term that it is meant to end, so that a repetition
 /// of it finds another term and ends nothing.
-pub(crate) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> Answer<Done> {
     has_seat(&api)?;
-    let asked: FailoverBody = body(&bytes)?;
+    let asked = request.body()?;
     let snapshot = api.shared.snapshot();
     if let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) {
         return super::rds::fail_over(&api, &panel, asked).await;
