@@ -6,6 +6,7 @@
 //! when it refuses.
 
 mod election;
+mod eligibility;
 mod invitation;
 mod members;
 mod new_store;

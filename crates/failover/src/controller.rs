@@ -353,7 +353,7 @@ impl Controller {
         }
         // What waited for our own loop was not delayed by the network.
         if let Some(previous) = self.peers.get(&node).filter(|_| now >= self.timers.late_until) {
-            self.timers.link.observe(now, previous, &report);
+            self.timers.link.observe((previous.at, &previous.report), (now, &report));
         }
         if self.state.ctl.leader.as_ref() == Some(&report.member) {
             let suspicion_ms = self.state.settings.timing.suspicion_ms;

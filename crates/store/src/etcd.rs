@@ -12,6 +12,7 @@
 //! read or written until an operator founds the store anew.
 
 mod client;
+mod config;
 mod gateway;
 mod local;
 mod persist;
@@ -31,7 +32,8 @@ use crate::disk::DiskError;
 use crate::handle::{Health, Store};
 use crate::record::RecordCodec;
 
-pub use client::{Config, Lost};
+pub use client::Lost;
+pub use config::Config;
 pub use local::exists;
 pub use verify::Broken;
 
@@ -80,8 +82,9 @@ pub fn open(
     let (state_tx, state) = watch::channel(Arc::new(value.state.clone()));
     let (health_tx, health) = watch::channel(Health { id: membership.number, ..Health::default() });
     let client = EtcdClient::new(config, cluster);
-    let sync = EtcdSync::new(client, codec, me.clone(), (membership, value), (state_tx, health_tx));
-    tokio::spawn(sync::run(Arc::new(sync), dir.to_owned(), asks_rx));
+    let sync = Arc::new(EtcdSync::new(client, codec, me.clone(), (membership, value), (state_tx, health_tx)));
+    let copying = tokio::spawn(persist::run(sync.clone(), dir.to_owned()));
+    tokio::spawn(sync::run(sync, copying, asks_rx));
     Ok(Store { asks, state, health, elsewhere: true })
 }
 

@@ -245,6 +245,14 @@ impl std::ops::Index<Key> for Fleet {
 }
 
 impl Fleet {
+    pub fn check_unused(&self, region: &str, id: &str) -> Result<()> {
+        let claims = |other: &Instance| other.id == id || other.pending.id.as_deref() == Some(id);
+        if self.keys().any(|key| self[key].region == region && claims(&self[key])) {
+            return Err(Error::new(400, "DBInstanceAlreadyExists", "DB instance already exists"));
+        }
+        Ok(())
+    }
+
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         (0..self.instances.len()).filter(|&key| !self[key].is_deleted())
     }

@@ -1,9 +1,10 @@
 //! The term change: `BeginTerm`, `Elect`, `Opened`.
 
+use super::eligibility::check_fit;
 use super::trigger;
 use crate::command::{Change, Command};
 use crate::history::reason::{MissingEvidence, NotShown, Reason};
-use crate::member::{Kind, MemberState};
+use crate::member::MemberState;
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::ballot::{Ballot, Evidence};
@@ -39,28 +40,6 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
 
 pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<(), Refused> {
     if asked == s.ctl.term { Ok(()) } else { Err(Refused::WrongTerm { asked, current: s.ctl.term }) }
-}
-
-/// Whether `node` may lead at all. An operator may name one that is tagged.
-pub(super) fn check_fit(s: &ClusterState, node: &NodeId, named: bool) -> Result<(), Refused> {
-    let unfit = |why: &'static str| Err(Refused::unfit(node, why));
-    let Some(m) = s.members.get(node) else { return Err(Refused::NoSuchNode(node.clone())) };
-    if m.kind != Kind::Data {
-        return unfit("it is a witness and has no database");
-    }
-    if !m.leads() && !named {
-        let tagged = if m.maintenance { "it is under maintenance" } else { "its tags forbid it" };
-        return unfit(if m.tags.no_failover { "it is tagged no_failover" } else { tagged });
-    }
-    match &m.state {
-        MemberState::Voter if m.leaving => unfit("it is being taken out"),
-        MemberState::Voter => Ok(()),
-        MemberState::Registered => unfit("it has not joined yet"),
-        MemberState::Clone | MemberState::Catchup => unfit("it is not caught up with the leader"),
-        MemberState::Removed => unfit("it was taken out of the cluster"),
-        MemberState::Quarantined { .. } => unfit("it is quarantined"),
-        MemberState::WrittenOff => unfit("it was declared dead"),
-    }
 }
 
 pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot) -> Result<(), Refused> {

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::ToString;
 
-use super::election::check_fit;
+use super::eligibility::check_fit;
 use super::operations::has_zones;
 use super::plans;
 use crate::command::Command;

@@ -6,7 +6,8 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use super::election::{check_fit, check_opening_rule, check_term, push_rule};
+use super::election::{check_opening_rule, check_term, push_rule};
+use super::eligibility::check_fit;
 use crate::apply::new_store::TIMELINES_APART;
 use crate::command::{Change, Command, StandbyChange};
 use crate::history::reason::Reason;

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
-use super::election::check_fit;
+use super::eligibility::check_fit;
 use crate::member::{Kind, Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;

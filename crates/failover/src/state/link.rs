@@ -10,8 +10,6 @@ use core::time::Duration;
 use cluster::Time;
 use cluster::report::Report;
 
-use crate::state::view::PeerReport;
-
 /// A report that took this much longer to arrive than the one before it was retransmitted. Linux
 /// waits at least 200 ms for that.
 const RETRANSMITTED: Duration = Duration::from_millis(150);
@@ -28,9 +26,9 @@ pub struct Link {
 
 impl Link {
     /// Compares the interval at which two reports of one agent arrived with that at which they were sent.
-    pub(crate) fn observe(&mut self, now: Time, previous: &PeerReport, report: &Report) {
-        let sent = Duration::from_millis(report.up_ms.saturating_sub(previous.report.up_ms));
-        let delayed = previous.report.boot == report.boot && now.since(previous.at) >= sent + RETRANSMITTED;
+    pub(crate) fn observe(&mut self, (then, previous): (Time, &Report), (now, report): (Time, &Report)) {
+        let sent = Duration::from_millis(report.up_ms.saturating_sub(previous.up_ms));
+        let delayed = previous.boot == report.boot && now.since(then) >= sent + RETRANSMITTED;
         // Delays that end together have one cause.
         let separate = self.delayed[DELAYS - 1].is_none_or(|last| now.since(last) >= RETRANSMITTED);
         if delayed && separate {
@@ -55,8 +53,7 @@ mod tests {
         let report = |up_ms| Report { up_ms, ..Report::first("n1_1".parse().unwrap()) };
         let mut link = Link::default();
         for pair in reports.windows(2) {
-            let previous = PeerReport { at: at(pair[0].1), report: report(pair[0].0) };
-            link.observe(at(pair[1].1), &previous, &report(pair[1].0));
+            link.observe((at(pair[0].1), &report(pair[0].0)), (at(pair[1].1), &report(pair[1].0)));
         }
         link.is_lossy(at(asked_ms))
     }

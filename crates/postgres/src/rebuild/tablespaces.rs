@@ -3,14 +3,11 @@
 //!
 //! Never replaces files to which our own data directory has no link.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
-use os::durable;
+use std::path::PathBuf;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::layout::{STAGING, remove_tree, tablespace_links};
+use crate::layout::{STAGING, tablespace_links};
 use crate::rebuild::CopyOrder;
 use crate::rebuild::space::nearest_existing;
 use crate::rebuild::volumes::require_writable;
@@ -78,36 +75,4 @@ pub async fn locate(pg: &Instance, sources: &Sources, order: CopyOrder<'_>) -> R
         all.push(Tablespace { oid, theirs, ours, old });
     }
     Ok(all)
-}
-
-/// Moves each staged tablespace of the copy in `fresh` into place and points its link there. May be
-/// repeated after a crash.
-pub fn install(fresh: &Path) -> Result<()> {
-    for (link, to) in tablespace_links(fresh) {
-        let Some(place) = to.parent().filter(|_| to.ends_with(STAGING)) else { continue };
-        // From this file PostgreSQL would recreate the links as they are on the primary's host.
-        durable::remove(&fresh.join("tablespace_map"))?;
-        if to.exists() {
-            move_up(place)?;
-        }
-        let new_link = fresh.join("tanist.link");
-        durable::remove(&new_link)?;
-        std::os::unix::fs::symlink(place, &new_link).map_err(Error::file("create", &new_link))?;
-        fs::rename(&new_link, &link).map_err(Error::file("rename to", &link))?;
-        durable::sync_dir(&fresh.join("pg_tblspc"))?;
-    }
-    Ok(())
-}
-
-/// Replaces the tablespace at `place` by its new copy.
-fn move_up(place: &Path) -> Result<()> {
-    let fresh = place.join(STAGING);
-    for entry in fs::read_dir(&fresh).map_err(Error::file("list", &fresh))? {
-        let entry = entry.map_err(Error::file("list", &fresh))?;
-        let to = place.join(entry.file_name());
-        remove_tree(&to)?;
-        fs::rename(entry.path(), &to).map_err(Error::file("rename", entry.path()))?;
-    }
-    remove_tree(&fresh)?;
-    Ok(durable::sync_dir(place)?)
 }

@@ -19,7 +19,6 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use crate::error::{Error, Result};
 use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_vacant, is_volume, remove_tree, tablespace_links};
-use crate::rebuild::tablespaces;
 
 /// Marks a staged copy that is complete and durable.
 const COMPLETE: &str = "tanist.complete";
@@ -137,7 +136,7 @@ impl Volumes {
         let rights = self.data_rights();
         if complete.exists() {
             rights.with_its_rights(|| durable::remove(&self.pgdata.join(PG_VERSION)))?;
-            self.owner.with_its_rights(|| tablespaces::install(&self.staging))?;
+            self.owner.with_its_rights(|| install_tablespaces(&self.staging))?;
             self.delete_old(&self.staging, &[])?;
             if self.wal_staging().is_some_and(|path| path.exists()) {
                 self.delete_old_wal()?;
@@ -227,6 +226,38 @@ pub fn require_writable(path: &Path, owner: RunAs) -> Result<()> {
             fs::read_link(path).map_or("it".to_string(), |to| format!("its target {}", to.display()));
         bad(path, &format!("the server's user cannot write to {target}: {}", std::io::Error::from(e)))
     })
+}
+
+/// Moves each staged tablespace of the copy in `fresh` into place and points its link there. May be
+/// repeated after a crash.
+fn install_tablespaces(fresh: &Path) -> Result<()> {
+    for (link, to) in tablespace_links(fresh) {
+        let Some(place) = to.parent().filter(|_| to.ends_with(STAGING)) else { continue };
+        // From this file PostgreSQL would recreate the links as they are on the primary's host.
+        durable::remove(&fresh.join("tablespace_map"))?;
+        if to.exists() {
+            move_up(place)?;
+        }
+        let new_link = fresh.join("tanist.link");
+        durable::remove(&new_link)?;
+        symlink(place, &new_link).map_err(Error::file("create", &new_link))?;
+        fs::rename(&new_link, &link).map_err(Error::file("rename to", &link))?;
+        durable::sync_dir(&fresh.join("pg_tblspc"))?;
+    }
+    Ok(())
+}
+
+/// Replaces the tablespace at `place` by its new copy.
+fn move_up(place: &Path) -> Result<()> {
+    let fresh = place.join(STAGING);
+    for entry in fs::read_dir(&fresh).map_err(Error::file("list", &fresh))? {
+        let entry = entry.map_err(Error::file("list", &fresh))?;
+        let to = place.join(entry.file_name());
+        remove_tree(&to)?;
+        rename(&entry.path(), &to)?;
+    }
+    remove_tree(&fresh)?;
+    Ok(durable::sync_dir(place)?)
 }
 
 fn bad(path: &Path, why: &str) -> Error {
@@ -372,7 +403,7 @@ mod tests {
             write(&fresh.join(COMPLETE), "");
             fs::remove_file(dir.conf(PG_VERSION)).unwrap();
             let all: [&dyn Fn() -> Result<()>; 7] = [
-                &|| tablespaces::install(&fresh),
+                &|| install_tablespaces(&fresh),
                 &|| v.delete_old(&fresh, &[]),
                 &|| v.delete_old_wal(),
                 &|| rename(&fresh.join(COMPLETE), &fresh.join(CLEARED)),

@@ -4,13 +4,13 @@
 //! answers costs half a second once, and then nobody asks it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::config::Config;
 use super::gateway::{Endpoint, Failure, Pieces, decode, encode, number};
 use super::value::Mark;
 use crate::handle::process_number;
@@ -21,21 +21,6 @@ const TRY: Duration = Duration::from_millis(500);
 const VERSION_LIMIT: Duration = Duration::from_secs(2);
 /// After every endpoint has failed in a row.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Where etcd is, and as whom we come.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Config {
-    /// `http://host:port` or `https://host:port`, at least one.
-    pub endpoints: Vec<String>,
-    /// What the keys of all clusters begin with that share this etcd.
-    pub prefix: String,
-    /// Name of etcd's user, and the file with its password.
-    pub user: Option<(String, PathBuf)>,
-    /// The authority of etcd's certificates, PEM.
-    pub ca: Option<PathBuf>,
-    /// Our certificate for etcd and its key, PEM.
-    pub identity: Option<(PathBuf, PathBuf)>,
-}
 
 /// A key's value, and the revision of etcd that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]

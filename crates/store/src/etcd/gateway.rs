@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::client::Config;
+use super::config::Config;
 
 /// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
 const ANSWER_BYTES_MAX: usize = 16 << 20;

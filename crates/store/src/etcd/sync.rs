@@ -1,17 +1,16 @@
 //! Keeps one member in step with etcd, and asks there for what it wants changed.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster::{ClusterState, Command, NodeId};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::client::{Answer, Base, EtcdClient, Lost, StoredValue, Watch, WatchEvent};
 use super::local::{Membership, Reached};
-use super::persist;
 use super::value::{Mark, Value, is_newer};
 use super::verify::{Broken, Next, PendingCommand, continues, next};
 use crate::handle::{ELSEWHERE, Health, READ_LIMIT, SUBMIT_LIMIT, StoreRequest, SubmitError, process_number};
@@ -434,8 +433,11 @@ impl EtcdSync {
 }
 
 /// Until nobody has a handle on the store any more, or this build may not take part.
-pub(super) async fn run(sync: Arc<EtcdSync>, dir: PathBuf, mut asks: mpsc::UnboundedReceiver<StoreRequest>) {
-    let copying = tokio::spawn(persist::run(sync.clone(), dir));
+pub(super) async fn run(
+    sync: Arc<EtcdSync>,
+    copying: JoinHandle<()>,
+    mut asks: mpsc::UnboundedReceiver<StoreRequest>,
+) {
     let unfit = {
         let serving = async {
             while let Some(ask) = asks.recv().await {

@@ -29,7 +29,7 @@ pub fn modify(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
     let rename = "NewDBInstanceIdentifier";
     let new_id = request.get(rename).map(|_| request.identifier(rename)).transpose()?;
     if let Some(new) = new_id.as_ref().filter(|new| **new != id && new_id != pending.id) {
-        super::create::check_unused(&cloud.read().fleet, &request.region, new)?;
+        cloud.read().fleet.check_unused(&request.region, new)?;
     }
     let pending = Pending {
         id: new_id.or(pending.id).filter(|new| *new != id),

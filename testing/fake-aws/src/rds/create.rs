@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::Request;
+use super::change::{OPERATIONAL, require};
 use crate::error::{Error, Result};
 use crate::server::{SUPERUSER, Server};
 use crate::transitions::{Transition, begin};
-use crate::world::{Cloud, Cluster, Fleet, Instance, Key, Settings, Volume};
+use crate::world::{Cloud, Cluster, Instance, Key, Settings, Volume};
 use crate::{ACCOUNT, DATABASE, MASTER_PASSWORD, listener, measure};
 
 const DEFAULT_GROUP: &str = "sg-default";
@@ -25,7 +26,7 @@ pub fn replica(cloud: &Arc<Cloud>, request: &Request) -> Result<()> {
     let fleet = cloud.read().fleet.clone();
     let source = fleet.find(name.split(':').nth(3).unwrap_or(&request.region), name)?;
     check_room(cloud, &request.region, std::slice::from_ref(&id))?;
-    super::change::require(cloud, source, super::change::OPERATIONAL)?;
+    require(cloud, source, OPERATIONAL)?;
     let mut inherited = fleet[source].settings.clone();
     if std::mem::take(&mut inherited.backup_days) == 0 {
         return Err(Error::state(
@@ -94,17 +95,9 @@ pub fn cluster(cloud: &Arc<Cloud>, request: &Request) -> Result<()> {
     Ok(())
 }
 
-pub fn check_unused(fleet: &Fleet, region: &str, id: &str) -> Result<()> {
-    let claims = |other: &Instance| other.id == id || other.pending.id.as_deref() == Some(id);
-    if fleet.keys().any(|key| fleet[key].region == region && claims(&fleet[key])) {
-        return Err(Error::new(400, "DBInstanceAlreadyExists", "DB instance already exists"));
-    }
-    Ok(())
-}
-
 fn check_room(cloud: &Cloud, region: &str, ids: &[String]) -> Result<()> {
     let world = cloud.read();
-    ids.iter().try_for_each(|id| check_unused(&world.fleet, region, id))?;
+    ids.iter().try_for_each(|id| world.fleet.check_unused(region, id))?;
     let count = world.fleet.keys().filter(|&key| world.fleet[key].region == region).count();
     if world.options.instances_max < count + ids.len() {
         return Err(Error::new(400, "InstanceQuotaExceeded", "DB Instance quota exceeded"));

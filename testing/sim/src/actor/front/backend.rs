@@ -10,7 +10,7 @@ use wire::frame::cstr;
 use wire::front::{BindNames, Object, Parse};
 use wire::{back, front};
 
-use super::sql::{argument, split};
+use super::sql::{Done, argument, split};
 use crate::base::clock::ms;
 use crate::base::mutation::Env;
 use crate::base::network::At;
@@ -22,14 +22,6 @@ use crate::state::front::backend::{Backend, Block, Commits, Failure};
 use crate::state::front::conn::Down;
 use crate::world::World;
 use crate::world::point::Point;
-
-/// What a statement has come to.
-pub(super) enum Done {
-    /// It is complete, with that tag.
-    Tag(&'static str),
-    /// It ends a transaction that commits.
-    Commits,
-}
 
 impl World {
     /// Works on what has come in, as far as it can.

@@ -5,12 +5,19 @@ use std::collections::VecDeque;
 use wire::back;
 use wire::frame::{int16, int32};
 
-use super::backend::Done;
 use crate::base::network::At;
 use crate::base::wal::Step;
 use crate::state::front::backend::{Backend, Block, Failure};
 use crate::state::front::conn::Conn;
 use crate::world::World;
+
+/// What a statement has come to.
+pub(super) enum Done {
+    /// It is complete, with that tag.
+    Tag(&'static str),
+    /// It ends a transaction that commits.
+    Commits,
+}
 
 /// The statements of one text.
 pub(super) fn split(text: &[u8]) -> VecDeque<String> {
