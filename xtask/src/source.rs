@@ -94,27 +94,22 @@ pub fn words<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 
     })
 }
 
-/// The names that continue a path at the start of `rest`: one, or those at the top of a `{…}` group.
-pub fn names_after(rest: &str) -> Vec<String> {
-    if !rest.starts_with('{') {
-        return vec![first_name(rest)];
-    }
-    let mut names = Vec::new();
-    let mut depth = 0;
-    for (i, c) in rest.char_indices() {
-        depth += i32::from(c == '{') - i32::from(c == '}');
-        if depth == 0 {
-            break;
+/// The segments of each path at the start of `code`, with `{…}` groups expanded, and the code that follows.
+pub fn paths_at(code: &str) -> (Vec<Vec<&str>>, &str) {
+    let mut rest = code.trim_start();
+    if rest.starts_with('{') {
+        let mut paths = Vec::new();
+        while let Some(item) = rest.strip_prefix(['{', ',']) {
+            let (more, after) = paths_at(item);
+            paths.extend(more);
+            // Skips `*` and `as name`.
+            rest = after.trim_start_matches(|c| !matches!(c, ',' | '}'));
         }
-        if depth == 1 && matches!(c, '{' | ',') {
-            names.push(first_name(rest[i + 1..].trim_start()));
-        }
+        return (paths, rest.strip_prefix('}').unwrap_or(rest));
     }
-    names
-}
-
-fn first_name(text: &str) -> String {
-    text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
+    let (name, rest) = rest.split_at(rest.bytes().take_while(|byte| in_word(*byte)).count());
+    let (tails, rest) = rest.strip_prefix("::").map_or((vec![Vec::new()], rest), paths_at);
+    (tails.into_iter().map(|tail| [vec![name], tail].concat()).collect(), rest)
 }
 
 /// The line, from 1, of the byte at `offset` of `text`.

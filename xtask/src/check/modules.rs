@@ -1,34 +1,41 @@
-//! The top-level modules of a crate are few, and do not import each other in a cycle.
+//! The top-level modules of a crate are few, and sibling modules at any depth do not import each other in a cycle.
 //!
-//! An import is a path that starts at the crate's root, with `crate::` or with enough `super::`. Tests may import
-//! anything.
+//! A module imports its sibling if a `crate::` or `super::` path leads from its subtree into the sibling's. Items of
+//! their parent, re-exports included, belong to neither. Tests may import anything.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use crate::finding::Finding;
-use crate::source::{Rust, names_after};
+use crate::source::{Rust, closing_brace, paths_at};
 use crate::tree::Tree;
 
 const MODULES_MAX: usize = 20;
 
-/// For each top-level module of a crate, the names at the root that it imports.
-type Imports<'a> = BTreeMap<&'a str, BTreeSet<String>>;
+/// For each child of one module, the names in that module that it imports.
+type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Cycles, and crates with too many top-level modules.
 pub fn check(tree: &Tree) -> Vec<Finding> {
-    let mut crates: BTreeMap<&str, Imports<'_>> = BTreeMap::new();
+    let mut directories: BTreeMap<String, Imports<'_>> = BTreeMap::new();
     for (file, rust) in tree.rust() {
         let Some((root, path)) = file.path.split_once("/src/") else { continue };
-        let modules: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        if !matches!(modules[..], ["lib" | "main" | "bin", ..] | [.., "tests"]) {
-            let names = imported(rust, modules.len()).into_iter().filter(|name| name != modules[0]);
-            crates.entry(root).or_default().entry(modules[0]).or_default().extend(names);
+        let module: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        if matches!(module[0], "lib" | "main" | "bin") || module.contains(&"tests") {
+            continue;
+        }
+        let paths = imported(rust, &module);
+        for (depth, child) in module.iter().enumerate() {
+            let parent = &module[..depth];
+            let names = paths.iter().filter_map(|path| path.strip_prefix(parent)?.first());
+            let imports = directories.entry([&[root, "src"], parent].concat().join("/")).or_default();
+            imports.entry(child).or_default().extend(names.filter(|name| *name != child));
         }
     }
     let mut findings = Vec::new();
-    for (root, imports) in &crates {
-        let mut report = |text: String| findings.push(Finding::new(&format!("{root}/src"), 1, text));
-        if imports.len() > MODULES_MAX {
+    for (directory, imports) in &directories {
+        let mut report = |text: String| findings.push(Finding::new(directory, 1, text));
+        if directory.ends_with("/src") && imports.len() > MODULES_MAX {
             report(format!("{} top-level modules, at most {MODULES_MAX}: group them by job", imports.len()));
         }
         if let Some(cycle) = cycle(imports) {
@@ -38,26 +45,49 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// The names at the crate's root that a module at `depth` imports.
-fn imported(rust: &Rust, depth: usize) -> Vec<String> {
-    let tests = rust.test_modules();
-    let mut names = Vec::new();
-    for prefix in ["crate::".to_owned(), "super::".repeat(depth)] {
-        for (at, _) in rust.code.match_indices(&prefix) {
-            if !tests.iter().any(|(from, to)| (*from..*to).contains(&at)) {
-                names.extend(names_after(&rust.code[at + prefix.len()..]));
+/// The `crate::` and `super::` paths in the file of `module`, resolved from the crate's root.
+fn imported<'a>(rust: &'a Rust, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let (tests, inline) = (rust.test_modules(), inline_modules(rust));
+    let (mut paths, mut end) = (Vec::new(), 0);
+    for at in rust.words("crate").chain(rust.words("super")).collect::<BTreeSet<_>>() {
+        if at < end || tests.iter().any(|(from, to)| (*from..*to).contains(&at)) {
+            continue;
+        }
+        let (written, rest) = paths_at(&rust.code[at..]);
+        end = rust.code.len() - rest.len();
+        for segments in written {
+            let mut path = module.to_vec();
+            path.extend(inline.iter().filter(|(_, body)| body.contains(&at)).map(|(name, _)| name));
+            for segment in segments {
+                match segment {
+                    "crate" => path.clear(),
+                    "super" => _ = path.pop(),
+                    name => path.push(name),
+                }
             }
+            paths.push(path);
         }
     }
-    names
+    paths
+}
+
+/// The name and extent of each `mod name { … }`, outer ones first.
+fn inline_modules(rust: &Rust) -> Vec<(&str, Range<usize>)> {
+    let code = &rust.code;
+    let module = |at: usize| {
+        let open = at + code[at..].find(['{', ';'])?;
+        let name = code[at + "mod".len()..open].trim();
+        code[open..].starts_with('{').then(|| (name, open..closing_brace(code, open)))
+    };
+    rust.words("mod").filter_map(module).collect()
 }
 
 /// One cycle, whose first module is repeated at its end.
-fn cycle<'a>(imports: &'a Imports<'_>) -> Option<Vec<&'a str>> {
+fn cycle<'a>(imports: &Imports<'a>) -> Option<Vec<&'a str>> {
     // Modules that import nothing among the rest are removed. Every one that remains leads into a cycle.
     let mut rest: BTreeSet<&str> = imports.keys().copied().collect();
     let next = |module: &str, rest: &BTreeSet<&str>| {
-        imports[module].iter().map(String::as_str).find(|name| rest.contains(name))
+        imports[module].iter().copied().find(|name| rest.contains(name))
     };
     while let Some(leaf) = rest.iter().copied().find(|module| next(module, &rest).is_none()) {
         rest.remove(leaf);
@@ -100,6 +130,37 @@ mod tests {
             ("y/src/b.rs", "use crate::a;"),
         ] {
             expect(check, &[("x/src/a.rs", "use crate::b;"), other], "");
+        }
+    }
+
+    #[test]
+    fn a_cycle_is_reported_at_any_depth() {
+        for back in [
+            ("x/src/p/q/b.rs", "use super::a::*;"),
+            ("x/src/p/q/b.rs", "fn f() { crate::p::q::a::g::<u8>() }"),
+            ("x/src/p/q/b.rs", "use crate::{c as d, p::{self, e::*, q::{\n    f::{G, H},\n    a,\n}}};"),
+            ("x/src/p/q/b.rs", "mod inline { use super::super::a; }"),
+            ("x/src/p/q/b/mod.rs", "use super::super::q::a;"),
+            ("x/src/p/q/b/inner.rs", "use super::{super::a::One, Two};"),
+        ] {
+            expect(
+                check,
+                &[("x/src/p/q/a.rs", "use super::b;"), back],
+                "x/src/p/q:1: import cycle a -> b -> a",
+            );
+        }
+    }
+
+    #[test]
+    fn parents_and_modules_of_the_same_name_elsewhere_make_no_cycle() {
+        let parent = ("x/src/p.rs", "use crate::p::{a, b};");
+        for other in [
+            ("x/src/p/b.rs", "use super::{Item, function}; pub(super) fn a() {}"),
+            ("x/src/p/b.rs", "use super::super::a; use crate::{a, q::a}; use my_crate::p::a;"),
+            ("x/src/p/b.rs", "mod inline { use super::a; }"),
+            ("x/src/p/b/tests/inner.rs", "use crate::p::a;"),
+        ] {
+            expect(check, &[parent, ("x/src/p/a.rs", "use super::b;"), other], "");
         }
     }
 

@@ -7,7 +7,7 @@
 
 use crate::edges::THINKING;
 use crate::finding::Finding;
-use crate::source::{Rust, names_after};
+use crate::source::{Rust, paths_at};
 use crate::tree::{File, Tree};
 
 /// The one file that may hold `unsafe`.
@@ -65,8 +65,8 @@ fn std_brought_back(file: &File, rust: &Rust) -> Vec<Finding> {
 fn world(file: &File, rust: &Rust) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (at, path) in rust.code.match_indices("std::") {
-        let names = names_after(&rust.code[at + path.len()..]);
-        for name in names.into_iter().filter(|n| WORLDLY.contains(&n.as_str())) {
+        let (paths, _) = paths_at(&rust.code[at + path.len()..]);
+        for name in paths.iter().map(|path| path[0]).filter(|name| WORLDLY.contains(name)) {
             let text = format!("std::{name} in consensus: hand the effect out, or the moment in");
             findings.push(Finding::new(&file.path, rust.line_of(at), text));
         }
