@@ -1,5 +1,6 @@
 //! One thing that is wrong: what, what comes of it, and what mends it.
 
+pub use postgres_protocol::escape::{escape_identifier as identifier, escape_literal as literal};
 use serde::Serialize;
 
 /// How much it would hurt, the worst first.
@@ -82,16 +83,6 @@ fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// A name as an SQL identifier.
-pub fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// A string as an SQL literal.
-pub fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,5 +94,6 @@ mod tests {
         assert_eq!(found.clone().run("n1", "a\nb".to_string()).command, None);
         assert_eq!(found.run("n1", "a".to_string()).command.as_deref(), Some("a"));
         assert_eq!((identifier("a\"b"), literal("it's")), ("\"a\"\"b\"".into(), "'it''s'".into()));
+        assert_eq!(literal(r"a\'"), r" E'a\\'''");
     }
 }
