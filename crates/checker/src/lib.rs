@@ -11,7 +11,7 @@ extern crate alloc;
 
 pub mod append;
 pub mod gap;
-pub mod history;
+mod history;
 pub mod invariant;
 pub mod register;
 

@@ -19,7 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
-pub mod authorities;
+mod authorities;
 pub mod certs;
 pub mod clock;
 mod connection;
@@ -39,7 +39,7 @@ mod transport;
 pub mod welcome;
 
 pub use admission::{Admission, Slot};
-pub use authorities::Authorities;
+pub use authorities::{Authorities, Known, Print};
 pub use dial::TlsStream;
 pub use error::PeersError;
 pub use frame::{Frame, Kind};

@@ -7,7 +7,7 @@
 //! The layers, from the bottom:
 //!
 //! - Formats: [`page`], [`record`], [`segment`], [`control_file`] (where a scan begins) and [`history`].
-//! - [`scan`] finds the end over all timelines (C-1).
+//! - `scan` finds the end over all timelines (C-1).
 //! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`half_streamed`] and [`unfinished`]. Only the
 //!   last two change existing WAL, and only while the server is down.
 //! - [`witness::Store`] holds the WAL of a member without a server. [`fetch`] reads from either kind of member
@@ -27,7 +27,7 @@ pub mod page;
 pub mod partial;
 mod position;
 pub mod record;
-pub mod scan;
+mod scan;
 pub mod segment;
 #[cfg(test)]
 mod tests;

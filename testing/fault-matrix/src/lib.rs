@@ -15,7 +15,7 @@
 //! Asserts what must never happen, and that the cluster heals; reports times, and only
 //! holds them to outer bounds.
 
-pub mod cell;
+mod cell;
 mod harness;
 mod inject;
 pub mod ledger;
@@ -23,5 +23,6 @@ mod options;
 mod run;
 mod verify;
 
+pub use cell::Cell;
 pub use options::RunOptions;
 pub use run::run;
