@@ -4,11 +4,10 @@
 //! connection that has been idle longest makes room instead, unless it has authenticated.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use os::sync::Mutex;
 use tokio::sync::Notify;
-
-use crate::mutex::lock;
 
 /// The open connections of one service.
 #[derive(Clone, Debug)]
@@ -42,7 +41,7 @@ impl Admission {
     pub async fn admit(&self) -> Option<Slot> {
         // Lets evicted connections close, and admitted ones be read, however fast new ones arrive.
         tokio::task::yield_now().await;
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if open.len() >= self.max {
             let oldest = open.iter().position(|entry| !entry.protected)?;
             open.remove(oldest)?.evict.notify_one();
@@ -64,7 +63,7 @@ impl Slot {
 
     /// Notes activity. A `protected` connection is not evicted.
     pub fn touch(&self, protected: bool) {
-        let mut open = lock(&self.admission.open);
+        let mut open = self.admission.open.lock();
         if self.leave(&mut open) {
             open.push_back(Entry { evict: self.evict.clone(), protected });
         }
@@ -78,7 +77,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.leave(&mut lock(&self.admission.open));
+        self.leave(&mut self.admission.open.lock());
     }
 }
 

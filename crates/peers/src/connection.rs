@@ -3,10 +3,11 @@
 //! Messages that wait go out together, and those that nobody waits for, as the store's heartbeats,
 //! wait for one that must go anyway.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::NodeId;
+use os::sync::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -16,7 +17,6 @@ use crate::dial::{CONNECT_LIMIT, USER_TIMEOUT, connect};
 use crate::error::PeersError;
 use crate::frame::{self, Frame};
 use crate::identity::Identity;
-use crate::mutex::lock;
 use crate::throttled_log;
 
 /// Messages that may wait for one peer; more are dropped (Raft sends again).
@@ -49,7 +49,7 @@ struct Along {
 impl Along {
     /// We speak now: everything that waited goes with it.
     fn board(this: &Mutex<Along>) -> Vec<Frame> {
-        let mut along = lock(this);
+        let mut along = this.lock();
         along.spoke = Instant::now();
         std::mem::take(&mut along.frames)
     }
@@ -72,7 +72,7 @@ impl PeerConnection {
     /// Sends with the next message, or at once where there has been none lately: each write costs
     /// both sides a wake-up.
     pub fn send_along(&self, frame: Frame) {
-        let mut along = lock(&self.along);
+        let mut along = self.along.lock();
         if along.spoke.elapsed() < ALONG && along.frames.len() < ALONG_MAX {
             along.frames.push(frame);
         } else {
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(rx.try_recv().ok(), Some(beat()), "a crowd waits for nobody");
 
         let (silent, mut rx) = connection(Instant::now());
-        silent.along.lock().unwrap().spoke -= ALONG;
+        silent.along.lock().spoke -= ALONG;
         silent.send_along(beat());
         assert_eq!(rx.try_recv().ok(), Some(beat()), "with nobody to go along with");
     }

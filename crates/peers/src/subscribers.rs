@@ -8,11 +8,12 @@
 //! Never knows what a picture says.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use os::sync::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -21,7 +22,6 @@ use crate::dial::USER_TIMEOUT;
 use crate::error::{PeersError, unreachable_at};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::Bearer;
-use crate::mutex::lock;
 
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
@@ -95,7 +95,7 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        lock(&self.of.0.answers).remove(&self.number);
+        self.of.0.answers.lock().remove(&self.number);
         self.of.0.present.send_modify(|present| {
             present.remove(&self.number);
         });
@@ -132,7 +132,7 @@ impl Subscribers {
 
     /// Gives one of them a lease, if it is still there.
     pub fn give_lease(&self, to: u64, body: Bytes) {
-        if let Some(answers) = lock(&self.0.answers).get(&to) {
+        if let Some(answers) = self.0.answers.lock().get(&to) {
             // One that takes nothing asks again.
             let _ = answers.try_send(body);
         }
@@ -155,7 +155,7 @@ impl Subscribers {
     ) -> Result<(), PeersError> {
         let registration = self.enter(who)?;
         let (answer, answers) = mpsc::channel(LEASES_MAX);
-        lock(&self.0.answers).insert(registration.number, answer);
+        self.0.answers.lock().insert(registration.number, answer);
         let (mut from, mut to) = tokio::io::split(stream);
         tokio::select! {
             ended = self.tell(&mut to, answers) => ended,

@@ -1,8 +1,9 @@
 //! Warnings that would come many times a second: each is given once a minute.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use os::sync::Mutex;
 
 use crate::error::PeersError;
 
@@ -15,7 +16,7 @@ static LAST_WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new(
 
 /// Logs that `peer` is not believed, unless that was said lately.
 pub(crate) fn warn_untrusted(peer: &str, why: &PeersError) {
-    let mut last_warned = crate::mutex::lock(&LAST_WARNED);
+    let mut last_warned = LAST_WARNED.lock();
     if last_warned.get(peer).is_some_and(|at| at.elapsed() < AGAIN) {
         return;
     }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::NodeId;
+use os::sync::Mutex;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,7 +22,6 @@ use crate::error::{PeersError, of_handshake, unreachable_at};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::{Bearer, Identity, WELCOME, bearer_of};
 use crate::metered::{Metered, established, limit_handshake};
-use crate::mutex::lock;
 use crate::subscribers::Subscribers;
 use crate::throttled_log;
 use crate::welcome::{Guest, GuestQueue};
@@ -95,7 +95,7 @@ impl Peers {
     /// Hosts without a certificate that ask something. Once; until then they wait.
     #[must_use]
     pub fn guests(&self) -> Option<mpsc::Receiver<Guest>> {
-        lock(&self.guests).take()
+        self.guests.lock().take()
     }
 
     /// Who we are.
@@ -112,7 +112,7 @@ impl Peers {
 
     /// Keeps one connection to each of these, and to nobody else.
     pub fn set_peers(&self, peers: &BTreeMap<NodeId, String>) {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         connections.retain(|node, connection| peers.get(node) == Some(&connection.address));
         for (node, address) in peers.iter().filter(|(_, a)| !a.is_empty()) {
             connections
@@ -123,7 +123,7 @@ impl Peers {
 
     /// Sends, or drops the message when too many wait.
     pub fn send(&self, to: &NodeId, kind: Kind, body: Bytes) {
-        if let Some(connection) = lock(&self.connections).get(to) {
+        if let Some(connection) = self.connections.lock().get(to) {
             connection.send(Frame { kind, body });
         }
     }
@@ -131,14 +131,14 @@ impl Peers {
     /// Sends with the next message to the same node, or at once where there has been none lately:
     /// each write costs both sides a wake-up.
     pub fn send_along(&self, to: &NodeId, kind: Kind, body: Bytes) {
-        if let Some(connection) = lock(&self.connections).get(to) {
+        if let Some(connection) = self.connections.lock().get(to) {
             connection.send_along(Frame { kind, body });
         }
     }
 
     /// Sends to everybody.
     pub fn broadcast(&self, kind: Kind, body: &Bytes) {
-        for connection in lock(&self.connections).values() {
+        for connection in self.connections.lock().values() {
             connection.send(Frame { kind, body: body.clone() });
         }
     }
