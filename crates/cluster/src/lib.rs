@@ -1,4 +1,4 @@
-//! The types that all other crates share, and the state machine that the store replicates.
+//! The types that describe a cluster, and the state machine that the store replicates.
 //!
 //! [`ClusterState`] is everything that the members have agreed on. An agent proposes a [`Command`],
 //! and [`ClusterState::apply`] returns the next state, with a [`Reason`] in its history, or says why

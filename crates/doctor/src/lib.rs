@@ -1,5 +1,8 @@
 //! What would hurt in the next failover: facts in, findings out.
 //!
+//! The caller collects [`Facts`]: the cluster's status and one [`Host`] for each member that answered. [`examine`]
+//! runs the checks and returns a [`Diagnosis`], which lists each [`Finding`] with its [`Level`].
+//!
 //! Each check is a short function in `check` that looks at the facts of all members
 //! and says what is wrong, what would come of it, and what mends it. One that can't
 //! know says nothing: what was not looked at is listed apart, so that nobody takes

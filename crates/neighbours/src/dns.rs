@@ -1,9 +1,9 @@
 //! DNS: names that lead to whoever leads, answered here, or by a name server that is told of them.
 //!
 //! ```text
-//!   scene ─┐
-//!          ├─▶ zone ─▶ answer ◀─▶ sockets (UDP and TCP)
-//!   hosts ─┘
+//!   topology ─┐
+//!             ├─▶ zone ─▶ answer ◀─▶ sockets (UDP and TCP)
+//!   hosts ────┘
 //! ```
 //! Answers for one zone and nothing else: no recursion, no transfer, no update.
 
@@ -109,21 +109,21 @@ impl Dns {
 
 /// Answers on `sockets` until nobody says any more who leads.
 pub async fn serve(dns: Dns, sockets: Sockets, mut steered: Steered) {
-    let (tell, zone) = watch::channel(Zone::of(&dns, &steered.scene.borrow(), &BTreeMap::new(), 0));
+    let (tell, zone) = watch::channel(Zone::of(&dns, &steered.topology.borrow(), &BTreeMap::new(), 0));
     let answering = server::answer_all(sockets, zone);
-    let book = hosts::keep(steered.scene.clone());
+    let book = hosts::keep(steered.topology.clone());
     let (mut hosts, mut serial) = (book.subscribe(), 0);
     loop {
-        let scene = steered.latest_without_draining();
-        let now = Zone::of(&dns, &scene, &hosts.borrow_and_update(), serial);
+        let topology = steered.latest_without_draining();
+        let now = Zone::of(&dns, &topology, &hosts.borrow_and_update(), serial);
         if *tell.borrow() != now {
             serial = unix_s().max(serial.wrapping_add(1));
-            let leader = scene.leader.as_ref().map_or("nobody", |(name, _)| name);
-            tracing::info!(zone = %dns.zone.0, %leader, heard = scene.is_heard, "DNS answers anew");
-            tell.send_replace(Zone::of(&dns, &scene, &hosts.borrow(), serial));
+            let leader = topology.leader.as_ref().map_or("nobody", |(name, _)| name);
+            tracing::info!(zone = %dns.zone.0, %leader, heard = topology.is_heard, "DNS answers anew");
+            tell.send_replace(Zone::of(&dns, &topology, &hosts.borrow(), serial));
         }
         tokio::select! {
-            changed = steered.scene.changed() => if changed.is_err() { break },
+            changed = steered.topology.changed() => if changed.is_err() { break },
             _ = hosts.changed() => {}
         }
     }

@@ -52,12 +52,12 @@ pub fn all_drained(drained: &Drained) -> Option<u64> {
     first.filter(|_| drained.values().all(|term| *term == first))
 }
 
-/// The scene as it changes, and a board for answers.
+/// The topology as it changes, and a board for answers.
 #[derive(Clone, Debug)]
 pub struct Steered {
     name: &'static str,
     drained: watch::Sender<Drained>,
-    pub(crate) scene: watch::Receiver<Topology>,
+    pub(crate) topology: watch::Receiver<Topology>,
 }
 
 impl Steered {
@@ -71,17 +71,17 @@ impl Steered {
     #[must_use]
     pub fn new(
         name: &'static str,
-        scene: watch::Receiver<Topology>,
+        topology: watch::Receiver<Topology>,
         board: &watch::Sender<Drained>,
     ) -> Steered {
-        let steered = Steered { name, drained: board.clone(), scene };
+        let steered = Steered { name, drained: board.clone(), topology };
         steered.say_drained(None);
         steered
     }
 
     /// The latest topology, for a program that can't hold clients back: what runs ends with the leader.
     pub(crate) fn latest_without_draining(&mut self) -> Topology {
-        let topology = self.scene.borrow_and_update().clone();
+        let topology = self.topology.borrow_and_update().clone();
         self.say_drained(topology.leaving.then_some(topology.term));
         topology
     }

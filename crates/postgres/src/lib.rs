@@ -8,6 +8,7 @@
 //!
 //! | Layer | Job |
 //! |---|---|
+//! | `server` | Builds the parts and connects them into a [`LocalServer`] |
 //! | `observe` | The probe, [`stats`] and [`diagnostics`] |
 //! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive |
 //! | `lifecycle` | Start, stop, following a leader, promotion |

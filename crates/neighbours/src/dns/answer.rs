@@ -128,7 +128,7 @@ mod tests {
     use crate::dns::Dns;
     use crate::{Address, Standing, Topology};
 
-    fn scene(leader: Option<&str>, heard: bool) -> Topology {
+    fn topology(leader: Option<&str>, heard: bool) -> Topology {
         let standing = |n: usize| Standing {
             name: format!("n{n}"),
             postgres: Address::parse(&format!("10.0.0.{n}:5432")).unwrap(),
@@ -149,16 +149,16 @@ mod tests {
         }
     }
 
-    fn asked(scene: &Topology, name: &str, kind: &str, turn: usize) -> Message {
-        let zone = Zone::of(&dns(), scene, &BTreeMap::new(), 1);
+    fn asked(topology: &Topology, name: &str, kind: &str, turn: usize) -> Message {
+        let zone = Zone::of(&dns(), topology, &BTreeMap::new(), 1);
         let mut question = Message::query();
         question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind.parse().unwrap()));
         Message::from_vec(&reply(&zone, &question.to_vec().unwrap(), true, turn).unwrap()).unwrap()
     }
 
     /// Code, answers, and whether the SOA record came with a denial.
-    fn check(scene: &Topology, name: &str, kind: &str, code: ResponseCode, answers: &[&str]) {
-        let response = asked(scene, name, kind, 0);
+    fn check(topology: &Topology, name: &str, kind: &str, code: ResponseCode, answers: &[&str]) {
+        let response = asked(topology, name, kind, 0);
         let found: Vec<String> = response.answers.iter().map(|r| r.data.to_string()).collect();
         assert_eq!(
             (response.metadata.response_code, found),
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn names_lead_to_whoever_leads_and_to_its_standbys() {
         use ResponseCode::{NXDomain, NoError, Refused};
-        let led = scene(Some("n1"), true);
+        let led = topology(Some("n1"), true);
         check(&led, "primary.db.test.", "A", NoError, &["10.0.0.1"]);
         check(&led, "PRIMARY.db.Test.", "A", NoError, &["10.0.0.1"]);
         check(&led, "primary.db.test.", "AAAA", NoError, &[]);
@@ -196,8 +196,8 @@ mod tests {
     #[test]
     fn nobody_is_sent_to_a_leader_that_is_not_known() {
         use ResponseCode::{NoError, ServFail};
-        check(&scene(None, true), "primary.db.test.", "A", NoError, &[]);
-        let blind = scene(None, false);
+        check(&topology(None, true), "primary.db.test.", "A", NoError, &[]);
+        let blind = topology(None, false);
         check(&blind, "primary.db.test.", "A", ServFail, &[]);
         check(&blind, "n2.db.test.", "A", NoError, &["10.0.0.2"]);
         let unread = Topology::default();
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn what_is_no_question_harms_nobody() {
-        let zone = Zone::of(&dns(), &scene(Some("n1"), true), &BTreeMap::new(), 1);
+        let zone = Zone::of(&dns(), &topology(Some("n1"), true), &BTreeMap::new(), 1);
         assert_eq!(reply(&zone, b"short", true, 0), None);
         let mut answer = Message::response(7, OpCode::Query);
         assert_eq!(reply(&zone, &answer.to_vec().unwrap(), true, 0), None);

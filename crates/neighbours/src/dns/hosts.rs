@@ -21,16 +21,16 @@ const SOON: Duration = Duration::from_secs(2);
 /// Longest that the system may take over one name.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// A book that is kept up to date until the scene ends.
-pub(super) fn keep(scene: watch::Receiver<Topology>) -> watch::Sender<Hosts> {
+/// A book that is kept up to date until the topology ends.
+pub(super) fn keep(topology: watch::Receiver<Topology>) -> watch::Sender<Hosts> {
     let book = watch::Sender::new(Hosts::new());
-    tokio::spawn(write(book.clone(), scene));
+    tokio::spawn(write(book.clone(), topology));
     book
 }
 
-async fn write(book: watch::Sender<Hosts>, mut scene: watch::Receiver<Topology>) {
+async fn write(book: watch::Sender<Hosts>, mut topology: watch::Receiver<Topology>) {
     loop {
-        let wanted = names(&scene.borrow_and_update());
+        let wanted = names(&topology.borrow_and_update());
         for name in &wanted {
             let found = timeout(ANSWER_LIMIT, lookup_host((name.as_str(), 0))).await;
             let Ok(Ok(found)) = found else { continue };
@@ -41,14 +41,14 @@ async fn write(book: watch::Sender<Hosts>, mut scene: watch::Receiver<Topology>)
         let known = wanted.iter().all(|name| book.borrow().contains_key(name));
         let rest = if known { AGAIN } else { SOON };
         // Members come and go much more seldom than leaders.
-        let others = scene.wait_for(|scene| names(scene) != wanted);
+        let others = topology.wait_for(|topology| names(topology) != wanted);
         if let Ok(Err(_)) = timeout(rest, others).await {
             return;
         }
     }
 }
 
-fn names(scene: &Topology) -> BTreeSet<String> {
-    let hosts = scene.servers.iter().map(|s| &s.postgres.host);
+fn names(topology: &Topology) -> BTreeSet<String> {
+    let hosts = topology.servers.iter().map(|s| &s.postgres.host);
     hosts.filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect()
 }

@@ -2,7 +2,7 @@
 //! that both know (TSIG, RFC 8945).
 //!
 //! ```text
-//!   scene ▶ the names of our own zone ▶ those that changed, in one message ▶ all of them or none
+//!   topology ▶ the names of our own zone ▶ those that changed, in one message ▶ all of them or none
 //! ```
 //! Touches no name but these, and at them only A, AAAA and SRV records. Nobody's records are removed
 //! while nobody leads: how long "no such name" is remembered is the zone's to say, maybe an hour.
@@ -109,22 +109,22 @@ type Names = BTreeMap<Name, Vec<RData>>;
 
 /// Tells the server until nobody says any more who leads.
 pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
-    let book = hosts::keep(steered.scene.clone());
+    let book = hosts::keep(steered.topology.clone());
     let (mut hosts, dns) = (book.subscribe(), to.names());
     let (mut told, mut assured) = (Names::new(), Instant::now());
     loop {
-        let scene = steered.latest_without_draining();
-        let zone = Zone::of(&dns, &scene, &hosts.borrow_and_update(), 0);
+        let topology = steered.latest_without_draining();
+        let zone = Zone::of(&dns, &topology, &hosts.borrow_and_update(), 0);
         if assured.elapsed() >= ASSURE {
             told.values_mut().for_each(Vec::clear);
             assured = Instant::now();
         }
-        let leads = scene.leader.is_some();
+        let leads = topology.leader.is_some();
         let mut now = if leads { wanted(&zone) } else { told.clone() };
         // What a host's name means is not known yet, or not any more.
         now.retain(|_, data| !data.is_empty());
         // A leader that leaves, or another one, is not kept waiting by a server that does not answer.
-        let mut news = steered.scene.clone();
+        let mut news = steered.topology.clone();
         let telling = async {
             tokio::select! {
                 done = tell(&to, &key, (&told, &now)) => done,
@@ -133,7 +133,7 @@ pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
         };
         if now != told && leads {
             if telling.await {
-                let leader = scene.leader.as_ref().map_or("nobody", |(name, _)| name);
+                let leader = topology.leader.as_ref().map_or("nobody", |(name, _)| name);
                 tracing::info!(zone = %to.zone.0, %leader, "the name server was told who leads");
                 told = now;
             } else {
@@ -143,7 +143,7 @@ pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
             }
         }
         tokio::select! {
-            changed = steered.scene.changed() => if changed.is_err() { return },
+            changed = steered.topology.changed() => if changed.is_err() { return },
             _ = hosts.changed() => {}
             () = sleep_until(assured + ASSURE) => {}
         }

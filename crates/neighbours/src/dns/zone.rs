@@ -1,4 +1,4 @@
-//! What names there are, and where each leads: made anew from every scene.
+//! What names there are, and where each leads: made anew from every topology.
 //!
 //! ```text
 //!   primary  A, AAAA   the leader; nothing while nobody leads
@@ -6,7 +6,7 @@
 //!   n1       A, AAAA   each member
 //!   _postgresql._tcp[.primary|.replica]  SRV   the same with ports
 //! ```
-//! Never reads a clock or a socket: the scene and the hosts' addresses are handed in.
+//! Never reads a clock or a socket: the topology and the hosts' addresses are handed in.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -49,21 +49,21 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// The zone as it follows from the scene; `serial` must grow whenever it changes.
-    pub fn of(dns: &Dns, scene: &Topology, hosts: &Hosts, serial: u32) -> Zone {
+    /// The zone as it follows from the topology; `serial` must grow whenever it changes.
+    pub fn of(dns: &Dns, topology: &Topology, hosts: &Hosts, serial: u32) -> Zone {
         let mut zone = Zone {
             apex: dns.zone.0.clone(),
             ttl: dns.ttl_s,
             names: BTreeMap::new(),
-            blind: !scene.is_heard,
-            unread: !scene.is_heard && scene.servers.is_empty(),
+            blind: !topology.is_heard,
+            unread: !topology.is_heard && topology.servers.is_empty(),
         };
         zone.put_apex(dns, serial);
-        for server in &scene.servers {
+        for server in &topology.servers {
             zone.put(&[&server.name], false, addresses(&server.postgres.host, hosts));
         }
-        let leader = scene.leading();
-        let mut readable: Vec<&Standing> = scene.servers.iter().filter(|s| s.readable).collect();
+        let leader = topology.leading();
+        let mut readable: Vec<&Standing> = topology.servers.iter().filter(|s| s.readable).collect();
         if readable.is_empty() {
             readable.extend(leader);
         }

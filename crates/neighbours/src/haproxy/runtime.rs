@@ -35,15 +35,15 @@ pub struct Backend {
 pub async fn steer(haproxy: Backend, mut steered: Steered) {
     let mut told = None;
     loop {
-        let scene = steered.latest_without_draining();
+        let topology = steered.latest_without_draining();
         // That nobody leads, or that we hear nobody, it finds out by itself: it may hear more than we do.
-        if let Some((leader, _)) = &scene.leader
+        if let Some((leader, _)) = &topology.leader
             && told.as_ref() != Some(leader)
-            && tell(&haproxy, &scene, leader, &steered).await
+            && tell(&haproxy, &topology, leader, &steered).await
         {
             told = Some(leader.clone());
         }
-        if steered.scene.changed().await.is_err() {
+        if steered.topology.changed().await.is_err() {
             return;
         }
     }
@@ -51,8 +51,8 @@ pub async fn steer(haproxy: Backend, mut steered: Steered) {
 
 /// Tries until it is done, there is something newer to tell, or HAProxy had better find out itself.
 /// Whether it was done, or is to be left at that.
-async fn tell(haproxy: &Backend, scene: &Topology, leader: &str, steered: &Steered) -> bool {
-    let servers: Vec<&str> = scene.servers.iter().map(|s| s.name.as_str()).collect();
+async fn tell(haproxy: &Backend, topology: &Topology, leader: &str, steered: &Steered) -> bool {
+    let servers: Vec<&str> = topology.servers.iter().map(|s| s.name.as_str()).collect();
     let commands = commands(&haproxy.section, &servers, leader);
     for _ in 0..TRIES {
         match ask(&haproxy.socket, &commands).await {
@@ -66,7 +66,7 @@ async fn tell(haproxy: &Backend, scene: &Topology, leader: &str, steered: &Steer
             }
             Err(why) => tracing::debug!(%why, "HAProxy is not reached"),
         }
-        if steered.scene.has_changed().unwrap_or(true) {
+        if steered.topology.has_changed().unwrap_or(true) {
             return false;
         }
         sleep(AGAIN).await;

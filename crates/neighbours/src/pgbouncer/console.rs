@@ -32,13 +32,13 @@ const AGAIN: Duration = Duration::from_millis(500);
 pub async fn steer(pgbouncer: PgBouncer, mut steered: Steered) {
     let mut bouncer = Bouncer { pgbouncer, at: None, hold: None, paused: true, again: None };
     loop {
-        let scene = steered.scene.borrow_and_update().clone();
-        bouncer.follow(&scene, &steered).await;
+        let topology = steered.topology.borrow_and_update().clone();
+        bouncer.follow(&topology, &steered).await;
         let next = bouncer.again.into_iter().chain(bouncer.hold.as_ref().map(|h| h.until)).min();
         tokio::select! {
-            changed = steered.scene.changed() => if changed.is_err() { break },
+            changed = steered.topology.changed() => if changed.is_err() { break },
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
-            () = drained(bouncer.hold.as_mut()) => steered.say_drained(scene.leaving.then_some(scene.term)),
+            () = drained(bouncer.hold.as_mut()) => steered.say_drained(topology.leaving.then_some(topology.term)),
         }
     }
     bouncer.hold = None;
@@ -66,13 +66,13 @@ struct Hold {
 }
 
 impl Bouncer {
-    async fn follow(&mut self, scene: &Topology, steered: &Steered) {
+    async fn follow(&mut self, topology: &Topology, steered: &Steered) {
         self.again = None;
-        let leader = scene.leader.as_ref().map(|(_, address)| address).filter(|_| !scene.leaving);
+        let leader = topology.leader.as_ref().map(|(_, address)| address).filter(|_| !topology.leaving);
         let over = self.hold.as_ref().is_some_and(|h| Instant::now() >= h.until);
         let done = match leader {
             Some(leader) if self.hold.is_some() || self.at.as_ref() != Some(leader) => {
-                let moved = self.lead_to(&scene.cluster, leader).await;
+                let moved = self.lead_to(&topology.cluster, leader).await;
                 match &moved {
                     Ok(()) => steered.say_drained(None),
                     // Also one that can't be moved: its clients are to be told something.
@@ -86,7 +86,7 @@ impl Bouncer {
                 Ok(())
             }
             // Whoever hears nobody does not know that nobody leads.
-            None if self.hold.is_none() && (scene.leaving || scene.is_heard) && self.at.is_some() => {
+            None if self.hold.is_none() && (topology.leaving || topology.is_heard) && self.at.is_some() => {
                 self.hold = Some(self.pause());
                 Ok(())
             }

@@ -2,7 +2,7 @@
 //! namespace: between two only, or one way only. Clients on the host see every
 //! node all the time, which is what makes such a cut worse than a whole one.
 //!
-//! A whole cut, clients and all, pulls the cable (isolate.rs).
+//! A whole cut, clients and all, pulls the cable (`netns`).
 
 use std::io::Write;
 use std::process::{Command, Stdio};

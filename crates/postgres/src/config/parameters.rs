@@ -217,7 +217,7 @@ pub fn is_ever_forced(name: &str) -> bool {
 
 /// Refuses a cluster-wide parameter that is ours, would break a promise, or
 /// can't be written on one line. Whether PostgreSQL knows it is for
-/// `Programs::check_parameters` to say.
+/// `Settings::validate` to say.
 ///
 /// # Errors
 /// `BadParameter`.

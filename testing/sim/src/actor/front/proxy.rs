@@ -222,7 +222,7 @@ impl World {
         }
     }
 
-    /// Takes what the application has sent, as far as that is possible now (`Client::hear_client`).
+    /// Takes what the application has sent, as far as that is possible now.
     pub(super) fn app_turn(&mut self, app: usize) {
         loop {
             let a = &self.front.apps[app];
