@@ -14,7 +14,7 @@ use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::query::recruited::{is_valid, of_unknown_end, recruited, relied_upon};
 use crate::refused::Refused;
 use crate::state::ClusterState;
-use crate::types::{MemberId, NodeId, Term};
+use crate::types::{MemberId, Term};
 
 pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Trigger) -> Result<(), Refused> {
     if term != s.ctl.term.next() {
