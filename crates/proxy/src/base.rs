@@ -4,8 +4,6 @@ pub(crate) mod control;
 pub(crate) mod mailbox;
 pub(crate) mod stats;
 
-pub(crate) use peers::lock;
-
 /// Why a proxy does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {

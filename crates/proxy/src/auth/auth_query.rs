@@ -17,17 +17,17 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use os::sync::Mutex;
 use tokio::time::timeout;
 use wire::front;
 
 use super::password::Secret;
 use super::verifiers::KEPT;
 use super::{AuthRequest, Denied};
-use crate::base::lock;
 use crate::config::auth_query::AuthQuery;
 use crate::config::is_console;
 use crate::pool::PoolKey;
@@ -83,7 +83,7 @@ impl LookupCache {
             return Ok(None);
         }
         let key = (plan.database.to_string(), request.user.to_string());
-        if let Some((at, secret)) = lock(&self.kept).get(&key)
+        if let Some((at, secret)) = self.kept.lock().get(&key)
             && at.elapsed() < KEPT
         {
             return Ok(secret.clone());
@@ -106,11 +106,11 @@ impl LookupCache {
 
     /// The next who calls itself so is asked for anew.
     pub fn forget(&self, user: &str) {
-        lock(&self.kept).retain(|(_, kept), _| kept != user);
+        self.kept.lock().retain(|(_, kept), _| kept != user);
     }
 
     fn keep(&self, key: CacheKey, secret: Found) {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         if kept.len() >= ANSWERS_MAX {
             kept.clear();
         }

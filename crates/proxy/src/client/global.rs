@@ -1,10 +1,11 @@
 //! What the threads share about clients: their number, pending logins, and whether all have drained.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+
+use os::sync::Mutex;
 
 use super::pending_logins::PendingLogins;
-use crate::base::lock;
 use crate::topology::subscription::Follower;
 
 /// Shared by all threads.
@@ -63,7 +64,7 @@ impl GlobalClients {
     /// this is so of all.
     pub fn drained(&self, thread: usize, term: Option<u64>) {
         let Some(follower) = &self.follower else { return };
-        let mut drained = lock(&self.drained);
+        let mut drained = self.drained.lock();
         drained.threads[thread] = term;
         let all = drained.threads.iter().all(|t| *t == term).then_some(term).flatten();
         if all != drained.told {

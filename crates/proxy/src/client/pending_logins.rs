@@ -4,12 +4,10 @@
 //! until the login timeout.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use nix::sys::resource::{Resource, getrlimit};
+use os::sync::Mutex;
 use tokio::sync::oneshot;
-
-use crate::base::lock;
 
 /// The limit where `clients_max` is lower, so that surplus clients are still told why they are refused.
 const LIMIT_MIN: usize = 1000;
@@ -33,7 +31,7 @@ impl Default for PendingLogins {
 impl PendingLogins {
     /// Registers a login. The receiver gets a message if the connection has to be closed.
     pub fn begin(&self, clients_max: usize) -> (u64, oneshot::Receiver<()>) {
-        let (last, pending) = &mut *lock(&self.pending);
+        let (last, pending) = &mut *self.pending.lock();
         if pending.len() >= clients_max.max(LIMIT_MIN).min(self.descriptors)
             && let Some((_, oldest)) = pending.pop_first()
         {
@@ -47,7 +45,7 @@ impl PendingLogins {
 
     /// The login has succeeded or failed. May be called more than once.
     pub fn end(&self, id: u64) {
-        lock(&self.pending).1.remove(&id);
+        self.pending.lock().1.remove(&id);
     }
 }
 

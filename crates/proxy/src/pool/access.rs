@@ -5,13 +5,12 @@
 //! read them again, when to refuse new clients and when to replace the pool's connections.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use os::sync::Mutex;
 use tokio::sync::Notify;
 
-use crate::base::lock;
 use crate::server::Refusal;
 
 /// How long a reading of the catalogs is trusted.
@@ -81,7 +80,7 @@ impl Access {
     ///
     /// A refusal is always checked again, so that a GRANT takes effect at once.
     pub fn begin(&self, now: Instant) -> Check {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(started) = state.started {
             let wait_until = Some(started + WAIT_MAX).filter(|end| now < *end);
             return Check { start: wait_until.is_none() && self.is_requested(), wait_until };
@@ -113,7 +112,7 @@ impl Access {
 
     /// Ends the check in progress, with or without a result.
     pub fn finish(&self, now: Instant) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.started = None;
         state.checked = Some(now);
         self.requested.store(false, Ordering::Relaxed);
@@ -123,12 +122,12 @@ impl Access {
 
     /// Makes the next login read the catalogs.
     pub fn expire(&self) {
-        lock(&self.state).checked = None;
+        self.state.lock().checked = None;
     }
 
     /// Records what a connection of `generation` read at `address`. Returns whether this started a new generation.
     pub fn record(&self, generation: u64, address: &str, reading: Reading) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if generation != self.generation() {
             return false;
         }
@@ -149,22 +148,22 @@ impl Access {
 
     /// Starts a new generation.
     pub fn retire(&self) {
-        self.next_generation(&mut lock(&self.state));
+        self.next_generation(&mut self.state.lock());
     }
 
     /// The error for new clients, if they are to be refused.
     pub fn denial(&self) -> Option<Refusal> {
-        lock(&self.state).denial.clone()
+        self.state.lock().denial.clone()
     }
 
     /// Sets the error for new clients until the catalogs are read again.
     pub fn set_denial(&self, denial: Option<Refusal>) {
-        lock(&self.state).denial = denial;
+        self.state.lock().denial = denial;
     }
 
     /// The OID of the pool's database on the server at `address`.
     pub fn database_at(&self, address: &str) -> Option<u32> {
-        lock(&self.state).fingerprints.get(address)?.database
+        self.state.lock().fingerprints.get(address)?.database
     }
 
     fn next_generation(&self, state: &mut State) {

@@ -12,7 +12,6 @@ use super::global::GlobalPools;
 use super::load::Loads;
 use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
-use crate::base::lock;
 use crate::base::mailbox::Mailboxes;
 use crate::base::stats::STATS_PERIOD;
 use crate::config::Config;
@@ -195,7 +194,7 @@ impl PoolContext {
     /// Why the current primary can't be reached, if it can't.
     pub fn primary_outage(&self) -> Option<String> {
         let primary = self.routing.borrow().primary.clone()?;
-        lock(&self.global.outage).at(&primary, Instant::now()).map(ToString::to_string)
+        self.global.outage.lock().at(&primary, Instant::now()).map(ToString::to_string)
     }
 
     /// What a client that waited in vain is told.

@@ -1,10 +1,9 @@
 //! What an administrator has closed: databases that stand still or take nobody in, and the proxy itself.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use crate::base::lock;
+use os::sync::Mutex;
 
 /// How far the proxy's end is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::FromRepr)]
@@ -44,17 +43,17 @@ impl Gates {
 
     /// One database stands still (PAUSE db, KILL db); whether that is new.
     pub fn pause(&self, database: &str) -> bool {
-        lock(&self.paused).insert(database.to_string())
+        self.paused.lock().insert(database.to_string())
     }
 
     pub fn resume(&self, database: &str) {
-        lock(&self.paused).remove(database);
+        self.paused.lock().remove(database);
     }
 
     /// Whether this database, by its name, stands still.
     #[must_use]
     pub fn is_paused_itself(&self, database: &str) -> bool {
-        lock(&self.paused).contains(database)
+        self.paused.lock().contains(database)
     }
 
     #[must_use]
@@ -64,7 +63,7 @@ impl Gates {
 
     /// A database takes nobody in (DISABLE db), or does again.
     pub fn set_disabled(&self, database: &str, disabled: bool) {
-        let mut all = lock(&self.disabled);
+        let mut all = self.disabled.lock();
         if disabled {
             all.insert(database.to_string())
         } else {
@@ -75,7 +74,7 @@ impl Gates {
     /// Whether a database takes nobody in.
     #[must_use]
     pub fn is_disabled(&self, database: &str) -> bool {
-        lock(&self.disabled).contains(database)
+        self.disabled.lock().contains(database)
     }
 
     /// How far its end is (SHUTDOWN).

@@ -1,17 +1,17 @@
 //! What the pools of all threads share: limits, pauses and the current outage.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use os::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::PoolKey;
 use super::gates::Gates;
 use super::outage::Outage;
 use super::shared::{Permit, SharedPool};
-use crate::base::lock;
 use crate::base::stats::micros;
 
 /// How much longer somebody in another pool must wait than anybody in this one before a connection of this one is
@@ -72,7 +72,7 @@ impl GlobalPools {
     /// What the pools with this key share, made when it is asked for first.
     #[must_use]
     pub fn share(&self, key: &PoolKey, size: usize) -> Arc<SharedPool> {
-        let mut shares = lock(&self.shares);
+        let mut shares = self.shares.lock();
         let share =
             shares.entry(key.clone()).or_insert_with(|| Arc::new(SharedPool::new(size, self.threads)));
         share.clone()
@@ -80,12 +80,12 @@ impl GlobalPools {
 
     /// Adds something up over those that these keys share.
     pub fn sum(&self, ours: impl Fn(&PoolKey) -> bool, what: impl Fn(&SharedPool) -> usize) -> usize {
-        lock(&self.shares).iter().filter(|(key, _)| ours(key)).map(|(_, share)| what(share)).sum()
+        self.shares.lock().iter().filter(|(key, _)| ours(key)).map(|(_, share)| what(share)).sum()
     }
 
     /// Those limits that are reached.
     pub fn full<'a>(&self, limits: &'a [Limit<'a>]) -> Vec<&'a Limit<'a>> {
-        let shares = lock(&self.shares);
+        let shares = self.shares.lock();
         limits.iter().filter(|limit| is_full(limit.0, taken(&shares, limit))).collect()
     }
 
@@ -98,7 +98,7 @@ impl GlobalPools {
         limits: &[Limit<'_>],
         since: Option<u64>,
     ) -> Option<Permit> {
-        let shares = lock(&self.shares);
+        let shares = self.shares.lock();
         let full = |limit: &Limit<'_>| is_full(limit.0, taken(&shares, limit));
         let last = |limit: &Limit<'_>| is_full(limit.0, taken(&shares, limit) + 1);
         let yields = |limit: &Limit<'_>| last(limit) && starves(&shares, share, limit, since);
@@ -108,7 +108,7 @@ impl GlobalPools {
     /// Whether a connection of this pool must make room: a limit is reached, and in another pool within it
     /// somebody waits for longer than whoever waits for this one, since `since`.
     pub fn must_yield(&self, share: &Arc<SharedPool>, limits: &[Limit<'_>], since: Option<u64>) -> bool {
-        let shares = lock(&self.shares);
+        let shares = self.shares.lock();
         let reached = |limit: &&Limit<'_>| is_full(limit.0, taken(&shares, limit));
         limits.iter().filter(reached).any(|limit| starves(&shares, share, limit, since))
     }

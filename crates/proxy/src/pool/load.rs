@@ -8,10 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::lock;
+use os::sync::Mutex;
+
 use crate::base::stats::{TICK, micros};
 
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ pub struct Spread {
 impl Spread {
     /// Counts connections as they begin to be opened, and as they go.
     pub fn change(&self, address: &str, by: isize) {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         let n = counts.get(address).copied().unwrap_or(0).saturating_add_signed(by);
         if n == 0 {
             counts.remove(address);
@@ -83,7 +83,7 @@ impl Spread {
     /// How many lead there.
     #[must_use]
     pub fn count(&self, address: &str) -> usize {
-        lock(&self.counts).get(address).copied().unwrap_or(0)
+        self.counts.lock().get(address).copied().unwrap_or(0)
     }
 
     /// Whether this thread may move some now, so many microseconds after the start: one at a time does.

@@ -11,7 +11,6 @@ use super::Pool;
 use super::context::PoolContext;
 use super::outage::REPORT_AFTER;
 use super::pooled::{PoolSlot, PooledServer};
-use crate::base::lock;
 use crate::config::target::Target;
 use crate::server::login::{self, LoginRequest, unreachable_at};
 use crate::server::{Connection, Refusal, connect_query};
@@ -72,7 +71,7 @@ pub fn record_failure(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: 
     let (now, timeout) = (Instant::now(), ctx.config.timeouts.server_connect);
     // A final refusal is not retried, so it is reported at once.
     let begun = begun.checked_sub(REPORT_AFTER).filter(|_| refusal.ends).unwrap_or(begun);
-    if lock(&ctx.global.outage).failed(address, &refusal.message, begun..now, timeout) {
+    if ctx.global.outage.lock().failed(address, &refusal.message, begun..now, timeout) {
         tracing::warn!(
             "TAN0817: cannot connect to the primary, and clients are waiting: {}",
             refusal.message
@@ -82,7 +81,7 @@ pub fn record_failure(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: 
 
 /// A login at `address` has succeeded.
 pub fn record_success(ctx: &PoolContext, address: &str) {
-    if lock(&ctx.global.outage).connected(address) {
+    if ctx.global.outage.lock().connected(address) {
         tracing::info!(%address, "connections to the primary succeed again");
     }
 }

@@ -1,11 +1,10 @@
 //! How clients are welcomed: what a server of a pool reports of itself to those who log in with the same settings.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use os::sync::Mutex;
 use route::Settings;
-
-use crate::base::lock;
 
 /// Settings of clients for which it is remembered how a server reports them.
 const SETTINGS_MAX: usize = 64;
@@ -20,12 +19,12 @@ impl ParameterCache {
     /// What clients with these settings are told, if one was in before.
     #[must_use]
     pub fn get(&self, settings: &Settings) -> Option<Reported> {
-        lock(&self.0).get(settings).cloned()
+        self.0.lock().get(settings).cloned()
     }
 
     /// A server reports this of itself, set up with these settings.
     pub fn learn(&self, settings: Arc<Settings>, reported: Reported) {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         if all.len() >= SETTINGS_MAX {
             all.retain(|settings, _| settings.is_empty());
         }
@@ -34,7 +33,7 @@ impl ParameterCache {
 
     /// Forgets all greetings, so that the next client waits for a server connection.
     pub fn clear(&self) {
-        lock(&self.0).clear();
+        self.0.lock().clear();
     }
 
     /// A fresh server reports this of itself. If it is another one, or was set up anew, the rest is to be asked

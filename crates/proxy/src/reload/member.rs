@@ -8,17 +8,17 @@
 use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use api::settings::proxy::{self as settings, Lines};
 use host_config::ConfigError as FileError;
 use host_config::HostConfig;
+use os::sync::Mutex;
 use toml::{Table, Value};
 
 use super::reload;
 use crate::auth::secrets::SharedSecrets;
-use crate::base::lock;
 use crate::client::tls::TlsTerminator;
 use crate::config::Config;
 use crate::config::settings::CLUSTER_WIDE;
@@ -253,7 +253,7 @@ fn update(change: impl FnOnce(&mut Member)) {
 }
 
 fn member() -> MutexGuard<'static, Option<Member>> {
-    lock(&MEMBER)
+    MEMBER.lock()
 }
 
 #[cfg(test)]

@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::hba::{Condition, Request, Rules};
+use os::sync::Mutex;
 use peers::Identity;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
-
-use crate::base::lock;
 
 /// Delay before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(200);
@@ -80,7 +79,7 @@ impl HbaSource {
         if Some(revision) > self.revision() {
             self.newer_at.send_replace(Some(address.to_string()));
         }
-        let mut agents = lock(&self.agents);
+        let mut agents = self.agents.lock();
         if agents.len() > AGENTS_MAX {
             agents.clear();
         }
@@ -156,7 +155,7 @@ impl HbaSource {
     }
 
     fn agents_by_recency(&self) -> Vec<String> {
-        let agents = lock(&self.agents);
+        let agents = self.agents.lock();
         let mut agents: Vec<_> = agents.iter().collect();
         agents.sort_by_key(|(_, heard)| std::cmp::Reverse(**heard));
         agents.into_iter().map(|(address, _)| address.clone()).collect()
@@ -200,7 +199,7 @@ impl<K: Ord + Clone, V: Clone> Cache<K, V> {
     }
 
     async fn get(&self, key: &K, look_up: impl AsyncFnOnce(Permit) -> V) -> V {
-        let entries = || lock(&self.entries);
+        let entries = || self.entries.lock();
         let fresh = || entries().get(key).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|(_, v)| v.clone());
         if let Some(value) = fresh() {
             return value;

@@ -2,14 +2,11 @@
 //!
 //! Asked for while some database is to be read from strictly, and by nobody else.
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
+use os::sync::Mutex;
 use peers::clock;
 use route::lease::{Given, Holder, Lease};
 use tokio::sync::watch;
-
-use crate::base::lock;
 
 /// What was asked for and given.
 #[derive(Debug, Default)]
@@ -37,14 +34,14 @@ impl Leases {
 
     /// A question, to be sent now.
     pub(crate) fn ask(&self) -> Bytes {
-        let mut holder = lock(&self.holder);
+        let mut holder = self.holder.lock();
         Bytes::from(holder.ask(clock::now()).to_bytes())
     }
 
     /// An answer.
     pub(crate) fn given(&self, body: &[u8]) {
         let Some(given) = Given::from_bytes(body) else { return };
-        let mut holder = lock(&self.holder);
+        let mut holder = self.holder.lock();
         holder.given(given);
         let lease = holder.lease();
         self.held.send_if_modified(|held| std::mem::replace(held, lease) != lease);
