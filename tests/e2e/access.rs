@@ -8,13 +8,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use api::requests::Done;
-use api::{Client, ClientError, Status, Trust};
-use peers::certs::Authority;
+use api::requests::CommandOutcome;
+use api::{Client, ClientError, Status, TlsTrust};
+use peers::certs::CertificateAuthority;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{
+    TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside, tanist, try_tanist, wait_until,
+};
 
 /// The files that declare the routes outside `/v1`.
 const ROUTERS: [&str; 2] =
@@ -41,7 +43,7 @@ fn plain(node: &PlannedNode, request: &str, headers: &str, body: &[u8]) -> (u16,
     let Ok(mut socket) = TcpStream::connect((node.address.as_str(), node.api)) else {
         return (0, String::new());
     };
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let head = format!(
         "{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n",
         body.len()
@@ -136,7 +138,7 @@ fn idle_connections_make_room(node: &PlannedNode) {
 
 #[test]
 fn the_api_is_closed_by_default_and_keeps_secrets() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("access", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         every_route_checks_token_and_size(&leader, &cluster.stage.client().token.unwrap());
@@ -148,7 +150,7 @@ fn the_api_is_closed_by_default_and_keeps_secrets() {
 }
 
 /// Writes `ca.crt`, `node.crt` and `node.key` of the operator's for a member, and returns their directory.
-fn issue(authority: &Authority, cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
+fn issue(authority: &CertificateAuthority, cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
     let own = cluster.stage.plan.node_dir(node).join("own");
     fs::create_dir_all(&own).unwrap();
     authority.save(&own).unwrap();
@@ -173,8 +175,8 @@ async fn older_agents_are_used_unless_tls_is_required(node: &PlannedNode, ca: &P
             let _ = socket.write_all(format!("HTTP/1.1 {status}\r\nContent-Length: 1\r\n\r\n7").as_bytes());
         }
     });
-    assert_eq!(Client { trust: Trust::Verify(ca.into()), ..older.clone() }.get::<u8>("/").await, Ok(7));
-    assert_eq!(code(Client { trust: Trust::Require(ca.into()), ..older }.get::<u8>("/").await), "TAN0013");
+    assert_eq!(Client { trust: TlsTrust::Verify(ca.into()), ..older.clone() }.get::<u8>("/").await, Ok(7));
+    assert_eq!(code(Client { trust: TlsTrust::Require(ca.into()), ..older }.get::<u8>("/").await), "TAN0013");
 }
 
 fn code<T>(answer: Result<T, ClientError>) -> String {
@@ -186,16 +188,16 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
     if !may_be_root("an API on another host") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster =
             TestCluster::begin_with("tls", |options| (options.isolate, options.nodes) = (true, Some(1)))
                 .await;
         let (node, admin) = (cluster.leader().await, cluster.stage.client());
         let (dir, token) = (cluster.stage.plan.node_dir(&node), admin.token.clone().unwrap());
         assert_eq!(plain(&node, "POST /v1/reload", &bearer(&token), b"").0, 200, "as older clients send it");
-        assert!(admin.get::<api::Checkup>("/v1/checkup").await.unwrap().plain_tokens);
+        assert!(admin.get::<api::Diagnostics>("/v1/checkup").await.unwrap().plain_tokens);
 
-        let own = issue(&Authority::create("operator").unwrap(), &cluster, &node);
+        let own = issue(&CertificateAuthority::create("operator").unwrap(), &cluster, &node);
         fs::write(own.join("token"), READ_TOKEN).unwrap();
         let table = format!(
             "[api]\nrequire_tls = true\nread_token_file = '{0}/token'\ncert = '{0}/node.crt'\nkey = '{0}/node.key'\n",
@@ -220,17 +222,17 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         }
 
         let https = admin.only(admin.urls[0].replace("http:", "https:"));
-        let trusting = |ca: &Path| Client { trust: Trust::Require(ca.join("ca.crt")), ..https.clone() };
+        let trusting = |ca: &Path| Client { trust: TlsTrust::Require(ca.join("ca.crt")), ..https.clone() };
         for client in [admin.clone(), trusting(&dir), trusting(&own)] {
-            client.send::<Done>("POST", "/v1/reload", &()).await.unwrap();
+            client.send::<CommandOutcome>("POST", "/v1/reload", &()).await.unwrap();
             // Read to its end, although a TLS handshake may not be so large.
-            let refused = client.send::<Done>("POST", "/v1/reload", &" ".repeat(50_000)).await;
+            let refused = client.send::<CommandOutcome>("POST", "/v1/reload", &" ".repeat(50_000)).await;
             assert_eq!(code(refused), "TAN0616");
         }
         assert_eq!(code(https.get::<Status>("/v1/status").await), "TAN0013");
         let reader = Client { token: Some(READ_TOKEN.into()), ..admin };
         reader.get_public(api::endpoints::status()).await.unwrap();
-        assert_eq!(code(reader.send::<Done>("POST", "/v1/pause", &()).await), "TAN0615");
+        assert_eq!(code(reader.send::<CommandOutcome>("POST", "/v1/pause", &()).await), "TAN0615");
     });
 }
 
@@ -251,12 +253,13 @@ fn servers_can_show_the_operators_certificate() {
     if !may_be_root("servers with the operator's certificate") {
         return;
     }
-    told(async {
+    run_test(async {
         let mut cluster =
             TestCluster::begin_with("own-ca", |options| (options.isolate, options.nodes) = (true, Some(3)))
                 .await;
         cluster.load.take().unwrap().finish().await;
-        let (authority, nodes) = (Authority::create("operator").unwrap(), cluster.stage.plan.nodes.clone());
+        let (authority, nodes) =
+            (CertificateAuthority::create("operator").unwrap(), cluster.stage.plan.nodes.clone());
         let dir = |node| cluster.stage.plan.node_dir(node);
         cluster.stage.stop_all();
         for node in &nodes {
@@ -269,11 +272,11 @@ fn servers_can_show_the_operators_certificate() {
         }
         cluster.whole().await;
         assert!(nodes.iter().all(|node| verifies(node, &dir(node).join("own/ca.crt"))));
-        let checkup = cluster.stage.client().get::<api::Checkup>("/v1/checkup").await.unwrap();
+        let checkup = cluster.stage.client().get::<api::Diagnostics>("/v1/checkup").await.unwrap();
         assert!(!checkup.logins.is_empty() && checkup.logins.iter().all(|login| login.refused.is_none()));
 
         // A certificate that the other members would refuse is replaced by the member's own.
-        let (node, stranger) = (&nodes[0], Authority::create("stranger").unwrap());
+        let (node, stranger) = (&nodes[0], CertificateAuthority::create("stranger").unwrap());
         stranger.issue(&node.name, &[]).unwrap().save(&dir(node).join("own")).unwrap();
         wait_until(|| verifies(node, &dir(node).join("ca.crt")), "the member's own certificate").await;
         // Without its CA file, a member still reaches the others.

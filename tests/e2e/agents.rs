@@ -1,14 +1,14 @@
 //! Agents that die or freeze beside a healthy server.
 
-use api::requests::{Done, SwitchoverBody};
+use api::requests::{CommandOutcome, SwitchoverBody};
 use api::{Client, ClientError, Status};
 use playground::fault;
 
-use crate::harness::{PATIENCE, TestCluster, told, wait_until_async};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, wait_until_async};
 
 #[test]
 fn an_agent_that_dies_or_freezes_touches_neither_server_nor_term() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("agent", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let postmaster = cluster.stage.pids(&leader).postmaster;
@@ -46,11 +46,11 @@ async fn the_first_answer_of_a_new_agent_is_true(cluster: &TestCluster) {
     assert!(fault::kill_agent(&cluster.stage, &standby));
     let first = async {
         loop {
-            match client.send::<Done>("POST", "/v1/switchover", &asked).await {
+            match client.send::<CommandOutcome>("POST", "/v1/switchover", &asked).await {
                 Err(ClientError::Unreachable(_) | ClientError::Unknown(_)) => tokio::task::yield_now().await,
                 answer => return answer,
             }
         }
     };
-    tokio::time::timeout(PATIENCE, first).await.expect("a new agent").expect("a switchover is possible");
+    tokio::time::timeout(WAIT_TIMEOUT, first).await.expect("a new agent").expect("a switchover is possible");
 }

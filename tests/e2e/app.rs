@@ -12,16 +12,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::NoTls;
 
-use crate::harness::{PATIENCE, TestCluster, told};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test};
 use crate::terminal;
 
 /// Clients of ApacheBench.
 const CLIENTS: u64 = 20;
 
 /// A process that ends with its test.
-struct Running(Child);
+struct ProcessGuard(Child);
 
-impl Drop for Running {
+impl Drop for ProcessGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -29,11 +29,11 @@ impl Drop for Running {
 }
 
 /// `tanist app` before the story's cluster, and where it listens.
-fn start(cluster: &TestCluster) -> (Running, String) {
+fn start(cluster: &TestCluster) -> (ProcessGuard, String) {
     let url = cluster.stage.document().write_url;
     let mut command = Command::new(&cluster.stage.plan.binary);
     command.args(["--json", "app", "--listen", "127.0.0.1:0", "--url", &url]).stdout(Stdio::piped());
-    let mut app = Running(command.spawn().unwrap());
+    let mut app = ProcessGuard(command.spawn().unwrap());
     let mut line = String::new();
     BufReader::new(app.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
     let told: serde_json::Value = serde_json::from_str(&line).unwrap();
@@ -41,15 +41,15 @@ fn start(cluster: &TestCluster) -> (Running, String) {
 }
 
 /// ApacheBench without an end of its own.
-fn bench(url: &str, manner: &[&str]) -> Running {
+fn bench(url: &str, manner: &[&str]) -> ProcessGuard {
     let clients = CLIENTS.to_string();
     let mut command = Command::new("ab");
     command.args(["-q", "-n", "1000000", "-c", &clients]).args(manner).arg(url);
-    Running(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    ProcessGuard(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
 }
 
 /// Ends it as Ctrl-C does, and gives how many requests were answered: all of them well.
-fn finish(mut bench: Running) -> u64 {
+fn finish(mut bench: ProcessGuard) -> u64 {
     kill(Pid::from_raw(bench.0.id().try_into().unwrap()), Signal::SIGINT).unwrap();
     let (mut said, mut wrong) = (String::new(), String::new());
     bench.0.stdout.take().unwrap().read_to_string(&mut said).unwrap();
@@ -64,7 +64,7 @@ fn finish(mut bench: Running) -> u64 {
 }
 
 /// Sends one request; status and body.
-async fn ask(url: &str, method: &str, header: &str, body: &str) -> (u16, String) {
+async fn http_request(url: &str, method: &str, header: &str, body: &str) -> (u16, String) {
     let (host, path) = url.trim_start_matches("http://").split_once('/').unwrap();
     let mut stream = TcpStream::connect(host).await.unwrap();
     let head = format!("{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{header}");
@@ -79,13 +79,14 @@ async fn ask(url: &str, method: &str, header: &str, body: &str) -> (u16, String)
 /// The same key means the same write, however often it comes.
 async fn keys_are_kept(url: &str) {
     let key = "Idempotency-Key: order 1\r\n";
-    let (first, again) = (ask(url, "POST", key, "one").await, ask(url, "POST", key, "one").await);
+    let (first, again) =
+        (http_request(url, "POST", key, "one").await, http_request(url, "POST", key, "one").await);
     assert_eq!((first.0, &first.1), (200, &again.1));
-    assert_eq!(ask(url, "POST", key, "two").await.0, 422, "another write under a key that was used");
-    assert_eq!(ask(&format!("{url}/order%201"), "GET", "", "").await, first);
-    assert_eq!(ask(&format!("{url}/order-2"), "GET", "", "").await.0, 404);
-    assert_eq!(ask(url, "DELETE", "", "").await.0, 405);
-    assert_eq!(ask(url, "POST", "", &"x".repeat(70_000)).await.0, 413);
+    assert_eq!(http_request(url, "POST", key, "two").await.0, 422, "another write under a key that was used");
+    assert_eq!(http_request(&format!("{url}/order%201"), "GET", "", "").await, first);
+    assert_eq!(http_request(&format!("{url}/order-2"), "GET", "", "").await.0, 404);
+    assert_eq!(http_request(url, "DELETE", "", "").await.0, 405);
+    assert_eq!(http_request(url, "POST", "", &"x".repeat(70_000)).await.0, 413);
 }
 
 /// Rows, and different keys among them.
@@ -101,7 +102,7 @@ async fn count(cluster: &TestCluster) -> (u64, u64) {
 async fn wait_until_more_rows(cluster: &TestCluster, rows: u64) {
     let began = Instant::now();
     while count(cluster).await.0 < rows + 2 * CLIENTS {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for writes by HTTP");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for writes by HTTP");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -120,7 +121,7 @@ fn apache_bench_feels_neither_a_switchover_nor_a_crash() {
     if !has_apache_bench() {
         return;
     }
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin_behind_proxy("app").await;
         let (_app, url) = start(&cluster);
         keys_are_kept(&url).await;

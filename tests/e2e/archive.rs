@@ -8,7 +8,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::harness::{TestCluster, sql_beside, tanist, told, wait_until};
+use crate::harness::{TestCluster, run_test, sql_beside, tanist, wait_until};
 
 /// Completes `count` segments on `primary` and returns their names.
 fn write_segments(cluster: &TestCluster, primary: &PlannedNode, count: usize) -> Vec<String> {
@@ -38,7 +38,7 @@ async fn build_backlog(cluster: &TestCluster, primary: &PlannedNode, archive: &P
 
 #[test]
 fn every_segment_reaches_the_archive_after_a_switchover_and_after_a_failover() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("archive", 3).await;
         let gaps = |node: &PlannedNode| cluster.stage.plan.node_dir(node).join("unarchived");
         let archive = cluster.stage.plan.node_dir(&cluster.leader().await).with_file_name("archive");
@@ -79,7 +79,7 @@ fn every_segment_reaches_the_archive_after_a_switchover_and_after_a_failover() {
 
 #[test]
 fn dry_runs_name_unlogged_tables_with_rows_and_adopt_refuses_them() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("unlogged", 3).await;
         let (primary, standby) = (cluster.leader().await, cluster.standby().await);
         let dir = cluster.stage.plan.node_dir(&primary);

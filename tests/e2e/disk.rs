@@ -7,13 +7,13 @@ use std::process::Command;
 
 use playground::fault;
 use playground::fault::disk::Disk;
-use playground::layout::{Options, PlannedNode};
+use playground::layout::{ClusterOptions, PlannedNode};
 
-use crate::harness::{TestCluster, may_be_root, sql_beside, told, wait_until_quiet};
+use crate::harness::{TestCluster, may_be_root, run_test, sql_beside, wait_until_quiet};
 
 #[test]
 fn a_wiped_disk_comes_back_as_somebody_new() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("wiped", 3).await;
         let standby = cluster.standby().await;
         fault::kill_node(&cluster.stage, &standby);
@@ -63,7 +63,8 @@ impl Drop for SmallDisk {
 /// Every member has its own.
 async fn on_small_disks(name: &str) -> (TestCluster, Vec<SmallDisk>) {
     let mut disks = Vec::new();
-    let mount = |o: &mut Options| disks.extend(["n1", "n2", "n3"].map(|n| SmallDisk::mount(&o.dir.join(n))));
+    let mount =
+        |o: &mut ClusterOptions| disks.extend(["n1", "n2", "n3"].map(|n| SmallDisk::mount(&o.dir.join(n))));
     let cluster = TestCluster::begin_with(name, mount).await;
     (cluster, disks)
 }
@@ -82,7 +83,7 @@ fn a_full_disk_under_the_leader_hands_the_term_on_and_heals_when_there_is_room()
     if !may_be_root("a full disk") {
         return;
     }
-    told(async {
+    run_test(async {
         let (cluster, disks) = on_small_disks("full").await;
         for _ in 0..2 {
             let (leader, term) = (cluster.leader().await, cluster.term().await);
@@ -105,7 +106,7 @@ fn full_disks_under_all_stop_writes_until_two_have_room_again() {
     if !may_be_root("full disks under all") {
         return;
     }
-    told(async {
+    run_test(async {
         let (cluster, disks) = on_small_disks("all-full").await;
         let leader = cluster.leader().await;
         disks.iter().for_each(SmallDisk::fill);
@@ -127,7 +128,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_works_again() {
     if !may_be_root("a disk that hangs") {
         return;
     }
-    told(async {
+    run_test(async {
         let images = tempfile::tempdir_in("/var/tmp").unwrap();
         let mut disks = Vec::new();
         let cluster = TestCluster::begin_with("hung", |o| {
@@ -151,7 +152,7 @@ fn a_full_disk_under_a_standby_stops_nobody_and_heals_when_there_is_room() {
     if !may_be_root("a full disk under a standby") {
         return;
     }
-    told(async {
+    run_test(async {
         let mut disk = None;
         let cluster =
             TestCluster::begin_with("full-standby", |o| disk = Some(SmallDisk::mount(&o.dir.join("n2"))))
@@ -180,7 +181,7 @@ fn a_full_disk_under_a_wal_witness_stops_nobody_and_heals_when_there_is_room() {
     if !may_be_root("a full disk under a WAL witness") {
         return;
     }
-    told(async {
+    run_test(async {
         let mut disk = None;
         let cluster = TestCluster::begin_with("full-witness", |o| {
             (o.nodes, o.wal_witness) = (Some(2), true);

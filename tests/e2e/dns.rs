@@ -8,8 +8,8 @@ use std::process::Command;
 
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, told, wait_until};
-use crate::neighbours::{Beside, folder, logs, steer, write};
+use crate::harness::{TestCluster, run_test, wait_until};
+use crate::integrations::{SidecarProcess, integration_dir, logs, steer, write};
 
 /// A port that is free for both.
 fn free_port() -> u16 {
@@ -33,7 +33,7 @@ const KEY: &str =
     "key \"tanist\" { algorithm hmac-sha256; secret \"dGhlIGtleSBvZiBhIHRlc3QgYW5kIG5vIG90aGVy\"; };\n";
 
 /// BIND with a zone that somebody else has records in, and where only our names are ours.
-fn bind(dir: &Path, port: u16) -> Beside {
+fn bind(dir: &Path, port: u16) -> SidecarProcess {
     let zone = dir.join("shop.test");
     write(&zone, "$TTL 60\n@ SOA ns hostmaster 1 60 60 60 1\n@ NS ns\nns A 127.0.0.1\nwww A 10.0.0.9\n");
     let config = dir.join("named.conf");
@@ -53,7 +53,7 @@ fn bind(dir: &Path, port: u16) -> Beside {
     assert!(
         std::process::Command::new("cp").arg("/usr/sbin/named").arg(&program).status().unwrap().success()
     );
-    Beside::start(
+    SidecarProcess::start(
         &program.display().to_string(),
         &["-g", "-c", &config.display().to_string()],
         &dir.join("named.log"),
@@ -68,9 +68,9 @@ fn leads_to(port: u16, zone: &str, node: &PlannedNode) -> bool {
 
 #[test]
 fn the_dns_follows_the_leader_here_and_at_a_name_server() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("dns", 3).await;
-        let dir = folder(&cluster);
+        let dir = integration_dir(&cluster);
         let (port, other, key) = (free_port(), free_port(), dir.join("tanist.key"));
         write(&key, KEY);
         fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::harness::{PATIENCE, TestCluster, sql_beside, told};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, sql_beside};
 
 /// What a person types, and its exit code.
 fn doctor(cluster: &TestCluster) -> (Value, Option<i32>) {
@@ -28,14 +28,18 @@ fn findings(said: &Value, code: &str, about: &str) -> Vec<Value> {
 }
 
 /// Asks until it holds: what was changed takes a moment to reach the standbys.
-pub async fn wait_until_said<T>(cluster: &TestCluster, what: &str, look: impl Fn(&Value) -> Option<T>) -> T {
+pub async fn wait_until_reported<T>(
+    cluster: &TestCluster,
+    what: &str,
+    look: impl Fn(&Value) -> Option<T>,
+) -> T {
     let began = Instant::now();
     loop {
         let (said, _) = doctor(cluster);
         if let Some(seen) = look(&said) {
             return seen;
         }
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}: {said:#}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}: {said:#}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -48,7 +52,7 @@ async fn found_and_mended(cluster: &TestCluster, broken: &[(&str, &str)]) {
 /// The same, and calls `break_again` each time a finding is missing.
 async fn found_and_mended_with(cluster: &TestCluster, broken: &[(&str, &str)], break_again: impl Fn()) {
     let command = |f: &Value| f["command"].as_str().map(ToString::to_string);
-    let commands = wait_until_said(cluster, "each finding", |said| {
+    let commands = wait_until_reported(cluster, "each finding", |said| {
         let found =
             |(code, about): &(&str, &str)| findings(said, code, about).iter().any(|f| command(f).is_some());
         let all = said["findings"].as_array().unwrap();
@@ -64,7 +68,7 @@ async fn found_and_mended_with(cluster: &TestCluster, broken: &[(&str, &str)], b
     let gone = |said: &Value| {
         broken.iter().all(|(code, about)| findings(said, code, about).is_empty()).then_some(())
     };
-    wait_until_said(cluster, "no finding", gone).await;
+    wait_until_reported(cluster, "no finding", gone).await;
 }
 
 fn sql(cluster: &TestCluster, node: &PlannedNode, statements: &[&str]) {
@@ -102,10 +106,10 @@ fn break_the_database(cluster: &TestCluster, leader: &PlannedNode) {
 
 #[test]
 fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin("doctor", 3).await;
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
-        wait_until_said(&cluster, "a healthy cluster", is_well).await;
+        wait_until_reported(&cluster, "a healthy cluster", is_well).await;
 
         // One alone, as most often.
         sql(&cluster, &standby, &["ALTER SYSTEM SET max_connections = 50"]);
@@ -144,7 +148,7 @@ fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
         assert_ne!(before.0, after.0, "the table's index is rebuilt");
         assert_eq!(before.1, after.1, "the catalogs are left alone");
 
-        wait_until_said(&cluster, "a healthy cluster again", is_well).await;
+        wait_until_reported(&cluster, "a healthy cluster again", is_well).await;
         // What it calls well is: the next leader gets its standbys.
         cluster.hand_over().await;
         cluster.whole().await;

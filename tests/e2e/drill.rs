@@ -13,7 +13,7 @@ use playground::LocalCluster;
 use serde_json::Value;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{PATIENCE, binary, options, told, turn, wait_until};
+use crate::harness::{WAIT_TIMEOUT, binary, options, run_test, turn, wait_until};
 
 const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\nramp_s = 3\n\
     [[step]]\nfault = 'switchover'\ncalm_s = 0.5\n\
@@ -23,12 +23,12 @@ const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\nramp_s = 3
 const FROZEN: &str =
     "name = 'frozen'\n[[step]]\nfault = 'freeze-postmaster'\non = 'standby'\nfor_s = 60\ncalm_s = 0\n";
 
-struct Ground {
+struct DrillFixture {
     stage: LocalCluster,
     dir: PathBuf,
 }
 
-impl Drop for Ground {
+impl Drop for DrillFixture {
     fn drop(&mut self) {
         let failed = std::thread::panicking();
         if failed {
@@ -45,18 +45,18 @@ fn drill(dir: &Path, arguments: &[&str]) -> Command {
 }
 
 /// The exit code, and the document or the error.
-fn said(out: &Output) -> (Option<i32>, Value, String) {
+fn exit_code_and_json(out: &Output) -> (Option<i32>, Value, String) {
     let document = serde_json::from_slice(&out.stdout).unwrap_or(Value::Null);
     (out.status.code(), document, String::from_utf8_lossy(&out.stderr).into_owned())
 }
 
 #[test]
 fn a_drill_gives_a_verdict_refuses_what_is_wrong_and_leaves_nothing_broken() {
-    told(async {
+    run_test(async {
         let _turn = turn().await;
         let options = options("drill");
         let dir = options.dir.clone();
-        let ground = Ground { stage: LocalCluster::up(&options).await.unwrap(), dir: dir.clone() };
+        let ground = DrillFixture { stage: LocalCluster::up(&options).await.unwrap(), dir: dir.clone() };
         refusals(&dir);
         verdict(&dir);
         over_http(&ground).await;
@@ -67,7 +67,7 @@ fn a_drill_gives_a_verdict_refuses_what_is_wrong_and_leaves_nothing_broken() {
 
 fn refusals(dir: &Path) {
     let refused = |arguments: &[&str], wanted: &str| {
-        let (code, _, why) = said(&drill(dir, arguments).output().unwrap());
+        let (code, _, why) = exit_code_and_json(&drill(dir, arguments).output().unwrap());
         assert!(code == Some(1) && why.contains(wanted), "{arguments:?}: {code:?} {why}");
     };
     let wrong = dir.join("wrong.toml");
@@ -84,9 +84,9 @@ fn refusals(dir: &Path) {
     // What nobody could write to or read back is known before, also to a rehearsal of the rehearsal.
     let no_database = LocalCluster::open(dir).unwrap().document().write_url + "-none";
     refused(&["switchover", "--dry-run", "--url", &no_database], "TAN0724");
-    let (code, _, why) = said(&drill(&dir.join("typo"), &["switchover"]).output().unwrap());
+    let (code, _, why) = exit_code_and_json(&drill(&dir.join("typo"), &["switchover"]).output().unwrap());
     assert!(code == Some(1) && why.contains("TAN0704"), "{code:?} {why}");
-    let (code, ..) = said(&drill(dir, &["switchover", "--max-gap", "-1"]).output().unwrap());
+    let (code, ..) = exit_code_and_json(&drill(dir, &["switchover", "--max-gap", "-1"]).output().unwrap());
     assert_eq!(code, Some(2), "a wrong flag");
     // Its nodes share one loopback, so there is no link of one alone.
     refused(&["network"], "TAN0727");
@@ -99,7 +99,7 @@ fn verdict(dir: &Path) {
     let paths = [&plan, &page, &xml, &lines].map(|p| p.to_str().unwrap());
     let arguments = [paths[0], "--report", paths[1], "--junit", paths[2], "--operations", paths[3]];
     let out = drill(dir, &arguments).output().unwrap();
-    let (code, o, why) = said(&out);
+    let (code, o, why) = exit_code_and_json(&out);
     assert!(code == Some(0) && o["verdict"] == "pass", "{code:?} {why} {o}");
     assert!(o["acknowledged"].as_u64() > Some(0) && o["lost"] == 0 && o["healed"] == true, "{o}");
     assert!(o["gaps_ms"]["switchover"].is_u64() && o["gaps_ms"]["postmaster"].is_u64(), "{o}");
@@ -114,14 +114,14 @@ fn verdict(dir: &Path) {
 }
 
 /// Through an application that tries again by itself; its rows are judged like any others.
-async fn over_http(ground: &Ground) {
+async fn over_http(ground: &DrillFixture) {
     let app = App::open(&ground.stage.document().write_url, "127.0.0.1:0", 8).await.unwrap();
     let url = format!("http://{}", app.address().unwrap());
     let serving = tokio::spawn(app.serve(std::future::pending()));
     let arguments = ["switchover", "--max-gap", "0", "--http", &url, "--read-share", "0.5"];
     let out = drill(&ground.dir, &arguments).output().unwrap();
     serving.abort();
-    let (code, o, why) = said(&out);
+    let (code, o, why) = exit_code_and_json(&out);
     assert!(code == Some(3) && o["verdict"] == "fail" && o["lost"] == 0, "{code:?} {why} {o}");
     assert!(o["acknowledged"].as_u64() > Some(0) && o["stale"]["reads"].as_u64() > Some(0), "{o}");
     assert_eq!(o["errors"]["unknown"], 0, "{o}");
@@ -136,13 +136,13 @@ async fn tables(client: &Client) -> i64 {
 async fn wait_until_there_is_a_table(client: &Client) {
     let began = Instant::now();
     while tables(client).await == 0 {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for the drill's table");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for the drill's table");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Of two that begin at once one runs. At Ctrl-C it ends at once, and its table with it.
-async fn broken_off(ground: &Ground) {
+async fn broken_off(ground: &DrillFixture) {
     let url = ground.stage.document().write_url;
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
     tokio::spawn(connection);
@@ -159,7 +159,7 @@ async fn broken_off(ground: &Ground) {
         ended.is_some()
     };
     wait_until(one_ends, "one of two drills to be refused").await;
-    let (code, _, why) = said(&both.remove(ended.unwrap()).wait_with_output().unwrap());
+    let (code, _, why) = exit_code_and_json(&both.remove(ended.unwrap()).wait_with_output().unwrap());
     assert!(code == Some(1) && why.contains("TAN0728"), "{code:?} {why}");
     let mut running = both.remove(0);
     wait_until_there_is_a_table(&client).await;
@@ -168,7 +168,7 @@ async fn broken_off(ground: &Ground) {
 }
 
 /// The fault would last a minute; without its drill it ends in seconds.
-async fn killed(ground: &Ground) {
+async fn killed(ground: &DrillFixture) {
     let plan = ground.dir.join("frozen.toml");
     std::fs::write(&plan, FROZEN).unwrap();
     let mut command = drill(&ground.dir, &[plan.to_str().unwrap()]);
@@ -182,7 +182,7 @@ async fn killed(ground: &Ground) {
     running.kill().unwrap();
     running.wait().unwrap();
     wait_until(|| !frozen(), "the guard to wake it").await;
-    ground.stage.wait_whole(PATIENCE).await.unwrap();
+    ground.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
     let log = |n| std::fs::read_to_string(ground.stage.plan.node_dir(n).join("tanist.log")).unwrap();
     let mended = ground.stage.plan.data_nodes().any(|n| log(n).contains("a drill has fallen silent"));
     assert!(mended, "no guard says that it ended a fault because its drill was gone");

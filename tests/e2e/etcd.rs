@@ -1,13 +1,13 @@
 //! Clusters whose state is kept in a real etcd, which fails as well.
 
-use host_config::store::Store;
+use host_config::store::StoreSection;
 use playground::fault;
 
-use crate::harness::{TestCluster, tanist, told, try_tanist, wait_until, wait_until_quiet};
+use crate::harness::{TestCluster, run_test, tanist, try_tanist, wait_until, wait_until_quiet};
 use crate::servers::{Etcd, is_there};
 
 async fn begin(name: &str, etcd: &Etcd) -> TestCluster {
-    let store: Store = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
+    let store: StoreSection = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
     TestCluster::begin_with(name, |options| options.store = Some(store)).await
 }
 
@@ -17,7 +17,7 @@ fn leaders_change_over_etcd_and_its_quorum_may_be_lost() {
         return;
     }
     let mut etcd = Etcd::start(3, None);
-    told(async {
+    run_test(async {
         let cluster = begin("etcd", &etcd).await;
         cluster.hand_over().await;
         // Its endpoint is the one that some agents ask.
@@ -54,7 +54,7 @@ fn a_restored_etcd_is_not_believed_until_an_operator_says_so() {
         return;
     }
     let mut etcd = Etcd::start(1, None);
-    told(async {
+    run_test(async {
         let cluster = begin("etcd-restored", &etcd).await;
         etcd.kill(0);
         etcd.copy(0, "e0", "snapshot");

@@ -4,11 +4,11 @@ use cluster::Durability;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, sql_beside, told, wait_until_quiet};
+use crate::harness::{TestCluster, run_test, sql_beside, wait_until_quiet};
 
 #[test]
 fn a_switchover_there_and_back_loses_nothing() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("switchover", 3).await;
         for _ in 0..2 {
             cluster.hand_over().await;
@@ -21,7 +21,7 @@ fn a_switchover_there_and_back_loses_nothing() {
 
 #[test]
 fn a_changed_password_of_our_own_role_keeps_no_term_from_opening() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("password", 3).await;
         let leader = cluster.leader().await;
         sql_beside(&cluster, &leader, "ALTER ROLE tanist_replication PASSWORD 'another'").unwrap();
@@ -33,7 +33,7 @@ fn a_changed_password_of_our_own_role_keeps_no_term_from_opening() {
 
 #[test]
 fn a_killed_postmaster_is_replaced_and_comes_back() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("postmaster", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         assert!(fault::kill_postmaster(&cluster.stage, &leader));
@@ -44,7 +44,7 @@ fn a_killed_postmaster_is_replaced_and_comes_back() {
 
 #[test]
 fn a_lost_node_is_replaced_and_rejoins_when_started() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("node", 3).await;
         cluster.lose_leader().await;
         cluster.end().await;
@@ -53,7 +53,7 @@ fn a_lost_node_is_replaced_and_rejoins_when_started() {
 
 #[test]
 fn a_frozen_postmaster_is_as_good_as_dead() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("frozen", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         assert!(fault::freeze_postmaster(&cluster.stage, &leader));
@@ -64,7 +64,7 @@ fn a_frozen_postmaster_is_as_good_as_dead() {
 
 #[test]
 fn without_standbys_writes_stop_rather_than_lie_and_resume() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("standbys", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let standbys: Vec<PlannedNode> =
@@ -85,7 +85,7 @@ fn without_standbys_writes_stop_rather_than_lie_and_resume() {
 
 #[test]
 fn everything_killed_at_once_serves_again_by_itself() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("everything", 3).await;
         for node in &cluster.stage.plan.nodes {
             fault::kill_node(&cluster.stage, node);
@@ -101,7 +101,7 @@ fn everything_killed_at_once_serves_again_by_itself() {
 
 #[test]
 fn replay_that_is_paused_stops_neither_revocation_nor_the_way_to_the_new_leader() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("paused-replay", 3).await;
         let leader = cluster.leader().await;
         for node in cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
@@ -115,7 +115,7 @@ fn replay_that_is_paused_stops_neither_revocation_nor_the_way_to_the_new_leader(
 
 #[test]
 fn async_loses_no_acknowledged_write_when_only_the_postmaster_dies() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("async", |o| o.durability = Some(Durability::Async)).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         assert!(fault::kill_postmaster(&cluster.stage, &leader));

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use fault_matrix::ledger::{Verdict, read};
+use fault_matrix::results::{CellOutcome, read};
 use fault_matrix::{RunOptions, run};
 
-use crate::harness::{binary, may_be_root, told, turn};
+use crate::harness::{binary, may_be_root, run_test, turn};
 
 /// On one cluster in each mode.
 const CELLS: [&str; 10] = [
@@ -27,7 +27,7 @@ fn a_part_of_the_fault_matrix_loses_nothing_and_heals() {
     if !may_be_root("the fault matrix") {
         return;
     }
-    told(async {
+    run_test(async {
         let _turn = turn().await;
         let dir = PathBuf::from(format!("/var/tmp/tanist-e2e-{}-faults", std::process::id()));
         let asked = RunOptions {
@@ -42,7 +42,7 @@ fn a_part_of_the_fault_matrix_loses_nothing_and_heals() {
             time: None,
         };
         let lines = run(&asked, |line| println!("{line}")).await.unwrap();
-        let failed: Vec<_> = lines.iter().filter(|l| l.verdict != Verdict::Pass).collect();
+        let failed: Vec<_> = lines.iter().filter(|l| l.verdict != CellOutcome::Pass).collect();
         assert!(failed.is_empty(), "logs are in {}/failed: {failed:#?}", dir.display());
         assert_eq!(lines.len(), CELLS.len());
         let table = std::fs::read_to_string(dir.join("table.md")).unwrap();

@@ -5,15 +5,20 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use api::Client;
-use api::requests::{Done, Fault, FaultBody};
+use api::requests::{CommandOutcome, Fault, FaultBody};
 use cluster::Durability;
-use playground::fault::process::{self, Target};
+use playground::fault::process::{self, ProcessTarget};
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, told, wait_until};
+use crate::harness::{TestCluster, run_test, wait_until};
 
 /// Asks one node's agent for a fault.
-async fn ask(cluster: &TestCluster, node: &PlannedNode, fault: Fault, ms: u64) -> Result<Done, String> {
+async fn request_fault(
+    cluster: &TestCluster,
+    node: &PlannedNode,
+    fault: Fault,
+    ms: u64,
+) -> Result<CommandOutcome, String> {
     let urls = vec![format!("http://{}:{}", node.address, node.api)];
     let client = Client { urls, ..cluster.stage.client() };
     client
@@ -22,7 +27,7 @@ async fn ask(cluster: &TestCluster, node: &PlannedNode, fault: Fault, ms: u64) -
         .map_err(|e| e.to_string())
 }
 
-async fn has_trouble(cluster: &TestCluster, node: &PlannedNode, code: &str) {
+async fn has_error(cluster: &TestCluster, node: &PlannedNode, code: &str) {
     let name = node.name.to_string();
     let told = |m: &api::status::MemberStatus| m.trouble.as_ref().is_some_and(|t| t.contains(code));
     cluster.wait_until(code, |s| s.members.iter().any(|m| m.name == name && told(m))).await;
@@ -30,7 +35,7 @@ async fn has_trouble(cluster: &TestCluster, node: &PlannedNode, code: &str) {
 
 #[test]
 fn a_second_run_on_a_node_is_refused_and_the_first_one_serves_on() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("twice", 1).await;
         let leader = cluster.leader().await;
         let before = cluster.stage.pids(&leader);
@@ -48,15 +53,15 @@ fn a_second_run_on_a_node_is_refused_and_the_first_one_serves_on() {
 
 #[test]
 fn a_fault_is_made_on_request_and_refused_where_drills_are_not_allowed() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("request", 3).await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
-        ask(&cluster, &leader, Fault::KillPostmaster, 0).await.unwrap();
+        request_fault(&cluster, &leader, Fault::KillPostmaster, 0).await.unwrap();
         cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
         cluster.whole().await;
         let stranger = Client { token: None, ..cluster.stage.client() };
         let body = FaultBody { fault: Fault::KillNode, ms: 0, watched: false };
-        let asked: Result<Done, _> = stranger.send("POST", "/v1/drill/fault", &body).await;
+        let asked: Result<CommandOutcome, _> = stranger.send("POST", "/v1/drill/fault", &body).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0615"));
         let config = cluster.stage.plan.node_dir(&standby).join("tanist.toml");
         let text = std::fs::read_to_string(&config).unwrap();
@@ -65,7 +70,7 @@ fn a_fault_is_made_on_request_and_refused_where_drills_are_not_allowed() {
         cluster.stage.start(&standby).unwrap();
         cluster.whole().await;
         let before = cluster.stage.pids(&standby);
-        let refused = ask(&cluster, &standby, Fault::KillPostmaster, 0).await.unwrap_err();
+        let refused = request_fault(&cluster, &standby, Fault::KillPostmaster, 0).await.unwrap_err();
         assert!(refused.starts_with("TAN0503"), "{refused}");
         assert_eq!(cluster.stage.pids(&standby), before);
         cluster.end().await;
@@ -74,7 +79,7 @@ fn a_fault_is_made_on_request_and_refused_where_drills_are_not_allowed() {
 
 #[test]
 fn what_keeps_a_server_down_is_told_with_its_code() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("told", 3).await;
         let standby = cluster.standby().await;
         let version = cluster.stage.plan.node_dir(&standby).join("pgdata/PG_VERSION");
@@ -82,12 +87,12 @@ fn what_keeps_a_server_down_is_told_with_its_code() {
         cluster.stage.stop(&standby);
         std::fs::write(&version, "9.6\n").unwrap();
         cluster.stage.start(&standby).unwrap();
-        has_trouble(&cluster, &standby, "TAN0404").await;
+        has_error(&cluster, &standby, "TAN0404").await;
         cluster.stage.stop(&standby);
         std::fs::write(&version, made_by).unwrap();
         let taken = TcpListener::bind((standby.address.as_str(), standby.postgres)).unwrap();
         cluster.stage.start(&standby).unwrap();
-        has_trouble(&cluster, &standby, "TAN0410").await;
+        has_error(&cluster, &standby, "TAN0410").await;
         drop(taken);
         cluster.end().await;
     });
@@ -97,10 +102,10 @@ fn what_keeps_a_server_down_is_told_with_its_code() {
 /// left a server that acknowledged for as long as that one stood still.
 #[test]
 fn a_guard_that_stands_still_takes_its_server_with_it() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("still", |o| o.durability = Some(Durability::Async)).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
-        let frozen = process::freeze(&process::find(&cluster.stage, &leader, Target::Guard));
+        let frozen = process::freeze(&process::find(&cluster.stage, &leader, ProcessTarget::Guard));
         assert_eq!(frozen.count(), 1);
         wait_until(|| cluster.stage.pids(&leader).postmaster.is_none(), "the server to be killed").await;
         cluster.next_term(term).await;

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::client::ClientError;
-use api::requests::{Done, SwitchoverBody};
+use api::requests::{CommandOutcome, SwitchoverBody};
 use checker::{CommitOutcome, History};
-use drill::load::{CLIENTS, INSERT_LIMIT, Load, PAUSE, WriterOptions, prepare};
+use drill::load::{CLIENTS, INSERT_LIMIT, PAUSE, WriteLoad, WriterOptions, prepare};
 use drill::verdict::examine;
 use playground::LocalCluster;
-use playground::layout::{Options, PlannedNode};
+use playground::layout::{ClusterOptions, PlannedNode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Longest that any condition is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The refusal of a switchover while every standby is still starting or catching up.
 const NO_STANDBY_READY: &str = "TAN0118";
 /// Limits the clusters that run at once to what two cores carry, whatever `--test-threads` says.
@@ -40,9 +40,9 @@ pub fn binary() -> PathBuf {
 const PG_BIN: &str = "TANIST_E2E_PG_BIN";
 
 /// A cluster of the usual size, on free ports and in a folder of its own.
-pub fn options(name: &str) -> Options {
+pub fn options(name: &str) -> ClusterOptions {
     let parent = std::env::var("TANIST_TEST_DATA_DIR").unwrap_or("/var/tmp".to_string());
-    Options {
+    ClusterOptions {
         dir: PathBuf::from(format!("{parent}/tanist-e2e-{}-{name}", std::process::id())),
         nodes: None,
         wal_witness: false,
@@ -62,7 +62,7 @@ pub async fn turn() -> SemaphorePermit<'static> {
 
 pub struct TestCluster {
     pub stage: LocalCluster,
-    pub load: Option<Load>,
+    pub load: Option<WriteLoad>,
     dir: PathBuf,
     _turn: SemaphorePermit<'static>,
 }
@@ -89,7 +89,7 @@ impl TestCluster {
         TestCluster::begin_behind_proxy_with(name, |options| options.nodes = Some(3)).await
     }
 
-    pub async fn begin_behind_proxy_with(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
+    pub async fn begin_behind_proxy_with(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
         let mut cluster = TestCluster::begin_with(name, ask).await;
         let url = cluster.stage.document().write_url;
         cluster.come_through(&url, 100).await;
@@ -104,12 +104,12 @@ impl TestCluster {
         self.writes_flow().await;
     }
 
-    pub fn load(url: &str, first: u32) -> Load {
+    pub fn load(url: &str, first: u32) -> WriteLoad {
         let manner = |client| WriterOptions { client: first + client, pause: PAUSE, limit: INSERT_LIMIT };
-        Load::start_with(url, &(0..CLIENTS).map(manner).collect::<Vec<_>>()).unwrap()
+        WriteLoad::start_with(url, &(0..CLIENTS).map(manner).collect::<Vec<_>>()).unwrap()
     }
 
-    pub async fn begin_with(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
+    pub async fn begin_with(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
         let turn = turn().await;
         let mut options = options(name);
         let dir = options.dir.clone();
@@ -117,7 +117,7 @@ impl TestCluster {
         let stage = LocalCluster::up(&options).await.unwrap();
         let url = stage.document().direct_url;
         prepare(&url).await.unwrap();
-        let load = Some(Load::start(&url, CLIENTS).unwrap());
+        let load = Some(WriteLoad::start(&url, CLIENTS).unwrap());
         let cluster = TestCluster { stage, load, dir, _turn: turn };
         cluster.writes_flow().await;
         cluster
@@ -128,7 +128,7 @@ impl TestCluster {
         loop {
             match self.stage.status().await {
                 Some(status) if holds(&status) => return status,
-                now => assert!(began.elapsed() < PATIENCE, "waited in vain for {what}: {now:?}"),
+                now => assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}: {now:?}"),
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -154,7 +154,7 @@ impl TestCluster {
         let (from, term) = (self.leader().await, self.term().await);
         let (client, body) = (self.stage.client(), SwitchoverBody::default());
         let accepted = async || match client.send("POST", "/v1/switchover", &body).await {
-            Ok(Done { .. }) => true,
+            Ok(CommandOutcome { .. }) => true,
             Err(ClientError::Refused(problem)) if problem.code == NO_STANDBY_READY => false,
             Err(why) => panic!("the switchover was refused: {why}"),
         };
@@ -192,11 +192,11 @@ impl TestCluster {
     /// Has a member's copy made anew.
     pub async fn reinit(&self, node: &PlannedNode) {
         let path = format!("/v1/reinit/{}", node.name);
-        let _: Done = self.stage.client().send("POST", &path, &()).await.unwrap();
+        let _: CommandOutcome = self.stage.client().send("POST", &path, &()).await.unwrap();
     }
 
     pub async fn whole(&self) {
-        self.stage.wait_whole(PATIENCE).await.unwrap();
+        self.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
     }
 
     /// As `end`, where the leader's last WAL went with it in async: what was acknowledged just before may be lost,
@@ -238,7 +238,7 @@ pub async fn wait_until(mut holds: impl FnMut() -> bool, what: &str) {
     let began = Instant::now();
     let mut checked = began;
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}");
         tokio::time::sleep(checked.elapsed().clamp(Duration::from_millis(1), Duration::from_millis(50)))
             .await;
         checked = Instant::now();
@@ -249,20 +249,20 @@ pub async fn wait_until(mut holds: impl FnMut() -> bool, what: &str) {
 pub async fn wait_until_async(mut holds: impl AsyncFnMut() -> bool, what: &str) {
     let began = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn wait_until_more(load: &Load, wanted: usize, began: Instant) {
+async fn wait_until_more(load: &WriteLoad, wanted: usize, began: Instant) {
     while load.acknowledged() < wanted {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for writes to flow");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited in vain for writes to flow");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Waits until nothing was acknowledged for a second; gives how much was before.
-pub async fn wait_until_quiet(load: &Load) -> usize {
+pub async fn wait_until_quiet(load: &WriteLoad) -> usize {
     let began = Instant::now();
     loop {
         let before = load.acknowledged();
@@ -270,7 +270,7 @@ pub async fn wait_until_quiet(load: &Load) -> usize {
         if load.acknowledged() == before {
             return before;
         }
-        assert!(began.elapsed() < PATIENCE, "writes went on");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "writes went on");
     }
 }
 
@@ -330,7 +330,7 @@ pub fn may_be_root(name: &str) -> bool {
     root
 }
 
-pub fn told(cluster: impl Future<Output = ()>) {
+pub fn run_test(cluster: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

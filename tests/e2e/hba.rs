@@ -5,7 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpSocket;
 use tokio_postgres::{Config, NoTls};
 
-use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
+use crate::harness::{
+    TestCluster, all_went_well, run_test, sql_beside, tanist, wait_until, wait_until_async,
+};
 use crate::shutdown::add_local_proxy;
 
 /// Logs in as `clerk` from 127.0.0.`host`. Returns "admitted" or the error.
@@ -20,7 +22,7 @@ async fn log_in(port: u16, host: u8, database: &str) -> String {
 
 #[test]
 fn proxies_apply_the_rules_to_the_address_of_the_client() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("hba").await;
         let member = cluster.standby().await;
         let (local, _) = add_local_proxy(&cluster, &member).await;

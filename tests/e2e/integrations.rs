@@ -9,23 +9,23 @@ use drill::verdict::examine;
 use os::RunAs;
 use playground::layout::free_port;
 
-use crate::harness::{TestCluster, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, run_test, tanist, try_tanist, wait_until};
 
 /// A program beside the cluster; it ends with the story.
-pub struct Beside(Child);
+pub struct SidecarProcess(Child);
 
-impl Beside {
+impl SidecarProcess {
     /// As the user that servers run as: PgBouncer, like them, does not run as root.
-    pub fn start(program: &str, args: &[&str], log: &Path) -> Beside {
+    pub fn start(program: &str, args: &[&str], log: &Path) -> SidecarProcess {
         let (out, err) = (File::create(log).unwrap(), File::options().append(true).open(log).unwrap());
         let mut command = Command::new(program);
         command.args(args).current_dir("/").stdin(Stdio::null()).stdout(out).stderr(err);
         RunAs::for_server().unwrap().apply(&mut command);
-        Beside(command.spawn().unwrap())
+        SidecarProcess(command.spawn().unwrap())
     }
 }
 
-impl Drop for Beside {
+impl Drop for SidecarProcess {
     fn drop(&mut self) {
         let _ = nix::sys::signal::kill(
             nix::unistd::Pid::from_raw(self.0.id().cast_signed()),
@@ -35,8 +35,8 @@ impl Drop for Beside {
     }
 }
 
-/// A folder in the cluster's that the neighbours may write to.
-pub fn folder(cluster: &TestCluster) -> PathBuf {
+/// A folder in the cluster's that the integrations may write to.
+pub fn integration_dir(cluster: &TestCluster) -> PathBuf {
     let dir = cluster.stage.plan.dir.join("beside");
     fs::create_dir(&dir).unwrap();
     RunAs::for_server().unwrap().own(&dir).unwrap();
@@ -49,7 +49,7 @@ pub fn write(path: &Path, text: &str) {
 }
 
 /// `steer` beside a neighbour, with the certificate of the playground's proxy.
-pub fn steer(cluster: &TestCluster, dir: &Path, neighbour: &str) -> Beside {
+pub fn steer(cluster: &TestCluster, dir: &Path, neighbour: &str) -> SidecarProcess {
     let proxy = fs::read_to_string(cluster.stage.plan.dir.join("proxy.toml")).unwrap();
     let table = proxy.split_once("[cluster]").unwrap().1.split_once("[pool]").unwrap().0;
     let config = dir.join("steer.toml");
@@ -59,7 +59,7 @@ pub fn steer(cluster: &TestCluster, dir: &Path, neighbour: &str) -> Beside {
     let log = File::create(dir.join("steer.log")).unwrap();
     let mut command = Command::new(&cluster.stage.plan.binary);
     command.arg("steer").arg("--config").arg(config).stdin(Stdio::null()).stderr(log);
-    Beside(command.spawn().unwrap())
+    SidecarProcess(command.spawn().unwrap())
 }
 
 /// The playground's own address, at another port.
@@ -77,9 +77,9 @@ pub fn logs(dir: &Path) -> String {
 
 #[test]
 fn clients_of_haproxy_find_the_next_leader() {
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin("haproxy", 3).await;
-        let dir = folder(&cluster);
+        let dir = integration_dir(&cluster);
         let (write_port, read_port) = (free_port().unwrap(), free_port().unwrap());
         let socket = dir.join("admin").display().to_string();
         let doors = [format!("127.0.0.1:{write_port}"), format!("127.0.0.1:{read_port}")];
@@ -90,7 +90,7 @@ fn clients_of_haproxy_find_the_next_leader() {
         let checked = Command::new("haproxy").args(["-c", "-f", &path]).output().unwrap();
         assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
         assert!(checked.stderr.is_empty(), "{}", String::from_utf8_lossy(&checked.stderr));
-        let _haproxy = Beside::start("haproxy", &["-db", "-f", &path], &dir.join("haproxy.log"));
+        let _haproxy = SidecarProcess::start("haproxy", &["-db", "-f", &path], &dir.join("haproxy.log"));
         let section = format!("\n[haproxy]\nsocket = {socket:?}\nsection = \"playground_write\"\n");
         let steerer = steer(&cluster, &dir, &section);
         cluster.come_through(&at_port(&cluster, write_port), 200).await;
@@ -115,9 +115,9 @@ fn clients_of_haproxy_find_the_next_leader() {
 
 #[test]
 fn clients_of_pgbouncer_wait_through_a_switchover_and_outlive_a_lost_leader() {
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin("pgbouncer", 3).await;
-        let dir = folder(&cluster);
+        let dir = integration_dir(&cluster);
         let port = free_port().unwrap();
         let url = at_port(&cluster, port);
         let password = url.split_once("postgres:").unwrap().1.split_once('@').unwrap().0;
@@ -135,7 +135,7 @@ fn clients_of_pgbouncer_wait_through_a_switchover_and_outlive_a_lost_leader() {
             ),
         );
         let _pgbouncer =
-            Beside::start("pgbouncer", &[&ini.display().to_string()], &dir.join("pgbouncer.log"));
+            SidecarProcess::start("pgbouncer", &[&ini.display().to_string()], &dir.join("pgbouncer.log"));
         let console = format!("host=127.0.0.1 port={port} user=postgres password={password}");
         let section = format!("\n[pgbouncer]\nfile = {include:?}\nconsole = {console:?}\n");
         let _steerer = steer(&cluster, &dir, &section);
@@ -163,9 +163,9 @@ fn clients_of_pgbouncer_wait_through_a_switchover_and_outlive_a_lost_leader() {
 
 #[test]
 fn what_is_exported_is_what_its_reader_takes() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("export", 3).await;
-        let dir = folder(&cluster);
+        let dir = integration_dir(&cluster);
         let config = dir.join("login.cfg");
         write(&config, &tanist(&cluster, &["export", "haproxy", "--login", "haproxy_check"]));
         let checked = Command::new("haproxy").arg("-c").arg("-f").arg(&config).output().unwrap();

@@ -12,8 +12,8 @@ use postgres::programs::Programs;
 use postgres::version::Version;
 use serde_json::Value;
 
-use crate::doctor::{is_well, wait_until_said};
-use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::doctor::{is_well, wait_until_reported};
+use crate::harness::{TestCluster, all_went_well, run_test, sql_beside, tanist, try_tanist, wait_until};
 use crate::proxy::{client, rows};
 
 fn version(cluster: &TestCluster) -> Version {
@@ -41,7 +41,7 @@ async fn wait_until_done(cluster: &TestCluster, node: &PlannedNode, statement: &
 
 #[test]
 fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("promotion").await;
         let major = version(&cluster).major();
         for (way, offered, agent_says, server_says) in [
@@ -74,14 +74,14 @@ fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content()
         wait_until(|| tanist(&cluster, &["status"]).contains("Nothing is wrong"), "a good status").await;
         let is_named = |text: String| cluster.stage.plan.data_nodes().any(|n| text.contains(n.name.as_str()));
         let all_checked = |said: &Value| is_well(said).filter(|()| !is_named(said["unchecked"].to_string()));
-        wait_until_said(&cluster, "a healthy cluster, with every question answered", all_checked).await;
+        wait_until_reported(&cluster, "a healthy cluster, with every question answered", all_checked).await;
         all_went_well(cluster).await;
     });
 }
 
 #[test]
 fn a_commit_in_flight_is_resolved_by_the_next_leader() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("in-flight").await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let writer = client(&cluster.stage.document().write_url).await;
@@ -142,7 +142,7 @@ async fn is_cloned_after_diverging(cluster: &TestCluster) -> bool {
 
 #[test]
 fn a_diverged_leader_is_rewound_and_cloned_where_no_pg_rewind_will_do() {
-    told(async {
+    run_test(async {
         let programs = PathBuf::from(format!("/var/tmp/tanist-e2e-links-{}", std::process::id()));
         let cluster = TestCluster::begin_with("diverged", |options| {
             let real =

@@ -5,11 +5,11 @@ use std::process::Command;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, may_be_root, sql_beside, told, wait_until};
+use crate::harness::{TestCluster, may_be_root, run_test, sql_beside, wait_until};
 
 #[test]
 fn reinit_makes_a_copy_anew_while_writes_flow() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("reinit", 3).await;
         let standby = cluster.standby().await;
         cluster.reinit(&standby).await;
@@ -23,7 +23,7 @@ fn reinit_makes_a_copy_anew_while_writes_flow() {
 
 #[test]
 fn two_nodes_and_a_witness_shrink_by_a_stored_command_and_grow_again() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("witness", 2).await;
         let standby = cluster.standby().await;
         fault::kill_node(&cluster.stage, &standby);
@@ -38,7 +38,7 @@ fn two_nodes_and_a_witness_shrink_by_a_stored_command_and_grow_again() {
 
 #[test]
 fn a_standby_killed_in_the_middle_of_its_clone_is_cloned_again() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("mid-clone", 3).await;
         let (standby, term) = (cluster.standby().await, cluster.term().await);
         let being_made = cluster.stage.plan.node_dir(&standby).join("pgdata.new");
@@ -61,7 +61,7 @@ fn a_leader_that_dies_while_another_is_rewound_to_it_is_replaced_and_all_come_ba
     if !may_be_root("a leader that dies while another is rewound") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("mid-rewind", |o| o.isolate = true).await;
         let (old, term) = (cluster.leader().await, cluster.term().await);
         fault::cut(&cluster.stage, &old).unwrap();
@@ -103,7 +103,7 @@ fn let_in(cluster: &TestCluster, api: &str, node: &PlannedNode) {
 
 #[test]
 fn a_member_taken_out_serves_nothing_and_is_let_in_again_by_one_command() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("out-and-in", 3).await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         let api = format!("http://{}:{}", leader.address, leader.api);
@@ -123,7 +123,7 @@ fn a_member_taken_out_serves_nothing_and_is_let_in_again_by_one_command() {
 /// The last of two to go is needed to agree that it goes.
 #[test]
 fn two_nodes_become_one_and_two_again() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("one-and-two", 2).await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         let api = format!("http://{}:{}", leader.address, leader.api);
@@ -152,7 +152,7 @@ fn join(cluster: &TestCluster, node: &PlannedNode, agents: &str) {
 /// Nobody is named in the first host's configuration.
 #[test]
 fn the_first_host_comes_back_without_its_store() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("first-host", 3).await;
         let first = cluster.stage.plan.nodes[0].clone();
         if cluster.leader().await.name == first.name {
@@ -169,7 +169,7 @@ fn the_first_host_comes_back_without_its_store() {
 
 #[test]
 fn a_member_taken_out_while_it_was_away_learns_it_from_the_others() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("out-while-away", 3).await;
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
         let api = format!("http://{}:{}", leader.address, leader.api);

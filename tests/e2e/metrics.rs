@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use api::Vitals;
+use api::NodeStats;
 use guard::tree;
 use playground::fault::process::freeze;
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::harness::{TestCluster, binary, sql_beside, told, wait_until, wait_until_async};
+use crate::harness::{TestCluster, binary, run_test, sql_beside, wait_until, wait_until_async};
 
 /// Longest that an answer may take beside a server that gives none, on a machine that is very slow.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -83,7 +83,7 @@ fn the_dashboard_asks_what_prometheus_understands() {
 async fn check_pages(cluster: &TestCluster, leader: &PlannedNode) {
     for node in &cluster.stage.plan.nodes {
         let mut pages = (0..=INCOMPLETE_SCRAPES_MAX).map(|_| scrape(node, "text/plain"));
-        let page = pages.find(|page| tells_of_its_server(page));
+        let page = pages.find(|page| has_server_metrics(page));
         let page = page.unwrap_or_else(|| panic!("{} keeps leaving its server out of a scrape", node.name));
         let leads = node.name == leader.name;
         for (series, there) in [
@@ -119,11 +119,11 @@ async fn wait_until_all_stream(cluster: &TestCluster, leader: &PlannedNode) {
 
 #[test]
 fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin("metrics", 3).await;
         cluster.whole().await;
         let first = cluster.leader().await;
-        wait_until(|| is_asked_in(&cluster, &first, 1), "a login before the first scrape").await;
+        wait_until(|| has_connections(&cluster, &first, 1), "a login before the first scrape").await;
         wait_until_all_stream(&cluster, &first).await;
         check_pages(&cluster, &first).await;
         cluster.hand_over().await;
@@ -145,7 +145,7 @@ fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
 async fn hangs(cluster: &TestCluster, node: &PlannedNode) {
     let pgdata = cluster.stage.plan.node_dir(node).join("pgdata");
     let client = api::Client::of(format!("http://{}:{}", node.address, node.api));
-    let server = async || client.get::<Vitals>("/v1/vitals").await.unwrap().server;
+    let server = async || client.get::<NodeStats>("/v1/vitals").await.unwrap().server;
     let answers = async || server().await.is_some_and(|s| s.in_recovery && s.commits > 0);
     wait_until_async(answers, "a standby that answers").await;
     let frozen = freeze(&tree::pids(&pgdata));
@@ -157,7 +157,7 @@ async fn hangs(cluster: &TestCluster, node: &PlannedNode) {
 }
 
 /// Whether so many connections to that server are kept for its figures.
-fn is_asked_in(cluster: &TestCluster, node: &PlannedNode, connections: u32) -> bool {
+fn has_connections(cluster: &TestCluster, node: &PlannedNode, connections: u32) -> bool {
     let count = "SELECT count(*) FROM pg_stat_activity WHERE query = 'EXECUTE tanist_vitals'";
     sql_beside(cluster, node, count) == Ok(connections.to_string())
 }
@@ -173,14 +173,14 @@ async fn fills_up(cluster: &TestCluster, node: &PlannedNode) {
         clients.extend(login.connect(tokio_postgres::NoTls).await);
     }
     // There is no room for our question until the agent makes it.
-    wait_until(|| up(node) && is_asked_in(cluster, node, 0), "a connection that is given back").await;
+    wait_until(|| up(node) && has_connections(cluster, node, 0), "a connection that is given back").await;
 }
 
 fn up(node: &PlannedNode) -> bool {
-    tells_of_its_server(&scrape(node, "*/*"))
+    has_server_metrics(&scrape(node, "*/*"))
 }
 
-fn tells_of_its_server(page: &str) -> bool {
+fn has_server_metrics(page: &str) -> bool {
     page.lines().any(|l| l.starts_with("tanist_postgres_up{") && l.ends_with(" 1"))
 }
 

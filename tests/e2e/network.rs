@@ -4,7 +4,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 
-use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, told};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside};
 
 async fn isolated(name: &str) -> TestCluster {
     TestCluster::begin_with(name, |options| options.isolate = true).await
@@ -22,7 +22,7 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
     if !may_be_root("a leader whose link is cut") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = isolated("cut").await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         assert!(write_beside(&cluster, &leader), "a write beside the leader");
@@ -31,7 +31,7 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
         assert!(!write_beside(&cluster, &leader), "the old leader acknowledged beside the new one");
         cluster.writes_flow().await;
         fault::heal(&cluster.stage, &leader).unwrap();
-        let status = cluster.stage.wait_whole(PATIENCE).await.unwrap();
+        let status = cluster.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
         assert_ne!(status.leader.as_deref(), Some(leader.name.as_str()));
         cluster.end().await;
     });
@@ -42,7 +42,7 @@ fn a_standby_whose_link_is_cut_leaves_the_rule_and_comes_back_into_it() {
     if !may_be_root("a standby whose link is cut") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = isolated("cut-standby").await;
         let (standby, term) = (cluster.standby().await, cluster.term().await);
         fault::cut(&cluster.stage, &standby).unwrap();
@@ -61,7 +61,7 @@ fn a_leader_whose_port_no_standby_reaches_hands_over() {
     if !may_be_root("a leader whose port is closed") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = isolated("port").await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let data = cluster.stage.plan.data_nodes();

@@ -6,11 +6,11 @@ use std::process::Command;
 
 use api::Status;
 use api::operations::{MaintenanceBody, RestartBody};
-use api::requests::Done;
+use api::requests::CommandOutcome;
 use api::status::MemberStatus;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, all_went_well, run_test, sql_beside, tanist, try_tanist, wait_until};
 
 fn member<'a>(status: &'a Status, node: &PlannedNode) -> &'a MemberStatus {
     status.members.iter().find(|m| m.name == node.name.as_str()).unwrap()
@@ -26,7 +26,7 @@ pub fn release(version: &str) -> PathBuf {
 
 #[test]
 fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
-    told(async {
+    run_test(async {
         let programs = PathBuf::from(format!("/var/tmp/tanist-e2e-programs-{}", std::process::id()));
         let point_to = |version| {
             // Replaced whole, as a package does it.
@@ -56,7 +56,7 @@ fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
 
 #[test]
 fn a_leader_under_maintenance_is_stopped_and_nobody_is_alarmed() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("maintenance").await;
         let node = cluster.leader().await;
         tanist(&cluster, &["maintenance", node.name.as_str(), "on"]);
@@ -70,10 +70,11 @@ fn a_leader_under_maintenance_is_stopped_and_nobody_is_alarmed() {
             if other.name == node.name { cluster.stage.plan.data_nodes().last().unwrap() } else { &other };
         let asked = MaintenanceBody { on: true, ..MaintenanceBody::default() };
         let path = format!("/v1/members/{}/maintenance", other.name);
-        let refused = cluster.stage.client().send::<Done>("POST", &path, &asked).await.unwrap_err();
+        let refused = cluster.stage.client().send::<CommandOutcome>("POST", &path, &asked).await.unwrap_err();
         assert!(refused.to_string().contains("TAN0125"), "{refused}");
         let all = RestartBody::default();
-        let refused = cluster.stage.client().send::<Done>("POST", "/v1/restart", &all).await.unwrap_err();
+        let refused =
+            cluster.stage.client().send::<CommandOutcome>("POST", "/v1/restart", &all).await.unwrap_err();
         assert!(refused.to_string().contains("acknowledge"), "{refused}");
         cluster.stage.start(&node).unwrap();
         tanist(&cluster, &["maintenance", node.name.as_str(), "off"]);
@@ -133,7 +134,7 @@ async fn is_refused(cluster: &TestCluster, node: &PlannedNode) {
 /// Every guard becomes the next version in place: servers and proxies go on, and nobody is elected.
 #[test]
 fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("next").await;
         let (term, program) = (cluster.term().await, cluster.stage.plan.binary.clone());
         let next = program.with_file_name("tanist-next");

@@ -5,7 +5,7 @@ use playground::layout::PlannedNode;
 use postgres::RunAs;
 use postgres::command::{command, run};
 
-use crate::harness::{TestCluster, sql_beside, told, wait_until, wait_until_async};
+use crate::harness::{TestCluster, run_test, sql_beside, wait_until, wait_until_async};
 
 fn edit_file(cluster: &TestCluster, node: &PlannedNode, name: &str, edit: fn(String) -> String) {
     let file = cluster.stage.plan.node_dir(node).join("pgdata").join(name);
@@ -14,7 +14,7 @@ fn edit_file(cluster: &TestCluster, node: &PlannedNode, name: &str, edit: fn(Str
 
 #[test]
 fn the_commit_rule_outlasts_edits_of_the_servers_files() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("overrides", 3).await;
         cluster.whole().await;
         let leader = cluster.leader().await;
@@ -49,7 +49,7 @@ fn the_commit_rule_outlasts_edits_of_the_servers_files() {
 
 #[test]
 fn a_lost_leader_that_is_started_by_hand_takes_no_writes() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("by-hand", 3).await;
         cluster.whole().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);

@@ -4,7 +4,7 @@ use playground::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{PATIENCE, TestCluster, all_went_well, told, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, all_went_well, run_test, wait_until};
 
 /// A client of the proxy. Its connection is the only one that it ever has.
 pub async fn client(url: &str) -> Client {
@@ -19,7 +19,7 @@ pub async fn rows(client: &Client) -> i64 {
 
 #[test]
 fn a_switchover_behind_the_proxy_is_a_pause_and_no_error() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-switchover").await;
         let idle = client(&cluster.stage.document().write_url).await;
         idle.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
@@ -40,7 +40,7 @@ fn a_switchover_behind_the_proxy_is_a_pause_and_no_error() {
 
 #[test]
 fn lost_leaders_behind_the_proxy_cost_open_transactions_and_nothing_else() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-lost").await;
         let url = cluster.stage.document().write_url;
         let (idle, open) = (client(&url).await, client(&url).await);
@@ -72,7 +72,7 @@ fn lost_leaders_behind_the_proxy_cost_open_transactions_and_nothing_else() {
 
 #[test]
 fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-crashes").await;
         let asker = client(&cluster.stage.document().write_url).await;
         // Each run leaves a line, then kills its backend as the kernel does one that is out of memory.
@@ -86,7 +86,7 @@ fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
              CREATE VIEW deadly AS SELECT crash()::text"
         );
         asker.batch_execute(&crash).await.unwrap();
-        let answer = tokio::time::timeout(PATIENCE, asker.simple_query("SELECT * FROM deadly")).await;
+        let answer = tokio::time::timeout(WAIT_TIMEOUT, asker.simple_query("SELECT * FROM deadly")).await;
         let error = answer.expect("it is run again and again").unwrap_err();
         assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{error:?}");
         asker.simple_query("SELECT 1").await.unwrap();
@@ -98,7 +98,7 @@ fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
 
 #[test]
 fn readers_are_sent_to_replicas_and_strangers_are_sent_away() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-read").await;
         let document = cluster.stage.document();
         let reader = client(&document.read_url).await;
@@ -117,7 +117,7 @@ fn readers_are_sent_to_replicas_and_strangers_are_sent_away() {
 
 #[test]
 fn a_proxy_that_is_told_to_end_lets_transactions_end_first() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-end").await;
         let url = cluster.stage.document().write_url;
         let (idle, open) = (client(&url).await, client(&url).await);

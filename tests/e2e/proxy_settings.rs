@@ -8,13 +8,15 @@ use serde_json::{Value, json};
 use tokio_postgres::NoTls;
 use tokio_postgres::error::SqlState;
 
-use crate::harness::{TestCluster, all_went_well, tanist, told, try_tanist, wait_until, wait_until_async};
+use crate::harness::{
+    TestCluster, all_went_well, run_test, tanist, try_tanist, wait_until, wait_until_async,
+};
 use crate::proxy::client;
 use crate::shutdown::add_local_proxy;
 
 #[test]
 fn a_members_proxy_follows_the_settings_of_the_cluster() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-settings").await;
         let node = cluster.standby().await;
         let (_, url) = add_local_proxy(&cluster, &node).await;

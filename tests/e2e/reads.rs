@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use playground::fault;
-use playground::fault::process::{Target, find, freeze};
+use playground::fault::process::{ProcessTarget, find, freeze};
 use playground::layout::PlannedNode;
 use tokio::sync::watch;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{TestCluster, sql_beside, told, wait_until};
+use crate::harness::{TestCluster, run_test, sql_beside, wait_until};
 
 async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
@@ -37,21 +37,21 @@ async fn user(cluster: &TestCluster, name: &str) -> (String, String) {
 
 /// One read and the server that answered it.
 #[derive(Debug)]
-struct Read {
+struct ReadSample {
     sent: Instant,
     port: i32,
     by_primary: bool,
 }
 
 /// Reads in a loop until it is told to stop.
-async fn read_on(url: String, stop: watch::Receiver<bool>) -> Vec<Read> {
+async fn read_on(url: String, stop: watch::Receiver<bool>) -> Vec<ReadSample> {
     let reader = client(&url).await;
     let mut reads = Vec::new();
     while !*stop.borrow() {
         let sent = Instant::now();
         // Each time a statement of its own, which the driver closes together with what it asks next.
         let row = reader.query_one("SELECT inet_server_port(), NOT pg_is_in_recovery()", &[]).await.unwrap();
-        reads.push(Read { sent, port: row.get(0), by_primary: row.get(1) });
+        reads.push(ReadSample { sent, port: row.get(0), by_primary: row.get(1) });
     }
     reads
 }
@@ -63,7 +63,7 @@ async fn logins_at(cluster: &TestCluster, node: &PlannedNode, user: &str) -> i64
 
 #[test]
 fn readers_never_meet_the_leader_while_a_replica_will_do() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-readers").await;
         let (_, read_url) = user(&cluster, "reader").await;
         cluster.whole().await;
@@ -84,7 +84,7 @@ fn readers_never_meet_the_leader_while_a_replica_will_do() {
             let mut reads = reader.await.unwrap();
             // The one read that is running on a standby while it is promoted finishes there.
             let spans_promotion =
-                |read: &Read| read.sent < switched && read.port == i32::from(leader.postgres);
+                |read: &ReadSample| read.sent < switched && read.port == i32::from(leader.postgres);
             if let Some(last) = reads.iter().rposition(spans_promotion) {
                 reads.remove(last);
             }
@@ -104,7 +104,7 @@ fn logged(cluster: &TestCluster, node: &PlannedNode, text: &str, from: usize) ->
 
 #[test]
 fn nothing_reaches_a_demoted_leader_that_lives_on() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-demoted").await;
         let (write_url, _) = user(&cluster, "asker").await;
         let asker = client(&write_url).await;
@@ -112,8 +112,9 @@ fn nothing_reaches_a_demoted_leader_that_lives_on() {
         asker.batch_execute("SELECT 'was it here?'").await.unwrap();
         assert!(logged(&cluster, &leader, "was it here?", 0).0 > 0, "the log shows who asks");
         // Nobody tells its server that another leads: it serves on, to whoever still comes.
-        let pids =
-            [Target::Guard, Target::Agent].map(|target| find(&cluster.stage, &leader, target)).concat();
+        let pids = [ProcessTarget::Guard, ProcessTarget::Agent]
+            .map(|target| find(&cluster.stage, &leader, target))
+            .concat();
         assert_eq!(pids.len(), 2);
         let frozen = freeze(&pids);
         cluster.next_term(term).await;

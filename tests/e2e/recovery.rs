@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use api::requests::{Done, FailoverBody};
+use api::requests::{CommandOutcome, FailoverBody};
 use guard::tree;
 use playground::fault::{self, process};
 use playground::layout::PlannedNode;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{PATIENCE, TestCluster, sql_beside, tanist, told, wait_until, wait_until_async};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, sql_beside, tanist, wait_until, wait_until_async};
 
 fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
     cluster.stage.plan.node_dir(node).join("pgdata")
@@ -65,7 +65,7 @@ fn lose_power(cluster: &TestCluster) {
 async fn wait_until_replay_has_crawled(cluster: &TestCluster, seconds: u64) {
     let (began, mut shown) = (Instant::now(), None::<Instant>);
     while shown.is_none_or(|at| at.elapsed().as_secs() < seconds) {
-        assert!(began.elapsed() < PATIENCE, "status never showed the recovery");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "status never showed the recovery");
         let startups: Vec<i32> =
             cluster.stage.plan.nodes.iter().flat_map(|n| titled(cluster, n, ": startup")).collect();
         let frozen = process::freeze(&startups);
@@ -84,7 +84,7 @@ async fn wait_until_replay_has_crawled(cluster: &TestCluster, seconds: u64) {
 
 #[test]
 fn a_recovery_that_advances_is_not_ended_however_long_it_takes() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("long-recovery", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         session(&cluster, &leader, "CREATE TABLE big AS SELECT generate_series(1, 2000000)").await;
@@ -98,7 +98,7 @@ fn a_recovery_that_advances_is_not_ended_however_long_it_takes() {
 
 #[test]
 fn a_standby_that_accepts_no_login_is_promoted() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("no-login", 3).await;
         // The standbys replay the lock on pg_class and hold it until they are promoted.
         let (leader, term) = (cluster.leader().await, cluster.term().await);
@@ -136,7 +136,7 @@ fn a_standby_that_accepts_no_login_is_promoted() {
 
 #[test]
 fn a_primary_that_cannot_be_observed_is_left_alone() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("unobserved", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let postmaster = cluster.stage.pids(&leader).postmaster;
@@ -184,7 +184,7 @@ fn a_primary_that_cannot_be_observed_is_left_alone() {
 
 #[test]
 fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin("repair", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         cluster.load.take().unwrap().finish().await;
@@ -211,7 +211,8 @@ fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
             "CREATE TABLE acknowledged ()",
         ] {
             // The agent may have opened the database again before it is renamed.
-            let ran = tokio::time::timeout(PATIENCE, admin.batch_execute(statement)).await.expect(statement);
+            let ran =
+                tokio::time::timeout(WAIT_TIMEOUT, admin.batch_execute(statement)).await.expect(statement);
             assert!(ran.is_ok() || statement.contains("RENAME"), "{statement}: {ran:?}");
         }
         cluster.whole().await;
@@ -225,7 +226,7 @@ fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
 
 #[test]
 fn a_switchover_waits_for_its_checkpoint_and_not_for_readers() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("slow-switchover", 3).await;
         let (leader, target) = (cluster.leader().await, cluster.standby().await);
         let no_limit = ["settings", "set", "max_standby_streaming_delay=-1"];
@@ -257,7 +258,7 @@ fn a_switchover_waits_for_its_checkpoint_and_not_for_readers() {
 
 /// What can be seen of a promotion from outside, in order.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum PromotionStep {
     Elected,
     PlaceholdersWritten,
     HistoryWritten,
@@ -265,7 +266,11 @@ enum Step {
 }
 
 /// Waits until the elected server has come to `step`, and returns its node.
-async fn wait_until_promotion_reaches(cluster: &TestCluster, step: Step, term: u64) -> (PlannedNode, u64) {
+async fn wait_until_promotion_reaches(
+    cluster: &TestCluster,
+    step: PromotionStep,
+    term: u64,
+) -> (PlannedNode, u64) {
     let (began, client) = (Instant::now(), cluster.stage.client());
     let (node, term) = loop {
         let status = client.best(api::endpoints::status(), |s| (s.term, s.revision)).await.ok();
@@ -273,16 +278,16 @@ async fn wait_until_promotion_reaches(cluster: &TestCluster, step: Step, term: u
         if let Some((leader, term)) = elected.and_then(|s| Some((s.leader?, s.term))) {
             break (cluster.stage.plan.node(&leader).unwrap().clone(), term);
         }
-        assert!(began.elapsed() < PATIENCE, "nobody was elected after term {term}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "nobody was elected after term {term}");
     };
     // Elections reserve every second timeline.
     let history =
         |timeline: u64| pgdata(cluster, &node).join(format!("pg_wal/{timeline:08X}.history")).exists();
     let reached = || match step {
-        Step::Elected => true,
-        Step::PlaceholdersWritten => history(2 * term - 1),
-        Step::HistoryWritten => history(2 * term),
-        Step::RecoveryEnded => history(2 * term) && titled(cluster, &node, ": startup").is_empty(),
+        PromotionStep::Elected => true,
+        PromotionStep::PlaceholdersWritten => history(2 * term - 1),
+        PromotionStep::HistoryWritten => history(2 * term),
+        PromotionStep::RecoveryEnded => history(2 * term) && titled(cluster, &node, ": startup").is_empty(),
     };
     // Another term may have replaced this one.
     let elected_at = Instant::now();
@@ -292,7 +297,7 @@ async fn wait_until_promotion_reaches(cluster: &TestCluster, step: Step, term: u
 
 #[test]
 fn promotions_that_are_aborted_again_and_again_leave_every_standby_able_to_follow() {
-    told(async {
+    run_test(async {
         let mut seed: u64 = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
         let mut below = |n: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -301,7 +306,12 @@ fn promotions_that_are_aborted_again_and_again_leave_every_standby_able_to_follo
         let cluster = TestCluster::begin("aborted-promotions", 3).await;
         let (leader, mut term) = (cluster.leader().await, cluster.term().await);
         assert!(fault::kill_postmaster(&cluster.stage, &leader));
-        let steps = [Step::Elected, Step::PlaceholdersWritten, Step::HistoryWritten, Step::RecoveryEnded];
+        let steps = [
+            PromotionStep::Elected,
+            PromotionStep::PlaceholdersWritten,
+            PromotionStep::HistoryWritten,
+            PromotionStep::RecoveryEnded,
+        ];
         for round in 0..16 {
             let step = steps[(round + below(2) as usize) % steps.len()];
             let (node, elected_in) = wait_until_promotion_reaches(&cluster, step, term).await;
@@ -317,7 +327,8 @@ fn promotions_that_are_aborted_again_and_again_leave_every_standby_able_to_follo
             // Ends the term if the fault did not; refused if it did.
             let ends = async || {
                 let body = FailoverBody { term: Some(term), ..FailoverBody::default() };
-                let _: Result<Done, _> = cluster.stage.client().send("POST", "/v1/failover", &body).await;
+                let _: Result<CommandOutcome, _> =
+                    cluster.stage.client().send("POST", "/v1/failover", &body).await;
                 cluster.stage.status().await.is_some_and(|s| s.term > term)
             };
             wait_until_async(ends, "the term to end").await;

@@ -5,33 +5,35 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::requests::{Done, FailoverBody, SwitchoverBody};
+use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{PATIENCE, TestCluster, sql_beside, told, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, sql_beside, wait_until};
 
 #[test]
 fn what_would_lose_or_make_no_sense_is_refused_and_changes_nothing() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("refused", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let client = cluster.stage.client();
         let to = |name: &str| SwitchoverBody { to: Some(name.parse().unwrap()), ..SwitchoverBody::default() };
         let refused = |e: api::ClientError| e.to_string();
-        let asked: Result<Done, _> = client.send("POST", "/v1/switchover", &to("n9")).await;
+        let asked: Result<CommandOutcome, _> = client.send("POST", "/v1/switchover", &to("n9")).await;
         assert!(refused(asked.unwrap_err()).starts_with("TAN0112"));
-        let asked: Result<Done, _> = client.send("POST", "/v1/switchover", &to(leader.name.as_str())).await;
+        let asked: Result<CommandOutcome, _> =
+            client.send("POST", "/v1/switchover", &to(leader.name.as_str())).await;
         assert!(refused(asked.unwrap_err()).starts_with("TAN0107"));
         let stranger = api::Client { token: None, ..client.clone() };
-        let asked: Result<Done, _> = stranger.send("POST", "/v1/pause", &()).await;
+        let asked: Result<CommandOutcome, _> = stranger.send("POST", "/v1/pause", &()).await;
         assert!(refused(asked.unwrap_err()).starts_with("TAN0615"));
         for node in cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
             fault::kill_postmaster(&cluster.stage, node);
             fault::freeze_agent(&cluster.stage, node);
         }
         // To whom it could go is down: refused, unless their agents' last word still stood.
-        let asked: Result<Done, _> = client.send("POST", "/v1/failover", &FailoverBody::default()).await;
+        let asked: Result<CommandOutcome, _> =
+            client.send("POST", "/v1/failover", &FailoverBody::default()).await;
         cluster.whole().await;
         match asked {
             Ok(_) => assert!(cluster.term().await > term, "an accepted failover began no term"),
@@ -53,20 +55,20 @@ fn overwrite(cluster: &TestCluster, node: &PlannedNode, file: &str, text: &str) 
     before
 }
 
-fn trouble<'a>(status: &'a Status, node: &PlannedNode) -> &'a str {
+fn last_error<'a>(status: &'a Status, node: &PlannedNode) -> &'a str {
     let member = status.members.iter().find(|m| m.name == node.name.as_str());
     member.and_then(|m| m.trouble.as_deref()).unwrap_or_default()
 }
 
 #[test]
 fn a_data_directory_of_another_version_is_left_alone() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("version", 3).await;
         let (standby, term) = (cluster.standby().await, cluster.term().await);
         cluster.stage.stop(&standby);
         let before = overwrite(&cluster, &standby, "PG_VERSION", "14\n");
         cluster.stage.start(&standby).unwrap();
-        cluster.wait_until("the refusal", |s| trouble(s, &standby).starts_with("TAN0404")).await;
+        cluster.wait_until("the refusal", |s| last_error(s, &standby).starts_with("TAN0404")).await;
         cluster.writes_flow().await;
         cluster.stage.stop(&standby);
         assert_eq!(overwrite(&cluster, &standby, "PG_VERSION", &before), "14\n", "it was touched");
@@ -79,7 +81,7 @@ fn a_data_directory_of_another_version_is_left_alone() {
 
 #[test]
 fn a_database_of_another_origin_is_quarantined_until_it_is_made_anew() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("sysid", 3).await;
         let standby = cluster.standby().await;
         cluster.stage.stop(&standby);
@@ -110,7 +112,7 @@ fn another_database(cluster: &TestCluster, pgdata: &Path) {
 
 #[test]
 fn what_a_superuser_sets_of_ours_is_taken_back() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("alter-system", 3).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let show = "SHOW synchronous_standby_names";
@@ -132,7 +134,7 @@ fn what_a_superuser_sets_of_ours_is_taken_back() {
 
 #[test]
 fn a_second_agent_of_one_name_gets_no_seat_and_harms_nobody() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("namesake", 3).await;
         let standby = cluster.standby().await;
         let incarnation = |s: &Status| s.members.iter().find(|m| m.name == standby.name.as_str()).cloned();
@@ -172,7 +174,7 @@ fn namesake(cluster: &TestCluster, node: &PlannedNode) -> (Child, PathBuf) {
 
 async fn wait_until_logged(dir: &Path, word: &str) -> bool {
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < WAIT_TIMEOUT {
         if std::fs::read_to_string(dir.join("tanist.log")).unwrap_or_default().contains(word) {
             return true;
         }

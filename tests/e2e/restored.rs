@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use api::Status;
-use host_config::store::Store;
+use host_config::store::StoreSection;
 use playground::fault::kill_node;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, sql_beside, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, run_test, sql_beside, try_tanist, wait_until};
 use crate::servers::{Etcd, is_there};
 
 /// What a snapshot is taken of, below a member's directory.
@@ -92,7 +92,7 @@ async fn waits_for_the_primary(cluster: TestCluster) {
 
 #[test]
 fn a_restored_standby_waits_for_the_primary() {
-    told(async { waits_for_the_primary(TestCluster::begin("restored", 3).await).await });
+    run_test(async { waits_for_the_primary(TestCluster::begin("restored", 3).await).await });
 }
 
 #[test]
@@ -101,8 +101,8 @@ fn a_restored_standby_waits_for_the_primary_over_etcd() {
         return;
     }
     let etcd = Etcd::start(1, None);
-    told(async {
-        let store: Store = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
+    run_test(async {
+        let store: StoreSection = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
         waits_for_the_primary(TestCluster::begin_with("restored-etcd", |o| o.store = Some(store)).await)
             .await;
     });
@@ -110,7 +110,7 @@ fn a_restored_standby_waits_for_the_primary_over_etcd() {
 
 #[test]
 fn an_operator_may_accept_the_loss_and_the_old_primary_rejoins() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("restored-loss", 3).await;
         let term = cluster.term().await;
         let primary = lose_both_copies(&cluster, EVERYTHING).await;
@@ -125,7 +125,7 @@ fn an_operator_may_accept_the_loss_and_the_old_primary_rejoins() {
 
 #[test]
 fn a_restored_primary_waits_for_the_standby_and_a_mere_restart_waits_for_nobody() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("restored-primary", 3).await;
         let ([primary, restarted, _], term) = (roles(&cluster).await, cluster.term().await);
         kill_node(&cluster.stage, &restarted);

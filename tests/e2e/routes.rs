@@ -1,9 +1,9 @@
 //! Whoever routes clients is told by the agents, before and after.
 
-use api::requests::{Done, SwitchoverBody};
-use api::routes::{Drained, Routes};
+use api::requests::{CommandOutcome, SwitchoverBody};
+use api::routes::{DrainAck, Routes};
 use cluster::state::Phase;
-use peers::subscription::{SubscriptionWriter, Update};
+use peers::subscription::{SubscriptionUpdate, SubscriptionWriter};
 use peers::{Identity, subscribe};
 use playground::layout::PlannedNode;
 use tokio::sync::watch;
@@ -11,30 +11,30 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{PATIENCE, TestCluster, told};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test};
 
 /// Everything that an agent has told, oldest first.
-type Told = watch::Receiver<Vec<Routes>>;
+type ReceivedReports = watch::Receiver<Vec<Routes>>;
 
 /// One subscription to each agent, with the proxy's certificate.
-struct Proxy {
-    told: Vec<Told>,
+struct MockProxy {
+    told: Vec<ReceivedReports>,
     says: Vec<SubscriptionWriter>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Drop for Proxy {
+impl Drop for MockProxy {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 
-impl Proxy {
-    async fn watch(cluster: &TestCluster) -> Proxy {
+impl MockProxy {
+    async fn watch(cluster: &TestCluster) -> MockProxy {
         let plan = &cluster.stage.plan;
         let (certificate, key) = plan.proxy_files();
         let identity = Identity::load(&plan.dir.join("ca.crt"), &certificate, &key).unwrap();
-        let mut proxy = Proxy { told: Vec::new(), says: Vec::new(), tasks: Vec::new() };
+        let mut proxy = MockProxy { told: Vec::new(), says: Vec::new(), tasks: Vec::new() };
         for node in &plan.nodes {
             let address = format!("{}:{}", node.address, node.peers);
             let (who, mut hearing, saying) = subscribe(&identity, &address).await.unwrap();
@@ -43,7 +43,7 @@ impl Proxy {
             proxy.told.push(told);
             proxy.says.push(saying);
             proxy.tasks.push(tokio::spawn(async move {
-                while let Ok(Update::Routes(body)) = hearing.next().await {
+                while let Ok(SubscriptionUpdate::Routes(body)) = hearing.next().await {
                     tx.send_modify(|all| all.push(Routes::from_bytes(&body).unwrap()));
                 }
             }));
@@ -51,15 +51,15 @@ impl Proxy {
         proxy
     }
 
-    async fn say_drained(&mut self, term: u64) {
+    async fn report_drained(&mut self, term: u64) {
         for saying in &mut self.says {
-            saying.drained(Drained { term }.to_bytes().into()).await.unwrap();
+            saying.drained(DrainAck { term }.to_bytes().into()).await.unwrap();
         }
     }
 
     async fn wait_until_all(&mut self, holds: impl Fn(&Routes) -> bool) {
         for told in &mut self.told {
-            wait_until_told(told, &holds).await;
+            wait_for_report(told, &holds).await;
         }
     }
 }
@@ -77,26 +77,26 @@ async fn writer(cluster: &TestCluster, node: &PlannedNode) -> Client {
 }
 
 /// Waits for a word; also one that another has followed already.
-async fn wait_until_told(told: &mut Told, holds: impl Fn(&Routes) -> bool) {
-    let waited = timeout(PATIENCE, told.wait_for(|all| all.iter().any(&holds))).await;
+async fn wait_for_report(told: &mut ReceivedReports, holds: impl Fn(&Routes) -> bool) {
+    let waited = timeout(WAIT_TIMEOUT, told.wait_for(|all| all.iter().any(&holds))).await;
     let heard = waited.is_ok_and(|w| w.is_ok());
     assert!(heard, "waited in vain for a word: {:?}", told.borrow().last());
 }
 
 #[test]
 fn a_switchover_is_pushed_before_and_after() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("routes", 3).await;
         cluster.whole().await;
         let (old, term) = (cluster.leader().await, cluster.term().await);
-        let mut proxy = Proxy::watch(&cluster).await;
+        let mut proxy = MockProxy::watch(&cluster).await;
         proxy.wait_until_all(|r| r.leader.as_ref() == Some(&old.name) && r.term == term).await;
         let writer = writer(&cluster, &old).await;
         let place = cluster.stage.plan.nodes.iter().position(|n| n.name == old.name).unwrap();
         let drain = async {
-            wait_until_told(&mut proxy.told[place], |r| r.handing_over).await;
+            wait_for_report(&mut proxy.told[place], |r| r.handing_over).await;
             writer.batch_execute("commit").await.expect("it had a moment to end");
-            proxy.say_drained(term).await;
+            proxy.report_drained(term).await;
         };
         tokio::join!(cluster.hand_over(), drain);
         let (new, after) = (cluster.leader().await, cluster.term().await);
@@ -122,24 +122,24 @@ fn a_switchover_is_pushed_before_and_after() {
 
 #[test]
 fn a_hand_over_that_is_called_off_holds_nobody_any_more() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("called-off", 3).await;
         cluster.whole().await;
         let client = cluster.stage.client();
         for _ in 0..CALLED_OFF_TRIES {
-            let mut proxy = Proxy::watch(&cluster).await;
+            let mut proxy = MockProxy::watch(&cluster).await;
             // It never says that it has drained, so there is time to call it off.
             let (old, term) = (cluster.leader().await, cluster.term().await);
             let place = cluster.stage.plan.nodes.iter().position(|n| n.name == old.name).unwrap();
-            let asked: Result<Done, _> =
+            let asked: Result<CommandOutcome, _> =
                 client.send("POST", "/v1/switchover", &SwitchoverBody::default()).await;
             asked.unwrap();
-            wait_until_told(&mut proxy.told[place], |r| r.handing_over).await;
-            let cancelled: Result<Done, _> = client.send("DELETE", "/v1/switchover", &()).await;
+            wait_for_report(&mut proxy.told[place], |r| r.handing_over).await;
+            let cancelled: Result<CommandOutcome, _> = client.send("DELETE", "/v1/switchover", &()).await;
             let over = |r: &Routes| !r.handing_over && (r.term > term || r.leader.is_some());
             let mut told = proxy.told[place].clone();
             let after = |all: &Vec<Routes>| all.iter().skip_while(|r| !r.handing_over).any(over);
-            timeout(PATIENCE, told.wait_for(after)).await.unwrap().unwrap();
+            timeout(WAIT_TIMEOUT, told.wait_for(after)).await.unwrap().unwrap();
             cluster.whole().await;
             if cancelled.is_ok() && cluster.term().await == term {
                 assert_eq!(cluster.leader().await.name, old.name);

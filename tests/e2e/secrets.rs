@@ -5,19 +5,19 @@ use std::process::Command;
 use std::time::Instant;
 
 use api::Client;
-use api::requests::Done;
+use api::requests::CommandOutcome;
 use checker::CommitOutcome;
 use drill::verdict::examine;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use os::durable;
 use playground::fault;
-use playground::layout::{Options, PlannedNode};
+use playground::layout::{ClusterOptions, PlannedNode};
 use postgres::{NodeDir, RunAs, Secrets};
 use serde_json::{Value, json};
 use tokio_postgres::NoTls;
 
-use crate::harness::{PATIENCE, TestCluster, sql_beside, tanist, told, try_tanist, wait_until_async};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, sql_beside, tanist, try_tanist, wait_until_async};
 
 const ROTATE: [&str; 3] = ["certs", "rotate", "--secrets"];
 
@@ -46,7 +46,7 @@ async fn refusals(node: &PlannedNode, secrets: &Secrets) -> Vec<String> {
 }
 
 /// A story whose clients have a role of their own, as applications should.
-async fn begin(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
+async fn begin(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
     let mut cluster = TestCluster::begin_behind_proxy_with(name, ask).await;
     let leader = cluster.leader().await;
     for sql in ["CREATE ROLE shop LOGIN PASSWORD 'of-the-shop'", "GRANT ALL ON ledger TO shop"] {
@@ -87,7 +87,7 @@ fn between(cluster: &TestCluster) -> Vec<PathBuf> {
 
 #[test]
 fn new_passwords_shut_out_whoever_knew_the_old_ones_and_nobody_else() {
-    told(async {
+    run_test(async {
         let mut cluster = begin("secrets", |o| o.nodes = Some(3)).await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         let (old, token) = (
@@ -127,7 +127,7 @@ fn new_passwords_shut_out_whoever_knew_the_old_ones_and_nobody_else() {
         let stale = Client { token: Some(token.trim().to_string()), ..cluster.stage.client() };
         for url in &stale.urls {
             let one = Client { urls: vec![url.clone()], ..stale.clone() };
-            let refused = one.send::<Done>("POST", "/v1/pause", &()).await.unwrap_err().to_string();
+            let refused = one.send::<CommandOutcome>("POST", "/v1/pause", &()).await.unwrap_err().to_string();
             assert!(refused.contains("TAN0615"), "{refused}");
         }
 
@@ -178,7 +178,7 @@ async fn kill_in_the_middle(cluster: &TestCluster, is_now: impl Fn(&Secrets) -> 
     std::thread::scope(|both| {
         let asked = both.spawn(|| try_tanist(cluster, &ROTATE));
         let began = Instant::now();
-        while !is_now(&old) && !asked.is_finished() && began.elapsed() < PATIENCE {}
+        while !is_now(&old) && !asked.is_finished() && began.elapsed() < WAIT_TIMEOUT {}
         kill(Pid::from_raw(agent), Signal::SIGKILL).unwrap();
     });
     assert!(!between(cluster).is_empty(), "it was no moment in the middle");
@@ -186,7 +186,7 @@ async fn kill_in_the_middle(cluster: &TestCluster, is_now: impl Fn(&Secrets) -> 
 
 #[test]
 fn new_passwords_at_the_worst_moments_shut_nobody_out() {
-    told(async {
+    run_test(async {
         let cluster = begin("secrets-worst", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
         // Two ask at once, while the leader changes.
         std::thread::scope(|both| {

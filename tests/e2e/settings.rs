@@ -2,7 +2,7 @@
 
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, all_went_well, run_test, sql_beside, tanist, try_tanist, wait_until};
 use crate::operations::release;
 
 /// Every server says `value` for `name`.
@@ -14,7 +14,7 @@ async fn every_server_has(cluster: &TestCluster, name: &str, value: &str) {
 
 #[test]
 fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("settings").await;
         // No standby answers a transaction of that kind, and the agents' own must be others.
         tanist(
@@ -86,7 +86,7 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
 /// The second promotion of one server never ended: see `wal::partial`.
 #[test]
 fn soak_leaders_change_on_and_on_with_an_archive_and_summaries() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("summaries", |o| o.pg_bin = Some(release("17"))).await;
         tanist(
             &cluster,

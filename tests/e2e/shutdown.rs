@@ -9,7 +9,9 @@ use nix::unistd::Pid;
 use playground::layout::PlannedNode;
 use tokio_postgres::NoTls;
 
-use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
+use crate::harness::{
+    TestCluster, all_went_well, run_test, sql_beside, tanist, wait_until, wait_until_async,
+};
 use crate::proxy::{client, rows};
 
 fn terminate(cluster: &TestCluster, node: &PlannedNode) {
@@ -46,7 +48,7 @@ pub async fn add_local_proxy(cluster: &TestCluster, node: &PlannedNode) -> (u16,
 
 #[test]
 fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("stop").await;
         let (primary, term) = (cluster.leader().await, cluster.term().await);
         terminate(&cluster, &primary);
@@ -74,7 +76,7 @@ fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy(
 
 #[test]
 fn a_primary_stops_without_a_switchover_when_all_stop_or_failover_is_paused() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("stop-all", 3).await;
         let (primary, nodes) = (cluster.leader().await, &cluster.stage.plan.nodes);
         nodes.iter().filter(|n| n.name != primary.name).for_each(|node| terminate(&cluster, node));
@@ -100,7 +102,7 @@ fn a_primary_stops_without_a_switchover_when_all_stop_or_failover_is_paused() {
 /// The checkpointer is held still until the agent's last deadline has passed, as a large checkpoint would be.
 #[test]
 fn the_shutdown_checkpoint_outlasts_the_deadline_of_the_agent() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("stop-slowly", 1).await;
         let primary = cluster.leader().await;
         let find = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";

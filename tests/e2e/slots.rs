@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, sql_beside, tanist, told, wait_until};
+use crate::harness::{TestCluster, run_test, sql_beside, tanist, wait_until};
 use crate::operations::release;
 
 const READ: &str = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)";
@@ -38,7 +38,7 @@ async fn read_until_copied(cluster: &TestCluster, leader: &PlannedNode, seen: &m
 
 #[test]
 fn a_subscriber_goes_on_with_the_next_leader_and_misses_nothing() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("slots", |o| o.pg_bin = Some(release("17"))).await;
         tanist(&cluster, &["settings", "set", "wal_level=logical"]);
         tanist(&cluster, &["restart"]);
@@ -61,7 +61,7 @@ fn a_subscriber_goes_on_with_the_next_leader_and_misses_nothing() {
 
 #[test]
 fn before_17_a_copy_is_made_by_a_restart_follows_its_slot_and_goes_with_it() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("slot-copies", |o| o.pg_bin = Some(release("15"))).await;
         tanist(&cluster, &["settings", "set", "wal_level=logical"]);
         tanist(&cluster, &["restart"]);

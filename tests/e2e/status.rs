@@ -5,7 +5,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, sql_beside, tanist, told, wait_until_async};
+use crate::harness::{TestCluster, run_test, sql_beside, tanist, wait_until_async};
 use crate::proxy::client;
 
 async fn wait_until_every_agent(cluster: &TestCluster, what: &str, holds: impl Fn(&Status) -> bool) {
@@ -30,7 +30,7 @@ fn wal_receiver(cluster: &TestCluster, node: &PlannedNode) -> Pid {
 /// A frozen WAL receiver still calls itself streaming. With one standby, commits wait for it.
 #[test]
 fn a_frozen_stream_shows_on_every_agent_and_in_the_history() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_with("frozen-stream", |options| {
             (options.nodes, options.durability) = (Some(2), Some(cluster::Durability::Quorum));
         })
@@ -55,7 +55,7 @@ fn a_frozen_stream_shows_on_every_agent_and_in_the_history() {
 /// The proxy has a pool of one connection, which an open transaction keeps.
 #[test]
 fn clients_that_wait_at_a_proxy_show_on_every_agent() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("waiting-clients", 2).await;
         cluster.stage.stop_proxy();
         let path = cluster.stage.plan.dir.join("proxy.toml");

@@ -9,7 +9,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::harness::{TestCluster, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, may_be_root, run_test, sql_beside, tanist, try_tanist, wait_until};
 
 /// Moves `path` to `volume` and leaves a link in its place.
 fn move_and_link(path: &Path, volume: &Path) {
@@ -41,7 +41,7 @@ async fn wait_until_streaming(cluster: &TestCluster, node: &PlannedNode) {
 
 #[test]
 fn a_reclone_keeps_linked_volumes_and_damaged_lock_files_block_no_start() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("volumes", 3).await;
         let (primary, standby) = (cluster.leader().await, cluster.standby().await);
         let (dir, name) = (cluster.stage.plan.node_dir(&standby), standby.name.as_str());
@@ -116,7 +116,7 @@ fn a_mounted_data_directory_is_cloned_in_place_and_only_if_there_is_room() {
     if !may_be_root("a data directory that is a mount point") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("mounted", 3).await;
         let standby = cluster.standby().await;
         let (dir, name) = (cluster.stage.plan.node_dir(&standby), standby.name.as_str());

@@ -5,10 +5,10 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use playground::fault::process::{Target, find, freeze};
+use playground::fault::process::{ProcessTarget, find, freeze};
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{TestCluster, told, wait_until};
+use crate::harness::{TestCluster, run_test, wait_until};
 
 async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
@@ -39,7 +39,7 @@ fn figure(port: u16, name: &str) -> Option<u64> {
 
 #[test]
 fn strict_reads_wait_while_nobody_stands_by_the_leader_and_ride_through_failovers() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy("proxy-strict").await;
         let port = begin_strictly(&cluster);
         let url = cluster.stage.document().write_url;
@@ -52,7 +52,9 @@ fn strict_reads_wait_while_nobody_stands_by_the_leader_and_ride_through_failover
         // Neither another agent that could stand by it, nor a guard that would start one anew.
         let others = cluster.stage.plan.nodes.iter().filter(|n| n.name != leader.name);
         let pids: Vec<i32> = others
-            .flat_map(|n| [find(&cluster.stage, n, Target::Guard), find(&cluster.stage, n, Target::Agent)])
+            .flat_map(|n| {
+                [find(&cluster.stage, n, ProcessTarget::Guard), find(&cluster.stage, n, ProcessTarget::Agent)]
+            })
             .flatten()
             .collect();
         assert_eq!(pids.len(), 4);

@@ -9,7 +9,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use tokio_postgres::error::SqlState;
 
-use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, tanist, told, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside, tanist, wait_until};
 use crate::proxy::client;
 
 /// Longer than any timeout that Tanist applies to its own connections.
@@ -37,7 +37,7 @@ async fn wait_until_answer(cluster: &TestCluster, node: &PlannedNode, sql: &str,
 
 #[test]
 fn stalled_readers_bulk_loads_and_standby_queries_are_waited_for() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("stalls", 3).await;
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
         let exported = tanist(&cluster, &["export", "libpq", "--user", "postgres", "--driver", "libpq"]);
@@ -87,7 +87,7 @@ fn stalled_readers_bulk_loads_and_standby_queries_are_waited_for() {
 
 #[test]
 fn replication_timeouts_are_short_between_members_and_the_operators_for_everybody_else() {
-    told(async {
+    run_test(async {
         let cluster =
             TestCluster::begin_with("timeouts", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
         tanist(&cluster, &["settings", "set", "wal_sender_timeout=1h", "wal_receiver_timeout=2h"]);
@@ -125,7 +125,7 @@ fn a_proxy_that_is_cut_off_from_the_primary_gives_up_its_connections_and_says_so
     if !may_be_root("a proxy that is cut off from the primary") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin_behind_proxy_with("proxy-cut-off", |o| o.isolate = true).await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         let open = client(&cluster.stage.document().write_url).await;
@@ -135,7 +135,7 @@ fn a_proxy_that_is_cut_off_from_the_primary_gives_up_its_connections_and_says_so
         let closed = fault::link::close_port(&cluster.stage, &leader, &[proxy_host]).unwrap();
 
         // No failover follows, and TCP alone would retransmit this for a quarter of an hour.
-        let answer = tokio::time::timeout(PATIENCE, open.batch_execute("SELECT 1")).await.unwrap();
+        let answer = tokio::time::timeout(WAIT_TIMEOUT, open.batch_execute("SELECT 1")).await.unwrap();
         assert_eq!(answer.unwrap_err().code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE));
         let trouble = |s: &api::Status| s.proxies.iter().find_map(|proxy| proxy.trouble.clone());
         let status = cluster.wait_until("the proxy to report it", |s| trouble(s).is_some()).await;

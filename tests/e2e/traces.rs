@@ -9,7 +9,7 @@ use std::time::Duration;
 use playground::fault;
 use serde_json::Value;
 
-use crate::harness::{PATIENCE, TestCluster, told, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, wait_until};
 
 /// Takes what a collector would, and gives each trace to whoever asks for it.
 fn collector() -> (String, mpsc::Receiver<Value>) {
@@ -46,7 +46,7 @@ fn take(mut stream: TcpStream) -> Option<Value> {
 
 #[test]
 fn a_switchover_is_a_trace() {
-    told(async {
+    run_test(async {
         let cluster = TestCluster::begin("traces", 3).await;
         let (url, traces) = collector();
         for node in &cluster.stage.plan.nodes {
@@ -61,7 +61,7 @@ fn a_switchover_is_a_trace() {
         }
         cluster.hand_over().await;
         let leader = cluster.leader().await.name.to_string();
-        let spans = tokio::task::block_in_place(|| heard(&traces, &leader));
+        let spans = tokio::task::block_in_place(|| received_spans(&traces, &leader));
         let names: Vec<&str> = spans.iter().filter_map(|s| s["name"].as_str()).collect();
         let wanted = ["switchover", "prepare and hand over", "choose a leader", "open its server"];
         assert_eq!(names, wanted, "{spans:?}");
@@ -70,9 +70,9 @@ fn a_switchover_is_a_trace() {
 }
 
 /// The spans of the first trace that `leader` has sent.
-fn heard(traces: &mpsc::Receiver<Value>, leader: &str) -> Vec<Value> {
+fn received_spans(traces: &mpsc::Receiver<Value>, leader: &str) -> Vec<Value> {
     loop {
-        let trace = traces.recv_timeout(PATIENCE + Duration::from_secs(1)).expect("no trace of it");
+        let trace = traces.recv_timeout(WAIT_TIMEOUT + Duration::from_secs(1)).expect("no trace of it");
         let spans = trace["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap().clone();
         if spans[0]["attributes"].as_array().unwrap().iter().any(|a| a["value"]["stringValue"] == leader) {
             return spans;

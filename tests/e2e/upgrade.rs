@@ -16,7 +16,8 @@ use playground::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{
-    TestCluster, all_went_well, binary, sql_beside, tanist, told, try_tanist, wait_until, wait_until_async,
+    TestCluster, all_went_well, binary, run_test, sql_beside, tanist, try_tanist, wait_until,
+    wait_until_async,
 };
 use crate::proxy::client;
 
@@ -28,7 +29,7 @@ const RELEASE_LEVEL: u32 = 1;
 #[test]
 fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
     let Some(released) = released() else { return };
-    told(async {
+    run_test(async {
         let cluster = created_by(&released, "rolling").await;
         install_this_build(&cluster);
         let (first, term) = (cluster.standby().await, cluster.term().await);
@@ -64,7 +65,7 @@ fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
 #[test]
 fn a_cluster_of_the_last_release_opens_after_a_full_stop() {
     let Some(released) = released() else { return };
-    told(async {
+    run_test(async {
         let cluster = created_by(&released, "full-stop").await;
         // One member is left with a crashed server, as by a power loss.
         fault::kill_node(&cluster.stage, &cluster.standby().await);

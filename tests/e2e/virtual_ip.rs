@@ -12,7 +12,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 
-use crate::harness::{TestCluster, may_be_root, told, wait_until};
+use crate::harness::{TestCluster, may_be_root, run_test, wait_until};
 
 /// For how long an address stays that nobody speaks for.
 const LEASE: Duration = Duration::from_secs(3);
@@ -68,14 +68,14 @@ fn has(network: Network, node: &PlannedNode, address: &str) -> bool {
 }
 
 /// Looks all the time whether two have it at once.
-struct Witness {
+struct DuplicateVipMonitor {
     over: Arc<AtomicBool>,
     looks: Arc<AtomicUsize>,
     thread: Option<JoinHandle<Option<String>>>,
 }
 
-impl Witness {
-    fn begin(cluster: &TestCluster) -> Witness {
+impl DuplicateVipMonitor {
+    fn begin(cluster: &TestCluster) -> DuplicateVipMonitor {
         let (network, nodes) = (cluster.stage.plan.network.unwrap(), cluster.stage.plan.nodes.clone());
         let (over, looks) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (ends, counted, addresses) = (over.clone(), looks.clone(), addresses(cluster));
@@ -94,7 +94,7 @@ impl Witness {
             }
             None
         };
-        Witness { over, looks, thread: Some(std::thread::spawn(look)) }
+        DuplicateVipMonitor { over, looks, thread: Some(std::thread::spawn(look)) }
     }
 
     fn end(mut self) {
@@ -104,7 +104,7 @@ impl Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for DuplicateVipMonitor {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
     }
@@ -152,10 +152,10 @@ fn an_address_moves_with_the_leader_and_is_never_at_two_hosts() {
     if !may_be_root("an address that moves with the leader") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = floating("vip").await;
         wait_until_reached(&cluster, "the start").await;
-        let witness = Witness::begin(&cluster);
+        let witness = DuplicateVipMonitor::begin(&cluster);
         let (first, waiting) = (cluster.leader().await, session(&cluster));
         cluster.hand_over().await;
         wait_until_ended(waiting, "a switchover").await;

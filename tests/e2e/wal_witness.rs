@@ -1,11 +1,11 @@
 //! Two data nodes and a witness that keeps WAL: every promise of three nodes, in `quorum`.
 
 use playground::fault;
-use playground::layout::{Options, PlannedNode};
+use playground::layout::{ClusterOptions, PlannedNode};
 
-use crate::harness::{TestCluster, may_be_root, told};
+use crate::harness::{TestCluster, may_be_root, run_test};
 
-async fn begin(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
+async fn begin(name: &str, ask: impl FnOnce(&mut ClusterOptions)) -> TestCluster {
     let cluster = TestCluster::begin_with(name, |options| {
         (options.nodes, options.wal_witness) = (Some(2), true);
         ask(options);
@@ -24,7 +24,7 @@ fn by_the_witness_alone(status: &api::Status) -> bool {
 
 #[test]
 fn writes_go_on_by_a_wal_witness_when_the_standby_dies_and_after_a_failover() {
-    told(async {
+    run_test(async {
         let cluster = begin("wal-witness", |_| {}).await;
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
         let term = cluster.term().await;
@@ -48,7 +48,7 @@ fn a_standby_that_is_behind_gets_the_rest_from_the_wal_witness_and_leads() {
     if !may_be_root("a standby that is behind a WAL witness") {
         return;
     }
-    told(async {
+    run_test(async {
         let cluster = begin("wal-ahead", |o| o.isolate = true).await;
         let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
         fault::cut(&cluster.stage, &standby).unwrap();
@@ -74,7 +74,7 @@ fn a_standby_that_is_behind_gets_the_rest_from_the_wal_witness_and_leads() {
 
 #[test]
 fn a_wal_witness_that_lost_its_wal_is_let_out_of_the_rule_and_comes_back_into_it() {
-    told(async {
+    run_test(async {
         let cluster = begin("wal-lost", |_| {}).await;
         let (witness, term) = (witness(&cluster), cluster.term().await);
         fault::kill_node(&cluster.stage, &witness);

@@ -1,26 +1,26 @@
 //! The worst days: the store's majority lost, and what comes back afterwards.
 
-use api::requests::{Done, NewStoreBody};
+use api::requests::{CommandOutcome, NewStoreBody};
 use api::{Client, ClientError};
-use drill::load::{CLIENTS, INSERT_LIMIT, Load, PAUSE, WriterOptions};
+use drill::load::{CLIENTS, INSERT_LIMIT, PAUSE, WriteLoad, WriterOptions};
 use drill::verdict::examine;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{PATIENCE, TestCluster, told, wait_until_async};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, wait_until_async};
 
-async fn found(client: &Client, dead: &[&PlannedNode], dry_run: bool) -> Result<Done, ClientError> {
+async fn found(client: &Client, dead: &[&PlannedNode], dry_run: bool) -> Result<CommandOutcome, ClientError> {
     let body = NewStoreBody { dead: dead.iter().map(|n| n.name.clone()).collect(), dry_run };
     client.send("POST", "/v1/store/new", &body).await
 }
 
-fn code(answer: &Result<Done, ClientError>) -> String {
+fn code(answer: &Result<CommandOutcome, ClientError>) -> String {
     answer.as_ref().map_or_else(|e| e.to_string().chars().take(7).collect(), |done| done.said.clone())
 }
 
 #[test]
 fn a_lone_survivor_founds_the_store_anew_and_the_dead_come_back_as_new_members() {
-    told(async {
+    run_test(async {
         let mut cluster = TestCluster::begin("founding", 3).await;
         let (leader, survivor) = (cluster.leader().await, cluster.standby().await);
         let other =
@@ -46,13 +46,13 @@ fn a_lone_survivor_founds_the_store_anew_and_the_dead_come_back_as_new_members()
         cluster.wait_until("the survivor to lead alone", |s| s.writable && s.term > term).await;
         let manner = |client| WriterOptions { client: 100 + client, pause: PAUSE, limit: INSERT_LIMIT };
         let manners: Vec<WriterOptions> = (0..CLIENTS).map(manner).collect();
-        cluster.load = Some(Load::start_with(&cluster.stage.document().direct_url, &manners).unwrap());
+        cluster.load = Some(WriteLoad::start_with(&cluster.stage.document().direct_url, &manners).unwrap());
         cluster.writes_flow().await;
         // Both at once: a majority of the old store.
         for node in dead {
             cluster.stage.start(node).unwrap();
         }
-        let whole = cluster.stage.wait_whole(PATIENCE).await.unwrap();
+        let whole = cluster.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
         assert_eq!(whole.leader.as_deref(), Some(survivor.name.as_str()), "{whole:?}");
         assert_eq!(code(&found(&client, &dead, false).await), "TAN0654", "a second time");
         assert!(examine(&cluster.stage, &before).await.unwrap().is_clean());

@@ -22,17 +22,17 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("wal", &["os", "cluster"]),
     ("postgres", &["guard", "wal", "os", "text-file", "cluster"]),
     ("rds", &["text-file", "cluster"]),
-    ("neighbours", &["cluster"]),
+    ("integrations", &["cluster"]),
     ("store", &["consensus", "peers", "text-file", "cluster"]),
     // Programs.
     ("doctor", &["api"]),
-    ("agent", &["failover", "store", "peers", "postgres", "guard", "wal", "os", "rds", "neighbours", "api",
+    ("agent", &["failover", "store", "peers", "postgres", "guard", "wal", "os", "rds", "integrations", "api",
         "host-config", "text-file", "cluster"]),
     ("proxy", &["route", "wire", "peers", "rds", "api", "host-config", "os", "text-file", "cluster"]),
     ("playground", &["api", "host-config", "peers", "postgres", "guard", "cluster"]),
     ("drill", &["playground", "checker", "api", "host-config", "text-file", "cluster"]),
     ("cli", &["agent", "proxy", "drill", "doctor", "playground", "store", "peers", "postgres", "guard", "os", "rds",
-        "neighbours", "api", "host-config", "failover", "route", "checker", "consensus", "wire", "text-file",
+        "integrations", "api", "host-config", "failover", "route", "checker", "consensus", "wire", "text-file",
         "cluster"]),
     // Development only.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
@@ -47,7 +47,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates in which the compiler keeps clocks and sockets out (`no_std`).
-pub const THINKING: &[&str] = &["cluster", "failover", "route", "wire", "checker"];
+pub const PURE_CRATES: &[&str] = &["cluster", "failover", "route", "wire", "checker"];
 
 /// What the crate `name` may use; `None` if the table does not know it.
 pub fn allowed(name: &str) -> Option<&'static [&'static str]> {
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn pure_crates_depend_only_on_pure_crates() {
-        for name in THINKING {
-            assert!(allowed(name).expect("known").iter().all(|to| THINKING.contains(to)), "{name}");
+        for name in PURE_CRATES {
+            assert!(allowed(name).expect("known").iter().all(|to| PURE_CRATES.contains(to)), "{name}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Good enough for a size limit, not a parser: it follows brackets from the
 //! word `fn` to the brace that closes the body.
 
-use crate::source::{Rust, closing_brace, in_word, line_of};
+use crate::source::{RustSource, closing_brace, in_word, line_of};
 
 /// A function with a body.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Function {
 }
 
 /// Every function with a body in `rust`, also those inside others.
-pub fn functions(rust: &Rust) -> Vec<Function> {
+pub fn functions(rust: &RustSource) -> Vec<Function> {
     rust.words("fn").filter_map(|at| function_at(&rust.code, at)).collect()
 }
 
@@ -58,7 +58,7 @@ mod tests {
 
     /// Name and length of each function in `text`.
     fn check(text: &str, expected: &[(&str, usize)]) {
-        let found = functions(&Rust::read(text));
+        let found = functions(&RustSource::read(text));
         let found: Vec<(&str, usize)> = found.iter().map(|f| (f.name.as_str(), f.length)).collect();
         assert_eq!(found, expected, "{text}");
     }

@@ -8,7 +8,7 @@
 //! Never needs the text to compile; on an unclosed literal it blanks the rest.
 
 /// A Rust text, blanked.
-pub struct Rust {
+pub struct RustSource {
     /// Neither comments nor literals: what the compiler acts on.
     pub code: String,
     /// Literals kept, comments gone: what the program may say.
@@ -17,23 +17,23 @@ pub struct Rust {
 
 /// What a stretch of text is, if not code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum SpanKind {
     Comment,
     Literal,
 }
 
-impl Rust {
+impl RustSource {
     /// Blanks `text`.
-    pub fn read(text: &str) -> Rust {
+    pub fn read(text: &str) -> RustSource {
         let mut code = text.as_bytes().to_vec();
         let mut spoken = code.clone();
-        for (kind, from, to) in stretches(text.as_bytes()) {
+        for (kind, from, to) in spans(text.as_bytes()) {
             blank(&mut code[from..to]);
-            if kind == Kind::Comment {
+            if kind == SpanKind::Comment {
                 blank(&mut spoken[from..to]);
             }
         }
-        Rust { code: text_of(code), spoken: text_of(spoken) }
+        RustSource { code: text_of(code), spoken: text_of(spoken) }
     }
 
     /// Places in the code where `word` stands as a whole word.
@@ -131,11 +131,11 @@ fn text_of(bytes: Vec<u8>) -> String {
 }
 
 /// Every comment and literal: its kind, its first byte, the byte after its last.
-fn stretches(text: &[u8]) -> Vec<(Kind, usize, usize)> {
+fn spans(text: &[u8]) -> Vec<(SpanKind, usize, usize)> {
     let mut found = Vec::new();
     let mut at = 0;
     while at < text.len() {
-        if let Some((kind, end)) = stretch_at(text, at) {
+        if let Some((kind, end)) = span_at(text, at) {
             found.push((kind, at, end));
             at = end;
         } else if in_word(text[at]) {
@@ -149,13 +149,13 @@ fn stretches(text: &[u8]) -> Vec<(Kind, usize, usize)> {
 }
 
 /// The comment or literal that begins at `at`, and where it ends.
-fn stretch_at(text: &[u8], at: usize) -> Option<(Kind, usize)> {
+fn span_at(text: &[u8], at: usize) -> Option<(SpanKind, usize)> {
     let rest = &text[at..];
     match rest {
-        [b'/', b'/', ..] => Some((Kind::Comment, at + line_length(rest))),
-        [b'/', b'*', ..] => Some((Kind::Comment, at + block_length(rest))),
-        [b'\'', ..] => character_length(rest).map(|n| (Kind::Literal, at + n)),
-        _ => string_length(rest).map(|n| (Kind::Literal, at + n)),
+        [b'/', b'/', ..] => Some((SpanKind::Comment, at + line_length(rest))),
+        [b'/', b'*', ..] => Some((SpanKind::Comment, at + block_length(rest))),
+        [b'\'', ..] => character_length(rest).map(|n| (SpanKind::Literal, at + n)),
+        _ => string_length(rest).map(|n| (SpanKind::Literal, at + n)),
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
 
     /// What is left of `text` as code, its blanks removed.
     fn check(text: &str, code: &str) {
-        let rust = Rust::read(text);
+        let rust = RustSource::read(text);
         assert_eq!(rust.code.len(), text.len(), "{text}");
         assert_eq!(rust.code.split_whitespace().collect::<String>(), code, "{text}");
     }
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn what_is_spoken_keeps_its_strings() {
-        let rust = Rust::read("a(\"TAN\"); // TAN");
+        let rust = RustSource::read("a(\"TAN\"); // TAN");
         assert_eq!(rust.spoken.trim_end(), "a(\"TAN\");");
         assert_eq!(words(&rust.spoken, "TAN").count(), 1);
     }
@@ -278,12 +278,12 @@ mod tests {
 
     #[test]
     fn test_modules_are_found_and_end_where_they_end() {
-        let rust = Rust::read(
+        let rust = RustSource::read(
             "fn f() {}\n#[cfg(test)]\nmod tests { fn g() { h(\"}\") } }\nfn i() {}\n#[cfg(test)]\nfn j() {}",
         );
         let found = rust.test_modules();
         assert_eq!(found.len(), 1);
         assert!(rust.code[found[0].0..found[0].1].ends_with("} }"));
-        assert!(Rust::read("#[cfg(test)]\nmod tests;\nmod a {}").test_modules().is_empty());
+        assert!(RustSource::read("#[cfg(test)]\nmod tests;\nmod a {}").test_modules().is_empty());
     }
 }

@@ -10,23 +10,23 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
-use crate::source::Rust;
+use crate::source::RustSource;
 
 /// One tracked file.
-pub struct File {
+pub struct TrackedFile {
     /// Path from the root, with `/`.
     pub path: String,
     /// Its text; empty when it is not UTF-8.
     pub text: String,
     /// The same with literals and comments blanked, for `.rs` files.
-    pub rust: Option<Rust>,
+    pub rust: Option<RustSource>,
 }
 
-impl File {
+impl TrackedFile {
     /// Reads `text` as the content of `path`.
-    pub fn new(path: &str, text: &str) -> File {
-        let rust = path.ends_with(".rs").then(|| Rust::read(text));
-        File { path: path.to_owned(), text: text.to_owned(), rust }
+    pub fn new(path: &str, text: &str) -> TrackedFile {
+        let rust = path.ends_with(".rs").then(|| RustSource::read(text));
+        TrackedFile { path: path.to_owned(), text: text.to_owned(), rust }
     }
 
     /// The crate under `crates/` to which this file belongs.
@@ -38,7 +38,7 @@ impl File {
 /// All tracked files, sorted by path.
 pub struct Tree {
     /// The files.
-    pub files: Vec<File>,
+    pub files: Vec<TrackedFile>,
     directories: BTreeSet<String>,
 }
 
@@ -55,14 +55,14 @@ impl Tree {
             // Removed but not yet committed, or a link to a folder: nothing to read.
             if full.is_file() {
                 let bytes = std::fs::read(&full).with_context(|| format!("reading {path}"))?;
-                files.push(File::new(path, &String::from_utf8(bytes).unwrap_or_default()));
+                files.push(TrackedFile::new(path, &String::from_utf8(bytes).unwrap_or_default()));
             }
         }
         Ok(Tree::of(files))
     }
 
     /// A tree of the given files.
-    pub fn of(mut files: Vec<File>) -> Tree {
+    pub fn of(mut files: Vec<TrackedFile>) -> Tree {
         files.sort_by(|a, b| a.path.cmp(&b.path));
         let mut directories = BTreeSet::from([String::new()]);
         for file in &files {
@@ -73,7 +73,7 @@ impl Tree {
     }
 
     /// The file at `path`.
-    pub fn get(&self, path: &str) -> Option<&File> {
+    pub fn get(&self, path: &str) -> Option<&TrackedFile> {
         self.files.binary_search_by(|f| f.path.as_str().cmp(path)).ok().map(|i| &self.files[i])
     }
 
@@ -84,12 +84,12 @@ impl Tree {
     }
 
     /// The Rust files with their blanked texts.
-    pub fn rust(&self) -> impl Iterator<Item = (&File, &Rust)> {
+    pub fn rust(&self) -> impl Iterator<Item = (&TrackedFile, &RustSource)> {
         self.files.iter().filter_map(|f| f.rust.as_ref().map(|r| (f, r)))
     }
 
     /// The files whose name ends with `ending`.
-    pub fn ending<'a>(&'a self, ending: &'a str) -> impl Iterator<Item = &'a File> {
+    pub fn ending<'a>(&'a self, ending: &'a str) -> impl Iterator<Item = &'a TrackedFile> {
         self.files.iter().filter(move |f| f.path.ends_with(ending))
     }
 }
@@ -119,7 +119,7 @@ fn git(directory: &Path, arguments: &[&str]) -> anyhow::Result<String> {
 /// A tree for tests: pairs of path and text.
 #[cfg(test)]
 pub fn tree(files: &[(&str, &str)]) -> Tree {
-    Tree::of(files.iter().map(|(path, text)| File::new(path, text)).collect())
+    Tree::of(files.iter().map(|(path, text)| TrackedFile::new(path, text)).collect())
 }
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_file_knows_its_crate() {
-        assert_eq!(File::new("crates/store/src/lib.rs", "").crate_name(), Some("store"));
-        assert_eq!(File::new("xtask/src/main.rs", "").crate_name(), None);
+        assert_eq!(TrackedFile::new("crates/store/src/lib.rs", "").crate_name(), Some("store"));
+        assert_eq!(TrackedFile::new("xtask/src/main.rs", "").crate_name(), None);
     }
 }

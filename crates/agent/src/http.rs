@@ -33,17 +33,17 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::base::error::StartError;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 use crate::dispatch::calls::Dispatcher;
 use crate::security::secrets::SecretStore;
 use crate::telemetry::stats::StatsCollector;
-use credentials::Credentials;
+use credentials::ApiCredentials;
 use reply::problem;
 use v1::{drill, events, rds, stats};
 
 #[derive(Clone)]
 pub(crate) struct ApiState {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedSnapshot>,
     pub store: Store,
     pub config: Arc<HostConfig>,
     pub guard: Guard,
@@ -53,7 +53,7 @@ pub(crate) struct ApiState {
     pub stats: Arc<StatsCollector>,
     pub dispatcher: Dispatcher,
     pub began: Instant,
-    pub credentials: Arc<Credentials>,
+    pub credentials: Arc<ApiCredentials>,
 }
 
 impl ApiState {
@@ -68,7 +68,7 @@ impl ApiState {
 /// `Listen`.
 pub(crate) async fn serve(
     config: &HostConfig,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSnapshot>,
     store: Store,
     dispatcher: Dispatcher,
     peers: Peers,
@@ -77,7 +77,7 @@ pub(crate) async fn serve(
         guard: dispatcher.local.site().guard.clone(),
         stats: Arc::new(StatsCollector::new(config, dispatcher.local.clone(), shared.clone(), store.clone())),
         began: Instant::now(),
-        credentials: Credentials::load(peers.identity().clone(), config.api.clone()),
+        credentials: ApiCredentials::load(peers.identity().clone(), config.api.clone()),
         config: Arc::new(config.clone()),
         drill: Arc::default(),
         subscribers: Arc::default(),
@@ -108,7 +108,7 @@ async fn answer(
     bound: oneshot::Sender<std::io::Result<()>>,
 ) {
     let (mut listeners, admission) = (JoinSet::new(), Admission::new(listener::CONNECTIONS_MAX));
-    for one in host_config::each(&address) {
+    for one in host_config::split_addresses(&address) {
         let listener = match TcpListener::bind(one).await {
             Ok(listener) => listener,
             Err(why) => return drop(bound.send(Err(why))),
@@ -124,7 +124,7 @@ async fn answer(
 fn router(api: ApiState) -> Router {
     let router = v1::routes(|endpoint| endpoint.waits);
     // The layer holds for what stands before it.
-    let router = patroni::verbs(router)
+    let router = patroni::action_routes(router)
         .route_layer(from_fn_with_state(api.clone(), readiness::wait))
         .merge(v1::routes(|endpoint| !endpoint.waits))
         .route("/ui/{file}", get(dashboard::file))
@@ -143,8 +143,8 @@ fn router(api: ApiState) -> Router {
         .with_state(api)
 }
 
-fn policy(api: &ApiState) -> access::Policy {
-    access::Policy {
+fn policy(api: &ApiState) -> access::AccessPolicy {
+    access::AccessPolicy {
         secret_store: api.secret_store().clone(),
         credentials: api.credentials.clone(),
         require_tls: api.config.api.require_tls,

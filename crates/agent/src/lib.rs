@@ -11,7 +11,7 @@
 //!
 //! `Agent` is the main loop. It feeds events to the controller, writes promises to `DurableState`,
 //! hands actions to the `Executor`, and publishes a `Snapshot` that every other task reads through
-//! `Shared`. The `Dispatcher` answers other agents, and `ApiState` is what the HTTP handlers use.
+//! `SharedSnapshot`. The `Dispatcher` answers other agents, and `ApiState` is what the HTTP handlers use.
 //!
 //! A module imports only from the rows below its own:
 //!
@@ -50,7 +50,7 @@ mod wal_witness;
 
 pub use base::error::StartError;
 pub use base::paths::{guard_socket, pgdata};
-pub use membership::join::{JoinAnswer, JoinRequest};
+pub use membership::join::{JoinRequest, JoinResponse};
 pub use security::token;
 pub use setup::{host, preflight};
 

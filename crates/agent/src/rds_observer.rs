@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 
 use cluster::command::{Change, Command};
 use cluster::rds::Observers;
-use cluster::rds::observation::Observation;
-use cluster::rds::step::Step;
+use cluster::rds::observation::FleetObservation;
+use cluster::rds::step::FleetChange;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term};
-use failover::rds::reconcile::{self, Described};
+use failover::rds::reconcile::{self, DescribedInstances};
 use failover::rds::{Ages, decide};
 use os::sync::Mutex;
 use rds::Aws;
@@ -29,8 +29,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
 use crate::base::clock;
-use crate::base::snapshot::Shared;
-use watch::Watch;
+use crate::base::snapshot::SharedSnapshot;
+use watch::InstanceWatch;
 
 /// Between two turns.
 const TURN: Duration = Duration::from_millis(50);
@@ -40,12 +40,12 @@ struct Observer {
     me: NodeId,
     aws: Aws,
     store: Store,
-    shared: Arc<Shared>,
-    watches: Mutex<BTreeMap<NodeId, Watch>>,
+    shared: Arc<SharedSnapshot>,
+    watches: Mutex<BTreeMap<NodeId, InstanceWatch>>,
 }
 
 /// Runs as long as the agent does; ends at once in a cluster with servers of its own.
-pub(crate) async fn observe(me: NodeId, store: Store, shared: Arc<Shared>) {
+pub(crate) async fn observe(me: NodeId, store: Store, shared: Arc<SharedSnapshot>) {
     let first = store.watch().wait_for(|state| state.exists()).await.map(|state| state.rds.clone());
     let Ok(Some(fleet)) = first else { return };
     // Roles are assumed in a region; this host's own is the one that lives as long as it does.
@@ -62,7 +62,7 @@ pub(crate) async fn observe(me: NodeId, store: Store, shared: Arc<Shared>) {
 
 impl Observer {
     async fn run(self: Arc<Self>) {
-        let (mut tasks, mut clocks) = (BTreeMap::new(), Clocks::default());
+        let (mut tasks, mut clocks) = (BTreeMap::new(), ObserverTimers::default());
         let (mut stepping, mut waiting) = (None::<JoinHandle<()>>, None);
         let mut turned = Instant::now();
         loop {
@@ -80,7 +80,7 @@ impl Observer {
             let sightings =
                 self.watches.lock().iter_mut().map(|(name, w)| (name.clone(), w.sighting(passed))).collect();
             self.shared.observe(
-                Observation { term: panel.state.ctl.term, sightings, waiting: waiting.clone() },
+                FleetObservation { term: panel.state.ctl.term, sightings, waiting: waiting.clone() },
                 ages,
             );
             let step = decided.ok().flatten().or_else(|| self.survey(&panel));
@@ -107,7 +107,7 @@ impl Observer {
     }
 
     /// By one observer: two whose descriptions are of different ages would undo each other's.
-    fn survey(&self, panel: &Observers<'_>) -> Option<Step> {
+    fn survey(&self, panel: &Observers<'_>) -> Option<FleetChange> {
         let primary = &panel.fleet.primary;
         reconcile::is_ours(panel, &self.me, primary).then(|| {
             let listed = self.watch(primary, |w| w.listed.clone());
@@ -115,39 +115,39 @@ impl Observer {
         })?
     }
 
-    async fn take(self: Arc<Self>, revision: u64, step: Step) {
-        if let Some(state) = self.submit(revision, &step).await.filter(|_| step == Step::Try) {
+    async fn take(self: Arc<Self>, revision: u64, step: FleetChange) {
+        if let Some(state) = self.submit(revision, &step).await.filter(|_| step == FleetChange::Try) {
             tokio::spawn(async move { self.promote(&state).await });
         }
     }
 
     /// The state after `step`, if that is known to have been taken on `revision`.
-    async fn submit(&self, revision: u64, step: &Step) -> Option<Arc<ClusterState>> {
+    async fn submit(&self, revision: u64, step: &FleetChange) -> Option<Arc<ClusterState>> {
         let change = Change::Rds { revision, step: Box::new(step.clone()) };
         let taken = self.store.submit(Command { at_ms: clock::unix_ms(), by: self.me.clone(), change }).await;
         let taken = taken.inspect(|state| tracing::info!(term = %state.ctl.term, "{step}"));
         taken.inspect_err(|why| tracing::debug!(%step, %why, "not accepted")).ok()
     }
 
-    fn described(&self) -> Described {
+    fn described(&self) -> DescribedInstances {
         let watches = self.watches.lock();
         watches.iter().filter_map(|(name, w)| Some((name.clone(), w.description()?.clone()))).collect()
     }
 
-    fn watch<T>(&self, name: &NodeId, with: impl FnOnce(&mut Watch) -> T) -> T {
+    fn watch<T>(&self, name: &NodeId, with: impl FnOnce(&mut InstanceWatch) -> T) -> T {
         with(self.watches.lock().entry(name.clone()).or_default())
     }
 }
 
 /// Since when this process knows things as they are. A restart makes each wait longer and each loss greater.
 #[derive(Default)]
-struct Clocks {
+struct ObserverTimers {
     closed: Option<((Term, bool), Instant)>,
     phase: Option<((Term, Phase), Instant)>,
     tried: Option<((Term, u32), Instant)>,
 }
 
-impl Clocks {
+impl ObserverTimers {
     fn read(&mut self, panel: &Observers<'_>) -> Ages {
         let (ctl, fleet) = (&panel.state.ctl, panel.fleet);
         let closed = age(&mut self.closed, (fleet.opened, ctl.phase == Phase::Open));

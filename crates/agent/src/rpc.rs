@@ -16,7 +16,7 @@ use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDi
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Call {
+pub enum PeerCall {
     /// What its server says of these settings: a `postgres::Validation`.
     Settings(Box<Settings>),
     /// Whether it agrees that `founder` founds the store anew: `true`, or why not.
@@ -144,16 +144,20 @@ pub enum StorageCall {
 pub type Fingerprint = String;
 
 /// The response to a call: a value, or an error message.
-pub type Answer = Result<Value, String>;
+pub type CallResult = Result<Value, String>;
 
-pub fn to_answer(value: impl Serialize) -> Answer {
+pub fn to_answer(value: impl Serialize) -> CallResult {
     serde_json::to_value(value).map_err(|e| e.to_string())
 }
 
 /// Asks the agent at `address`.
-pub async fn call_agent<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
+pub async fn call_agent<T: DeserializeOwned>(
+    peers: &Peers,
+    address: &str,
+    call: &PeerCall,
+) -> Result<T, String> {
     let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
     let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
-    let answer: Answer = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;
+    let answer: CallResult = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;
     serde_json::from_value(answer?).map_err(|e| e.to_string())
 }

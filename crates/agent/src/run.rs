@@ -17,9 +17,9 @@ use cluster::command::{Change, Command};
 use cluster::report::Report;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Time};
 use failover::pace::{Pace, TICK};
-use failover::{Controller, Effects, Event};
-use guard::protocol::Hold;
-use peers::subscribers::LeaseAsk;
+use failover::{Controller, ControllerEvent, Effects};
+use guard::protocol::VipLease;
+use peers::subscribers::SubscriberLeaseRequest;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
@@ -50,9 +50,9 @@ pub const SNAPSHOT_EVERY: Duration = Duration::from_millis(50);
 /// What the loop is wired to.
 pub struct Channels {
     /// From probes, actions and submissions.
-    pub events: mpsc::UnboundedReceiver<Event>,
+    pub events: mpsc::UnboundedReceiver<ControllerEvent>,
     /// To the same, for submissions made here.
-    pub events_tx: mpsc::UnboundedSender<Event>,
+    pub events_tx: mpsc::UnboundedSender<ControllerEvent>,
     pub state: watch::Receiver<Arc<ClusterState>>,
     /// Asks for a look at the leader's PostgreSQL.
     pub look: Arc<Notify>,
@@ -61,7 +61,7 @@ pub struct Channels {
     /// Asks for a read of the store that proves our term.
     pub read: Arc<Notify>,
     /// Proxies' questions for leases.
-    pub asks: mpsc::Receiver<LeaseAsk>,
+    pub asks: mpsc::Receiver<SubscriberLeaseRequest>,
     /// The guard's deadline and sign of life.
     pub guard: watch::Sender<Option<Time>>,
 }
@@ -105,7 +105,7 @@ impl Agent {
         let (mut turned, mut tick, mut timer) = (Instant::now(), TICK, Timer::new());
         loop {
             let event = tokio::select! {
-                () = timer.sleep_until(turned + tick) => Event::Tick,
+                () = timer.sleep_until(turned + tick) => ControllerEvent::Tick,
                 changed = channels.state.changed() => {
                     if changed.is_err() { return }
                     self.learn(&channels)
@@ -114,16 +114,16 @@ impl Agent {
                     let Some(event) = event else { return };
                     event
                 }
-                Some(said) = channels.asks.recv() => routing::asked(&said).unwrap_or(Event::Tick),
+                Some(said) = channels.asks.recv() => routing::asked(&said).unwrap_or(ControllerEvent::Tick),
             };
             let gap = turned.elapsed();
             turned = Instant::now();
             if gap > tick + LATE {
                 self.context.shared.late_turns.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's loop ran late");
-                self.step(Event::Late(gap - tick), &channels);
+                self.step(ControllerEvent::Late(gap - tick), &channels);
             }
-            let tick_only = matches!(event, Event::Tick);
+            let tick_only = matches!(event, ControllerEvent::Tick);
             if !tick_only {
                 self.step(event, &channels);
             }
@@ -133,7 +133,7 @@ impl Agent {
                 self.step(event, &channels);
             }
             if tick_only {
-                self.step(Event::Tick, &channels);
+                self.step(ControllerEvent::Tick, &channels);
             }
             self.after_events(&channels);
             tick = self.pace(clock::now()).next_turn();
@@ -143,19 +143,19 @@ impl Agent {
     fn pace(&self, now: Time) -> Pace {
         let (silent, led) = (now.since(self.spoke), now.since(self.led));
         let phase = self.context.view.state().ctl.phase;
-        Pace { beat: self.beat(), silent, led, leads: self.leads(), phase }
+        Pace { beat: self.heartbeat_interval(), silent, led, leads: self.leads(), phase }
     }
 
     fn leads(&self) -> bool {
         self.context.view.leads()
     }
 
-    fn beat(&self) -> Duration {
+    fn heartbeat_interval(&self) -> Duration {
         Duration::from_millis(self.context.view.state().settings.timing.heartbeat_ms)
     }
 
     /// A new agreed state: our seat may have changed with it.
-    fn learn(&mut self, channels: &Channels) -> Event {
+    fn learn(&mut self, channels: &Channels) -> ControllerEvent {
         let state = channels.state.clone().borrow_and_update().clone();
         self.context.view.set(state.clone());
         // Before anything is thought about it: clients are waiting.
@@ -164,24 +164,24 @@ impl Agent {
         let member = state.member_id(&self.me).filter(|id| id.incarnation > 0);
         // What a member of the store begins with may be from before our present life.
         let newer = |id: &MemberId| {
-            let stored = self.context.durable_state.vows().member;
+            let stored = self.context.durable_state.current().member;
             stored.is_none_or(|old| old.incarnation < id.incarnation)
         };
         if let Some(id) = member.filter(newer) {
             if let Err(why) = block_in_place(|| self.context.durable_state.persist(|v| v.member = Some(id))) {
                 tracing::error!(%why, "our seat can't be written down");
             }
-            self.step(Event::Vows(Box::new(self.context.durable_state.vows())), channels);
+            self.step(ControllerEvent::Vows(Box::new(self.context.durable_state.current())), channels);
         }
-        Event::State(state)
+        ControllerEvent::State(state)
     }
 
-    fn step(&mut self, event: Event, channels: &Channels) {
-        if let Event::Report(report) = &event {
+    fn step(&mut self, event: ControllerEvent, channels: &Channels) {
+        if let ControllerEvent::Report(report) = &event {
             let state = self.context.view.state();
             if state.ctl.leader.as_ref() == Some(&report.member) {
                 self.led = clock::now();
-                // One that hears nobody yet is not counted as heard (`Watch::on_leader_report`): should it fall silent
+                // One that hears nobody yet is not counted as heard (`InstanceWatch::on_leader_report`): should it fall silent
                 // again, what its server said meanwhile is all that speaks for it.
                 if report.hears.contains_key(&self.me) || report.up_ms >= state.settings.timing.suspicion_ms {
                     self.assured = self.led;
@@ -195,7 +195,9 @@ impl Agent {
     fn carry_out(&mut self, effects: Effects, channels: &Channels) {
         if let Some(term) = effects.promise {
             match block_in_place(|| self.context.durable_state.persist(|v| v.promise = v.promise.max(term))) {
-                Ok(()) => self.step(Event::Vows(Box::new(self.context.durable_state.vows())), channels),
+                Ok(()) => {
+                    self.step(ControllerEvent::Vows(Box::new(self.context.durable_state.current())), channels)
+                }
                 Err(why) => tracing::error!(%why, "a promise can't be written down"),
             }
         }
@@ -228,7 +230,7 @@ impl Agent {
             if let Err(why) = &answer {
                 tracing::debug!(?command, %why, "not accepted");
             }
-            let _ = events.send(Event::Submitted(answer));
+            let _ = events.send(ControllerEvent::Submitted(answer));
         });
     }
 
@@ -236,9 +238,9 @@ impl Agent {
     fn after_events(&mut self, channels: &Channels) {
         let now = clock::now();
         if let Some(stalled) = self.context.disk.news(now) {
-            self.step(Event::Stalled(stalled), channels);
+            self.step(ControllerEvent::Stalled(stalled), channels);
         }
-        if self.pace(now).must_speak() {
+        if self.pace(now).must_report() {
             self.speak();
         }
         if !self.leads() && now.since(self.assured) > LOOK_AFTER {
@@ -271,16 +273,16 @@ impl Agent {
         }
     }
 
-    fn hold(&self, now: Time) -> Option<Hold> {
+    fn hold(&self, now: Time) -> Option<VipLease> {
         let claim = self.controller.address(now)?;
         let server = self.said.as_ref()?.server.as_ref()?;
         let postmaster = i32::try_from(server.postmaster_pid).ok()?;
-        Some(Hold { postmaster, until_ms: clock::boot_ms(claim.until), are_free: claim.are_free })
+        Some(VipLease { postmaster, until_ms: clock::boot_ms(claim.until), are_free: claim.are_free })
     }
 
     /// How the etcd fares that keeps what is agreed, if one does.
     fn etcd(&self) -> Option<EtcdStatus> {
-        let health = self.context.store.is_elsewhere().then(|| self.context.store.health())?;
+        let health = self.context.store.is_external().then(|| self.context.store.health())?;
         Some(EtcdStatus { trouble: health.trouble, versions: health.etcd_versions })
     }
 
@@ -294,10 +296,10 @@ impl Agent {
     fn speak(&mut self) {
         let now = clock::now();
         self.spoke = now;
-        self.context.shared.periodic.on_heartbeat(now, self.beat());
+        self.context.shared.periodic.on_heartbeat(now, self.heartbeat_interval());
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
-            self.context.peers.broadcast(peers::Kind::Report, &build::write(&report).into());
+            self.context.peers.broadcast(peers::FrameKind::Report, &build::write(&report).into());
             self.said = Some(report);
         }
     }

@@ -12,7 +12,7 @@ use cluster::report::ServerState;
 use postgres::{Error, LocalServer};
 use store::Store;
 
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 
 /// Between two looks whether the server has what is agreed.
 const LOOK: Duration = Duration::from_millis(300);
@@ -20,7 +20,7 @@ const LOOK: Duration = Duration::from_millis(300);
 const LOOK_AT_REST: Duration = Duration::from_secs(3);
 
 /// Keeps the files of a running server, and what it has read of them, as agreed.
-pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<Shared>, store: Store, me: NodeId) {
+pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<SharedSnapshot>, store: Store, me: NodeId) {
     let (mut done, mut said) = (None, String::new());
     let mut agreed = store.watch();
     let mut rested = false;

@@ -10,16 +10,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::standby::Link;
+use api::standby::StandbyLink;
 use cluster::command::Kind;
-use cluster::standby_cluster::{Follows, Notice, Source, SourceProbe, Stage};
+use cluster::standby_cluster::{Follows, Source, SourceProbe, StandbyNotice, StandbyPhase};
 use cluster::{ClusterState, NodeId};
-use failover::Event;
+use failover::ControllerEvent;
 use failover::standby_cluster::forecast::gather;
 use os::durable;
 use peers::Peers;
 use postgres::secrets::Password;
-use postgres::{Access, LocalServer, NodeDir, RunAs};
+use postgres::{LocalServer, NodeDir, RunAs, SourceCredentials};
 use serde_json::{Value, json};
 use store::Store;
 use tokio::sync::mpsc;
@@ -28,20 +28,20 @@ use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::base::random::random_number;
-use crate::base::snapshot::Shared;
-use crate::rpc::{self, Call, StandbyCall};
+use crate::base::snapshot::SharedSnapshot;
+use crate::rpc::{self, PeerCall, StandbyCall};
 
 pub use failover::standby_cluster::forecast::UNCONFIRMED;
 
 /// Between two looks at the source.
-const LOOK: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Between two questions whether the own server has withdrawn its notice.
 const WITHDRAWN: Duration = Duration::from_millis(200);
 /// Longest that the standbys may take to have a link's role.
 const ROLE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Whether a link is whole.
-pub fn check(link: &Link) -> Result<(), String> {
+pub fn check(link: &StandbyLink) -> Result<(), String> {
     link.check()?;
     let fits = Password::new(&link.password).is_ok()
         && sha256(link.password.as_bytes()) == link.source.password_sha256;
@@ -69,9 +69,10 @@ pub(crate) fn password(local: &LocalServer, source: &Source) -> Result<Password,
 
 /// The setting by which another cluster learns that this one takes no writes, and will not by itself.
 pub(crate) fn notice(state: &ClusterState) -> Option<String> {
-    let follows = state.standby().filter(|f| f.stage == Stage::Following)?;
-    let servers = state.members.values().filter(|m| m.kind == Kind::Data && m.has_seat()).count();
-    let notice = Notice { source: follows.source.cluster.clone(), last_write: follows.last_write, servers };
+    let follows = state.standby().filter(|f| f.stage == StandbyPhase::Following)?;
+    let servers = state.members.values().filter(|m| m.kind == Kind::Data && m.has_membership()).count();
+    let notice =
+        StandbyNotice { source: follows.source.cluster.clone(), last_write: follows.last_write, servers };
     Some(json!(notice).to_string())
 }
 
@@ -82,19 +83,21 @@ pub(crate) struct StandbyCluster {
     pub kind: Kind,
     pub local: Arc<LocalServer>,
     pub peers: Peers,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedSnapshot>,
 }
 
 impl StandbyCluster {
     /// The answer to a member's question.
     pub async fn answer(self, from: NodeId, asked: StandbyCall) -> Result<Value, String> {
         let (state, local) = (self.shared.snapshot().state.clone(), &self.local);
-        let member = state.members.get(&from).filter(|m| m.has_seat()).ok_or("the asker is no member")?;
+        let member =
+            state.members.get(&from).filter(|m| m.has_membership()).ok_or("the asker is no member")?;
         let text = |e: postgres::Error| e.to_string();
         match asked {
             StandbyCall::Lack => {
                 let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
-                let keep = Call::Standby(StandbyCall::Keep(password(local, source)?.reveal().to_string()));
+                let keep =
+                    PeerCall::Standby(StandbyCall::Keep(password(local, source)?.reveal().to_string()));
                 rpc::call_agent(&self.peers, &member.addresses.peers, &keep).await
             }
             StandbyCall::Keep(password) => {
@@ -104,7 +107,7 @@ impl StandbyCluster {
                 let (name, password) =
                     (format!("trial-{:x}", random_number()), Password::new(&password).map_err(text)?);
                 let access = local.sources.access(&name, &source, &password).map_err(text)?;
-                let look = look_everywhere(local, &access, &source).await;
+                let look = probe_all(local, &access, &source).await;
                 access.discard();
                 Ok(json!(look))
             }
@@ -120,7 +123,7 @@ impl StandbyCluster {
     }
 
     /// Tells the loop how the source is, for as long as there is one.
-    pub async fn watch(self, store: Store, events: mpsc::UnboundedSender<Event>) {
+    pub async fn watch(self, store: Store, events: mpsc::UnboundedSender<ControllerEvent>) {
         let (mut agreed, mut proxy) = (store.watch(), None);
         loop {
             let Ok(state) = agreed.wait_for(|s| s.standby().is_some()).await.map(|s| s.clone()) else {
@@ -130,14 +133,14 @@ impl StandbyCluster {
             self.fetch_password(&state, &follows.source).await;
             if self.kind == Kind::Data {
                 tokio::select! {
-                    look = look_in_stage(&self.local, follows, proxy.take()) => {
+                    look = probe_in_phase(&self.local, follows, proxy.take()) => {
                         proxy = look.as_ref().ok().map(|sight| sight.address.clone());
-                        let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
+                        let _ = events.send(ControllerEvent::Looked(state.ctl.term, Box::new(look)));
                     }
                     _ = agreed.wait_for(|s| s.ctl.term != state.ctl.term || s.standby().is_none()) => {}
                 }
             }
-            let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
+            let _ = timeout(PROBE_INTERVAL, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
             if agreed.borrow().standby().is_none() {
                 // Its hosts may join this cluster one day.
                 self.local.sources.set_access(None);
@@ -146,14 +149,15 @@ impl StandbyCluster {
     }
 
     async fn fetch_password(&self, state: &ClusterState, source: &Source) {
-        for (node, member) in state.members.iter().filter(|(_, m)| m.has_seat()) {
+        for (node, member) in state.members.iter().filter(|(_, m)| m.has_membership()) {
             if password(&self.local, source).is_ok() {
                 return;
             }
             let answer = if *node == self.me {
                 self.clone().answer(node.clone(), StandbyCall::Lack).await
             } else {
-                rpc::call_agent(&self.peers, &member.addresses.peers, &Call::Standby(StandbyCall::Lack)).await
+                rpc::call_agent(&self.peers, &member.addresses.peers, &PeerCall::Standby(StandbyCall::Lack))
+                    .await
             };
             if let Err(why) = answer {
                 tracing::debug!(%node, %why, "gave no password of the link");
@@ -164,36 +168,36 @@ impl StandbyCluster {
 
 /// In a promotion a look counts only once the source could see ours (`failover::standby`). The end of the
 /// promotion bounds that wait.
-async fn look_in_stage(local: &Arc<LocalServer>, follows: &Follows, proxy: Option<String>) -> SourceProbe {
-    if follows.stage == Stage::Following {
-        return look_again(local, &follows.source, proxy).await;
+async fn probe_in_phase(local: &Arc<LocalServer>, follows: &Follows, proxy: Option<String>) -> SourceProbe {
+    if follows.stage == StandbyPhase::Following {
+        return probe_again(local, &follows.source, proxy).await;
     }
     while !local.settings.has_withdrawn().await.unwrap_or(false) {
         tokio::time::sleep(WITHDRAWN).await;
     }
     // Only servers confirm a demotion, and proxies without a leader would keep us waiting.
-    look_again(local, &Source { proxies: Vec::new(), ..follows.source.clone() }, None).await
+    probe_again(local, &Source { proxies: Vec::new(), ..follows.source.clone() }, None).await
 }
 
 /// A proxy that answered `before` is kept: the stream moves with it.
-async fn look_again(local: &Arc<LocalServer>, source: &Source, before: Option<String>) -> SourceProbe {
+async fn probe_again(local: &Arc<LocalServer>, source: &Source, before: Option<String>) -> SourceProbe {
     let access =
         local.sources.access("source-look", source, &password(local, source)?).map_err(|e| e.to_string())?;
     if let Some(proxy) = before.filter(|address| source.proxies.contains(address))
-        && let Ok(sight) = look_at(local, &access, source.sysid, &proxy).await
+        && let Ok(sight) = probe_at(local, &access, source.sysid, &proxy).await
     {
         return Ok(sight);
     }
-    look_everywhere(local, &access, source).await
+    probe_all(local, &access, source).await
 }
 
 /// The leader by the first proxy that leads to one; else the best of what the servers say themselves.
-async fn look_everywhere(local: &Arc<LocalServer>, access: &Access, source: &Source) -> SourceProbe {
+async fn probe_all(local: &Arc<LocalServer>, access: &SourceCredentials, source: &Source) -> SourceProbe {
     let (mut asked, mut looks) = (JoinSet::new(), BTreeMap::new());
     for address in source.proxies.iter().chain(&source.servers) {
         let address = address.clone();
         let (local, access, sysid) = (local.clone(), access.clone(), source.sysid);
-        asked.spawn(async move { (look_at(&local, &access, sysid, &address).await, address) });
+        asked.spawn(async move { (probe_at(&local, &access, sysid, &address).await, address) });
     }
     while let Some(look) = asked.join_next().await {
         match look.map_err(|e| e.to_string())? {
@@ -204,8 +208,13 @@ async fn look_everywhere(local: &Arc<LocalServer>, access: &Access, source: &Sou
     gather(source, &looks)
 }
 
-pub(crate) async fn look_at(local: &LocalServer, access: &Access, sysid: u64, address: &str) -> SourceProbe {
-    match local.sources.sight(access, address).await {
+pub(crate) async fn probe_at(
+    local: &LocalServer,
+    access: &SourceCredentials,
+    sysid: u64,
+    address: &str,
+) -> SourceProbe {
+    match local.sources.probe_source(access, address).await {
         Ok(sight) if sight.sysid == sysid => Ok(sight),
         Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),
         Err(postgres::Error::ProgramFailed { why, .. }) => {

@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use cluster::Time;
 use cluster::command::Kind;
-use failover::{Controller, Event, Facts};
+use failover::{Controller, ControllerEvent, LocalState};
 use guard::agent_deadline;
 use guard::client::Client as Guard;
 use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
 use postgres::config::{ServerConfig, Transport};
-use postgres::{Keyring, LocalServer, Programs, Site};
+use postgres::{Keyring, LocalServer, Programs, ServerEnvironment};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::actions::context::ActionContext;
-use crate::actions::hooks::Hooks;
-use crate::actions::routing::Routing;
+use crate::actions::hooks::HookRunner;
+use crate::actions::routing::RoutePublisher;
 use crate::actions::shutdown::ShutdownHandler;
-use crate::actions::vip::VipManager;
+use crate::actions::vip::VipLeaseSender;
 use crate::actions::{archive, slot_copies};
 use crate::base::build;
 use crate::base::cluster_view::ClusterView;
@@ -29,7 +29,7 @@ use crate::base::error::StartError;
 use crate::base::member_lock::MemberLock;
 use crate::base::paths::{self, guard_socket, owner, server_dir, wal_dir};
 use crate::base::random::random_number;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 use crate::dispatch::calls::Dispatcher;
 use crate::dispatch::listener;
 use crate::membership::follow::follow_members;
@@ -38,11 +38,11 @@ use crate::membership::{admit, removal};
 use crate::monitor::disk_watch::DiskWatch;
 use crate::monitor::{overrides, probes, stamp};
 use crate::run::{Agent, Channels};
-use crate::security::certificates::{Certificates, ROTATION_LIMIT};
+use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
 use crate::security::secrets::{SecretManager, SecretStore};
 use crate::security::server_tls::{self, own_identity};
 use crate::settings;
-use crate::settings::proxy::{self, Check};
+use crate::settings::proxy::{self, ProxySettingsCheck};
 use crate::standby_cluster::StandbyCluster;
 use crate::telemetry::{incidents, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
@@ -66,7 +66,11 @@ fn keep_deadline(local: Arc<LocalServer>, deadline: watch::Receiver<Option<Time>
 ///
 /// # Errors
 /// Why it could not start.
-pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Result<(), StartError> {
+pub async fn run(
+    config: HostConfig,
+    runtime: Handle,
+    check_proxy: ProxySettingsCheck,
+) -> Result<(), StartError> {
     let identity = own_identity(&config)?;
     let secret_store = Arc::new(SecretStore::open(&config)?);
     let wal = wal_witness(&config, &identity, &secret_store.keyring)?;
@@ -76,11 +80,11 @@ pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Res
     keep_deadline(local.clone(), guard_rx)?;
     let listen = config.listen.peers.clone();
     let (subscribers, asks) = Subscribers::open();
-    let wiring = peers::Config { identity: identity.clone(), listen, subscribers: subscribers.clone() };
+    let wiring = peers::PeersConfig { identity: identity.clone(), listen, subscribers: subscribers.clone() };
     let (peers, incoming) = Peers::start(wiring).await?;
     std::fs::create_dir_all(paths::store_dir(&config)).map_err(|e| StartError::Store(e.to_string()))?;
     let (events_tx, events) = mpsc::unbounded_channel();
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(SharedSnapshot::default());
     shared.set_subscribers(subscribers.clone());
     let (store, wire, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
@@ -97,7 +101,7 @@ pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Res
     let handler = ShutdownHandler::new(&config.name, &guard, &store, &peers, &shared);
     tokio::spawn(handler.listen(news, again.clone()));
     tokio::spawn(probes::read_store(store.clone(), read.clone(), events_tx.clone()));
-    tokio::spawn(probes::look_at_leader(view.clone(), look.clone(), events_tx.clone()));
+    tokio::spawn(probes::probe_leader(view.clone(), look.clone(), events_tx.clone()));
     let disk = match config.kind {
         Kind::Data => watch_server(&config, &local, (&view, &shared), (&events_tx, &again), &runtime),
         Kind::Witness | Kind::WalWitness => Arc::default(),
@@ -112,12 +116,12 @@ pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Res
         wal,
         peers,
         shared: shared.clone(),
-        routing: Arc::new(Routing::new(view.clone(), shared.clone(), subscribers)),
+        routing: Arc::new(RoutePublisher::new(view.clone(), shared.clone(), subscribers)),
         durable_state,
-        hooks: Hooks::begin(&config, &store),
-        replica: Arc::new(archive::means(&config.replica)),
+        hooks: HookRunner::begin(&config, &store),
+        replica: Arc::new(archive::replica_methods(&config.replica)),
         disk,
-        vips: VipManager::begin(&config, &guard),
+        vips: VipLeaseSender::begin(&config, &guard),
         store: store.clone(),
         view,
         events: events_tx.clone(),
@@ -136,9 +140,9 @@ pub async fn run(config: HostConfig, runtime: Handle, check_proxy: Check) -> Res
 }
 
 /// What we know of ourselves at the start.
-fn facts(config: &HostConfig, durable_state: &DurableState) -> Facts {
-    let facts = Facts::new(config.name.clone(), random_number(), config.kind, durable_state.vows());
-    Facts { level: build::level(), build: build::version(), ..facts }
+fn facts(config: &HostConfig, durable_state: &DurableState) -> LocalState {
+    let facts = LocalState::new(config.name.clone(), random_number(), config.kind, durable_state.current());
+    LocalState { level: build::level(), build: build::version(), ..facts }
 }
 
 /// What other agents may ask of this host.
@@ -147,9 +151,9 @@ fn dispatcher(
     (identity, secret_store): (Identity, Arc<SecretStore>),
     local: &Arc<LocalServer>,
     peers: &Peers,
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedSnapshot>,
     runtime: &Handle,
-    check_proxy: Check,
+    check_proxy: ProxySettingsCheck,
 ) -> Dispatcher {
     let (config, local, peers, shared) = (config.clone(), local.clone(), peers.clone(), shared.clone());
     let secrets = SecretManager {
@@ -167,7 +171,8 @@ fn dispatcher(
         shared: shared.clone(),
     };
     let (turn, rotation) = (tokio::sync::Mutex::default(), MemberLock::new(ROTATION_LIMIT));
-    let certificates = Certificates { config, identity, peers, local: local.clone(), shared, turn, rotation };
+    let certificates =
+        CertificateManager { config, identity, peers, local: local.clone(), shared, turn, rotation };
     let (certificates, secrets) = (Arc::new(certificates), Arc::new(secrets));
     Dispatcher { local, certificates, secrets, standby, runtime: runtime.clone(), check_proxy }
 }
@@ -177,7 +182,7 @@ fn spawn_sync_tasks(
     config: &HostConfig,
     dispatcher: &Dispatcher,
     peers: &Peers,
-    (store, shared): (&Store, &Arc<Shared>),
+    (store, shared): (&Store, &Arc<SharedSnapshot>),
 ) {
     let Dispatcher { local, certificates, secrets, runtime, .. } = dispatcher;
     runtime.spawn(certificates.clone().keep());
@@ -194,11 +199,11 @@ fn spawn_sync_tasks(
 fn spawn_membership_tasks(
     config: &HostConfig,
     peers: &Peers,
-    (store, shared): (&Store, &Arc<Shared>),
+    (store, shared): (&Store, &Arc<SharedSnapshot>),
     local: &Arc<LocalServer>,
     runtime: &Handle,
 ) {
-    if let Some(guests) = peers.guests() {
+    if let Some(guests) = peers.take_join_requests() {
         tokio::spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone()));
     }
     runtime.spawn(rds_observer::observe(config.name.clone(), store.clone(), shared.clone()));
@@ -216,8 +221,8 @@ fn spawn_membership_tasks(
 fn watch_server(
     config: &HostConfig,
     local: &Arc<LocalServer>,
-    (view, shared): (&ClusterView, &Arc<Shared>),
-    (events, again): (&mpsc::UnboundedSender<Event>, &Arc<Notify>),
+    (view, shared): (&ClusterView, &Arc<SharedSnapshot>),
+    (events, again): (&mpsc::UnboundedSender<ControllerEvent>, &Arc<Notify>),
     runtime: &Handle,
 ) -> Arc<DiskWatch> {
     let known = (view.clone(), shared.clone());
@@ -257,6 +262,6 @@ fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<
     let transport = if tls.is_some() { Transport::Tls { ca } } else { Transport::Plain };
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
-    let site = Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log };
+    let site = ServerEnvironment { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log };
     Ok(LocalServer::new(site, server))
 }

@@ -15,7 +15,7 @@ use host_config::HostConfig;
 use peers::Peers;
 use postgres::{Error, LocalServer};
 use serde::{Deserialize, Serialize};
-use wal::fetch::{PIECE_BYTES_MAX, Piece, StagedWal, WalSource};
+use wal::fetch::{CHUNK_BYTES_MAX, StagedWal, WalChunk, WalSource};
 use wal::history;
 
 use crate::base::paths::{pgdata, wal_dir};
@@ -24,7 +24,7 @@ use crate::base::paths::{pgdata, wal_dir};
 const END: u8 = b'\n';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Request {
+enum WalRequest {
     Histories,
     /// WAL, as the past that ends on that timeline sees it.
     Bytes {
@@ -35,7 +35,7 @@ enum Request {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Response {
+enum WalResponse {
     Histories(Vec<(Timeline, Vec<u8>)>),
     /// The bytes themselves follow it: a serializer would look at each of them.
     Bytes {
@@ -59,9 +59,9 @@ pub struct WalRange {
 
 /// Answers a member's request for WAL.
 pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId, body: &[u8]) -> Bytes {
-    let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
-    let request = serde_json::from_slice::<Request>(body);
-    let no = |why: String| (Response::No(why), Vec::new());
+    let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_membership());
+    let request = serde_json::from_slice::<WalRequest>(body);
+    let no = |why: String| (WalResponse::No(why), Vec::new());
     let (answer, bytes) = match request {
         _ if !may => no(format!("{from} has no seat with a database here")),
         Err(why) => no(why.to_string()),
@@ -76,12 +76,12 @@ pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId
     body.into()
 }
 
-fn look_up(wal_source: &WalSource, request: Request) -> postgres::Result<(Response, Vec<u8>)> {
+fn look_up(wal_source: &WalSource, request: WalRequest) -> postgres::Result<(WalResponse, Vec<u8>)> {
     match request {
-        Request::Histories => Ok((Response::Histories(wal_source.histories()?), Vec::new())),
-        Request::Bytes { timeline, at, bytes_max } => {
-            let Piece { timeline, at, bytes } = wal_source.read(timeline, at, bytes_max)?;
-            Ok((Response::Bytes { timeline, at }, bytes))
+        WalRequest::Histories => Ok((WalResponse::Histories(wal_source.histories()?), Vec::new())),
+        WalRequest::Bytes { timeline, at, bytes_max } => {
+            let WalChunk { timeline, at, bytes } = wal_source.read(timeline, at, bytes_max)?;
+            Ok((WalResponse::Bytes { timeline, at }, bytes))
         }
     }
 }
@@ -102,7 +102,8 @@ pub async fn fetch(
     let site = local.site();
     let mut stage = StagedWal::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: range.timeline };
-    let (Response::Histories(histories), _) = ask(peers, address, range, Request::Histories).await? else {
+    let (WalResponse::Histories(histories), _) = ask(peers, address, range, WalRequest::Histories).await?
+    else {
         return Err(unasked());
     };
     for (timeline, text) in histories.into_iter().filter(|(t, _)| *t <= range.timeline) {
@@ -116,11 +117,11 @@ pub async fn fetch(
     let mut at = stage.first();
     // Each turn brings at least a byte, or is the last.
     while at < range.to {
-        let bytes_max = u32::try_from(range.to.bytes_past(at)).unwrap_or(u32::MAX).min(PIECE_BYTES_MAX);
-        let request = Request::Bytes { timeline: range.timeline, at, bytes_max };
+        let bytes_max = u32::try_from(range.to.bytes_past(at)).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX);
+        let request = WalRequest::Bytes { timeline: range.timeline, at, bytes_max };
         match ask(peers, address, range, request).await? {
-            (Response::Bytes { timeline, at: start }, bytes) if start == at => {
-                at = stage.put(&Piece { timeline, at, bytes: bytes.to_vec() })?;
+            (WalResponse::Bytes { timeline, at: start }, bytes) if start == at => {
+                at = stage.put(&WalChunk { timeline, at, bytes: bytes.to_vec() })?;
                 progress(at);
             }
             _ => return Err(unasked()),
@@ -133,8 +134,8 @@ async fn ask(
     peers: &Peers,
     address: &str,
     of: &WalRange,
-    request: Request,
-) -> postgres::Result<(Response, Bytes)> {
+    request: WalRequest,
+) -> postgres::Result<(WalResponse, Bytes)> {
     let body = serde_json::to_vec(&request).unwrap_or_default();
     let asked = peers.ask_for_wal(address, Bytes::from(body)).await;
     let (who, answer) = asked.map_err(|e| Error::Unreachable(e.to_string()))?;
@@ -143,7 +144,7 @@ async fn ask(
     }
     let end = answer.iter().position(|b| *b == END).unwrap_or(answer.len());
     match serde_json::from_slice(&answer[..end]) {
-        Ok(Response::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
+        Ok(WalResponse::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
         Ok(said) => Ok((said, answer.slice((end + 1).min(answer.len())..))),
         Err(why) => Err(Error::BadAnswer(why.to_string())),
     }

@@ -12,17 +12,17 @@ use std::collections::BTreeMap;
 use cluster::command::{Kind, Member, MemberState};
 use cluster::health::{Stalls, missing_wal};
 use cluster::rds::Observers;
-use cluster::rds::step::Step;
+use cluster::rds::step::FleetChange;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Phase, Switchover};
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
 use itertools::Itertools;
 
+use crate::failover_readiness::{FailoverReadiness, outlook};
 use crate::operations::planned;
-use crate::outlook::{Outlook, outlook};
 use crate::proxies::ProxyStatus;
 use crate::requests::Problem;
-use crate::status::{EtcdStatus, MemberStatus, Status, Sync, minority};
+use crate::status::{EtcdStatus, MemberStatus, Status, SyncStatus, minority};
 use member_problems::{of_member, warnings};
 use problems::{
     few_acks, is_one_zone, no_etcd, no_majority, old_store, one_copy, one_zone, problems, read_only, stall,
@@ -107,7 +107,7 @@ fn of_members(
     let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
     problems.extend(near.map(|(_, l)| one_zone(state, l)));
     let troubled = members.iter().any(|m| m.role == "leader" && m.trouble.is_some());
-    let foresee = |leads| if troubled { Outlook::unknown() } else { outlook(state, leads, heard) };
+    let foresee = |leads| if troubled { FailoverReadiness::unknown() } else { outlook(state, leads, heard) };
     let status = Status {
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
@@ -118,7 +118,7 @@ fn of_members(
         why: why(state),
         writable,
         durability: state.settings.durability.to_string(),
-        sync: Sync { names, acks },
+        sync: SyncStatus { names, acks },
         degraded: lonely || baseless || near.is_some(),
         paused: state.ctl.paused,
         switchover: state.ctl.target.as_ref().map(successor),
@@ -179,8 +179,14 @@ fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) ->
 #[must_use]
 pub fn why(state: &ClusterState) -> String {
     use cluster::Reason as R;
-    let over_rds = |step: &Step| {
-        matches!(step, Step::Revoke { .. } | Step::Ask { .. } | Step::Abandon(_) | Step::Elect { .. })
+    let over_rds = |step: &FleetChange| {
+        matches!(
+            step,
+            FleetChange::Revoke { .. }
+                | FleetChange::Ask { .. }
+                | FleetChange::Abandon(_)
+                | FleetChange::Elect { .. }
+        )
     };
     let telling = |r: &R| {
         matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. } | R::Standby(_))
@@ -227,7 +233,7 @@ fn member(
         api: m.addresses.api.clone(),
         postgres: m.addresses.postgres.clone(),
         progress: in_words,
-        standing: standing(&m.state).to_string(),
+        standing: membership_state(&m.state).to_string(),
         trouble: server.and_then(|s| s.trouble.clone()).or_else(|| match &m.state {
             MemberState::Quarantined { why } => Some(why.clone()),
             _ => None,
@@ -259,7 +265,7 @@ fn replay_lag_ms(standby: &ServerReport, lag_bytes: u64, receiving: bool) -> Opt
     (standby.replay_lag_ms > 0 || current).then_some(standby.replay_lag_ms)
 }
 
-fn standing(state: &MemberState) -> &'static str {
+fn membership_state(state: &MemberState) -> &'static str {
     match state {
         MemberState::Registered => "registered",
         MemberState::Clone => "rebuild",

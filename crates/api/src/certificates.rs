@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/certificates`: each member's, or why it is not known.
-pub type Document = BTreeMap<String, Result<HostCertificate, String>>;
+pub type MemberCertificates = BTreeMap<String, Result<HostCertificate, String>>;
 
 /// One member's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,7 +38,7 @@ pub struct TrustedCa {
 /// `POST /v1/certificates/rotate`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct RotateBody {
+pub struct RotateCertificatesBody {
     /// Also a new authority.
     pub authority: bool,
     /// Believe the old authority no longer, although proxies may have certificates of it.
@@ -48,18 +48,18 @@ pub struct RotateBody {
 /// `POST /v1/secrets/rotate`: new passwords for Tanist's own roles, and a new token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct SecretsBody {
+pub struct RotateSecretsBody {
     /// Not for the superuser.
     pub keep_superuser: bool,
 }
 
 /// The code of a refusal that says: secrets are half way to being replaced, and the same request
 /// goes on from there.
-pub const HALF_WAY: &str = "TAN0666";
+pub const ROTATION_INCOMPLETE: &str = "TAN0666";
 
 /// `POST /v1/certificates/proxy/{name}`: what a proxy on a host of its own needs, PEM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ForProxy {
+pub struct ProxyCertificate {
     /// Its certificate.
     pub certificate: String,
     /// Its key.

@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::endpoints::{self, Call};
-use crate::history::Entry;
+use crate::history::HistoryEntry;
 use crate::requests::Problem;
 use crate::status::Status;
-use connect::{Endpoint, Failure, Socket};
-pub use connect::{Trust, is_loopback};
+use connect::{AgentAddress, ConnectError, Socket};
+pub use connect::{TlsTrust, is_loopback};
 
 /// Longest that one agent may take to answer.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
@@ -82,7 +82,7 @@ pub struct Client {
     /// For changing verbs.
     pub token: Option<String>,
     /// Whom to trust.
-    pub trust: Trust,
+    pub trust: TlsTrust,
 }
 
 impl Client {
@@ -101,14 +101,14 @@ impl Client {
     /// Whether one of its URLs has the host and port of this one.
     #[must_use]
     pub fn has(&self, url: &str) -> bool {
-        let address = |url: &str| Endpoint::parse(url).map(|endpoint| endpoint.authority());
+        let address = |url: &str| AgentAddress::parse(url).map(|endpoint| endpoint.authority());
         self.urls.iter().any(|known| address(known) == address(url))
     }
 
     /// The URL of the member whose API is at `host:port`, with the scheme that this client was given.
     #[must_use]
     pub fn url_of(&self, address: &str) -> String {
-        let https = self.urls.iter().any(|url| Endpoint::parse(url).is_ok_and(|endpoint| endpoint.https));
+        let https = self.urls.iter().any(|url| AgentAddress::parse(url).is_ok_and(|endpoint| endpoint.https));
         format!("{}://{address}", if https { "https" } else { "http" })
     }
 
@@ -180,7 +180,7 @@ impl Client {
     ///
     /// # Errors
     /// As `call`.
-    pub async fn history_since(&self, revision: u64) -> Result<Vec<Entry>, ClientError> {
+    pub async fn history_since(&self, revision: u64) -> Result<Vec<HistoryEntry>, ClientError> {
         self.best(endpoints::history(revision), |all| all.last().map(|e| e.revision)).await
     }
 
@@ -232,20 +232,20 @@ impl Client {
     }
 
     /// The error is `None` if the agent is merely unreachable.
-    async fn connect(&self, url: &str) -> Result<(Endpoint, Box<dyn Socket>), Option<ClientError>> {
-        let endpoint = Endpoint::parse(url).map_err(ClientError::Address)?;
+    async fn connect(&self, url: &str) -> Result<(AgentAddress, Box<dyn Socket>), Option<ClientError>> {
+        let endpoint = AgentAddress::parse(url).map_err(ClientError::Address)?;
         let why = match timeout(CONNECT_LIMIT, endpoint.connect(&self.trust)).await {
             Ok(Ok(socket)) => return Ok((endpoint, socket)),
-            Ok(Err(Failure::Unreachable)) | Err(_) => return Err(None),
-            Ok(Err(Failure::NoTls)) => "it offers only plain HTTP, as older versions do".to_string(),
-            Ok(Err(Failure::Untrusted(why))) => why,
+            Ok(Err(ConnectError::Unreachable)) | Err(_) => return Err(None),
+            Ok(Err(ConnectError::NoTls)) => "it offers only plain HTTP, as older versions do".to_string(),
+            Ok(Err(ConnectError::Untrusted(why))) => why,
         };
         Err(Some(ClientError::Tls { url: url.to_string(), why }))
     }
 
     fn request(
         &self,
-        endpoint: &Endpoint,
+        endpoint: &AgentAddress,
         method: &str,
         path: &str,
         body: Vec<u8>,
@@ -301,7 +301,7 @@ fn read<T: DeserializeOwned>(url: &str, status: u16, body: &[u8]) -> Result<T, C
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::requests::Done;
+    use crate::requests::CommandOutcome;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -338,34 +338,34 @@ mod tests {
     #[tokio::test]
     async fn https_never_falls_back_to_plain_http() {
         let client = Client::of(agent(Some(DONE)).await.replace("http:", "https:"));
-        let refused = client.get::<Done>("/v1/status").await.unwrap_err().to_string();
+        let refused = client.get::<CommandOutcome>("/v1/status").await.unwrap_err().to_string();
         assert!(refused.starts_with("TAN0013") && refused.contains("only plain HTTP"), "{refused}");
     }
 
     #[tokio::test]
     async fn a_changing_verb_that_may_have_arrived_goes_to_nobody_else() {
         let client = Client { urls: vec![agent(None).await, agent(Some(DONE)).await], ..Client::default() };
-        let asked: Result<Done, _> = client.send("POST", "/v1/failover", &()).await;
+        let asked: Result<CommandOutcome, _> = client.send("POST", "/v1/failover", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0201"));
-        let read: Done = client.get("/v1/status").await.unwrap();
+        let read: CommandOutcome = client.get("/v1/status").await.unwrap();
         assert_eq!(read.term, 7, "a question may be asked of the next");
     }
 
     #[tokio::test]
     async fn a_changing_verb_that_reached_nobody_goes_to_the_next() {
         let client = Client { urls: vec![nobody(), agent(Some(DONE)).await], ..Client::default() };
-        let done: Done = client.send("POST", "/v1/pause", &()).await.unwrap();
+        let done: CommandOutcome = client.send("POST", "/v1/pause", &()).await.unwrap();
         assert_eq!(done.said, "it is done");
         let gone = r#"{"code":"TAN0619","what":"n3 is no member","do":"Ask another"}"#;
         let gone = agent_with("421 Misdirected Request", Some(gone)).await;
         let client = Client { urls: vec![gone.clone(), agent(Some(DONE)).await], ..Client::default() };
-        let done: Done = client.send("POST", "/v1/pause", &()).await.unwrap();
+        let done: CommandOutcome = client.send("POST", "/v1/pause", &()).await.unwrap();
         assert_eq!(done.said, "it is done", "one that is no member any more sends on to the next");
         let only = Client { urls: vec![gone], ..Client::default() };
-        let asked: Result<Done, _> = only.send("POST", "/v1/pause", &()).await;
+        let asked: Result<CommandOutcome, _> = only.send("POST", "/v1/pause", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0619"));
         let alone = Client { urls: vec![nobody()], ..Client::default() };
-        let asked: Result<Done, _> = alone.send("POST", "/v1/pause", &()).await;
+        let asked: Result<CommandOutcome, _> = alone.send("POST", "/v1/pause", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0003"));
     }
 }

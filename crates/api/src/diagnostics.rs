@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The document.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Checkup {
+pub struct Diagnostics {
     /// Whose.
     pub node: String,
     /// When the question came, Unix milliseconds by this host's clock.
@@ -43,13 +43,13 @@ pub struct Checkup {
     /// Version of the server's program files, as in `server_version_num`.
     pub programs: Option<u32>,
     /// Its PostgreSQL; `None` on a witness, and while it does not answer.
-    pub server: Option<Server>,
+    pub server: Option<ServerDiagnostics>,
     /// Logins at the other members' servers that were tried, with this member's own passwords.
-    pub logins: Vec<Login>,
+    pub logins: Vec<LoginAttempt>,
     /// Lines of `pg_hba.conf` that Tanist did not write.
     pub foreign_hba: Vec<HbaFileRule>,
     /// What could not be found out, and why.
-    pub unchecked: Vec<Unchecked>,
+    pub unchecked: Vec<SkippedCheck>,
 }
 
 /// `text` as one word of a shell's command, whatever it holds.
@@ -64,7 +64,7 @@ pub fn shell_word(text: &str) -> String {
 
 /// What could not be found out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Unchecked {
+pub struct SkippedCheck {
     /// What.
     pub what: String,
     /// Why not.
@@ -74,7 +74,7 @@ pub struct Unchecked {
 /// One login that was tried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Login {
+pub struct LoginAttempt {
     /// At whose server.
     pub at: String,
     /// As which role.
@@ -101,7 +101,7 @@ pub struct HbaFileRule {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "CheckupServer")]
-pub struct Server {
+pub struct ServerDiagnostics {
     /// As in `server_version_num`.
     pub version: u32,
     /// Somebody paused its replay.
@@ -111,31 +111,31 @@ pub struct Server {
     /// What `pg_wal` takes.
     pub wal_bytes: u64,
     /// Settings on which a failover rests, and all that wait for a restart.
-    pub settings: BTreeMap<String, Setting>,
+    pub settings: BTreeMap<String, ServerSetting>,
     /// Lines of its configuration that PostgreSQL refuses.
-    pub file_errors: Vec<FileError>,
+    pub file_errors: Vec<ConfigFileError>,
     /// Libraries that it is to load at its next start and that are not on this host.
     pub missing_libraries: Vec<String>,
     /// Its replication slots, temporary ones left out.
-    pub slots: Vec<Slot>,
+    pub slots: Vec<SlotDiagnostics>,
     /// Roles and databases that set `synchronous_commit` for themselves.
     pub commit_overrides: Vec<CommitOverride>,
     /// Transactions that were prepared and not ended.
-    pub prepared: Vec<Prepared>,
+    pub prepared: Vec<PreparedTransaction>,
     /// Transactions of clients that have been open for a while, oldest first.
-    pub transactions: Vec<Transaction>,
+    pub transactions: Vec<OpenTransaction>,
     /// Sessions of clients that came over the network, by address.
     pub clients: BTreeMap<String, u32>,
     /// Its archiver.
     pub archiver: Archiver,
     /// Each database that could be looked into.
-    pub databases: Vec<Database>,
+    pub databases: Vec<DatabaseDiagnostics>,
 }
 
 /// One setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Setting {
+pub struct ServerSetting {
     /// Its value now, in its own unit. Of no meaning for `synchronous_commit`, which each session has its own of.
     pub running: String,
     /// The value that the configuration files give it, as written there.
@@ -149,7 +149,7 @@ pub struct Setting {
 /// A line of the configuration that PostgreSQL refuses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct FileError {
+pub struct ConfigFileError {
     /// The file.
     pub file: String,
     /// The line, from 1.
@@ -162,7 +162,7 @@ pub struct FileError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "CheckupSlot")]
-pub struct Slot {
+pub struct SlotDiagnostics {
     /// Its name.
     pub name: String,
     /// It is a logical one.
@@ -190,7 +190,7 @@ pub struct CommitOverride {
 /// A prepared transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Prepared {
+pub struct PreparedTransaction {
     /// Its name.
     pub gid: String,
     /// Where.
@@ -202,7 +202,7 @@ pub struct Prepared {
 /// An open transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Transaction {
+pub struct OpenTransaction {
     /// The server's process.
     pub pid: u32,
     /// Whose.
@@ -228,7 +228,7 @@ pub struct Archiver {
 /// One database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Database {
+pub struct DatabaseDiagnostics {
     /// Its name.
     pub name: String,
     /// Tables without WAL, the largest first; not more than twenty.

@@ -18,23 +18,24 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use crate::certificates::{self, ForProxy, RotateBody, SecretsBody};
-use crate::checkup::Checkup;
-use crate::history::Entry;
-use crate::hosts::{InviteBody, Invited};
-use crate::operations::{MaintenanceBody, RestartBody, WhenBody};
+use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
+use crate::diagnostics::Diagnostics;
+use crate::history::HistoryEntry;
+use crate::hosts::{InviteBody, IssuedJoinToken};
+use crate::node_stats::NodeStats;
+use crate::operations::{MaintenanceBody, RestartBody, ScheduleBody};
 use crate::requests::{
-    Ability, Done, FailoverBody, FaultBody, MemberBody, NewStoreBody, Notice, SwitchoverBody, TagsBody,
+    CommandOutcome, DrillProgress, FailoverBody, FaultBody, FaultSupport, MemberBody, NewStoreBody,
+    SwitchoverBody, TagsBody,
 };
 use crate::settings;
-use crate::standby::{FollowBody, Link, LinkBody, PromoteBody};
+use crate::standby::{FollowBody, LinkBody, PromoteBody, StandbyLink};
 use crate::status::Status;
-use crate::vitals::Vitals;
-use Role::{Anybody, Reader};
+use AccessRole::{Anybody, Reader};
 
 /// Who sent a request, and what a route needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum AccessRole {
     /// No token.
     Anybody,
     /// The read-only token. A host that has none lets anybody read.
@@ -55,7 +56,7 @@ pub struct Endpoint {
     /// The path, with parameters in braces.
     pub path: &'static str,
     /// Who may use it. `Admin` by default.
-    pub access: Role,
+    pub access: AccessRole,
     /// Whether a cluster over RDS accepts this change. By default it does not; reads are always accepted.
     pub over_rds: bool,
     /// Whether the agent briefly holds the request until it has caught up with the cluster. By default it does.
@@ -128,7 +129,7 @@ macro_rules! endpoints {
                 name: stringify!($name),
                 method: stringify!($method),
                 path: $path,
-                access: Role::Admin,
+                access: AccessRole::Admin,
                 over_rds: false,
                 waits: true,
                 summary: $summary.trim_ascii(),
@@ -166,90 +167,90 @@ endpoints! {
     /// The primary, the members, and what is wrong.
     status: GET "/v1/status" -> Status { access: Reader };
     /// The events after a revision.
-    history: GET "/v1/history" ?(since: u64) -> Vec<Entry> { access: Reader };
+    history: GET "/v1/history" ?(since: u64) -> Vec<HistoryEntry> { access: Reader };
     /// Status, history and statistics as server-sent events.
     events: GET "/v1/events" -> EventStream { access: Reader, media_type: "text/event-stream" };
     /// What this member finds when it examines its host and server.
-    checkup: GET "/v1/checkup" -> Checkup { access: Reader };
+    checkup: GET "/v1/checkup" -> Diagnostics { access: Reader };
     /// What this member measures of itself.
-    vitals: GET "/v1/vitals" -> Vitals { access: Reader, waits: false };
+    vitals: GET "/v1/vitals" -> NodeStats { access: Reader, waits: false };
     /// The OpenAPI description of this API.
     openapi: GET "/v1/openapi.json" -> serde_json::Value { access: Reader, waits: false };
 
     /// The cluster's settings.
-    show_settings: GET "/v1/settings" -> settings::Document { access: Reader };
+    show_settings: GET "/v1/settings" -> settings::SettingsDocument { access: Reader };
     /// Replaces the cluster's settings.
-    set_settings: PUT "/v1/settings" (settings::Body) -> settings::Taken;
+    set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome;
     /// Replaces the failover policy of a cluster over RDS.
-    set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> Done { over_rds: true };
+    set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> CommandOutcome { over_rds: true };
 
     /// Starts or schedules a switchover.
-    switchover: POST "/v1/switchover" (SwitchoverBody) -> Done;
+    switchover: POST "/v1/switchover" (SwitchoverBody) -> CommandOutcome;
     /// Cancels the switchover.
-    cancel_switchover: DELETE "/v1/switchover" -> Done;
+    cancel_switchover: DELETE "/v1/switchover" -> CommandOutcome;
     /// Starts a failover.
-    failover: POST "/v1/failover" (FailoverBody) -> Done { over_rds: true };
+    failover: POST "/v1/failover" (FailoverBody) -> CommandOutcome { over_rds: true };
     /// Turns automatic failover off.
-    pause: POST "/v1/pause" (WhenBody) -> Done { over_rds: true };
+    pause: POST "/v1/pause" (ScheduleBody) -> CommandOutcome { over_rds: true };
     /// Turns automatic failover on.
-    resume: POST "/v1/resume" (WhenBody) -> Done { over_rds: true };
+    resume: POST "/v1/resume" (ScheduleBody) -> CommandOutcome { over_rds: true };
     /// Makes the servers reload their configuration.
-    reload: POST "/v1/reload" (WhenBody) -> Done;
+    reload: POST "/v1/reload" (ScheduleBody) -> CommandOutcome;
     /// Starts or schedules a rolling restart.
-    restart: POST "/v1/restart" (RestartBody) -> Done;
+    restart: POST "/v1/restart" (RestartBody) -> CommandOutcome;
     /// Cancels the rolling restart.
-    cancel_restart: DELETE "/v1/restart" -> Done;
+    cancel_restart: DELETE "/v1/restart" -> CommandOutcome;
     /// Cancels a scheduled operation.
-    cancel_plan: DELETE "/v1/plans/{id}" [id] -> Done;
+    cancel_plan: DELETE "/v1/plans/{id}" [id] -> CommandOutcome;
     /// Founds a new store after the loss of the old one's majority.
-    new_store: POST "/v1/store/new" (NewStoreBody) -> Done { waits: false };
+    new_store: POST "/v1/store/new" (NewStoreBody) -> CommandOutcome { waits: false };
 
     /// Adds a member.
-    add_member: POST "/v1/members" (MemberBody) -> Done { over_rds: true };
+    add_member: POST "/v1/members" (MemberBody) -> CommandOutcome { over_rds: true };
     /// Removes a member.
-    remove_member: DELETE "/v1/members/{node}" [node] -> Done { over_rds: true };
+    remove_member: DELETE "/v1/members/{node}" [node] -> CommandOutcome { over_rds: true };
     /// Changes a member's tags.
-    set_tags: POST "/v1/members/{node}/tags" [node] (TagsBody) -> Done { over_rds: true };
+    set_tags: POST "/v1/members/{node}/tags" [node] (TagsBody) -> CommandOutcome { over_rds: true };
     /// Begins or ends a member's maintenance.
-    maintenance: POST "/v1/members/{node}/maintenance" [node] (MaintenanceBody) -> Done { over_rds: true };
+    maintenance: POST "/v1/members/{node}/maintenance" [node] (MaintenanceBody) -> CommandOutcome { over_rds: true };
     /// Issues a one-time token with which a host joins.
-    invite: POST "/v1/members/{node}/token" [node] (InviteBody) -> Invited { over_rds: true };
+    invite: POST "/v1/members/{node}/token" [node] (InviteBody) -> IssuedJoinToken { over_rds: true };
     /// Gives a member a new copy of the database.
-    reinit: POST "/v1/reinit/{node}" [node] -> Done;
+    reinit: POST "/v1/reinit/{node}" [node] -> CommandOutcome;
 
     /// The certificate of each member.
-    show_certificates: GET "/v1/certificates" -> certificates::Document { access: Reader };
+    show_certificates: GET "/v1/certificates" -> certificates::MemberCertificates { access: Reader };
     /// Renews the members' certificates, or their CA.
-    rotate_certificates: POST "/v1/certificates/rotate" (RotateBody) -> Done { over_rds: true };
+    rotate_certificates: POST "/v1/certificates/rotate" (RotateCertificatesBody) -> CommandOutcome { over_rds: true };
     /// Issues a certificate for a proxy on a host of its own.
-    proxy_certificate: POST "/v1/certificates/proxy/{name}" [name] -> ForProxy { over_rds: true };
+    proxy_certificate: POST "/v1/certificates/proxy/{name}" [name] -> ProxyCertificate { over_rds: true };
     /// Replaces the passwords of Tanist's roles and the cluster's token.
-    rotate_secrets: POST "/v1/secrets/rotate" (SecretsBody) -> Done { over_rds: true };
+    rotate_secrets: POST "/v1/secrets/rotate" (RotateSecretsBody) -> CommandOutcome { over_rds: true };
 
     /// Issues the link by which a standby cluster follows this one.
-    link_site: POST "/v1/site/link" (LinkBody) -> Link;
+    link_site: POST "/v1/site/link" (LinkBody) -> StandbyLink;
     /// Makes this cluster a standby of another.
-    follow_site: POST "/v1/site/follow" (FollowBody) -> Done;
+    follow_site: POST "/v1/site/follow" (FollowBody) -> CommandOutcome;
     /// Promotes this standby cluster.
-    promote_site: POST "/v1/site/promote" (PromoteBody) -> Done;
+    promote_site: POST "/v1/site/promote" (PromoteBody) -> CommandOutcome;
 
     /// When this browser's dashboard session ends.
-    show_session: GET "/v1/session" -> Session { access: Anybody, waits: false };
+    show_session: GET "/v1/session" -> DashboardSession { access: Anybody, waits: false };
     /// Exchanges the cluster's token for a session cookie.
-    log_in: POST "/v1/session" (Credentials) -> Session { access: Anybody, over_rds: true, waits: false };
+    log_in: POST "/v1/session" (LoginBody) -> DashboardSession { access: Anybody, over_rds: true, waits: false };
     /// Ends the dashboard session.
-    log_out: DELETE "/v1/session" -> Done { access: Anybody, over_rds: true, waits: false };
+    log_out: DELETE "/v1/session" -> CommandOutcome { access: Anybody, over_rds: true, waits: false };
 
     /// The running drill, if there is one.
-    show_drill: GET "/v1/drill" -> Option<Notice> { access: Reader, waits: false };
+    show_drill: GET "/v1/drill" -> Option<DrillProgress> { access: Reader, waits: false };
     /// Reports the progress of the running drill.
-    report_drill: PUT "/v1/drill" (Notice) -> Done { waits: false };
+    report_drill: PUT "/v1/drill" (DrillProgress) -> CommandOutcome { waits: false };
     /// Reserves this agent for a drill, unless another one is running.
-    claim_drill: POST "/v1/drill" ?(claimant: &str) (Notice) -> Done { waits: false };
+    claim_drill: POST "/v1/drill" ?(claimant: &str) (DrillProgress) -> CommandOutcome { waits: false };
     /// Injects a fault on this member.
-    inject_fault: POST "/v1/drill/fault" (FaultBody) -> Done { waits: false };
+    inject_fault: POST "/v1/drill/fault" (FaultBody) -> CommandOutcome { waits: false };
     /// The faults that can be injected on this member.
-    list_faults: GET "/v1/drill/faults" -> Vec<Ability> { waits: false };
+    list_faults: GET "/v1/drill/faults" -> Vec<FaultSupport> { waits: false };
 }
 
 /// Server-sent events, without an end.
@@ -259,14 +260,14 @@ pub struct EventStream(pub String);
 /// What the dashboard logs in with.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Credentials {
+pub struct LoginBody {
     /// The cluster's token.
     pub token: String,
 }
 
 /// Whether this browser may change something.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub struct Session {
+pub struct DashboardSession {
     /// Until when, Unix milliseconds.
     pub until_ms: Option<u64>,
 }
@@ -291,7 +292,8 @@ mod tests {
 
     #[test]
     fn every_change_but_the_login_needs_the_clusters_token() {
-        let open = ALL.iter().filter(|endpoint| endpoint.method != "GET" && endpoint.access != Role::Admin);
+        let open =
+            ALL.iter().filter(|endpoint| endpoint.method != "GET" && endpoint.access != AccessRole::Admin);
         assert_eq!(open.map(|endpoint| endpoint.name).collect::<Vec<_>>(), ["log_in", "log_out"]);
     }
 
@@ -301,6 +303,6 @@ mod tests {
         assert_eq!((call.method, &*call.target, &*call.body), ("DELETE", "/v1/members/n1", &b"null"[..]));
         let call = history(7);
         assert_eq!((&*call.target, call.body.len()), ("/v1/history?since=7", 0));
-        assert_eq!(log_in(&Credentials { token: "t".into() }).body, br#"{"token":"t"}"#);
+        assert_eq!(log_in(&LoginBody { token: "t".into() }).body, br#"{"token":"t"}"#);
     }
 }

@@ -8,7 +8,7 @@ use itertools::Itertools;
 
 /// Which of the two forms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum MetricsFormat {
     /// Prometheus's own, which everybody reads.
     #[default]
     Text,
@@ -16,43 +16,43 @@ pub enum Form {
     OpenMetrics,
 }
 
-impl Form {
+impl MetricsFormat {
     /// What a request's `Accept` asks for.
     #[must_use]
-    pub fn wanted(accept: Option<&str>) -> Form {
+    pub fn wanted(accept: Option<&str>) -> MetricsFormat {
         let open = accept.is_some_and(|a| a.contains("application/openmetrics-text"));
-        if open { Form::OpenMetrics } else { Form::Text }
+        if open { MetricsFormat::OpenMetrics } else { MetricsFormat::Text }
     }
 
     /// What the answer is to be called.
     #[must_use]
     pub fn content_type(self) -> &'static str {
         match self {
-            Form::Text => "text/plain; version=0.0.4; charset=utf-8",
-            Form::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            MetricsFormat::Text => "text/plain; version=0.0.4; charset=utf-8",
+            MetricsFormat::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
         }
     }
 }
 
 /// Writes families one after the other.
 #[derive(Debug)]
-pub struct Page {
+pub struct MetricsPage {
     prefix: &'static str,
     common: String,
-    form: Form,
+    form: MetricsFormat,
     text: String,
 }
 
-impl Page {
+impl MetricsPage {
     /// An empty page, whose names all begin with `prefix` and whose values all have the labels `common`.
     #[must_use]
-    pub fn new(prefix: &'static str, form: Form, common: &[(&str, &str)]) -> Page {
-        Page { prefix, common: pairs(common), form, text: String::new() }
+    pub fn new(prefix: &'static str, form: MetricsFormat, common: &[(&str, &str)]) -> MetricsPage {
+        MetricsPage { prefix, common: pairs(common), form, text: String::new() }
     }
 
     /// Begins a family: the values that follow belong to it. A counter's name ends in `_total`.
     pub fn family(&mut self, name: &str, kind: &str, help: &str) {
-        let bare = name.strip_suffix("_total").filter(|_| self.form == Form::OpenMetrics);
+        let bare = name.strip_suffix("_total").filter(|_| self.form == MetricsFormat::OpenMetrics);
         let (prefix, name) = (self.prefix, bare.unwrap_or(name));
         let _ = writeln!(self.text, "# HELP {prefix}{name} {help}\n# TYPE {prefix}{name} {kind}");
     }
@@ -75,7 +75,7 @@ impl Page {
     /// The page, whole.
     #[must_use]
     pub fn end(mut self) -> String {
-        if self.form == Form::OpenMetrics {
+        if self.form == MetricsFormat::OpenMetrics {
             self.text.push_str("# EOF\n");
         }
         self.text
@@ -91,8 +91,8 @@ fn pairs(labels: &[(&str, &str)]) -> String {
 mod tests {
     use super::*;
 
-    fn page(form: Form, common: &[(&str, &str)]) -> String {
-        let mut page = Page::new("tanist_", form, common);
+    fn page(form: MetricsFormat, common: &[(&str, &str)]) -> String {
+        let mut page = MetricsPage::new("tanist_", form, common);
         page.family("commits_total", "counter", "Commits.");
         page.value("commits_total", &[("database", "a\"b\\c\nd")], 7);
         page.one("term", "gauge", "The term.", 1.5);
@@ -104,15 +104,18 @@ mod tests {
         let text = "# HELP tanist_commits_total Commits.\n# TYPE tanist_commits_total counter\n\
                     tanist_commits_total{database=\"a\\\"b\\\\c\\nd\"} 7\n\
                     # HELP tanist_term The term.\n# TYPE tanist_term gauge\ntanist_term 1.5\n";
-        assert_eq!(page(Form::Text, &[]), text);
+        assert_eq!(page(MetricsFormat::Text, &[]), text);
     }
 
     #[test]
     fn who_asks_for_openmetrics_gets_it() {
         let asked = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2";
-        assert_eq!(Form::wanted(Some(asked)), Form::OpenMetrics);
-        assert_eq!((Form::wanted(Some("*/*")), Form::wanted(None)), (Form::Text, Form::Text));
-        let text = page(Form::OpenMetrics, &[("node", "n1")]);
+        assert_eq!(MetricsFormat::wanted(Some(asked)), MetricsFormat::OpenMetrics);
+        assert_eq!(
+            (MetricsFormat::wanted(Some("*/*")), MetricsFormat::wanted(None)),
+            (MetricsFormat::Text, MetricsFormat::Text)
+        );
+        let text = page(MetricsFormat::OpenMetrics, &[("node", "n1")]);
         assert!(text.contains("# TYPE tanist_commits counter\n"), "{text}");
         assert!(text.contains("\ntanist_commits_total{node=\"n1\",database="), "{text}");
         assert!(text.ends_with("\ntanist_term{node=\"n1\"} 1.5\n# EOF\n"), "{text}");

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use cluster::command::{Kind, MemberState};
-use cluster::report::{Leading, StandbyProgress};
+use cluster::report::{LeaderReport, StandbyProgress};
 use cluster::{ClusterState, Durability, MemberId, SyncRule};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ const PAUSED: &str = "Failover is paused: if the leader is lost, writes stop unt
 /// The forecast.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Outlook {
+pub struct FailoverReadiness {
     /// So many hosts may fail at once, whichever they are, and writes go on.
     pub may_fail: u32,
     /// Who would most likely lead if the leader were lost now.
@@ -37,16 +37,16 @@ pub struct Outlook {
     pub words: String,
 }
 
-impl Outlook {
+impl FailoverReadiness {
     /// Where the leader's server does not run as agreed, as by another commit rule (TAN0420), or cannot be queried.
-    pub(crate) fn unknown() -> Outlook {
+    pub(crate) fn unknown() -> FailoverReadiness {
         let words = "What a failure would cost can't be told: the primary reports an error.";
-        Outlook { words: words.to_string(), ..Outlook::default() }
+        FailoverReadiness { words: words.to_string(), ..FailoverReadiness::default() }
     }
 }
 
 /// What counts for it.
-struct Margin {
+struct FailureMargin {
     /// Who may acknowledge, how many must, and who does.
     named: usize,
     acks: usize,
@@ -60,7 +60,7 @@ struct Margin {
     alone_will_do: bool,
 }
 
-impl Margin {
+impl FailureMargin {
     /// Whether writes go on after any `lost` hosts are gone at once.
     fn survives(&self, lost: usize) -> bool {
         let others = lost - 1;
@@ -74,7 +74,7 @@ impl Margin {
 
 /// The forecast while `leads` takes writes; `heard` are the members whose agents are heard.
 #[must_use]
-pub fn outlook(state: &ClusterState, leads: &Leading, heard: usize) -> Outlook {
+pub fn outlook(state: &ClusterState, leads: &LeaderReport, heard: usize) -> FailoverReadiness {
     let rule = state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let asynchronous = state.settings.durability == Durability::Async;
     let limit = state.settings.timing.shrink_ms;
@@ -92,7 +92,7 @@ pub fn outlook(state: &ClusterState, leads: &Leading, heard: usize) -> Outlook {
     let next = successors.last();
     // Alone, and not by choice: nobody else holds what was acknowledged.
     let lonely = rule.is_leader_only() && !asynchronous;
-    let margin = Margin {
+    let margin = FailureMargin {
         named: rule.standbys().len(),
         acks: rule.acks() as usize,
         replying: rule.standbys().iter().filter(|m| replies(m)).count(),
@@ -107,7 +107,7 @@ pub fn outlook(state: &ClusterState, leads: &Leading, heard: usize) -> Outlook {
     // While failover is paused nobody takes over by itself, however many could.
     let paused = state.ctl.paused;
     let (next, may_fail) = if paused { (None, 0) } else { (next, survivable) };
-    let mut said = Outlook {
+    let mut said = FailoverReadiness {
         may_fail: u32::try_from(may_fail).unwrap_or(u32::MAX),
         successor: next.filter(|_| !lonely).map(|p| p.member.node.to_string()),
         away_ms: next.filter(|_| !lonely).map(|p| missed + PROMOTION_MS + p.replay_lag_ms),
@@ -118,11 +118,11 @@ pub fn outlook(state: &ClusterState, leads: &Leading, heard: usize) -> Outlook {
         words: String::new(),
     };
     said.words =
-        if paused && survivable > 0 { PAUSED.to_string() } else { words(&said, lonely, asynchronous) };
+        if paused && survivable > 0 { PAUSED.to_string() } else { describe(&said, lonely, asynchronous) };
     said
 }
 
-fn words(o: &Outlook, lonely: bool, asynchronous: bool) -> String {
+fn describe(o: &FailoverReadiness, lonely: bool, asynchronous: bool) -> String {
     if lonely {
         return "Commits are on the leader's disk alone: if it is lost, writes stop until it is back."
             .to_string();
@@ -151,11 +151,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// n1 leads `nodes` members, `acks` of the others must acknowledge, and the first `replying` of them reply.
-    fn foreseen(nodes: usize, acks: u32, replying: usize, mode: Durability) -> Outlook {
-        foreseen_with(nodes, acks, replying, mode, false)
+    fn predict(nodes: usize, acks: u32, replying: usize, mode: Durability) -> FailoverReadiness {
+        predict_with(nodes, acks, replying, mode, false)
     }
 
-    fn foreseen_with(nodes: usize, acks: u32, replying: usize, mode: Durability, paused: bool) -> Outlook {
+    fn predict_with(
+        nodes: usize,
+        acks: u32,
+        replying: usize,
+        mode: Durability,
+        paused: bool,
+    ) -> FailoverReadiness {
         let names: Vec<MemberId> = (1..=nodes).map(|i| id(&format!("n{i}"))).collect();
         let mut state = ClusterState::default();
         state.settings.durability = mode;
@@ -168,11 +174,11 @@ mod tests {
         (state.ctl.leader, state.ctl.paused) = (Some(names[0].clone()), paused);
         state.rules.push(ActiveRule { term: Term(0), leader: names[0].clone(), sub: 1, rule, mode });
         let row = |member: &MemberId| streaming(member.clone(), Lsn(90), 10);
-        let leads = Leading {
+        let leads = LeaderReport {
             writable: true,
             end: Lsn(100),
             standbys: names[1..=replying].iter().map(row).collect(),
-            ..Leading::default()
+            ..LeaderReport::default()
         };
         outlook(&state, &leads, replying + 1)
     }
@@ -182,34 +188,34 @@ mod tests {
         let quorum = Durability::Quorum;
         let cases = [(3, 1, 2, 1), (3, 1, 1, 0), (5, 2, 4, 2), (5, 1, 4, 1), (5, 2, 3, 1), (2, 1, 1, 0)];
         for (nodes, acks, replying, may_fail) in cases {
-            let said = foreseen(nodes, acks, replying, quorum);
+            let said = predict(nodes, acks, replying, quorum);
             assert_eq!(said.may_fail, may_fail, "{nodes} nodes, {acks} acks, {replying} reply: {said:?}");
         }
     }
 
     #[test]
     fn of_equals_the_first_by_name_is_next_as_in_an_election() {
-        assert_eq!(foreseen(3, 1, 2, Durability::Quorum).successor.as_deref(), Some("n2"));
+        assert_eq!(predict(3, 1, 2, Durability::Quorum).successor.as_deref(), Some("n2"));
     }
 
     #[test]
     fn nobody_takes_over_while_failover_is_paused() {
-        let said = foreseen_with(3, 1, 2, Durability::Quorum, true);
+        let said = predict_with(3, 1, 2, Durability::Quorum, true);
         assert_eq!((said.may_fail, said.successor, said.away_ms), (0, None, None));
         assert!(said.words.starts_with("Failover is paused"), "{}", said.words);
-        assert_eq!(foreseen_with(3, 0, 2, Durability::Async, true).at_risk_bytes, 10);
-        let said = foreseen_with(3, 1, 1, Durability::Quorum, true);
+        assert_eq!(predict_with(3, 0, 2, Durability::Async, true).at_risk_bytes, 10);
+        let said = predict_with(3, 1, 1, Durability::Quorum, true);
         assert!(said.words.starts_with("No host may fail"), "{}", said.words);
     }
 
     #[test]
     fn it_is_said_in_words() {
-        let said = foreseen(3, 1, 2, Durability::Quorum);
+        let said = predict(3, 1, 2, Durability::Quorum);
         assert_eq!(said.words, "Any one host may fail: nothing lost, about 0.8 s away.");
-        let said = foreseen(3, 0, 2, Durability::Async);
+        let said = predict(3, 0, 2, Durability::Async);
         assert_eq!((said.at_risk_bytes, said.may_fail), (10, 1));
         assert_eq!(said.words, "Any one host may fail: 10 B of acknowledged writes lost, about 3.5 s away.");
-        let said = foreseen(3, 0, 2, Durability::QuorumRelaxed);
+        let said = predict(3, 0, 2, Durability::QuorumRelaxed);
         assert!(said.words.starts_with("Commits are on the leader's disk alone"), "{said:?}");
     }
 }

@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::routes::Routes;
 
-pub use text_file::hba::{Commas, Word, fields};
+pub use text_file::hba::{CommaStyle, HbaToken, fields};
 
 const REQUEST_PREFIX: &[u8] = b"\xFFhba";
 
 /// The rules of one revision of the settings, without comments and without options that hold secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rules {
+pub struct HbaRules {
     /// The revision of the settings.
     pub revision: u64,
     /// The rules for TCP connections, in order.
-    pub hba: Vec<Rule>,
+    pub hba: Vec<HbaRule>,
     /// The lines of `pg_ident.conf`.
     pub ident: Vec<String>,
 }
@@ -28,17 +28,17 @@ pub struct Rules {
 /// One line of `pg_hba.conf`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Rule {
+pub struct HbaRule {
     /// Its position among the cluster's lines, from 1.
     pub line: usize,
     /// The connection type. Empty if the line could not be parsed.
     pub kind: String,
     /// The database field.
-    pub databases: Vec<Word>,
+    pub databases: Vec<HbaToken>,
     /// The user field.
-    pub users: Vec<Word>,
+    pub users: Vec<HbaToken>,
     /// A keyword, a network, an IP address or a host name.
-    pub address: Word,
+    pub address: HbaToken,
     /// The mask that follows an IP address.
     pub mask: Option<String>,
     /// The authentication method.
@@ -54,17 +54,17 @@ pub struct Rule {
 /// A request from a proxy. The response is the JSON of an `Option`; `None` means "ask another agent".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Request {
-    /// Returns [`Rules`].
+pub enum HbaRequest {
+    /// Returns [`HbaRules`].
     Rules,
     /// Returns one boolean for each condition.
-    Evaluate(Vec<Condition>),
+    Evaluate(Vec<HbaCondition>),
 }
 
 /// A part of a rule that only a server can evaluate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Condition {
+pub enum HbaCondition {
     /// The user is the role, or a direct or indirect member of it.
     Member {
         /// The user.
@@ -81,7 +81,7 @@ pub enum Condition {
     },
 }
 
-impl Request {
+impl HbaRequest {
     /// The request as it is sent.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -90,7 +90,7 @@ impl Request {
 
     /// The inverse of `to_bytes`; `None` for anything else.
     #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Request> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<HbaRequest> {
         serde_json::from_slice(bytes.strip_prefix(REQUEST_PREFIX)?).ok()
     }
 
@@ -101,27 +101,27 @@ impl Request {
     }
 }
 
-impl Rules {
+impl HbaRules {
     /// Parses the cluster's lines.
     #[must_use]
-    pub fn new(revision: u64, hba: &[String], ident: &[String]) -> Rules {
-        let rule = |(line, text): (usize, &String)| match fields(text, Commas::PostgreSql) {
+    pub fn new(revision: u64, hba: &[String], ident: &[String]) -> HbaRules {
+        let rule = |(line, text): (usize, &String)| match fields(text, CommaStyle::PostgreSql) {
             Ok(fields) if fields.first().is_none_or(|kind| kind[0].text == "local") => None,
-            parsed => Some(Rule { line, ..parsed.ok().and_then(Rule::parse).unwrap_or_default() }),
+            parsed => Some(HbaRule { line, ..parsed.ok().and_then(HbaRule::parse).unwrap_or_default() }),
         };
-        Rules { revision, hba: (1..).zip(hba).filter_map(rule).collect(), ident: ident.to_vec() }
+        HbaRules { revision, hba: (1..).zip(hba).filter_map(rule).collect(), ident: ident.to_vec() }
     }
 }
 
-impl Rule {
-    fn parse(fields: Vec<Vec<Word>>) -> Option<Rule> {
+impl HbaRule {
+    fn parse(fields: Vec<Vec<HbaToken>>) -> Option<HbaRule> {
         let mut fields = fields.into_iter();
         let (kind, databases, users) = (fields.next()?.pop()?.text, fields.next()?, fields.next()?);
         let mut rest = fields.flatten().peekable();
         let address = rest.next()?;
         let mask = rest.next_if(|word| word.text.parse::<std::net::IpAddr>().is_ok()).map(|word| word.text);
         let method = rest.next()?.text;
-        let mut rule = Rule { kind, databases, users, address, mask, method, ..Rule::default() };
+        let mut rule = HbaRule { kind, databases, users, address, mask, method, ..HbaRule::default() };
         for option in rest {
             match option.text.split_once('=')? {
                 ("map", value) => rule.map = Some(value.to_string()),
@@ -138,23 +138,23 @@ impl Rule {
 #[must_use]
 pub fn announce(routes: &Routes, state: &ClusterState) -> Vec<u8> {
     #[derive(Serialize)]
-    struct Sent<'a> {
+    struct WireForm<'a> {
         #[serde(flatten)]
         routes: &'a Routes,
         hba_revision: Option<u64>,
     }
     let hba_revision = state.rds.is_none().then_some(state.settings_since);
-    serde_json::to_vec(&Sent { routes, hba_revision }).unwrap_or_default()
+    serde_json::to_vec(&WireForm { routes, hba_revision }).unwrap_or_default()
 }
 
 /// The revision in a message of routes; `None` if the agent has no rules to offer.
 #[must_use]
 pub fn announced(routes: &[u8]) -> Option<u64> {
     #[derive(Deserialize)]
-    struct Sent {
+    struct WireForm {
         hba_revision: Option<u64>,
     }
-    serde_json::from_slice::<Sent>(routes).ok()?.hba_revision
+    serde_json::from_slice::<WireForm>(routes).ok()?.hba_revision
 }
 
 #[cfg(test)]
@@ -169,19 +169,22 @@ mod tests {
             "host a, b ,bob 10.0.0.0 255.0.0.0 ldap ldapbindpasswd=\"hush, hush\" clientcert=verify-ca # hush",
             "host all all all radius radiussecrets=\"hush",
         ];
-        let rules = Rules::new(7, &lines.map(String::from), &[]);
+        let rules = HbaRules::new(7, &lines.map(String::from), &[]);
         assert!(!serde_json::to_string(&rules).unwrap().contains("hush"));
         let [ldap, broken] = rules.hba.as_slice() else { panic!("{rules:?}") };
         assert_eq!((ldap.line, ldap.databases.len(), ldap.users[0].text.as_str()), (3, 2, "bob"));
         assert_eq!((ldap.mask.as_deref(), ldap.method.as_str()), (Some("255.0.0.0"), "ldap"));
         assert_eq!(ldap.clientcert.as_deref(), Some("verify-ca"));
-        assert_eq!(*broken, Rule { line: 4, ..Rule::default() });
+        assert_eq!(*broken, HbaRule { line: 4, ..HbaRule::default() });
     }
 
     #[test]
     fn older_agents_and_proxies_ignore_the_additions() {
-        assert!(String::from_utf8(Request::Rules.to_bytes()).is_err());
-        assert_eq!(Request::response::<Rules>(&crate::verifier::Known::Nobody.to_bytes()), None);
+        assert!(String::from_utf8(HbaRequest::Rules.to_bytes()).is_err());
+        assert_eq!(
+            HbaRequest::response::<HbaRules>(&crate::verifier::VerifierLookup::Nobody.to_bytes()),
+            None
+        );
         let state = ClusterState { settings_since: 9, ..ClusterState::default() };
         let node = cluster::NodeId::new("n1").unwrap();
         let routes = crate::routes::routes(&state, &Default::default(), &node, Default::default());

@@ -1,12 +1,12 @@
 //! `/v1/history`: what happened and why, as every agent tells it.
 
-use cluster::state::Event;
+use cluster::state::HistoryEvent;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// One event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Entry {
+pub struct HistoryEntry {
     /// When, Unix milliseconds.
     pub at_ms: u64,
     /// The term.
@@ -19,9 +19,9 @@ pub struct Entry {
     pub what: String,
 }
 
-impl From<&Event> for Entry {
-    fn from(e: &Event) -> Entry {
+impl From<&HistoryEvent> for HistoryEntry {
+    fn from(e: &HistoryEvent) -> HistoryEntry {
         let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
-        Entry { at_ms: e.at_ms, term, revision: e.revision, by, what }
+        HistoryEntry { at_ms: e.at_ms, term, revision: e.revision, by, what }
     }
 }

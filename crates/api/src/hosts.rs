@@ -17,7 +17,7 @@ pub struct InviteBody {
 
 /// A one-time token was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Invited {
+pub struct IssuedJoinToken {
     /// For whom.
     pub name: NodeId,
     /// The token itself: whoever has it may join in that name.

@@ -8,15 +8,16 @@
 
 pub mod assess;
 pub mod certificates;
-pub mod checkup;
 pub mod client;
+pub mod diagnostics;
 pub mod endpoints;
 pub mod exposition;
+pub mod failover_readiness;
 pub mod hba;
 pub mod history;
 pub mod hosts;
+pub mod node_stats;
 pub mod operations;
-pub mod outlook;
 pub mod proxies;
 pub mod requests;
 pub mod settings;
@@ -25,12 +26,11 @@ pub mod status;
 pub mod times;
 pub mod units;
 pub mod verifier;
-pub mod vitals;
 
-pub use checkup::Checkup;
-pub use client::{Client, ClientError, Trust};
-pub use outlook::Outlook;
+pub use client::{Client, ClientError, TlsTrust};
+pub use diagnostics::Diagnostics;
+pub use failover_readiness::FailoverReadiness;
+pub use node_stats::NodeStats;
 pub use route::lease;
 pub use route::routes::{self, Routes};
 pub use status::Status;
-pub use vitals::Vitals;

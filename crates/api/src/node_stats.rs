@@ -10,25 +10,25 @@ use serde::{Deserialize, Serialize};
 /// The document.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Vitals {
+pub struct NodeStats {
     /// Whose.
     pub node: String,
     /// When it was measured, Unix milliseconds by this host's clock.
     pub at_ms: u64,
     /// Its PostgreSQL; `None` on a witness, and while it does not answer.
-    pub server: Option<Server>,
+    pub server: Option<ServerStats>,
     /// Where its data is.
-    pub disk: Option<Disk>,
+    pub disk: Option<DiskStats>,
     /// The agent's own process.
-    pub agent: Process,
+    pub agent: ProcessStats,
     /// Its part of the store.
-    pub store: Store,
+    pub store: StoreStats,
 }
 
 /// What PostgreSQL says of itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Server {
+pub struct ServerStats {
     /// It is a standby.
     pub in_recovery: bool,
     /// As in `server_version_num`.
@@ -62,15 +62,15 @@ pub struct Server {
     /// Size of all databases, as of the last minute or so; 0 until it is known.
     pub database_bytes: u64,
     /// Who streams from it.
-    pub streams: Vec<Stream>,
+    pub streams: Vec<ReplicationStats>,
     /// Its replication slots.
-    pub slots: Vec<Slot>,
+    pub slots: Vec<SlotStats>,
 }
 
 /// One row of `pg_stat_replication`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Stream {
+pub struct ReplicationStats {
     /// The member, by its name; for anybody else `application_name`.
     pub name: String,
     /// `state`.
@@ -94,7 +94,7 @@ pub struct Stream {
 /// One replication slot.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Slot {
+pub struct SlotStats {
     /// Its name.
     pub name: String,
     /// `physical` or `logical`.
@@ -110,7 +110,7 @@ pub struct Slot {
 /// A file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Disk {
+pub struct DiskStats {
     /// Room for the server's user.
     pub free_bytes: u64,
     /// All of it.
@@ -122,7 +122,7 @@ pub struct Disk {
 /// A process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Process {
+pub struct ProcessStats {
     /// Resident size.
     pub resident_bytes: u64,
     /// Processor time since it began, user and system.
@@ -136,7 +136,7 @@ pub struct Process {
 /// One voter's view of the store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Store {
+pub struct StoreStats {
     /// Whom it takes for the store's leader, which need not be the cluster's.
     pub leader: Option<String>,
     /// Who votes.

@@ -39,7 +39,7 @@ pub struct RestartBody {
 /// `POST /v1/pause`, `/v1/resume` and `/v1/reload`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct WhenBody {
+pub struct ScheduleBody {
     /// Not before, Unix milliseconds.
     pub at_ms: Option<u64>,
     /// Of a pause: it ends by itself so long after it began, in milliseconds.

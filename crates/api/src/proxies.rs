@@ -57,7 +57,7 @@ impl ProxyStatus {
 
     /// `40 clients, 28 active, 12 held for 300 ms`.
     #[must_use]
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let clients = if self.clients == 1 { "client" } else { "clients" };
         let mut words = format!("{} {clients}", self.clients);
         let lasts = format!("for {}", units::span(self.wait_ms));
@@ -80,10 +80,10 @@ mod tests {
     #[test]
     fn it_says_what_its_clients_do() {
         let mut proxy = ProxyStatus { clients: 40, active: 28, held: 12, wait_ms: 300, ..Default::default() };
-        assert_eq!(proxy.words(), "40 clients, 28 active, 12 held for 300 ms");
+        assert_eq!(proxy.describe(), "40 clients, 28 active, 12 held for 300 ms");
         (proxy.active, proxy.held, proxy.waiting) = (0, 0, 2);
-        assert_eq!(proxy.words(), "40 clients, 2 waiting for 300 ms");
-        assert_eq!(ProxyStatus { clients: 1, ..Default::default() }.words(), "1 client");
+        assert_eq!(proxy.describe(), "40 clients, 2 waiting for 300 ms");
+        assert_eq!(ProxyStatus { clients: 1, ..Default::default() }.describe(), "1 client");
     }
 
     #[test]

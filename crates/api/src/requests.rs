@@ -119,7 +119,7 @@ pub struct FaultBody {
 
 /// One line of `GET /v1/drill/faults`: whether a fault can be made on the node that is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Ability {
+pub struct FaultSupport {
     /// Which.
     pub fault: Fault,
     /// Why not, if it can't.
@@ -130,7 +130,7 @@ pub struct Ability {
 /// `null` when none runs. The first is sent by `POST`, which is refused while another drill runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Notice {
+pub struct DrillProgress {
     /// Name of its plan.
     pub plan: String,
     /// What it does now, in words.
@@ -148,7 +148,7 @@ pub struct Notice {
 
 /// What a verb did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Done {
+pub struct CommandOutcome {
     /// In one sentence.
     pub said: String,
     /// The term after it.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use cluster::policy::{is_logical, senders_min, way_of_limit};
+use cluster::policy::{compare_limit, is_logical, senders_min};
 use cluster::state::OldSettings;
 use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
 use schemars::JsonSchema;
@@ -34,7 +34,7 @@ pub const KEYS: [&str; 9] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "SettingsDocument")]
-pub struct Document {
+pub struct SettingsDocument {
     /// Those in force.
     pub settings: Settings,
     /// The revision with which they came.
@@ -53,7 +53,7 @@ pub struct Document {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "SettingsBody")]
-pub struct Body {
+pub struct SettingsBody {
     /// All of them.
     pub settings: Settings,
     /// The revision that they were edited from: refused if others have come since.
@@ -66,13 +66,13 @@ pub struct Body {
 /// What became of settings that were put.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Taken {
+pub struct SettingsOutcome {
     /// In one sentence.
     pub said: String,
     /// What differs from before, a line each.
     pub changes: Vec<String>,
     /// What waits for a restart.
-    pub restart: Vec<Restart>,
+    pub restart: Vec<RestartParameter>,
     /// Changed proxy settings that take effect only when a proxy is restarted.
     pub proxy_restart: Vec<String>,
     /// What else follows from them that nobody would expect, a sentence each.
@@ -88,7 +88,7 @@ pub struct Taken {
 /// A parameter that PostgreSQL takes only when it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Restart {
+pub struct RestartParameter {
     /// Its name.
     pub name: String,
     /// As servers run with it, in PostgreSQL's own unit.
@@ -99,12 +99,12 @@ pub struct Restart {
     pub leader_first: Option<bool>,
 }
 
-impl Restart {
+impl RestartParameter {
     /// The order follows from name and direction.
     #[must_use]
-    pub fn new(name: &str, from: &str, to: &str) -> Restart {
-        let leader_first = way_of_limit(name, from, to).map(std::cmp::Ordering::is_lt);
-        Restart { name: name.into(), from: from.into(), to: to.into(), leader_first }
+    pub fn new(name: &str, from: &str, to: &str) -> RestartParameter {
+        let leader_first = compare_limit(name, from, to).map(std::cmp::Ordering::is_lt);
+        RestartParameter { name: name.into(), from: from.into(), to: to.into(), leader_first }
     }
 }
 
@@ -357,7 +357,7 @@ fn set_timing(timing: &mut Timing, name: &str, value: &str) -> Result<(), String
 
 /// What waits and why, in lines that people read; none if nothing does.
 #[must_use]
-pub fn restart_words(restart: &[Restart]) -> String {
+pub fn describe_restart(restart: &[RestartParameter]) -> String {
     let mut text = String::new();
     for r in restart {
         let to = if r.to.is_empty() { "its default" } else { &r.to };

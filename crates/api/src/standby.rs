@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 /// Refusals of a promotion that may pass: no member is ready, WAL is on its way.
 pub const NOT_YET: [&str; 2] = ["TAN0695", "TAN0696"];
 /// A promotion may lose something, and that was not accepted.
-pub const LOSES: &str = "TAN0697";
+pub const LOSS_NOT_ACCEPTED: &str = "TAN0697";
 /// Most addresses in a link: each is asked by a process of its own.
 const ADDRESSES_MAX: usize = 64;
 
 /// All that one cluster needs to follow another. Holds a password, so it has no `Debug`.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Link {
+pub struct StandbyLink {
     /// Where it leads.
     pub source: Source,
     /// Of the source's role.
@@ -26,7 +26,7 @@ pub struct Link {
     pub settings: Settings,
 }
 
-impl Link {
+impl StandbyLink {
     /// Whether its addresses and settings can be used.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl Link {
     }
 }
 
-/// `POST /v1/site/link`; answered by a `Link`.
+/// `POST /v1/site/link`; answered by a `StandbyLink`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkBody {
@@ -58,7 +58,7 @@ pub struct LinkBody {
 #[serde(default, deny_unknown_fields)]
 pub struct FollowBody {
     /// Whom.
-    pub link: Link,
+    pub link: StandbyLink,
     /// Give up what only this cluster has.
     pub rewind: bool,
     /// Also where the source can't be asked or is far behind, or a promotion is under way.

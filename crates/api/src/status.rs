@@ -6,8 +6,8 @@ use cluster::rds::Policy;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::failover_readiness::FailoverReadiness;
 use crate::operations::PlanStatus;
-use crate::outlook::Outlook;
 use crate::proxies::ProxyStatus;
 use crate::requests::Problem;
 use crate::standby::SourceStatus;
@@ -37,7 +37,7 @@ pub struct Status {
     /// What an acknowledgement promises.
     pub durability: String,
     /// The commit rule in force; while it changes, the weaker of the two.
-    pub sync: Sync,
+    pub sync: SyncStatus,
     /// Commits wait for nobody although the mode says otherwise when it can.
     pub degraded: bool,
     /// Automatic failover is off.
@@ -58,7 +58,7 @@ pub struct Status {
     pub problems: Vec<Problem>,
     /// What the next failure would cost; empty while no writes are taken.
     #[serde(default)]
-    pub outlook: Outlook,
+    pub outlook: FailoverReadiness,
     /// Proxies that follow the answering agent, as they last told.
     #[serde(default)]
     pub proxies: Vec<ProxyStatus>,
@@ -88,7 +88,7 @@ pub struct EtcdStatus {
 
 /// A commit rule, as people say it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Sync {
+pub struct SyncStatus {
     /// Who may acknowledge.
     pub names: Vec<String>,
     /// How many must.

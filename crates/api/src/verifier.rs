@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// What an agent knows of a user. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
-pub enum Known {
+pub enum VerifierLookup {
     /// There is no server here that could be asked now: ask another agent.
     NotNow,
     /// Nobody of that name may log in with a SCRAM verifier.
@@ -17,7 +17,7 @@ pub enum Known {
     Scram(String),
 }
 
-impl Known {
+impl VerifierLookup {
     /// As it is sent.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -26,7 +26,7 @@ impl Known {
 
     /// What `to_bytes` made; `None` for anything else.
     #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Known> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<VerifierLookup> {
         serde_json::from_slice(bytes).ok()
     }
 }

@@ -9,8 +9,8 @@ use api::assess::status_with;
 use api::proxies::ProxyStatus;
 use cluster::command::{Kind, Member, MemberState};
 use cluster::health::Stalls;
-use cluster::report::{Leading, Progress, Report, ServerReport, ServerState, StandbyProgress};
-use cluster::state::{Control, Phase};
+use cluster::report::{LeaderReport, Progress, Report, ServerReport, ServerState, StandbyProgress};
+use cluster::state::{Leadership, Phase};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term, Time};
 
 fn node(name: &str) -> NodeId {
@@ -56,11 +56,11 @@ fn of_writes(phase: Phase, paused: bool, heard: &[&str]) -> String {
     let leader = Some(MemberId::new(node("n1"), 1));
     let state = ClusterState {
         members: ["n1", "n2", "n3"].map(|n| (node(n), member(MemberState::Voter))).into(),
-        ctl: Control { term: Term(3), phase, leader, paused, ..Control::default() },
+        ctl: Leadership { term: Term(3), phase, leader, paused, ..Leadership::default() },
         ..ClusterState::default()
     };
     let report = |n: &str| {
-        let leading = (n == "n1").then(Leading::default);
+        let leading = (n == "n1").then(LeaderReport::default);
         Report { leading, ..Report::first(MemberId::new(node(n), 1)) }
     };
     let reports = heard.iter().map(|n| (node(n), (report(n), 0))).collect();
@@ -91,11 +91,11 @@ fn settings_that_are_not_kept_or_that_stop_clients_writes_are_problems() {
     let rule = cluster::SyncRule::new([standby].into(), 1).expect("one can give one");
     let mode = cluster::Durability::Quorum;
     let mut state = ClusterState {
-        ctl: Control {
+        ctl: Leadership {
             term: Term(3),
             phase: Phase::Open,
             leader: Some(leader.clone()),
-            ..Control::default()
+            ..Leadership::default()
         },
         rules: vec![cluster::ActiveRule { term: Term(3), leader, sub: 1, rule, mode }],
         ..ClusterState::default()
@@ -110,20 +110,20 @@ fn settings_that_are_not_kept_or_that_stop_clients_writes_are_problems() {
 }
 
 /// n1 is a writable primary at position 1000; n2 and n3 stream from it and have everything.
-struct Healthy {
+struct HealthyCluster {
     state: ClusterState,
     reports: BTreeMap<NodeId, (Report, u64)>,
     stalls: Stalls,
 }
 
-impl Healthy {
-    fn new() -> Healthy {
+impl HealthyCluster {
+    fn new() -> HealthyCluster {
         let (id, term, end) = (|name| MemberId::new(node(name), 1), Term(3), Lsn(1000));
         let rule = cluster::SyncRule::new([id("n2"), id("n3")].into(), 1).expect("one of two");
         let mode = cluster::Durability::Quorum;
         let state = ClusterState {
             members: ["n1", "n2", "n3"].map(|n| (node(n), member(MemberState::Voter))).into(),
-            ctl: Control { term, phase: Phase::Open, leader: Some(id("n1")), ..Control::default() },
+            ctl: Leadership { term, phase: Phase::Open, leader: Some(id("n1")), ..Leadership::default() },
             rules: vec![cluster::ActiveRule { term, leader: id("n1"), sub: 1, rule, mode }],
             ..ClusterState::default()
         };
@@ -143,10 +143,11 @@ impl Healthy {
             let streaming = (!leads).then_some(term);
             let server = Some(ServerReport { state, streaming, end, replay: end, ..Default::default() });
             let standbys = vec![row("n2"), row("n3")];
-            let leading = leads.then(|| Leading { writable: true, end, standbys, ..Leading::default() });
+            let leading =
+                leads.then(|| LeaderReport { writable: true, end, standbys, ..LeaderReport::default() });
             (node(name), (Report { server, leading, ..Report::first(id(name)) }, 0))
         };
-        Healthy { state, reports: ["n1", "n2", "n3"].map(report).into(), stalls: Stalls::default() }
+        HealthyCluster { state, reports: ["n1", "n2", "n3"].map(report).into(), stalls: Stalls::default() }
     }
 
     fn report(&mut self, name: &str) -> &mut Report {
@@ -157,7 +158,7 @@ impl Healthy {
         self.report(name).server.get_or_insert_default()
     }
 
-    fn leading(&mut self) -> &mut Leading {
+    fn leading(&mut self) -> &mut LeaderReport {
         self.report("n1").leading.get_or_insert_default()
     }
 
@@ -177,7 +178,7 @@ fn lags(status: &Status) -> (Option<u64>, Option<u64>) {
 
 #[test]
 fn a_standby_that_receives_no_wal_is_a_problem_and_its_delay_is_unknown() {
-    let mut cluster = Healthy::new();
+    let mut cluster = HealthyCluster::new();
     cluster.at(0);
     let idle = cluster.at(100);
     assert_eq!((problems(&idle).as_str(), lags(&idle)), ("", (Some(0), Some(0))));
@@ -196,7 +197,7 @@ fn a_standby_that_receives_no_wal_is_a_problem_and_its_delay_is_unknown() {
 
 #[test]
 fn commits_that_wait_without_any_new_acknowledgement_are_a_problem() {
-    let mut cluster = Healthy::new();
+    let mut cluster = HealthyCluster::new();
     cluster.leading().waiters = 3;
     for second in 0..20 {
         cluster.leading().standbys[0].flush = Lsn(1000 + second);
@@ -210,7 +211,7 @@ fn commits_that_wait_without_any_new_acknowledgement_are_a_problem() {
 
 #[test]
 fn advice_fits_the_cause() {
-    let mut cluster = Healthy::new();
+    let mut cluster = HealthyCluster::new();
     cluster.state.members.insert(node("n2"), member(MemberState::Clone));
     *cluster.server("n2") = ServerReport { state: ServerState::Empty, ..ServerReport::default() };
     let copying = Progress { what: "clone".into(), percent: Some(40), detail: "2 h left".into() };
@@ -230,7 +231,7 @@ fn advice_fits_the_cause() {
 
 #[test]
 fn warnings_keep_their_code_and_their_remedy() {
-    let mut cluster = Healthy::new();
+    let mut cluster = HealthyCluster::new();
     cluster.server("n1").warnings =
         vec!["TAN0491: archiving fails: disk full. Fix archive_command.".into(), "no code".into()];
     let expected = "TAN0491: on n1, archiving fails: disk full. Fix archive_command\n\
@@ -240,7 +241,7 @@ fn warnings_keep_their_code_and_their_remedy() {
 
 #[test]
 fn a_primary_that_cannot_be_queried_is_not_said_to_be_down() {
-    let mut cluster = Healthy::new();
+    let mut cluster = HealthyCluster::new();
     cluster.report("n1").leading = None;
     cluster.server("n1").trouble = Some("too many clients already".into());
     let said = problems(&cluster.at(0));
@@ -250,7 +251,7 @@ fn a_primary_that_cannot_be_queried_is_not_said_to_be_down() {
 
 #[test]
 fn a_proxy_whose_clients_are_not_served_is_a_problem() {
-    let cluster = Healthy::new();
+    let cluster = HealthyCluster::new();
     let said = |proxy: ProxyStatus| {
         let proxies = [ProxyStatus { name: "app".into(), ..proxy }];
         problems(&status_with(&cluster.state, &cluster.reports, None, None, (&cluster.stalls, &proxies)))

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api::{Client, Trust};
+use api::{Client, TlsTrust};
 use host_config::address_book::each_once;
-use host_config::{HostConfig, each};
+use host_config::{HostConfig, split_addresses};
 use playground::LocalCluster;
 
 /// The default path of a host's configuration.
@@ -36,7 +36,7 @@ pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&P
     }
     let from_environment = || std::env::var_os("TANIST_API_CA_FILE").map(PathBuf::from);
     if let Some(file) = ca_file.map(Path::to_path_buf).or_else(from_environment) {
-        client.trust = Trust::Require(file);
+        client.trust = TlsTrust::Require(file);
     }
     Ok(client)
 }
@@ -49,8 +49,8 @@ fn named_client(list: &str, playground: Option<Client>, host: Option<&HostConfig
     let client = match (playground, own) {
         (Some(playground), own) if are_among(&playground) || !are_among(&own) => playground,
         (_, own) if are_among(&own) => own,
-        (_, Client { token, trust: Trust::Verify(ca) | Trust::Require(ca), .. }) => {
-            Client { token, trust: Trust::PreferWith(ca), ..Client::default() }
+        (_, Client { token, trust: TlsTrust::Verify(ca) | TlsTrust::Require(ca), .. }) => {
+            Client { token, trust: TlsTrust::PreferWith(ca), ..Client::default() }
         }
         (_, own) => own,
     };
@@ -60,7 +60,8 @@ fn named_client(list: &str, playground: Option<Client>, host: Option<&HostConfig
 /// The client of this host's cluster, with the strongest token that this user can read.
 pub fn of_host(host: &HostConfig) -> Client {
     let mut files = std::iter::once(&host.token_file).chain(&host.api.read_token_file);
-    let trust = if std::fs::File::open(&host.tls.ca).is_ok() { Trust::of_host(host) } else { Trust::Prefer };
+    let trust =
+        if std::fs::File::open(&host.tls.ca).is_ok() { TlsTrust::of_host(host) } else { TlsTrust::Prefer };
     Client { urls: agents(host), token: files.find_map(|file| token(file).ok()), trust }
 }
 
@@ -81,7 +82,7 @@ fn agents(host: &HostConfig) -> Vec<String> {
     let known = host.address_book().into_values().map(|a| a.api).filter(|a| !a.is_empty());
     let port = host.listen.api.rsplit_once(':').map_or("8008", |(_, port)| port);
     let others = host.join.iter().filter_map(|a| a.rsplit_once(':')).map(|(h, _)| format!("{h}:{port}"));
-    let own = each(&host.listen.api).next().unwrap_or_default();
+    let own = split_addresses(&host.listen.api).next().unwrap_or_default();
     let own = own.replace("[::]", "[::1]").replace("0.0.0.0", "127.0.0.1");
     each_once(std::iter::once(own).chain(known).chain(others).map(|a| format!("http://{a}")))
 }

@@ -1,10 +1,10 @@
 //! Sample statuses and events for the tests of `status`, `history` and `top`.
 
-use api::history::Entry;
-use api::outlook::Outlook;
+use api::failover_readiness::FailoverReadiness;
+use api::history::HistoryEntry;
 use api::proxies::ProxyStatus;
 use api::requests::Problem;
-use api::status::{MemberStatus, Status, Sync};
+use api::status::{MemberStatus, Status, SyncStatus};
 
 /// 2026-12-18 14:03:22 UTC.
 pub const AT: u64 = 1_797_602_602_000;
@@ -35,13 +35,13 @@ pub fn healthy() -> Status {
         why: "n1 is to lead no longer: it handed over as planned; n2 took over as planned (0/5000148), heard from n1, n3; commits wait for any 1 of n1, n3".into(),
         writable: true,
         durability: "quorum".into(),
-        sync: Sync { names: vec!["n1".into(), "n3".into()], acks: 1 },
+        sync: SyncStatus { names: vec!["n1".into(), "n3".into()], acks: 1 },
         members: vec![
             member("n1", "standby", "streaming", 12_288),
             member("n2", "leader", "running", 0),
             member("n3", "standby", "streaming", 0),
         ],
-        outlook: Outlook {
+        outlook: FailoverReadiness {
             may_fail: 1,
             successor: Some("n3".into()),
             away_ms: Some(800),
@@ -71,16 +71,16 @@ pub fn one_away() -> Status {
         what: "n1 is unreachable".into(),
         advice: "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew".into(),
     }];
-    status.outlook = Outlook {
+    status.outlook = FailoverReadiness {
         words: "No host may fail now: one more, and writes stop until it is back.".into(),
-        ..Outlook::default()
+        ..FailoverReadiness::default()
     };
     status
 }
 
 /// From the making of the cluster two days ago to the switchover just now.
-pub fn events() -> Vec<Entry> {
-    let event = |(revision, ago_ms, term, by, what): (u64, u64, u64, &str, &str)| Entry {
+pub fn events() -> Vec<HistoryEntry> {
+    let event = |(revision, ago_ms, term, by, what): (u64, u64, u64, &str, &str)| HistoryEntry {
         at_ms: AT - ago_ms,
         term,
         revision,

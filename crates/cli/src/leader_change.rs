@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use api::requests::Done;
+use api::requests::CommandOutcome;
 use api::{Client, Status};
 use cluster::NodeId;
 
@@ -28,7 +28,7 @@ pub async fn wait_for_leader(
     before: &Status,
     change: LeaderChange,
     to: Option<&NodeId>,
-) -> Result<Done> {
+) -> Result<CommandOutcome> {
     let began = Instant::now();
     let limit =
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
@@ -52,7 +52,7 @@ pub async fn wait_for_leader(
                 now.term,
                 began.elapsed().as_millis()
             );
-            return Ok(Done { said, term: now.term, dry_run: false });
+            return Ok(CommandOutcome { said, term: now.term, dry_run: false });
         }
         if change == LeaderChange::Switchover
             && now.term == before.term

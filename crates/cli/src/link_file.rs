@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
-use api::standby::Link;
+use api::standby::StandbyLink;
 
-pub fn read_link(path: &Path) -> Result<Link> {
+pub fn read_link(path: &Path) -> Result<StandbyLink> {
     let text = text_file::read(path).map_err(|e| unusable(path, e))?;
     let link =
         serde_json::from_str(&text).map_err(|_| unusable(path, "'tanist site link' did not write it"))?;

@@ -11,7 +11,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 /// Logs through the guard. A blocked log must neither end nor delay the agent.
 pub fn log_to_guard() {
-    let log = tracing_subscriber::fmt::layer().with_writer(|| guard::log::Lossy).with_ansi(false);
+    let log = tracing_subscriber::fmt::layer().with_writer(|| guard::log::LossyStderr).with_ansi(false);
     let log = log.log_internal_errors(false).event_format(LogFormat).with_filter(log_filter());
     tracing_subscriber::registry().with(log).init();
 }

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::host::adopt::Running;
+use agent::host::adopt::RunningServer;
 use agent::host::{HostLayout, Ports, unit};
 use anyhow::{Context, Result, anyhow};
-use host_config::store::{Kind, Store};
+use host_config::store::{StoreKind, StoreSection};
 
 use crate::client::CONFIG;
 
@@ -14,7 +14,7 @@ use crate::client::CONFIG;
 pub struct StoreArgs {
     /// Where the cluster state is kept: embedded (in the agents), or etcd=URL[,URL…].
     #[arg(long, default_value = "embedded", value_name = "STORE")]
-    store: Store,
+    store: StoreSection,
     /// What the keys of all clusters in that etcd begin with.
     #[arg(long, default_value = host_config::store::PREFIX, value_name = "PREFIX")]
     etcd_prefix: String,
@@ -36,8 +36,8 @@ pub struct StoreArgs {
 }
 
 impl StoreArgs {
-    pub fn store(&self) -> Result<Option<Store>> {
-        let store = Store {
+    pub fn store(&self) -> Result<Option<StoreSection>> {
+        let store = StoreSection {
             prefix: self.etcd_prefix.clone(),
             user: self.etcd_user.clone(),
             password_file: self.etcd_password_file.clone(),
@@ -49,7 +49,7 @@ impl StoreArgs {
         store
             .check()
             .map_err(|why| anyhow!("TAN0002: this store can't be used: {why}. Nothing was changed"))?;
-        Ok((store.kind == Kind::Etcd).then_some(store))
+        Ok((store.kind == StoreKind::Etcd).then_some(store))
     }
 }
 
@@ -155,7 +155,7 @@ pub fn start_command(path: &Path) -> String {
 }
 
 /// What would happen to the server, and its users.
-pub fn takeover_plan(running: &Running, place: &HostLayout) -> Vec<String> {
+pub fn takeover_plan(running: &RunningServer, place: &HostLayout) -> Vec<String> {
     let (pgdata, port) = (running.pgdata.display(), running.port);
     let mut plan = vec![format!(
         "PostgreSQL in {pgdata} is restarted once, on the same port ({port}). Its data is moved to {}, on the same disk.",

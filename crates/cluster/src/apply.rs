@@ -19,9 +19,9 @@ mod sync_rule;
 mod trigger;
 
 use crate::command::{Change, Command, StandbyChange};
-use crate::history::Event;
+use crate::history::HistoryEvent;
 use crate::history::reason::Reason;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::{ClusterState, FIRST_LEVEL, HISTORY_MAX};
 use crate::types::NodeId;
 
@@ -30,29 +30,29 @@ impl ClusterState {
     ///
     /// # Errors
     /// Why it is refused; the state is then unchanged.
-    pub fn apply(&self, command: &Command) -> Result<ClusterState, Refused> {
+    pub fn apply(&self, command: &Command) -> Result<ClusterState, CommandRefusal> {
         let mut next = self.clone();
         let claims =
             matches!(command.change, Change::Claim { .. } | Change::Standby(StandbyChange::Begin { .. }));
         if !claims && !self.exists() {
-            return Err(Refused::NoCluster);
+            return Err(CommandRefusal::NoCluster);
         }
         if let Some(rival) = self.contested {
-            return Err(Refused::Contested { own: self.store, rival });
+            return Err(CommandRefusal::Contested { own: self.store, rival });
         }
         if self.rds.is_some() && !rds::admits(&command.change) {
-            return Err(Refused::OverRds);
+            return Err(CommandRefusal::OverRds);
         }
         let (level, agreed) = (command.change.level(), self.level.max(FIRST_LEVEL));
         if !claims && level > agreed {
-            return Err(Refused::TooNew { level, agreed });
+            return Err(CommandRefusal::TooNew { level, agreed });
         }
         next.revision = self.revision.saturating_add(1);
         next.change(command)?;
         Ok(next)
     }
 
-    fn change(&mut self, c: &Command) -> Result<(), Refused> {
+    fn change(&mut self, c: &Command) -> Result<(), CommandRefusal> {
         standby_cluster::admit(self, &c.change)?;
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts, rds } => {
@@ -118,6 +118,6 @@ impl ClusterState {
             self.history.pop_front();
         }
         let (revision, term, by) = (self.revision, self.ctl.term, by.clone());
-        self.history.push_back(Event { at_ms, revision, term, by, reason });
+        self.history.push_back(HistoryEvent { at_ms, revision, term, by, reason });
     }
 }

@@ -55,7 +55,7 @@ pub enum Change {
         /// Of the state that it was decided on; refused on any other.
         revision: u64,
         /// Which.
-        step: Box<fleet::step::Step>,
+        step: Box<fleet::step::FleetChange>,
     },
     /// End the current term and recruit for the next.
     BeginTerm {

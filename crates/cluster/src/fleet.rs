@@ -39,7 +39,7 @@ pub struct Fleet {
     /// What the operator wants.
     pub policy: Policy,
     /// By their names in routes and in `status`: see `label`.
-    pub instances: BTreeMap<NodeId, Instance>,
+    pub instances: BTreeMap<NodeId, RdsInstance>,
     /// The last term that opened.
     pub opened: Term,
     /// Of that term.
@@ -175,7 +175,7 @@ impl InstanceId {
 /// One instance, as agreed: it must be known when its region does not answer any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Instance {
+pub struct RdsInstance {
     /// Which.
     pub id: InstanceId,
     /// `DbiResourceId`: another instance may come by the same name, never by this.
@@ -189,7 +189,7 @@ pub struct Instance {
     /// And RDS has taken that on.
     pub was_accepted: bool,
     /// What one that replaces it is made like.
-    pub shape: Shape,
+    pub shape: InstanceSpec,
 }
 
 /// What an instance is to the cluster.
@@ -211,7 +211,7 @@ pub enum InstanceMembership {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs)] // each is the parameter of that name of CreateDBInstanceReadReplica
-pub struct Shape {
+pub struct InstanceSpec {
     pub class: Option<String>,
     pub zone: Option<String>,
     pub multi_az: bool,
@@ -223,16 +223,17 @@ pub struct Shape {
     /// `BackupRetentionPeriod`, which a replica is given when it is promoted.
     pub backup_days: i32,
     pub deletion_protection: bool,
-    pub storage: Storage,
+    pub storage: StorageSpec,
     /// Only compared: RDS does not accept it when a PostgreSQL replica is created.
     pub parameter_group: Option<String>,
 }
 
-impl Shape {
+impl InstanceSpec {
     /// Whether this instance has a default parameter group although `source` has a custom one.
     #[must_use]
-    pub fn lacks_parameters_of(&self, source: &Shape) -> bool {
-        let is_default = |shape: &Shape| shape.parameter_group.as_ref().map(|g| g.starts_with("default."));
+    pub fn lacks_parameters_of(&self, source: &InstanceSpec) -> bool {
+        let is_default =
+            |shape: &InstanceSpec| shape.parameter_group.as_ref().map(|g| g.starts_with("default."));
         (is_default(self), is_default(source)) == (Some(true), Some(false))
     }
 }
@@ -240,7 +241,7 @@ impl Shape {
 /// The storage of an instance. A value of `None` or 0 is left to RDS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Storage {
+pub struct StorageSpec {
     /// `StorageType`, such as `gp3` or `io2`.
     pub kind: Option<String>,
     /// `AllocatedStorage`.
@@ -256,7 +257,7 @@ pub struct Storage {
 impl Fleet {
     /// One of a primary alone; its replicas are found by the observers, of which `observer` is the first.
     #[must_use]
-    pub fn of(policy: Policy, primary: Instance, observer: &NodeId) -> Option<Fleet> {
+    pub fn of(policy: Policy, primary: RdsInstance, observer: &NodeId) -> Option<Fleet> {
         let name = label(&primary.id, |name| name == observer)?;
         let instances = [(name.clone(), primary)].into();
         Some(Fleet {
@@ -271,12 +272,12 @@ impl Fleet {
     }
 
     /// The primary and its replicas.
-    pub fn serving(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
+    pub fn serving(&self) -> impl Iterator<Item = (&NodeId, &RdsInstance)> {
         self.instances.iter().filter(|(_, i)| i.standing == InstanceMembership::Serving)
     }
 
     /// Those that follow the primary.
-    pub fn replicas(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
+    pub fn replicas(&self) -> impl Iterator<Item = (&NodeId, &RdsInstance)> {
         self.serving().filter(|(name, _)| **name != self.primary)
     }
 
@@ -287,7 +288,7 @@ impl Fleet {
     }
 
     /// Takes `instance` in, unless it is known or there is no room.
-    pub fn add(&mut self, instance: Instance, members: &BTreeMap<NodeId, Member>) {
+    pub fn add(&mut self, instance: RdsInstance, members: &BTreeMap<NodeId, Member>) {
         let taken = |name: &NodeId| self.instances.contains_key(name) || members.contains_key(name);
         let fits =
             self.instances.len() < INSTANCES_MAX && self.instances.values().all(|i| i.id != instance.id);

@@ -10,7 +10,7 @@ use reason::Reason;
 
 /// One line of the cluster's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct HistoryEvent {
     /// When, Unix milliseconds by the clock of whoever asked.
     pub at_ms: u64,
     /// The revision that it made.

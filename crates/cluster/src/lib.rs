@@ -2,7 +2,7 @@
 //!
 //! [`ClusterState`] is everything that the members have agreed on. An agent proposes a [`Command`],
 //! and [`ClusterState::apply`] returns the next state, with a [`Reason`] in its history, or says why
-//! the command is [`Refused`]. It never panics: every voter applies the same entry, so a panic would
+//! the command is [`CommandRefusal`]. It never panics: every voter applies the same entry, so a panic would
 //! stop all of them at once. What an agent only observes travels in its [`Report`], and what it may
 //! do to its own server is an [`Action`].
 //!
@@ -55,9 +55,9 @@ pub use history::reason::{self, Reason};
 pub use policy::{Durability, Promotion, Settings, Timing, redact};
 pub use protocol::election_state::{self, ElectionState};
 pub use protocol::lineage::{self, Lineage};
-pub use protocol::sync_rule::{ActiveRule, SyncRule, Unsatisfiable};
+pub use protocol::sync_rule::{ActiveRule, SyncRule, UnsatisfiableRule};
 pub use query::{health, raft_voters, recruited};
-pub use refused::Refused;
+pub use refused::CommandRefusal;
 pub use report::Report;
 pub use state::ClusterState;
 pub use types::{

@@ -172,7 +172,7 @@ impl Member {
     /// Whether it takes part: it joined and was not taken out. One that was keeps
     /// its Raft id, and its agent may go on talking: that is nobody's word.
     #[must_use]
-    pub fn has_seat(&self) -> bool {
+    pub fn has_membership(&self) -> bool {
         self.raft_id != 0 && self.state != MemberState::Removed
     }
 
@@ -180,7 +180,7 @@ impl Member {
     /// is missed. A member of a second site listens only.
     #[must_use]
     pub fn votes(&self) -> bool {
-        self.has_seat() && !self.tags.no_vote
+        self.has_membership() && !self.tags.no_vote
     }
 
     /// Whether it may be counted on to follow a leader or to become one: a data

@@ -17,7 +17,7 @@ pub(crate) const PLANS_MAX: usize = 32;
 
 /// Something that is to be done later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct ScheduledTask {
     /// Its number; never given twice.
     pub id: u64,
     /// When, Unix milliseconds.

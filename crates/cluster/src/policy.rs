@@ -147,7 +147,7 @@ pub fn is_logical(parameters: &BTreeMap<String, String>) -> bool {
 
 /// How the value to come compares with that in force, if `name` is one of `LIMITS`.
 #[must_use]
-pub fn way_of_limit(name: &str, in_force: &str, to_come: &str) -> Option<Ordering> {
+pub fn compare_limit(name: &str, in_force: &str, to_come: &str) -> Option<Ordering> {
     let number = |text: &str| text.trim().parse::<u64>().ok().filter(|_| LIMITS.contains(&name));
     Some(number(to_come)?.cmp(&number(in_force)?))
 }
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn the_leader_goes_first_where_limits_only_fall() {
         let first = |all: &[(&str, &str, &str)]| {
-            leader_goes_first(all.iter().filter_map(|(name, from, to)| way_of_limit(name, from, to)))
+            leader_goes_first(all.iter().filter_map(|(name, from, to)| compare_limit(name, from, to)))
         };
         let falls = ("max_connections", "200", " 90");
         assert!(first(&[falls, ("shared_buffers", "1", "2"), ("max_wal_senders", "24", "24")]));

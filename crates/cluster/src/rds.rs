@@ -4,15 +4,15 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-use crate::fleet::observation::{AwsStatus, InstanceObservation, Observation, REACH_MS, SqlStatus};
+use crate::fleet::observation::{AwsStatus, FleetObservation, InstanceObservation, REACH_MS, SqlStatus};
 use crate::fleet::status::is_ready;
 use crate::report::Report;
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
 pub use crate::fleet::{
-    Fleet, INSTANCES_MAX, Instance, InstanceId, InstanceMembership, OBSERVERS_MIN, PROXY_LEASE_MS, Policy,
-    Shape, Storage, observation, status, step,
+    Fleet, INSTANCES_MAX, InstanceId, InstanceMembership, InstanceSpec, OBSERVERS_MIN, PROXY_LEASE_MS,
+    Policy, RdsInstance, StorageSpec, observation, status, step,
 };
 
 /// The observers that are heard now.
@@ -22,7 +22,7 @@ pub struct Observers<'a> {
     /// Its instances.
     pub fleet: &'a Fleet,
     /// Each one's word, and its age.
-    pub heard: BTreeMap<&'a NodeId, (&'a Observation, u64)>,
+    pub heard: BTreeMap<&'a NodeId, (&'a FleetObservation, u64)>,
 }
 
 impl<'a> Observers<'a> {
@@ -42,14 +42,14 @@ impl<'a> Observers<'a> {
 
     /// How many observers have a vote.
     #[must_use]
-    pub fn seats(&self) -> usize {
+    pub fn member_count(&self) -> usize {
         self.state.members.values().filter(|m| m.votes()).count()
     }
 
     /// Whether so many are more than half.
     #[must_use]
     pub fn is_majority(&self, count: usize) -> bool {
-        count * 2 > self.seats()
+        count * 2 > self.member_count()
     }
 
     /// Who sees `name` how, and the age of that word.
@@ -76,21 +76,23 @@ impl<'a> Observers<'a> {
     }
 
     /// What Amazon last told each observer about `name`, and its age.
-    pub fn all_said(&self, name: &NodeId) -> impl Iterator<Item = (&'a AwsStatus, u64)> {
+    pub fn aws_statuses(&self, name: &NodeId) -> impl Iterator<Item = (&'a AwsStatus, u64)> {
         let all = self.sightings(name);
         all.filter_map(|(_, s, age)| s.said.as_ref().map(|(said, ms)| (said, ms.saturating_add(age))))
     }
 
     /// The newest of those.
     #[must_use]
-    pub fn said(&self, name: &NodeId) -> Option<(&'a AwsStatus, u64)> {
-        self.all_said(name).min_by_key(|(_, ms)| *ms)
+    pub fn aws_status(&self, name: &NodeId) -> Option<(&'a AwsStatus, u64)> {
+        self.aws_statuses(name).min_by_key(|(_, ms)| *ms)
     }
 
     /// Why replica `name` must not be promoted, according to any observer that reaches its region.
     #[must_use]
     pub fn exclusion(&self, name: &NodeId) -> Option<&'a str> {
-        self.all_said(name).filter(|(_, age)| *age < REACH_MS).find_map(|(said, _)| said.excluded.as_deref())
+        self.aws_statuses(name)
+            .filter(|(_, age)| *age < REACH_MS)
+            .find_map(|(said, _)| said.excluded.as_deref())
     }
 
     /// Whether replica `name` has received WAL within `ms`.
@@ -104,7 +106,8 @@ impl<'a> Observers<'a> {
     #[must_use]
     pub fn complete_ms(&self, name: &NodeId) -> Option<u64> {
         let (answer, age) = self.answer(name).filter(|(answer, _)| !answer.wrote)?;
-        let by_cloudwatch = || self.said(name).and_then(|(said, age)| Some(said.lag_ms?.saturating_add(age)));
+        let by_cloudwatch =
+            || self.aws_status(name).and_then(|(said, age)| Some(said.lag_ms?.saturating_add(age)));
         answer.lag_ms.map(|lag| lag.saturating_add(age)).or_else(by_cloudwatch)
     }
 
@@ -125,7 +128,7 @@ impl<'a> Observers<'a> {
     pub fn promotable(&self, name: &NodeId, within_ms: u64) -> Result<SqlStatus, String> {
         let (answer, _) = self.answer(name).ok_or("does not answer")?;
         let (said, _) =
-            self.said(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
+            self.aws_status(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
         match self.exclusion(name) {
             Some(why) => Err(why.into()),
             None if is_ready(&said.status) || answer.wrote => Ok(answer),

@@ -10,11 +10,11 @@ use crate::protocol::sync_rule::SyncRule;
 use crate::types::{MemberId, NodeId, StoreId, Term};
 
 /// A sentence that is fixed in the code, or was read off the wire.
-pub type Text = alloc::borrow::Cow<'static, str>;
+pub type RefusalText = alloc::borrow::Cow<'static, str>;
 
 /// A refusal: nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refused {
+pub enum CommandRefusal {
     /// Claim of what exists.
     #[error("cluster '{0}' exists already")]
     ClusterExists(String),
@@ -39,7 +39,7 @@ pub enum Refused {
     },
     /// C-13.
     #[error("no term may begin: {0}")]
-    NoTrigger(Text),
+    NoTrigger(RefusalText),
     /// C-3.
     #[error("the election can't be shown to keep every acknowledged commit: {0}")]
     NotRecruited(MissingEvidence),
@@ -49,7 +49,7 @@ pub enum Refused {
         /// Who.
         node: NodeId,
         /// Why not.
-        why: Text,
+        why: RefusalText,
     },
     /// The timeline is not the next one.
     #[error("timeline {asked} was asked for and {next} is next")]
@@ -65,7 +65,7 @@ pub enum Refused {
         /// Which.
         rule: SyncRule,
         /// Why not.
-        why: Text,
+        why: RefusalText,
     },
     /// No such rule is active.
     #[error("the commit rule number {0} is not (or no longer) in force")]
@@ -96,11 +96,11 @@ pub enum Refused {
         /// Whose.
         member: MemberId,
         /// What was asked.
-        to: Text,
+        to: RefusalText,
     },
     /// A switchover that has nowhere to go.
     #[error("no standby can take over now: {0}")]
-    NoCandidate(Text),
+    NoCandidate(RefusalText),
     /// Nothing to cancel.
     #[error("no switchover is planned")]
     NoSwitchover,
@@ -117,7 +117,7 @@ pub enum Refused {
     OverRds,
     /// It would change nothing.
     #[error("nothing to do: {0}")]
-    NothingToDo(Text),
+    NothingToDo(RefusalText),
     /// Too few would be left to acknowledge.
     #[error("without {node} only {left} standbys could acknowledge commits, and {acks} must")]
     RuleBroken {
@@ -134,7 +134,7 @@ pub enum Refused {
         /// Whose.
         node: NodeId,
         /// Why not.
-        why: Text,
+        why: RefusalText,
     },
     /// A one-time token that is not good (any more).
     #[error("the token for {node} is not good: {why}")]
@@ -142,7 +142,7 @@ pub enum Refused {
         /// Whose.
         node: NodeId,
         /// Why not.
-        why: Text,
+        why: RefusalText,
     },
     /// Nothing of that number is planned.
     #[error("there is no plan number {0}")]
@@ -181,47 +181,47 @@ pub enum Refused {
     },
 }
 
-impl Refused {
-    pub(crate) fn unfit(node: &NodeId, why: &'static str) -> Refused {
-        Refused::CandidateUnfit { node: node.clone(), why: why.into() }
+impl CommandRefusal {
+    pub(crate) fn unfit(node: &NodeId, why: &'static str) -> CommandRefusal {
+        CommandRefusal::CandidateUnfit { node: node.clone(), why: why.into() }
     }
 
     /// The code under which `errors/` explains it.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Refused::ClusterExists(_) => "TAN0101",
-            Refused::NoCluster => "TAN0102",
-            Refused::WrongTerm { .. } => "TAN0103",
-            Refused::WrongPhase { .. } => "TAN0104",
-            Refused::NoTrigger(_) => "TAN0105",
-            Refused::NotRecruited(_) => "TAN0106",
-            Refused::CandidateUnfit { .. } => "TAN0107",
-            Refused::WrongTimeline { .. } => "TAN0108",
-            Refused::BadRule { .. } => "TAN0109",
-            Refused::WrongRule(_) => "TAN0110",
-            Refused::NotLeader(_) => "TAN0111",
-            Refused::NoSuchNode(_) => "TAN0112",
-            Refused::StaleIncarnation(_) => "TAN0113",
-            Refused::MemberExists(_) => "TAN0114",
-            Refused::StillInRule(_) => "TAN0115",
-            Refused::LeaderStays(_) => "TAN0116",
-            Refused::BadMemberState { .. } => "TAN0117",
-            Refused::NoCandidate(_) => "TAN0118",
-            Refused::NoSwitchover => "TAN0119",
-            Refused::BadSettings(_) => "TAN0120",
-            Refused::SwitchoverPlanned => "TAN0121",
-            Refused::OverRds => "TAN0920",
-            Refused::NothingToDo(_) => "TAN0122",
-            Refused::RuleBroken { .. } => "TAN0125",
-            Refused::BadTags { .. } => "TAN0126",
-            Refused::BadTicket { .. } => "TAN0127",
-            Refused::NoSuchPlan(_) => "TAN0128",
-            Refused::StaleSettings => "TAN0129",
-            Refused::Follows(_) => "TAN0190",
-            Refused::OtherDatabase { .. } => "TAN0191",
-            Refused::TooNew { .. } => "TAN0130",
-            Refused::Contested { .. } => "TAN0140",
+            CommandRefusal::ClusterExists(_) => "TAN0101",
+            CommandRefusal::NoCluster => "TAN0102",
+            CommandRefusal::WrongTerm { .. } => "TAN0103",
+            CommandRefusal::WrongPhase { .. } => "TAN0104",
+            CommandRefusal::NoTrigger(_) => "TAN0105",
+            CommandRefusal::NotRecruited(_) => "TAN0106",
+            CommandRefusal::CandidateUnfit { .. } => "TAN0107",
+            CommandRefusal::WrongTimeline { .. } => "TAN0108",
+            CommandRefusal::BadRule { .. } => "TAN0109",
+            CommandRefusal::WrongRule(_) => "TAN0110",
+            CommandRefusal::NotLeader(_) => "TAN0111",
+            CommandRefusal::NoSuchNode(_) => "TAN0112",
+            CommandRefusal::StaleIncarnation(_) => "TAN0113",
+            CommandRefusal::MemberExists(_) => "TAN0114",
+            CommandRefusal::StillInRule(_) => "TAN0115",
+            CommandRefusal::LeaderStays(_) => "TAN0116",
+            CommandRefusal::BadMemberState { .. } => "TAN0117",
+            CommandRefusal::NoCandidate(_) => "TAN0118",
+            CommandRefusal::NoSwitchover => "TAN0119",
+            CommandRefusal::BadSettings(_) => "TAN0120",
+            CommandRefusal::SwitchoverPlanned => "TAN0121",
+            CommandRefusal::OverRds => "TAN0920",
+            CommandRefusal::NothingToDo(_) => "TAN0122",
+            CommandRefusal::RuleBroken { .. } => "TAN0125",
+            CommandRefusal::BadTags { .. } => "TAN0126",
+            CommandRefusal::BadTicket { .. } => "TAN0127",
+            CommandRefusal::NoSuchPlan(_) => "TAN0128",
+            CommandRefusal::StaleSettings => "TAN0129",
+            CommandRefusal::Follows(_) => "TAN0190",
+            CommandRefusal::OtherDatabase { .. } => "TAN0191",
+            CommandRefusal::TooNew { .. } => "TAN0130",
+            CommandRefusal::Contested { .. } => "TAN0140",
         }
     }
 }

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::observation::Observation;
+use crate::fleet::observation::FleetObservation;
 use crate::protocol::election_state::ElectionState;
 use crate::protocol::lineage::Lineage;
 use crate::standby_cluster::SourceProbe;
@@ -48,7 +48,7 @@ pub struct Report {
     /// The sender's durable promises.
     pub vows: ElectionState,
     /// Answer to the current term's recruiting, once the ack path is cut.
-    pub recruited: Option<Recruited>,
+    pub recruited: Option<RecruitReply>,
     /// Whether the sender's WAL is known to hold every commit that it has acknowledged.
     #[serde(default, skip_serializing_if = "WalTrust::is_verified")]
     pub wal: WalTrust,
@@ -62,7 +62,7 @@ pub struct Report {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<SourceProbe>,
     /// What only a leader knows.
-    pub leading: Option<Leading>,
+    pub leading: Option<LeaderReport>,
     /// Long work under way, for people to see.
     pub progress: Option<Progress>,
     /// The sender has just resigned because no standby reached its PostgreSQL: it is to be
@@ -82,7 +82,7 @@ pub struct Report {
     pub store: StoreId,
     /// What an observer sees of instances of RDS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rds: Option<Box<Observation>>,
+    pub rds: Option<Box<FleetObservation>>,
 }
 
 impl Report {
@@ -131,7 +131,7 @@ pub struct Suspicion {
 /// A member's answer to a recruiting term: promise fsynced, ack path cut, and
 /// only then the position was read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recruited {
+pub struct RecruitReply {
     /// The term that is promised.
     pub term: Term,
     /// Where the WAL ends; `None` if it can't be told, which blocks but never discovers.
@@ -277,7 +277,7 @@ impl ServerReport {
 
 /// What only the sender's being leader lets it know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leading {
+pub struct LeaderReport {
     /// The term it leads.
     pub term: Term,
     /// Its barrier is proven and it takes writes.
@@ -299,7 +299,7 @@ pub struct Leading {
     pub archived: Option<Lsn>,
 }
 
-impl Leading {
+impl LeaderReport {
     /// Whether this member streams from the leader's server and replied to it less than
     /// `limit_ms` milliseconds ago.
     #[must_use]

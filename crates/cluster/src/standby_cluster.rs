@@ -43,9 +43,9 @@ pub struct Follows {
     /// Whom.
     pub source: Source,
     /// How far it is.
-    pub stage: Stage,
+    pub stage: StandbyPhase,
     /// Where its own last leader stopped, if it ever had one.
-    pub last_write: Option<Point>,
+    pub last_write: Option<WalPoint>,
     /// An operator has given up what the source lacks of the timelines below this one.
     pub rewinds_below: Timeline,
 }
@@ -53,7 +53,7 @@ pub struct Follows {
 /// See the drawing above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Stage {
+pub enum StandbyPhase {
     /// Still an ordinary cluster, whose leader is to shut down.
     Demoting,
     /// Nobody leads, and nobody is elected.
@@ -66,7 +66,7 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromotionOrder {
     /// Nobody leads who has less.
-    pub least: Point,
+    pub least: WalPoint,
     /// Where the source's WAL ended.
     pub end: SourceEnd,
     /// Where our history left the source's, if it has.
@@ -87,7 +87,7 @@ pub enum SourceEnd {
 
 /// A place in WAL that two clusters share; terms mean nothing between them. A later timeline comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Point {
+pub struct WalPoint {
     /// Whose the last record is.
     pub timeline: Timeline,
     /// Its end.
@@ -128,7 +128,7 @@ pub struct SourceServer {
     /// The end of its WAL.
     pub end: Lsn,
     /// Its cluster is a standby cluster.
-    pub notice: Option<Notice>,
+    pub notice: Option<StandbyNotice>,
     /// Every server of its cluster showed that same notice.
     pub unanimous: bool,
     /// It has a walreceiver that has logged in.
@@ -137,11 +137,11 @@ pub struct SourceServer {
 
 /// What the servers of a standby cluster tell whoever asks by SQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
+pub struct StandbyNotice {
     /// Name of the cluster that it follows.
     pub source: String,
     /// See `Follows::last_write`.
-    pub last_write: Option<Point>,
+    pub last_write: Option<WalPoint>,
     /// How many servers its own cluster has.
     pub servers: usize,
 }
@@ -182,7 +182,7 @@ impl SourceServer {
 
     /// Whether the source has all up to `point`.
     #[must_use]
-    pub fn has(&self, point: Point) -> bool {
+    pub fn has(&self, point: WalPoint) -> bool {
         self.lineage.contains(point.timeline)
             && point.lsn <= self.lineage.end_of(point.timeline).unwrap_or(self.end)
     }

@@ -16,13 +16,13 @@ use crate::history::incident::Incident;
 use crate::history::reason::Reason;
 use crate::member::{Kind, Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::plan::Plan;
+use crate::plan::ScheduledTask;
 use crate::policy::{Durability, Settings};
 use crate::protocol::sync_rule::ActiveRule;
-use crate::standby_cluster::{Follows, Promoted, Stage};
+use crate::standby_cluster::{Follows, Promoted, StandbyPhase};
 use crate::types::{MemberId, NodeId, Term};
 
-pub use crate::history::Event;
+pub use crate::history::HistoryEvent;
 pub use crate::protocol::election::{Election, Opening, Phase};
 pub use crate::types::StoreId;
 
@@ -50,7 +50,7 @@ pub struct ClusterState {
     /// Counts accepted commands.
     pub revision: u64,
     /// Who leads, and how far the change of leaders is.
-    pub ctl: Control,
+    pub ctl: Leadership,
     /// Rules under which commits may be acknowledged. Never empty after the claim, but in a standby cluster.
     pub rules: Vec<ActiveRule>,
     /// Every election ever, oldest first (C-2).
@@ -74,7 +74,7 @@ pub struct ClusterState {
     /// Those of before, oldest first.
     pub old_settings: VecDeque<OldSettings>,
     /// What is to be done later.
-    pub plans: Vec<Plan>,
+    pub plans: Vec<ScheduledTask>,
     /// Number for the next plan.
     pub plan_next: u64,
     /// Counts how often every server was told to read its configuration again.
@@ -92,7 +92,7 @@ pub struct ClusterState {
     /// The servers, where Amazon runs them; there are no rules and no elections then.
     pub rds: Option<Box<Fleet>>,
     /// The last events, oldest first.
-    pub history: VecDeque<Event>,
+    pub history: VecDeque<HistoryEvent>,
 }
 
 /// Settings that were replaced.
@@ -111,7 +111,7 @@ pub struct OldSettings {
 /// Who leads, and how far the change of leaders is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Control {
+pub struct Leadership {
     /// The current term.
     pub term: Term,
     /// How far it is.
@@ -251,7 +251,7 @@ impl ClusterState {
     /// Those whose restart was asked for, in their order: see `next_restart`.
     #[must_use]
     pub fn restarts(&self) -> Vec<&NodeId> {
-        let asked = self.members.iter().filter(|(_, m)| m.restart.is_some() && m.has_seat());
+        let asked = self.members.iter().filter(|(_, m)| m.restart.is_some() && m.has_membership());
         let mut all: Vec<&NodeId> = asked.map(|(n, _)| n).collect();
         all.sort_by_key(|n| (self.is_led_by(n) != self.restart_leader_first, *n));
         all
@@ -321,13 +321,13 @@ impl ClusterState {
     /// What it follows, once its own leader has stopped.
     #[must_use]
     pub fn standby(&self) -> Option<&Follows> {
-        self.follows.as_deref().filter(|f| f.stage != Stage::Demoting)
+        self.follows.as_deref().filter(|f| f.stage != StandbyPhase::Demoting)
     }
 
     /// Whether whoever leads is to shut down, with no successor.
     #[must_use]
     pub fn is_demoting(&self) -> bool {
-        self.follows.as_ref().is_some_and(|f| f.stage == Stage::Demoting)
+        self.follows.as_ref().is_some_and(|f| f.stage == StandbyPhase::Demoting)
     }
 
     /// The elections by which a past is judged (C-2): those since the last promotion. What lies

@@ -16,7 +16,7 @@ fn revoking() -> ClusterState {
 /// n2 elected in term 2 from 300, not opened.
 fn elected() -> ClusterState {
     let s = revoking();
-    let evidence = vec![says("n2", 2, 300), says("n3", 2, 250)];
+    let evidence = vec![evidence_from("n2", 2, 300), evidence_from("n3", 2, 250)];
     must(&s, "n2", elect(&s, "n2", evidence, rule(&["n3"], 1)))
 }
 
@@ -34,7 +34,7 @@ fn c2_commits_of_an_elected_and_unopened_term_are_judged_by_its_election() {
     let later = |end: u64| Evidence {
         position: Some(Position::new(Term(2), Lsn(400))),
         lineage: on_term_2(end),
-        ..says("n3", 3, 0)
+        ..evidence_from("n3", 3, 0)
     };
     // n3 followed n2 and acknowledged in term 2, which never opened: it overcomes term 1's rule too.
     let alone = vec![Evidence { resigned: Term(0), ..later(300) }];
@@ -59,29 +59,29 @@ fn c3_every_active_rule_must_be_blocked_and_discovered() {
     let to = rule(&["n3"], 1);
     let try_with = |evidence: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", evidence, to.clone())));
     // By members of S: both, as one alone is no blocking set of 'any 1 of n2, n3'.
-    assert_eq!(try_with(vec![says("n2", 2, 300), says("n3", 2, 300)]), "accepted");
-    assert_eq!(try_with(vec![says("n2", 2, 300)]), "TAN0106");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), evidence_from("n3", 2, 300)]), "accepted");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300)]), "TAN0106");
     // A promise to an older term, read before the ack path was cut, counts for nothing.
-    assert_eq!(try_with(vec![says("n2", 2, 300), says("n3", 1, 300)]), "TAN0106");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), evidence_from("n3", 1, 300)]), "TAN0106");
     // Blocked, but not discovered: n3 can't tell where its WAL ends.
-    let blank = Evidence { position: None, ..says("n3", 2, 0) };
-    assert_eq!(try_with(vec![says("n2", 2, 300), blank]), "TAN0106");
+    let blank = Evidence { position: None, ..evidence_from("n3", 2, 0) };
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), blank]), "TAN0106");
     // The candidate lacks what another member of S has.
-    assert_eq!(try_with(vec![says("n2", 2, 300), says("n3", 2, 301)]), "TAN0106");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), evidence_from("n3", 2, 301)]), "TAN0106");
     // By the leader: it resigned, and the candidate reaches its position.
-    let old = |resigned, lsn| Evidence { resigned: Term(resigned), ..says("n1", 2, lsn) };
-    assert_eq!(try_with(vec![says("n2", 2, 300), old(1, 300)]), "accepted");
-    assert_eq!(try_with(vec![says("n2", 2, 300), old(1, 301)]), "TAN0106");
-    assert_eq!(try_with(vec![says("n2", 2, 300), old(0, 300)]), "TAN0106");
+    let old = |resigned, lsn| Evidence { resigned: Term(resigned), ..evidence_from("n1", 2, lsn) };
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), old(1, 300)]), "accepted");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), old(1, 301)]), "TAN0106");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), old(0, 300)]), "TAN0106");
     // The candidate's own position was read for an older term, before its ack path was cut.
-    assert_eq!(try_with(vec![says("n2", 1, 300), old(1, 300)]), "TAN0107");
+    assert_eq!(try_with(vec![evidence_from("n2", 1, 300), old(1, 300)]), "TAN0107");
 }
 
 #[test]
 fn c3_an_illegal_history_blocks_and_never_discovers() {
     let s = revoking();
-    let strange = Evidence { lineage: Lineage::default(), ..says("n3", 2, 300) };
-    let evidence = vec![says("n2", 2, 300), strange];
+    let strange = Evidence { lineage: Lineage::default(), ..evidence_from("n3", 2, 300) };
+    let evidence = vec![evidence_from("n2", 2, 300), strange];
     assert_eq!(code(ask(&s, "n2", elect(&s, "n2", evidence, rule(&["n3"], 1)))), "TAN0106");
 }
 
@@ -91,7 +91,7 @@ fn c3_all_rules_of_a_change_and_of_older_terms_count() {
     let s = must(&s, "n1", change_rule(1, 2, rule(&["n2"], 1), &["n2"]));
     let s = must(&s, "n2", begin(&s, missed(&["n2", "n3"])));
     assert_eq!(s.rules.len(), 2);
-    let one = vec![says("n2", 2, 300)];
+    let one = vec![evidence_from("n2", 2, 300)];
     assert_eq!(code(ask(&s, "n2", elect(&s, "n2", one, rule(&["n3"], 1)))), "TAN0106");
     // Elected keeps the older rules, Opened drops them and no other.
     let s = elected();
@@ -122,7 +122,10 @@ fn c10_a_member_leaves_every_rule_before_its_copy_is_made_anew() {
     let s = must(&s, "n2", set_state("n2", MemberState::Clone, 1));
     // Its promise would count, its position does not.
     let s = must(&s, "n3", begin(&s, operator(None, &[])));
-    assert_eq!(code(ask(&s, "n2", elect(&s, "n2", vec![says("n2", 2, 900)], rule(&["n3"], 1)))), "TAN0107");
+    assert_eq!(
+        code(ask(&s, "n2", elect(&s, "n2", vec![evidence_from("n2", 2, 900)], rule(&["n3"], 1)))),
+        "TAN0107"
+    );
 }
 
 #[test]
@@ -132,8 +135,8 @@ fn c10_a_new_disk_is_somebody_new_for_whom_no_rule_speaks() {
     let s = must(&s, "n3", join);
     assert_eq!(s.members[&node("n3")].incarnation, 2);
     let s = must(&s, "n2", begin(&s, operator(None, &[])));
-    let reborn = Evidence { member: cluster::MemberId::new(node("n3"), 2), ..says("n3", 2, 900) };
-    let evidence = vec![says("n2", 2, 300), reborn];
+    let reborn = Evidence { member: cluster::MemberId::new(node("n3"), 2), ..evidence_from("n3", 2, 900) };
+    let evidence = vec![evidence_from("n2", 2, 300), reborn];
     assert_eq!(code(ask(&s, "n2", elect(&s, "n2", evidence, rule(&["n3"], 1)))), "TAN0106");
 }
 
@@ -168,8 +171,8 @@ fn c13_pause_stops_what_nobody_asked_for() {
     assert_eq!(code(ask(&s, "n2", begin(&s, missed(&["n2", "n3"])))), "TAN0105");
     // The leader's crash begins a term, and only it may lead again on its own node.
     let after = must(&s, "n1", begin(&s, resigned("n1", 1)));
-    let old = Evidence { resigned: Term(1), ..says("n1", 2, 300) };
-    let evidence = vec![says("n2", 2, 300), says("n3", 2, 300), old];
+    let old = Evidence { resigned: Term(1), ..evidence_from("n1", 2, 300) };
+    let evidence = vec![evidence_from("n2", 2, 300), evidence_from("n3", 2, 300), old];
     assert_eq!(code(ask(&after, "n2", elect(&after, "n2", evidence.clone(), rule(&["n3"], 1)))), "TAN0107");
     assert_eq!(code(ask(&after, "n2", elect(&after, "n1", evidence.clone(), rule(&["n3"], 1)))), "accepted");
     // An operator's word passes.
@@ -214,7 +217,7 @@ fn c13_a_leader_asks_for_fewer_acknowledgements_only_as_settings_or_others_say()
 fn c15_only_relaxed_and_those_who_are_alone_wait_for_nobody() {
     let begin_and_elect = |s: ClusterState| {
         let s = must(&s, "n2", begin(&s, missed(&["n2", "w"])));
-        code(ask(&s, "n2", elect(&s, "n2", vec![says("n2", 2, 300)], SyncRule::leader_only())))
+        code(ask(&s, "n2", elect(&s, "n2", vec![evidence_from("n2", 2, 300)], SyncRule::leader_only())))
     };
     assert_eq!(begin_and_elect(cluster(&["n1", "n2", "w"], Durability::QuorumRelaxed)), "accepted");
     assert_eq!(begin_and_elect(cluster(&["n1", "n2", "w"], Durability::Quorum)), "TAN0109");
@@ -225,9 +228,9 @@ fn c15_only_relaxed_and_those_who_are_alone_wait_for_nobody() {
     assert_eq!(code(ask(&s, "n2", begin(&s, missed(&["n2", "w"])))), "TAN0105");
     let s = must(&s, "n2", begin(&s, operator(None, &[])));
     let try_with = |e: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", e, SyncRule::leader_only())));
-    assert_eq!(try_with(vec![says("n2", 2, 300)]), "TAN0106");
-    let old = Evidence { resigned: Term(1), ..says("n1", 2, 300) };
-    assert_eq!(try_with(vec![says("n2", 2, 300), old]), "accepted");
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300)]), "TAN0106");
+    let old = Evidence { resigned: Term(1), ..evidence_from("n1", 2, 300) };
+    assert_eq!(try_with(vec![evidence_from("n2", 2, 300), old]), "accepted");
 }
 
 #[test]
@@ -253,10 +256,14 @@ fn c18_what_is_given_up_is_what_only_the_dead_have() {
     let s = three();
     let after = must(&s, "n3", begin(&s, operator(None, &["n1"])));
     let try_with = |e: Vec<Evidence>| code(ask(&after, "n3", elect(&after, "n3", e, rule(&["n2"], 1))));
-    assert_eq!(try_with(vec![says("n3", 2, 250)]), "TAN0106", "n2 was not given up");
-    assert_eq!(try_with(vec![says("n3", 2, 250), says("n2", 2, 300)]), "TAN0106", "n2 has more");
+    assert_eq!(try_with(vec![evidence_from("n3", 2, 250)]), "TAN0106", "n2 was not given up");
+    assert_eq!(
+        try_with(vec![evidence_from("n3", 2, 250), evidence_from("n2", 2, 300)]),
+        "TAN0106",
+        "n2 has more"
+    );
     let after = must(&s, "n3", begin(&s, operator(None, &["n1", "n2"])));
-    let lone = elect(&after, "n3", vec![says("n3", 2, 250)], SyncRule::leader_only());
+    let lone = elect(&after, "n3", vec![evidence_from("n3", 2, 250)], SyncRule::leader_only());
     let opened_alone = must(&after, "n3", lone);
     assert_eq!(opened_alone.rules.len(), 2, "older rules stay until it opened");
     let back = set_state("n1", MemberState::Voter, 1);
@@ -272,9 +279,9 @@ fn c18_a_voter_outside_the_rule_must_speak_too() {
     let s = must(&s, "n1", change_rule(1, 2, SyncRule::leader_only(), &["w"]));
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
     let s = must(&s, "n3", begin(&s, operator(None, &["n1"])));
-    let one = vec![says("n3", 2, 250)];
+    let one = vec![evidence_from("n3", 2, 250)];
     assert_eq!(code(ask(&s, "n3", elect(&s, "n3", one.clone(), rule(&["n2"], 1)))), "TAN0106");
-    let both = [one, vec![says("n2", 2, 240)]].concat();
+    let both = [one, vec![evidence_from("n2", 2, 240)]].concat();
     assert_eq!(code(ask(&s, "n3", elect(&s, "n3", both, rule(&["n2"], 1)))), "accepted");
 }
 
@@ -285,7 +292,7 @@ fn c3_a_leader_that_has_not_resigned_still_acknowledges_alone() {
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
     let s = must(&s, "n1", begin(&s, operator(None, &["n2"])));
     // n1's word discovers all there is, but it is not blocked before it resigned.
-    let alive = vec![says("n1", 2, 300)];
+    let alive = vec![evidence_from("n1", 2, 300)];
     assert_eq!(code(ask(&s, "n1", elect(&s, "n1", alive, SyncRule::leader_only()))), "TAN0106");
 }
 
@@ -316,7 +323,7 @@ fn c21_a_rule_change_ends_by_number_and_no_other_is_dropped() {
 fn c26_async_waits_for_the_time_of_a_majority_and_believes_one_of_them() {
     let s = cluster(&["n1", "n2", "n3"], Durability::Async);
     let s = must(&s, "n2", begin(&s, missed(&["n2", "n3"])));
-    let timed = |name: &str, time_fenced| Evidence { time_fenced, ..says(name, 2, 250) };
+    let timed = |name: &str, time_fenced| Evidence { time_fenced, ..evidence_from(name, 2, 250) };
     let try_with = |e: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", e, SyncRule::leader_only())));
     assert_eq!(try_with(vec![timed("n2", true), timed("n3", false)]), "TAN0106");
     assert_eq!(try_with(vec![timed("n2", true), timed("n2", true)]), "TAN0106", "one voice, said twice");
@@ -327,7 +334,7 @@ fn c26_async_waits_for_the_time_of_a_majority_and_believes_one_of_them() {
 fn c26_what_an_async_leader_of_unknown_end_may_have_lost_is_in_the_history() {
     let s = cluster(&["n1", "n2", "n3"], Durability::Async);
     let s = must(&s, "n2", begin(&s, missed(&["n2", "n3"])));
-    let timed = |name: &str| Evidence { time_fenced: true, ..says(name, 2, 250) };
+    let timed = |name: &str| Evidence { time_fenced: true, ..evidence_from(name, 2, 250) };
     let loss = |e: Vec<Evidence>| {
         let after = must(&s, "n2", elect(&s, "n2", e, SyncRule::leader_only()));
         let told = |r: &Reason| matches!(r, Reason::MayBeLost { .. });
@@ -335,7 +342,7 @@ fn c26_what_an_async_leader_of_unknown_end_may_have_lost_is_in_the_history() {
     };
     let bound = Reason::MayBeLost { leader: node("n1"), beyond: Lsn(250), time_ms: 3100 };
     assert_eq!(loss(vec![timed("n2"), timed("n3")]), Some(bound));
-    let resigned = Evidence { resigned: Term(1), ..says("n1", 2, 250) };
+    let resigned = Evidence { resigned: Term(1), ..evidence_from("n1", 2, 250) };
     assert_eq!(loss(vec![timed("n2"), timed("n3"), resigned]), None, "its end is known");
 }
 
@@ -411,8 +418,8 @@ fn an_opening_rule_names_nobody_who_can_not_be_asked_afterwards() {
     let s = three();
     let s = must(&s, "n3", set_state("n3", MemberState::Quarantined { why: "x".into() }, 0));
     let s = must(&s, "n2", begin(&s, operator(None, &[])));
-    let old = Evidence { resigned: Term(1), ..says("n1", 2, 300) };
-    let evidence = vec![says("n2", 2, 300), old];
+    let old = Evidence { resigned: Term(1), ..evidence_from("n1", 2, 300) };
+    let evidence = vec![evidence_from("n2", 2, 300), old];
     assert_eq!(code(ask(&s, "n2", elect(&s, "n2", evidence.clone(), rule(&["n3"], 1)))), "TAN0109");
     assert_eq!(code(ask(&s, "n2", elect(&s, "n2", evidence, rule(&["n1"], 1)))), "accepted");
 }
@@ -426,15 +433,27 @@ fn c3_a_witness_that_keeps_wal_is_asked_as_a_standby_is_and_never_leads() {
         let to = rule(&[if leader == "n2" { "k1" } else { "n2" }], 1);
         code(ask(&s, "n2", elect(&s, leader, evidence, to)))
     };
-    assert_eq!(try_with("n2", vec![says("n2", 2, 300), says("k1", 2, 300)]), "accepted");
-    assert_eq!(try_with("n2", vec![says("n2", 2, 300), says("k1", 2, 301)]), "TAN0106", "it has less");
-    assert_eq!(try_with("n2", vec![says("n2", 2, 300)]), "TAN0106", "the other may have more");
-    let blank = Evidence { position: None, ..says("k1", 2, 0) };
-    assert_eq!(try_with("n2", vec![says("n2", 2, 300), blank]), "TAN0106", "nor does a promise alone tell");
-    assert_eq!(try_with("k1", vec![says("n2", 2, 300), says("k1", 2, 301)]), "TAN0107", "no database");
+    assert_eq!(try_with("n2", vec![evidence_from("n2", 2, 300), evidence_from("k1", 2, 300)]), "accepted");
+    assert_eq!(
+        try_with("n2", vec![evidence_from("n2", 2, 300), evidence_from("k1", 2, 301)]),
+        "TAN0106",
+        "it has less"
+    );
+    assert_eq!(try_with("n2", vec![evidence_from("n2", 2, 300)]), "TAN0106", "the other may have more");
+    let blank = Evidence { position: None, ..evidence_from("k1", 2, 0) };
+    assert_eq!(
+        try_with("n2", vec![evidence_from("n2", 2, 300), blank]),
+        "TAN0106",
+        "nor does a promise alone tell"
+    );
+    assert_eq!(
+        try_with("k1", vec![evidence_from("n2", 2, 300), evidence_from("k1", 2, 301)]),
+        "TAN0107",
+        "no database"
+    );
     // A copy that is being made anew is not believed.
     let anew = must(&s, "k1", set_state("k1", MemberState::Quarantined { why: "x".into() }, 0));
-    let evidence = vec![says("n2", 2, 300), says("k1", 2, 300)];
+    let evidence = vec![evidence_from("n2", 2, 300), evidence_from("k1", 2, 300)];
     assert_eq!(code(ask(&anew, "n2", elect(&anew, "n2", evidence, rule(&["n2"], 1)))), "TAN0106");
 }
 

@@ -6,23 +6,23 @@ use std::collections::BTreeSet;
 
 use cluster::command::{Addresses, Change, MemberState, Tags};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, StoreId, StoreRelation, Term};
+use cluster::{ClusterState, CommandRefusal, Durability, MemberId, NodeId, StoreId, StoreRelation, Term};
 
 use common::*;
 
-fn found(s: &ClusterState, by: &str, dead: &[&str]) -> Result<ClusterState, Refused> {
+fn force_new_store(s: &ClusterState, by: &str, dead: &[&str]) -> Result<ClusterState, CommandRefusal> {
     let dead: BTreeSet<NodeId> = dead.iter().map(|n| node(n)).collect();
-    s.refounded(&node(by), &dead, 5, 77)
+    s.with_new_store(&node(by), &dead, 5, 77)
 }
 
 #[test]
 fn one_survivor_of_three_goes_on_with_what_it_has() {
-    let s = found(&three(), "n3", &["n1", "n2"]).unwrap();
+    let s = force_new_store(&three(), "n3", &["n1", "n2"]).unwrap();
     assert_eq!((s.store, s.ctl.phase), (StoreId { generation: 2, id: 77 }, Phase::Revoking));
-    assert!(s.ctl.term > Term(1000) && s.members[&node("n3")].has_seat());
+    assert!(s.ctl.term > Term(1000) && s.members[&node("n3")].has_membership());
     let term = s.ctl.term.0;
     // C-18 lets the election go on with n3's word alone, and it opens alone.
-    let s = must(&s, "n3", elect(&s, "n3", vec![says("n3", term, 300)], rule(&[], 0)));
+    let s = must(&s, "n3", elect(&s, "n3", vec![evidence_from("n3", term, 300)], rule(&[], 0)));
     let tli = s.election().unwrap().tli;
     let s = must(&s, "n3", opened(term, tli.0, 300, s.newest_rule().unwrap().sub));
     // Who was declared dead comes back as somebody new.
@@ -35,13 +35,13 @@ fn one_survivor_of_three_goes_on_with_what_it_has() {
 #[test]
 fn survivors_keep_their_lives_and_all_of_them_must_speak() {
     let five = cluster(&["n1", "n2", "n3", "n4", "n5"], Durability::Quorum);
-    let s = found(&five, "n4", &["n1", "n2", "n3"]).unwrap();
+    let s = force_new_store(&five, "n4", &["n1", "n2", "n3"]).unwrap();
     assert_eq!(s.member_id(&node("n5")), five.member_id(&node("n5")));
     let term = s.ctl.term.0;
-    let alone = vec![says("n4", term, 300)];
+    let alone = vec![evidence_from("n4", term, 300)];
     assert_eq!(code(ask(&s, "n4", elect(&s, "n4", alone, rule(&["n5"], 1)))), "TAN0106");
     // n5 has more, so n4 is not elected over it.
-    let both = || vec![says("n4", term, 300), says("n5", term, 400)];
+    let both = || vec![evidence_from("n4", term, 300), evidence_from("n5", term, 400)];
     assert_eq!(code(ask(&s, "n4", elect(&s, "n4", both(), rule(&["n5"], 1)))), "TAN0106");
     must(&s, "n4", elect(&s, "n5", both(), rule(&["n4"], 1)));
 }
@@ -57,12 +57,12 @@ fn a_second_site_that_is_left_alone_becomes_the_first() {
         let all = s.members.iter().filter(|(_, m)| !m.tags.no_vote);
         all.map(|(n, _)| n.to_string()).collect()
     };
-    let s = found(&five, "n4", &["n1", "n2", "n3"]).unwrap();
+    let s = force_new_store(&five, "n4", &["n1", "n2", "n3"]).unwrap();
     assert_eq!(votes(&s), ["n4", "n5"], "who comes back is a second site to them");
     assert!(s.members[&node("n5")].tags.acknowledges(), "the link that it spared is gone");
-    let s = found(&five, "n3", &["n1", "n2"]).unwrap();
+    let s = force_new_store(&five, "n3", &["n1", "n2"]).unwrap();
     assert_eq!(votes(&s), ["n1", "n2", "n3", "n4", "n5"], "one alone has nobody else to acknowledge");
-    let s = found(&five, "n3", &["n1"]).unwrap();
+    let s = force_new_store(&five, "n3", &["n1"]).unwrap();
     assert_eq!(votes(&s), ["n1", "n2", "n3"], "two of the first site go on as they are");
 }
 
@@ -75,7 +75,7 @@ fn no_number_can_be_mistaken_for_another_store_s() {
         .iter()
         .map(|by| {
             let dead: Vec<&str> = founders.iter().copied().filter(|n| n != by).collect();
-            found(&old, by, &dead).unwrap()
+            force_new_store(&old, by, &dead).unwrap()
         })
         .collect();
     let numbers = |s: &ClusterState| (s.ctl.term.0, u64::from(s.tli_next), s.raft_id_next, s.sub_next);
@@ -89,7 +89,7 @@ fn no_number_can_be_mistaken_for_another_store_s() {
     let rival = StoreId { generation: 2, id: 78 };
     let s = must(&founded[0], "n1", Change::Contest { rival });
     assert_eq!(code(ask(&s, "n1", Change::Pause)), "TAN0140");
-    let decided = found(&s, "n1", &[]).unwrap();
+    let decided = force_new_store(&s, "n1", &[]).unwrap();
     assert!(decided.contested.is_none() && decided.store.generation == 3);
     let (a, b) = (numbers(&decided), numbers(&founded[2]));
     assert!(a.0 > b.0 + 900 && a.1 > b.1 + 30 && a.2 > b.2 + 900, "{a:?} {b:?}");
@@ -98,22 +98,22 @@ fn no_number_can_be_mistaken_for_another_store_s() {
 #[test]
 fn nonsense_is_refused() {
     let s = three();
-    assert_eq!(code(found(&ClusterState::default(), "n1", &[])), "TAN0102");
-    assert_eq!(code(found(&s, "n1", &["n1"])), "TAN0107");
-    assert_eq!(code(found(&s, "n1", &["n9"])), "TAN0112");
-    assert_eq!(code(found(&s, "n9", &["n1"])), "TAN0112");
+    assert_eq!(code(force_new_store(&ClusterState::default(), "n1", &[])), "TAN0102");
+    assert_eq!(code(force_new_store(&s, "n1", &["n1"])), "TAN0107");
+    assert_eq!(code(force_new_store(&s, "n1", &["n9"])), "TAN0112");
+    assert_eq!(code(force_new_store(&s, "n9", &["n1"])), "TAN0112");
     let witnessed = cluster(&["n1", "n2", "w3"], Durability::Quorum);
-    assert_eq!(code(found(&witnessed, "w3", &["n1", "n2"])), "TAN0118");
+    assert_eq!(code(force_new_store(&witnessed, "w3", &["n1", "n2"])), "TAN0118");
     assert_eq!(code(ask(&s, "n1", Change::Contest { rival: s.store })), "TAN0122");
 }
 
 #[test]
 fn the_newer_store_goes_before_the_older() {
     let id = |generation, id| StoreId { generation, id };
-    assert_eq!(id(1, 5).judge(id(2, 6)), StoreRelation::Newer);
-    assert_eq!(id(2, 5).judge(id(1, 6)), StoreRelation::Older);
-    assert_eq!(id(2, 5).judge(id(2, 6)), StoreRelation::Rival);
-    assert_eq!(id(2, 5).judge(id(0, 0)), StoreRelation::Same, "it knows none yet");
+    assert_eq!(id(1, 5).relation_to(id(2, 6)), StoreRelation::Newer);
+    assert_eq!(id(2, 5).relation_to(id(1, 6)), StoreRelation::Older);
+    assert_eq!(id(2, 5).relation_to(id(2, 6)), StoreRelation::Rival);
+    assert_eq!(id(2, 5).relation_to(id(0, 0)), StoreRelation::Same, "it knows none yet");
 }
 
 #[test]
@@ -123,10 +123,10 @@ fn no_tag_keeps_the_survivors_from_opening_a_term() {
         for (name, tags) in ["n4", "n5"].into_iter().zip(tags) {
             s = must(&s, "n1", Change::SetTags { node: node(name), tags });
         }
-        found(&s, "n4", &["n1", "n2", "n3"]).unwrap()
+        force_new_store(&s, "n4", &["n1", "n2", "n3"]).unwrap()
     };
     let opens = |s: &ClusterState, rule| {
-        let said = ["n4", "n5"].map(|n| says(n, s.ctl.term.0, 300)).to_vec();
+        let said = ["n4", "n5"].map(|n| evidence_from(n, s.ctl.term.0, 300)).to_vec();
         must(s, "n4", elect(s, "n4", said, rule));
     };
     let apart = Tags { no_failover: true, no_sync: true, no_vote: true, ..Tags::default() };

@@ -19,11 +19,11 @@ const NAMES: [&str; 5] = ["n1", "n2", "n3", "w", "n9"];
 
 /// Numbers from which a command is made for whatever state there is, so that
 /// many are nearly right.
-type Dice = Vec<u8>;
+type RandomInput = Vec<u8>;
 
-struct Cup<'a>(std::slice::Iter<'a, u8>);
+struct CommandGenerator<'a>(std::slice::Iter<'a, u8>);
 
-impl Cup<'_> {
+impl CommandGenerator<'_> {
     fn die(&mut self, sides: u8) -> u8 {
         self.0.next().copied().unwrap_or(0) % sides
     }
@@ -256,8 +256,8 @@ proptest! {
     ) {
         let mut state = if fresh { common::cluster(&["n1", "n2", "n3", "w"], Durability::QuorumRelaxed) } else { three() };
         for dice in &all {
-            let dice: &Dice = dice;
-            let command = Cup(dice.iter()).command(&state);
+            let dice: &RandomInput = dice;
+            let command = CommandGenerator(dice.iter()).command(&state);
             let before = state.clone();
             match state.apply(&command) {
                 Ok(next) => {

@@ -7,7 +7,7 @@ use cluster::{ClusterState, Durability, NodeId, Reason, Term, Timeline};
 use common::*;
 
 /// Whom the newest election names.
-fn heard(s: &ClusterState) -> Vec<NodeId> {
+fn election_participants(s: &ClusterState) -> Vec<NodeId> {
     let named = s.history.iter().rev().find_map(|e| match &e.reason {
         Reason::Elected { evidence, .. } => Some(evidence.clone()),
         _ => None,
@@ -17,7 +17,7 @@ fn heard(s: &ClusterState) -> Vec<NodeId> {
 
 /// What an agent that is silent since it resigned term 1 left behind: no promise to term 2.
 fn resigned_and_silent() -> Evidence {
-    Evidence { resigned: Term(1), ..says("n1", 0, 250) }
+    Evidence { resigned: Term(1), ..evidence_from("n1", 0, 250) }
 }
 
 #[test]
@@ -26,16 +26,19 @@ fn an_election_names_those_whose_word_counted() {
     let s = must(&s, "n2", begin(&s, resigned("n1", 1)));
     let check = |evidence: Vec<Evidence>, names: &[&str]| {
         let s = must(&s, "n2", elect(&s, "n2", evidence, rule(&["n3"], 1)));
-        assert_eq!(heard(&s), names.iter().map(|n| node(n)).collect::<Vec<_>>());
+        assert_eq!(election_participants(&s), names.iter().map(|n| node(n)).collect::<Vec<_>>());
     };
     // n1 died after it resigned, and the two know all there is.
-    check(vec![says("n2", 2, 300), resigned_and_silent(), says("n3", 2, 300)], &["n2", "n3"]);
+    check(
+        vec![evidence_from("n2", 2, 300), resigned_and_silent(), evidence_from("n3", 2, 300)],
+        &["n2", "n3"],
+    );
     // n3 is dead, too: only that n1 resigned shows that nothing more is acknowledged.
-    let stale = says("n3", 1, 300);
-    check(vec![says("n2", 2, 300), resigned_and_silent(), stale], &["n2", "n1"]);
+    let stale = evidence_from("n3", 1, 300);
+    check(vec![evidence_from("n2", 2, 300), resigned_and_silent(), stale], &["n2", "n1"]);
     // n1 answered this term, so it is alive.
-    let alive = Evidence { resigned: Term(1), ..says("n1", 2, 250) };
-    check(vec![says("n2", 2, 300), says("n3", 2, 300), alive], &["n2", "n3", "n1"]);
+    let alive = Evidence { resigned: Term(1), ..evidence_from("n1", 2, 250) };
+    check(vec![evidence_from("n2", 2, 300), evidence_from("n3", 2, 300), alive], &["n2", "n3", "n1"]);
 }
 
 #[test]
@@ -46,13 +49,16 @@ fn a_planned_change_names_who_handed_over() {
     let ballot = Ballot {
         term: Term(2),
         leader: member("n2"),
-        evidence: vec![says("n2", 2, 300), Evidence { resigned: Term(1), ..says("n1", 0, 300) }],
+        evidence: vec![
+            evidence_from("n2", 2, 300),
+            Evidence { resigned: Term(1), ..evidence_from("n1", 0, 300) },
+        ],
         rule: rule(&["n1"], 1),
         parent_tli: Timeline(2),
         tli: Timeline(s.tli_next),
     };
     let s = must(&s, "n2", Change::BeginAndElect(ballot));
-    assert_eq!(heard(&s), vec![node("n2"), node("n1")]);
+    assert_eq!(election_participants(&s), vec![node("n2"), node("n1")]);
 }
 
 /// A fence resigns as a crash does: the guard's deadline, a user's `pg_promote()`, a hang.

@@ -6,9 +6,9 @@
 //! stored are plain serde types, so bytes from a peer never reach a protobuf
 //! parser.
 //!
-//! A [`Machine`] is one Raft member, built from its stored [`Log`] and a [`Tuning`]. The caller feeds it ticks,
-//! proposals and each [`Message`] from a peer. [`Machine::work`] returns the [`Work`] to persist; once that is
-//! durable, [`Machine::finish`] returns the [`Rest`]: messages to send and [`Committed`] entries to apply.
+//! A [`RaftMachine`] is one Raft member, built from its stored [`MemoryLog`] and a [`RaftTiming`]. The caller feeds it ticks,
+//! proposals and each [`Message`] from a peer. [`RaftMachine::work`] returns the [`ReadyWork`] to persist; once that is
+//! durable, [`RaftMachine::finish`] returns the [`PersistedWork`]: messages to send and [`CommittedEntry`] entries to apply.
 #![forbid(unsafe_code)]
 
 mod abstention;
@@ -16,6 +16,6 @@ mod log;
 mod machine;
 mod message;
 
-pub use log::Log;
-pub use machine::{Committed, Dropped, Machine, ReadId, Rest, Tuning, Work};
+pub use log::MemoryLog;
+pub use machine::{CommittedEntry, DropReason, PersistedWork, RaftMachine, RaftTiming, ReadId, ReadyWork};
 pub use message::{Entry, HardState, Message, Snapshot, Voters};

@@ -9,7 +9,7 @@ use crate::message::{Entry, HardState, Snapshot, Voters};
 
 /// Snapshot, entries after it, and what must never be forgotten.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub struct MemoryLog {
     /// Folded entries.
     pub snapshot: Snapshot,
     /// Entries after the snapshot, in order.
@@ -20,7 +20,7 @@ pub struct Log {
     pub voters: Voters,
 }
 
-impl Log {
+impl MemoryLog {
     /// The highest index known to be committed. The commit index is written lazily, so after a crash the
     /// snapshot on disk may be ahead of it.
     #[must_use]
@@ -66,7 +66,7 @@ impl Log {
     }
 }
 
-impl Storage for Log {
+impl Storage for MemoryLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let hard = HardState { commit: self.committed(), ..self.hard };
         Ok(RaftState { hard_state: hard.to_raft(), conf_state: self.voters.to_raft() })
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_ahead_of_the_stored_commit_index_counts_as_committed() {
-        let mut log = Log::default();
+        let mut log = MemoryLog::default();
         (log.snapshot.index, log.hard.commit) = (33, 24);
         assert_eq!(log.initial_state().unwrap().hard_state.commit, 33);
     }

@@ -4,7 +4,7 @@
 //!   tick/step/propose ▶ work() ▶ send `now` ▶ persist ▶ finish() ▶ send the rest ▶ apply what is committed
 //! ```
 //! A leader's appends may leave before its own write is on disk (`now`);
-//! everything that promises something waits for it (`Rest::messages`).
+//! everything that promises something waits for it (`PersistedWork::messages`).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use raft::{Config, RawNode, Ready, StateRole};
 use slog::{Discard, Logger, o};
 
 use crate::abstention::Abstention;
-use crate::log::Log;
+use crate::log::MemoryLog;
 use crate::message::{Entry, HardState, Message, Snapshot, Voters};
 
 /// In `Message::held`, where no member has this id: an operator accepts the loss of committed entries.
@@ -23,7 +23,7 @@ const LOSS_ACCEPTED_TICKS: usize = 30;
 
 /// How fast the group beats, in ticks.
 #[derive(Clone, Copy, Debug)]
-pub struct Tuning {
+pub struct RaftTiming {
     /// Ticks between two heartbeats of the group's leader.
     pub heartbeat: usize,
     /// Ticks without one after which another is voted for; up to twice that.
@@ -33,17 +33,17 @@ pub struct Tuning {
     pub no_op: usize,
 }
 
-impl Default for Tuning {
-    fn default() -> Tuning {
-        Tuning { heartbeat: 2, election: 7, no_op: 800 }
+impl Default for RaftTiming {
+    fn default() -> RaftTiming {
+        RaftTiming { heartbeat: 2, election: 7, no_op: 800 }
     }
 }
 
 /// One member of a Raft group.
-pub struct Machine {
-    raw: RawNode<Log>,
+pub struct RaftMachine {
+    raw: RawNode<MemoryLog>,
     ready: Option<Ready>,
-    tuning: Tuning,
+    tuning: RaftTiming,
     ticks: usize,
     forgot: bool,
     /// `Message::held`. Everybody passes it on, so it outlives leaders, and restarts of one member at a time.
@@ -76,7 +76,7 @@ impl ReadId {
 
 /// What must be done before `finish`.
 #[derive(Debug, Default)]
-pub struct Work {
+pub struct ReadyWork {
     /// May be sent at once.
     pub now: Vec<Message>,
     /// To be stored first of all, replacing everything.
@@ -86,26 +86,26 @@ pub struct Work {
     /// To be stored.
     pub hard: Option<HardState>,
     /// Committed already; to be applied after the snapshot.
-    pub committed: Vec<Committed>,
+    pub committed: Vec<CommittedEntry>,
     /// Reads that may be answered once this index is applied.
     pub reads: Vec<(ReadId, u64)>,
 }
 
 /// What follows once the work is on disk.
 #[derive(Debug, Default)]
-pub struct Rest {
+pub struct PersistedWork {
     /// To be sent.
     pub messages: Vec<Message>,
     /// To be applied.
-    pub committed: Vec<Committed>,
+    pub committed: Vec<CommittedEntry>,
 }
 
 /// A committed entry.
 #[derive(Clone, Debug)]
-pub struct Committed {
+pub struct CommittedEntry {
     /// Its place.
     pub index: u64,
-    /// A command; empty for a leader's first entry, and for those of `Tuning::no_op`.
+    /// A command; empty for a leader's first entry, and for those of `RaftTiming::no_op`.
     pub data: Vec<u8>,
     /// Who votes from here on, when it changed that.
     pub voters: Option<Voters>,
@@ -113,14 +113,14 @@ pub struct Committed {
 
 /// Why the group would not take it now. Nothing was done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dropped(pub String);
+pub struct DropReason(pub String);
 
-impl Machine {
+impl RaftMachine {
     /// A member with this `log`, knowing what is on its disk.
     ///
     /// # Errors
     /// When the library refuses the log.
-    pub fn new(id: u64, log: Log, tuning: Tuning) -> Result<Machine, Dropped> {
+    pub fn new(id: u64, log: MemoryLog, tuning: RaftTiming) -> Result<RaftMachine, DropReason> {
         let config = Config {
             id,
             election_tick: tuning.election,
@@ -133,7 +133,7 @@ impl Machine {
             ..Config::default()
         };
         let raw = RawNode::new(&config, log, &Logger::root(Discard, o!())).map_err(dropped)?;
-        Ok(Machine {
+        Ok(RaftMachine {
             raw,
             ready: None,
             tuning,
@@ -203,7 +203,7 @@ impl Machine {
     }
 
     /// How long this member waits for a leader before it votes for another, in ticks, from
-    /// `Tuning::election` to twice that, not included. The library draws it anew whenever it
+    /// `RaftTiming::election` to twice that, not included. The library draws it anew whenever it
     /// changes sides; where chance comes from a seed it is set again after each call.
     pub fn set_patience(&mut self, ticks: usize) {
         let (least, most) = (self.raw.raft.election_timeout(), 2 * self.raw.raft.election_timeout());
@@ -267,7 +267,7 @@ impl Machine {
     ///
     /// # Errors
     /// When no leader is known.
-    pub fn propose(&mut self, data: Vec<u8>) -> Result<(), Dropped> {
+    pub fn propose(&mut self, data: Vec<u8>) -> Result<(), DropReason> {
         self.raw.propose(Vec::new(), data).map_err(dropped)
     }
 
@@ -287,7 +287,7 @@ impl Machine {
     ///
     /// # Errors
     /// When a change is under way or we do not lead.
-    pub fn change_voter(&mut self, id: u64, role: Option<bool>) -> Result<(), Dropped> {
+    pub fn change_voter(&mut self, id: u64, role: Option<bool>) -> Result<(), DropReason> {
         let mut change = ConfChange { node_id: id, ..ConfChange::default() };
         change.set_change_type(match role {
             Some(true) => ConfChangeType::AddLearnerNode,
@@ -295,7 +295,7 @@ impl Machine {
             None => ConfChangeType::RemoveNode,
         });
         if self.raw.raft.has_pending_conf() {
-            return Err(Dropped("a change of voters is under way".into()));
+            return Err(DropReason("a change of voters is under way".into()));
         }
         self.raw.propose_conf_change(Vec::new(), change).map_err(dropped)
     }
@@ -311,7 +311,7 @@ impl Machine {
     }
 
     /// What is to be done, if anything. Call `finish` before the next.
-    pub fn work(&mut self) -> Option<Work> {
+    pub fn work(&mut self) -> Option<ReadyWork> {
         assert!(self.ready.is_none(), "the last work is not finished");
         if !self.raw.has_ready() {
             return None;
@@ -320,7 +320,7 @@ impl Machine {
         let snapshot = (!ready.snapshot().is_empty()).then(|| Snapshot::from_raft(ready.snapshot()));
         let reads = ready.take_read_states().into_iter();
         let reads = reads.filter_map(|r| Some((ReadId::from_context(&r.request_ctx)?, r.index))).collect();
-        let mut work = Work {
+        let mut work = ReadyWork {
             now: self.outgoing(&ready.take_messages()),
             snapshot,
             entries: ready.entries().iter().map(Entry::from_raft).collect(),
@@ -343,8 +343,8 @@ impl Machine {
     }
 
     /// The work is on disk.
-    pub fn finish(&mut self) -> Rest {
-        let Some(mut ready) = self.ready.take() else { return Rest::default() };
+    pub fn finish(&mut self) -> PersistedWork {
+        let Some(mut ready) = self.ready.take() else { return PersistedWork::default() };
         let mut messages = ready.take_persisted_messages();
         let mut light = self.raw.advance(ready);
         messages.extend(light.take_messages());
@@ -355,10 +355,10 @@ impl Machine {
         let committed = light.take_committed_entries();
         let committed = self.apply_voters(committed);
         self.raw.advance_apply();
-        Rest { messages, committed }
+        PersistedWork { messages, committed }
     }
 
-    fn apply_voters(&mut self, entries: Vec<eraftpb::Entry>) -> Vec<Committed> {
+    fn apply_voters(&mut self, entries: Vec<eraftpb::Entry>) -> Vec<CommittedEntry> {
         let mut all = Vec::with_capacity(entries.len());
         for e in entries {
             let changes = e.get_entry_type() == EntryType::EntryConfChange;
@@ -369,7 +369,7 @@ impl Machine {
                 self.raw.mut_store().voters = v.clone();
             }
             let data = if changes { Vec::new() } else { e.data.to_vec() };
-            all.push(Committed { index: e.index, data, voters });
+            all.push(CommittedEntry { index: e.index, data, voters });
         }
         all
     }
@@ -430,6 +430,6 @@ impl Machine {
     }
 }
 
-fn dropped(why: raft::Error) -> Dropped {
-    Dropped(why.to_string())
+fn dropped(why: raft::Error) -> DropReason {
+    DropReason(why.to_string())
 }

@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
-use consensus::{Log, Machine, Message, ReadId, Snapshot, Tuning, Voters};
+use consensus::{MemoryLog, Message, RaftMachine, RaftTiming, ReadId, Snapshot, Voters};
 
 /// Three members, led by the first.
 struct Group {
-    members: Vec<Machine>,
+    members: Vec<RaftMachine>,
     /// Messages that were not delivered.
     held: Vec<Message>,
     /// Confirmed reads, each with the member that asked.
@@ -15,10 +15,11 @@ struct Group {
 
 impl Group {
     fn new() -> Group {
-        let mut log = Log::default();
+        let mut log = MemoryLog::default();
         let voters = Voters { voters: vec![1, 2, 3], learners: Vec::new() };
         log.install(Snapshot { data: Vec::new(), index: 1, term: 1, voters });
-        let members = (1..=3).map(|id| Machine::new(id, log.clone(), Tuning::default()).unwrap()).collect();
+        let members =
+            (1..=3).map(|id| RaftMachine::new(id, log.clone(), RaftTiming::default()).unwrap()).collect();
         let mut group = Group { members, held: Vec::new(), confirmed: Vec::new() };
         group.members[0].campaign();
         group.exchange(|_| true);
@@ -63,11 +64,11 @@ fn a_late_heartbeat_response_confirms_no_read_on_a_deposed_leader() {
 
     // The leader is paused, and the others elect another.
     let without_leader = |message: &Message| message.from != 1 && message.to != 1;
-    for _ in 0..100 * Tuning::default().election {
-        group.members[1..].iter_mut().for_each(Machine::tick);
+    for _ in 0..100 * RaftTiming::default().election {
+        group.members[1..].iter_mut().for_each(RaftMachine::tick);
         group.exchange(without_leader);
     }
-    assert!(group.members[0].leads() && group.members[1..].iter().any(Machine::leads));
+    assert!(group.members[0].leads() && group.members[1..].iter().any(RaftMachine::leads));
 
     // A new read, and behind it a repetition of the old one.
     group.members[0].read_index(read(2));

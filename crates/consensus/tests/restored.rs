@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Log, Machine, Snapshot, Tuning, Voters};
+use consensus::{MemoryLog, RaftMachine, RaftTiming, Snapshot, Voters};
 
 /// Members that run, and everybody's disk.
 #[derive(Default)]
 struct Group {
-    up: BTreeMap<u64, Machine>,
-    disks: BTreeMap<u64, Log>,
+    up: BTreeMap<u64, RaftMachine>,
+    disks: BTreeMap<u64, MemoryLog>,
 }
 
 impl Group {
     fn led_by(leader: u64) -> Group {
-        let (mut group, mut first) = (Group::default(), Log::default());
+        let (mut group, mut first) = (Group::default(), MemoryLog::default());
         let voters = Voters { voters: vec![1, 2, 3], learners: Vec::new() };
         first.install(Snapshot { data: Vec::new(), index: 1, term: 1, voters });
         (1..=3).for_each(|id| group.start(id, first.clone()));
@@ -24,14 +24,14 @@ impl Group {
         group
     }
 
-    fn start(&mut self, id: u64, disk: Log) {
-        self.up.insert(id, Machine::new(id, disk.clone(), Tuning::default()).unwrap());
+    fn start(&mut self, id: u64, disk: MemoryLog) {
+        self.up.insert(id, RaftMachine::new(id, disk.clone(), RaftTiming::default()).unwrap());
         self.disks.insert(id, disk);
     }
 
     /// Entry 7 is committed by 1 and 2 while 3 is away. Then 1 goes, 2 is restored, and 3 returns.
     /// Gives the disk of 1.
-    fn with_an_entry_only_the_absent_has() -> (Group, Log) {
+    fn with_an_entry_only_the_absent_has() -> (Group, MemoryLog) {
         let mut group = Group::led_by(1);
         let last_night = group.disks[&2].clone();
         let away = group.stop(3);
@@ -45,7 +45,7 @@ impl Group {
         (group, absent)
     }
 
-    fn stop(&mut self, id: u64) -> Log {
+    fn stop(&mut self, id: u64) -> MemoryLog {
         self.up.remove(&id);
         self.disks.remove(&id).unwrap()
     }
@@ -56,7 +56,7 @@ impl Group {
 
     /// Long enough for an election, and for an empty entry to be proposed.
     fn run(&mut self) {
-        for _ in 0..Tuning::default().no_op {
+        for _ in 0..RaftTiming::default().no_op {
             let mut said = Vec::new();
             for (machine, disk) in self.up.values_mut().zip(self.disks.values_mut()) {
                 machine.tick();
@@ -87,7 +87,7 @@ fn an_older_disk_is_noticed_after_new_leaders_and_restarts_and_the_own_is_not() 
         }
         group.start(3, if restored { last_night } else { today });
         group.run();
-        let forgotten: Vec<bool> = group.up.values().map(Machine::has_forgotten).collect();
+        let forgotten: Vec<bool> = group.up.values().map(RaftMachine::has_forgotten).collect();
         assert_eq!(forgotten, [false, false, restored], "{leader} led");
     }
 }

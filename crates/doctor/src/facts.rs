@@ -3,27 +3,27 @@
 
 use std::collections::BTreeMap;
 
-use api::checkup::{Checkup, Server, Setting, Unchecked, shell_word};
+use api::diagnostics::{Diagnostics, ServerDiagnostics, ServerSetting, SkippedCheck, shell_word};
 use api::status::{MemberStatus, Status};
 
 /// All of it.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct ClusterFacts {
     /// The status before the members were examined.
     pub before: Status,
     /// And after.
     pub status: Status,
     /// The members that answered, by name.
-    pub hosts: BTreeMap<String, Host>,
+    pub hosts: BTreeMap<String, HostFacts>,
     /// Those that did not, and why.
     pub silent: BTreeMap<String, String>,
 }
 
 /// One member's answer.
 #[derive(Clone, Debug, Default)]
-pub struct Host {
+pub struct HostFacts {
     /// What it found.
-    pub checkup: Checkup,
+    pub checkup: Diagnostics,
     /// When it was asked, Unix milliseconds by the clock of whoever asked.
     pub sent_ms: u64,
     /// When its answer came, by the same clock.
@@ -32,16 +32,16 @@ pub struct Host {
 
 /// A member whose server answered.
 #[derive(Clone, Copy, Debug)]
-pub struct Member<'a> {
+pub struct MemberFacts<'a> {
     pub name: &'a str,
     /// What its agent found.
-    pub checkup: &'a Checkup,
+    pub checkup: &'a Diagnostics,
     /// What its server said.
-    pub server: &'a Server,
+    pub server: &'a ServerDiagnostics,
 }
 
-impl Member<'_> {
-    pub fn setting(&self, name: &str) -> Option<&Setting> {
+impl MemberFacts<'_> {
+    pub fn setting(&self, name: &str) -> Option<&ServerSetting> {
         self.server.settings.get(name)
     }
 
@@ -72,22 +72,22 @@ impl Member<'_> {
     }
 }
 
-impl Facts {
+impl ClusterFacts {
     /// Members whose server answered.
-    pub(crate) fn members(&self) -> impl Iterator<Item = Member<'_>> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = MemberFacts<'_>> {
         self.hosts.iter().filter_map(|(name, host)| {
             let server = host.checkup.server.as_ref()?;
-            Some(Member { name, checkup: &host.checkup, server })
+            Some(MemberFacts { name, checkup: &host.checkup, server })
         })
     }
 
     /// The leader, if its server answered.
-    pub(crate) fn leader(&self) -> Option<Member<'_>> {
+    pub(crate) fn leader(&self) -> Option<MemberFacts<'_>> {
         self.members().find(|m| self.leads(m.name))
     }
 
     /// The others with a server that answered.
-    pub(crate) fn standbys(&self) -> impl Iterator<Item = Member<'_>> {
+    pub(crate) fn standbys(&self) -> impl Iterator<Item = MemberFacts<'_>> {
         self.members().filter(|m| !self.leads(m.name))
     }
 
@@ -101,11 +101,13 @@ impl Facts {
     }
 
     /// What members could not find out, and who did not answer at all.
-    pub(crate) fn unchecked(&self) -> Vec<Unchecked> {
-        let silent = self.silent.iter().map(|(n, why)| Unchecked { what: n.clone(), why: why.clone() });
+    pub(crate) fn unchecked(&self) -> Vec<SkippedCheck> {
+        let silent = self.silent.iter().map(|(n, why)| SkippedCheck { what: n.clone(), why: why.clone() });
         let parts = self.hosts.iter().flat_map(|(name, host)| {
-            let named =
-                move |u: &Unchecked| Unchecked { what: format!("{name}: {}", u.what), why: u.why.clone() };
+            let named = move |u: &SkippedCheck| SkippedCheck {
+                what: format!("{name}: {}", u.what),
+                why: u.why.clone(),
+            };
             host.checkup.unchecked.iter().map(named)
         });
         silent.chain(parts).collect()

@@ -6,7 +6,7 @@ use serde::Serialize;
 /// How much it would hurt, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Level {
+pub enum Severity {
     /// Writes stay away, a server does not come back, or acknowledged commits are lost.
     Danger,
     /// Something else is lost, fails or is slow.
@@ -21,7 +21,7 @@ pub struct Finding {
     /// The code under which `errors/` explains it.
     pub code: String,
     /// How much it would hurt.
-    pub level: Level,
+    pub level: Severity,
     /// What is wrong, in one sentence.
     pub what: String,
     /// What would come of it, in one sentence.
@@ -38,7 +38,7 @@ impl Finding {
     /// One without a command.
     pub fn new(
         code: &str,
-        level: Level,
+        level: Severity,
         what: impl AsRef<str>,
         then: impl AsRef<str>,
         fix: impl AsRef<str>,
@@ -54,19 +54,19 @@ impl Finding {
         }
     }
 
-    /// One of [`Level::Danger`].
+    /// One of [`Severity::Danger`].
     pub fn danger(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Finding::new(code, Level::Danger, what, then, fix)
+        Finding::new(code, Severity::Danger, what, then, fix)
     }
 
-    /// One of [`Level::Harm`].
+    /// One of [`Severity::Harm`].
     pub fn harm(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Finding::new(code, Level::Harm, what, then, fix)
+        Finding::new(code, Severity::Harm, what, then, fix)
     }
 
-    /// One of [`Level::Remark`].
+    /// One of [`Severity::Remark`].
     pub fn remark(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Finding::new(code, Level::Remark, what, then, fix)
+        Finding::new(code, Severity::Remark, what, then, fix)
     }
 
     /// Adds the command that mends it, to be run by root or the server's user on the host `on`.
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn names_of_a_hostile_database_reach_neither_terminal_nor_shell() {
-        let found = Finding::new("X", Level::Harm, "role \u{1b}[2Jx", "", "");
+        let found = Finding::new("X", Severity::Harm, "role \u{1b}[2Jx", "", "");
         assert_eq!(found.what, "role \u{fffd}[2Jx");
         assert_eq!(found.clone().run("n1", "a\nb".to_string()).command, None);
         assert_eq!(found.run("n1", "a".to_string()).command.as_deref(), Some("a"));

@@ -1,7 +1,7 @@
 //! What would hurt in the next failover: facts in, findings out.
 //!
-//! The caller collects [`Facts`]: the cluster's status and one [`Host`] for each member that answered. [`examine`]
-//! runs the checks and returns a [`Diagnosis`], which lists each [`Finding`] with its [`Level`].
+//! The caller collects [`ClusterFacts`]: the cluster's status and one [`HostFacts`] for each member that answered. [`examine`]
+//! runs the checks and returns a [`Diagnosis`], which lists each [`Finding`] with its [`Severity`].
 //!
 //! Each check is a short function in `check` that looks at the facts of all members
 //! and says what is wrong, what would come of it, and what mends it. One that can't
@@ -17,11 +17,11 @@ mod finding;
 #[cfg(test)]
 mod sample;
 
-use api::checkup::Unchecked;
+use api::diagnostics::SkippedCheck;
 use serde::Serialize;
 
-pub use facts::{Facts, Host};
-pub use finding::{Finding, Level};
+pub use facts::{ClusterFacts, HostFacts};
+pub use finding::{Finding, Severity};
 
 /// What no agent can find out, and why: said each time, or somebody would rely on it.
 const UNKNOWABLE: [(&str, &str); 2] = [
@@ -46,7 +46,7 @@ pub struct Diagnosis {
     /// What was looked at and is well.
     pub well: Vec<String>,
     /// What was not, and why.
-    pub unchecked: Vec<Unchecked>,
+    pub unchecked: Vec<SkippedCheck>,
     /// Codes that were found and left out, as somebody asked for.
     pub excepted: Vec<String>,
 }
@@ -59,22 +59,22 @@ impl Diagnosis {
         self.excepted.extend(out.into_iter().map(|f| f.code));
         self.excepted.dedup();
         self.findings = kept;
-        self.hurts = hurts(&self.findings);
+        self.hurts = has_risks(&self.findings);
         self
     }
 }
 
-fn hurts(findings: &[Finding]) -> bool {
-    findings.iter().any(|f| f.level != Level::Remark)
+fn has_risks(findings: &[Finding]) -> bool {
+    findings.iter().any(|f| f.level != Severity::Remark)
 }
 
 /// Runs every check.
 #[must_use]
-pub fn examine(facts: &Facts) -> Diagnosis {
+pub fn examine(facts: &ClusterFacts) -> Diagnosis {
     let (mut findings, mut well, mut unchecked) = (Vec::new(), Vec::new(), facts.unchecked());
     for check in &check::ALL {
         if let Some(why) = check.needs.missing(facts) {
-            unchecked.push(Unchecked { what: check.about.to_string(), why });
+            unchecked.push(SkippedCheck { what: check.about.to_string(), why });
             continue;
         }
         let found = (check.run)(facts);
@@ -85,12 +85,12 @@ pub fn examine(facts: &Facts) -> Diagnosis {
     }
     // Among equals the order of the checks stays.
     findings.sort_by_key(|f| f.level);
-    let unknowable = UNKNOWABLE.map(|(what, why)| Unchecked { what: what.into(), why: why.into() });
+    let unknowable = UNKNOWABLE.map(|(what, why)| SkippedCheck { what: what.into(), why: why.into() });
     unchecked.extend(unknowable);
     Diagnosis {
         cluster: facts.status.cluster.clone(),
         leader: facts.status.leader.clone(),
-        hurts: hurts(&findings),
+        hurts: has_risks(&findings),
         findings,
         well,
         unchecked,
@@ -117,8 +117,8 @@ mod tests {
         facts.server("n1").databases[0].unlogged = vec!["public.cache".to_string()];
         facts.server("n2").missing_libraries = vec!["absent".to_string()];
         let said = examine(&facts);
-        let levels: Vec<Level> = said.findings.iter().map(|f| f.level).collect();
-        assert_eq!(levels, [Level::Danger, Level::Harm, Level::Remark]);
+        let levels: Vec<Severity> = said.findings.iter().map(|f| f.level).collect();
+        assert_eq!(levels, [Severity::Danger, Severity::Harm, Severity::Remark]);
         assert!(said.hurts);
     }
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use api::Outlook;
-use api::checkup::{Archiver, Checkup, Database, Login, Server, Setting};
+use api::FailoverReadiness;
+use api::diagnostics::{
+    Archiver, DatabaseDiagnostics, Diagnostics, LoginAttempt, ServerDiagnostics, ServerSetting,
+};
 use api::status::{MemberStatus, Status};
 
-use crate::{Facts, Finding, Host};
+use crate::{ClusterFacts, Finding, HostFacts};
 
 const SETTINGS: [(&str, &str); 15] = [
     ("archive_mode", "on"),
@@ -27,7 +29,7 @@ const SETTINGS: [(&str, &str); 15] = [
 ];
 
 /// n1 leads, n2 and n3 follow, a proxy is there, WAL is archived.
-pub fn healthy() -> Facts {
+pub fn healthy() -> ClusterFacts {
     let member = |name: &str| MemberStatus {
         name: name.to_string(),
         role: if name == "n1" { "leader" } else { "standby" }.to_string(),
@@ -44,29 +46,37 @@ pub fn healthy() -> Facts {
         writable: true,
         durability: "quorum".to_string(),
         members: ["n1", "n2", "n3"].map(member).to_vec(),
-        outlook: Outlook { may_fail: 1, words: "Any one host may fail.".into(), ..Outlook::default() },
+        outlook: FailoverReadiness {
+            may_fail: 1,
+            words: "Any one host may fail.".into(),
+            ..FailoverReadiness::default()
+        },
         ..Status::default()
     };
     let hosts = ["n1", "n2", "n3"].map(|name| (name.to_string(), host(name)));
-    Facts { before: status.clone(), status, hosts: BTreeMap::from(hosts), silent: BTreeMap::new() }
+    ClusterFacts { before: status.clone(), status, hosts: BTreeMap::from(hosts), silent: BTreeMap::new() }
 }
 
-fn host(name: &str) -> Host {
+fn host(name: &str) -> HostFacts {
     let value = |(name, value): (&str, &str)| {
         let (running, next) = (value.to_string(), value.to_string());
-        (name.to_string(), Setting { running, next, file: "/pgdata/tanist.conf".into(), pending: false })
+        (
+            name.to_string(),
+            ServerSetting { running, next, file: "/pgdata/tanist.conf".into(), pending: false },
+        )
     };
-    let server = Server {
+    let server = ServerDiagnostics {
         version: 150_018,
         settings: SETTINGS.map(value).into(),
         archiver: Archiver { has_command: true, ..Archiver::default() },
-        databases: vec![Database { name: "app".to_string(), ..Database::default() }],
-        ..Server::default()
+        databases: vec![DatabaseDiagnostics { name: "app".to_string(), ..DatabaseDiagnostics::default() }],
+        ..ServerDiagnostics::default()
     };
     let others = ["n1", "n2", "n3"].into_iter().filter(|n| *n != name);
-    let login = |at: &str, role: &str| Login { at: at.into(), role: role.into(), ..Login::default() };
+    let login =
+        |at: &str, role: &str| LoginAttempt { at: at.into(), role: role.into(), ..LoginAttempt::default() };
     let logins = others.flat_map(|at| ["tanist_replication", "tanist_rewind"].map(|role| login(at, role)));
-    let checkup = Checkup {
+    let checkup = Diagnostics {
         node: name.to_string(),
         asked_ms: 1_000_020,
         answered_ms: 1_000_080,
@@ -79,19 +89,19 @@ fn host(name: &str) -> Host {
         programs: Some(150_018),
         server: Some(server),
         logins: logins.collect(),
-        ..Checkup::default()
+        ..Diagnostics::default()
     };
-    Host { checkup, sent_ms: 1_000_000, received_ms: 1_000_100 }
+    HostFacts { checkup, sent_ms: 1_000_000, received_ms: 1_000_100 }
 }
 
-impl Facts {
+impl ClusterFacts {
     /// To break something there.
-    pub fn host(&mut self, name: &str) -> &mut Host {
+    pub fn host(&mut self, name: &str) -> &mut HostFacts {
         self.hosts.get_mut(name).expect("one of the three")
     }
 
     /// To break something there.
-    pub fn server(&mut self, name: &str) -> &mut Server {
+    pub fn server(&mut self, name: &str) -> &mut ServerDiagnostics {
         self.host(name).checkup.server.as_mut().expect("each has one")
     }
 
@@ -106,10 +116,10 @@ impl Facts {
 /// Silent on a healthy cluster, fires once it is broken, silent again once that is mended.
 #[track_caller]
 pub fn fires(
-    run: fn(&Facts) -> Vec<Finding>,
+    run: fn(&ClusterFacts) -> Vec<Finding>,
     code: &str,
-    break_it: impl Fn(&mut Facts),
-    mend: impl Fn(&mut Facts),
+    break_it: impl Fn(&mut ClusterFacts),
+    mend: impl Fn(&mut ClusterFacts),
 ) -> Vec<Finding> {
     let mut facts = healthy();
     assert_eq!(run(&facts), [], "on a healthy cluster");
@@ -125,9 +135,9 @@ pub fn fires(
 /// Like `fires`, for a check that fires while `item` is in the list that `list` selects.
 #[track_caller]
 pub fn fires_with<T: Clone>(
-    run: fn(&Facts) -> Vec<Finding>,
+    run: fn(&ClusterFacts) -> Vec<Finding>,
     code: &str,
-    list: impl Fn(&mut Facts) -> &mut Vec<T>,
+    list: impl Fn(&mut ClusterFacts) -> &mut Vec<T>,
     item: T,
 ) -> Vec<Finding> {
     fires(run, code, |f| list(f).push(item.clone()), |f| list(f).clear())

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use api::requests::Ability;
+use api::requests::FaultSupport;
 use api::status::MemberStatus;
 use api::{Client, ClientError, Status, endpoints};
 use playground::LocalCluster;
@@ -12,7 +12,7 @@ use playground::fault::clock;
 
 use crate::error::DrillError;
 use crate::plan::{Fault, Step};
-use crate::server::{Server, only};
+use crate::server::{ConnectTarget, only};
 
 /// Between two looks.
 pub(crate) const LOOK: Duration = Duration::from_millis(100);
@@ -25,7 +25,7 @@ const STEADY: Duration = Duration::from_millis(1500);
 
 /// A cluster, and how it is reached.
 #[derive(Clone, Debug)]
-pub struct Cluster {
+pub struct TargetCluster {
     /// Every agent, with the token.
     pub client: Client,
     /// If it is a playground.
@@ -42,16 +42,16 @@ pub struct Cluster {
 
 /// What was found before anything was touched.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct InitialState {
     /// The cluster as it was: whole.
     pub status: Status,
     /// What can be made on each node; or why nothing can.
-    pub abilities: BTreeMap<String, Result<Vec<Ability>, String>>,
+    pub abilities: BTreeMap<String, Result<Vec<FaultSupport>, String>>,
 }
 
-impl Cluster {
+impl TargetCluster {
     /// Looks at everything that could forbid a drill, and changes nothing.
-    pub(crate) async fn survey(&self) -> Result<Survey, DrillError> {
+    pub(crate) async fn survey(&self) -> Result<InitialState, DrillError> {
         let status = self.client.current_status().await?;
         if let Some(why) = missing(&status, status.sync.names.len()) {
             return Err(DrillError::NotWhole(why));
@@ -78,12 +78,12 @@ impl Cluster {
             };
             abilities.insert(member.name.clone(), told);
         }
-        Ok(Survey { status, abilities })
+        Ok(InitialState { status, abilities })
     }
 
     /// From now on speaks to every agent that may hurt its host, whichever were named: a guard
     /// that does not hear of the drill ends its fault.
-    pub(crate) fn meet(&mut self, survey: &Survey) {
+    pub(crate) fn meet(&mut self, survey: &InitialState) {
         let able = |m: &&MemberStatus| survey.abilities.get(&m.name).is_some_and(Result::is_ok);
         for member in survey.status.members.iter().filter(able) {
             let urls = self.only(member).urls;
@@ -120,7 +120,7 @@ impl Cluster {
     ///
     /// # Errors
     /// What was missing when `limit` had passed.
-    pub(crate) async fn wait_whole(&self, before: &Survey, limit: Duration) -> Result<Instant, String> {
+    pub(crate) async fn wait_whole(&self, before: &InitialState, limit: Duration) -> Result<Instant, String> {
         let (began, mut since) = (Instant::now(), None);
         loop {
             let why = match self.client.current_status().await {
@@ -157,7 +157,7 @@ impl Cluster {
     }
 }
 
-impl Survey {
+impl InitialState {
     /// The node that a step would hit if it began now.
     #[must_use]
     pub fn aim(status: &Status, step: &Step) -> Option<MemberStatus> {
@@ -171,8 +171,8 @@ impl Survey {
     }
 
     /// Why a step can't be done on this cluster, if it can't.
-    pub(crate) fn obstacle(&self, cluster: &Cluster, step: &Step) -> Option<String> {
-        let Some(node) = Survey::aim(&self.status, step) else {
+    pub(crate) fn obstacle(&self, cluster: &TargetCluster, step: &Step) -> Option<String> {
+        let Some(node) = InitialState::aim(&self.status, step) else {
             return Some(format!("there is no '{}' in this cluster", step.on));
         };
         if step.fault == Fault::JumpClock {
@@ -198,7 +198,7 @@ impl Survey {
 }
 
 async fn log_in(url: &str) -> Result<(), String> {
-    let server = Server::new(url)?;
+    let server = ConnectTarget::new(url)?;
     match server.refusal().await {
         Some(why) => Err(why),
         None => server.reach(LOGIN_LIMIT).await.map(|_| ()),
@@ -229,7 +229,7 @@ mod tests {
             standing: "voter".to_string(),
             ..MemberStatus::default()
         };
-        let sync = api::status::Sync { names: vec!["n2".into(), "n3".into()], acks: 1 };
+        let sync = api::status::SyncStatus { names: vec!["n2".into(), "n3".into()], acks: 1 };
         let members = states.iter().map(member).collect();
         Status { writable: true, members, sync, ..Status::default() }
     }
@@ -250,7 +250,7 @@ mod tests {
         let aim = |on: &str| {
             let step =
                 Step { fault: Fault::KillNode, name: None, on: on.to_string(), for_s: 0.0, calm_s: 0.0 };
-            Survey::aim(&whole, &step).map(|m| m.name)
+            InitialState::aim(&whole, &step).map(|m| m.name)
         };
         assert_eq!(aim("leader").as_deref(), Some("n1"));
         assert_eq!(aim("standby").as_deref(), Some("n2"));

@@ -17,7 +17,7 @@ use api::times::millis;
 use playground::fault::clock::Clock;
 use playground::{HEALTHY_LIMIT, LocalCluster, PlaygroundError};
 
-use crate::cluster::{Cluster, Survey};
+use crate::cluster::{InitialState, TargetCluster};
 use crate::plan::{Fault, Step};
 
 /// How far a clock jumps, in seconds.
@@ -27,7 +27,7 @@ const JUMP_S: i64 = 3600;
 ///
 /// # Errors
 /// Why it was not made.
-pub async fn inject(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Result<String, String> {
+pub async fn inject(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -> Result<String, String> {
     let Some(fault) = step.fault.by_guard() else {
         return match &cluster.stage {
             Some(stage) if step.fault == Fault::JumpClock => jump(stage, node, step.lasts()),
@@ -48,7 +48,7 @@ pub async fn inject(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Resu
     })
 }
 
-async fn switch_over(cluster: &Cluster) -> Result<String, String> {
+async fn switch_over(cluster: &TargetCluster) -> Result<String, String> {
     let body = SwitchoverBody::default();
     let done = cluster.client.call(endpoints::switchover(&body)).await;
     done.map(|_| "the cluster, as asked".to_string()).map_err(|e| e.to_string())
@@ -59,8 +59,8 @@ async fn switch_over(cluster: &Cluster) -> Result<String, String> {
 /// # Errors
 /// Why it can't be had.
 pub async fn prepare(
-    cluster: &Cluster,
-    before: &Survey,
+    cluster: &TargetCluster,
+    before: &InitialState,
     step: &Step,
     node: &MemberStatus,
 ) -> Result<(), String> {
@@ -76,7 +76,7 @@ pub async fn prepare(
 ///
 /// # Errors
 /// Why the node could not be started again.
-pub async fn clear_away(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Result<(), String> {
+pub async fn clean_up(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -> Result<(), String> {
     let Some(stage) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
         return Ok(());
     };

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::load::commit_outcome;
-use crate::server::Server;
+use crate::server::ConnectTarget;
 
 /// Registers at a time, each with a writer and a reader.
 const REGISTERS: u32 = 2;
@@ -46,13 +46,13 @@ pub async fn prepare(url: &str) -> Result<(), String> {
     let tables = "CREATE TABLE IF NOT EXISTS register \
             (key int PRIMARY KEY, value bigint NOT NULL, reads bigint NOT NULL DEFAULT 0); \
         CREATE TABLE IF NOT EXISTS list (key int PRIMARY KEY, items bigint[] NOT NULL)";
-    let client = Server::new(url)?.reach(REACH_LIMIT).await?;
+    let client = ConnectTarget::new(url)?.reach(REACH_LIMIT).await?;
     client.batch_execute(tables).await.map_err(|e| e.to_string())
 }
 
 /// What the clients did and saw.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct KeyHistory {
     /// On registers.
     pub touches: Vec<RegisterOperation>,
     /// On lists.
@@ -60,27 +60,27 @@ pub struct Seen {
 }
 
 /// Clients at work on keys that are theirs alone.
-pub struct Keys {
+pub struct KeyWorkload {
     stop: Arc<AtomicBool>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<KeyHistory>>,
     tasks: Vec<JoinHandle<()>>,
     first: u32,
 }
 
-impl Keys {
+impl KeyWorkload {
     /// Starts them on the keys of history `number`; moments count from `began`.
     ///
     /// # Errors
     /// PostgreSQL's own words.
-    pub async fn start(url: &str, number: u32, began: Instant) -> Result<Keys, String> {
-        let server = Server::new(url)?;
+    pub async fn start(url: &str, number: u32, began: Instant) -> Result<KeyWorkload, String> {
+        let server = ConnectTarget::new(url)?;
         let first = number * KEYS;
         let client = server.reach(REACH_LIMIT).await?;
         for key in first..first + REGISTERS {
             let make = format!("INSERT INTO register VALUES ({key}, 0) ON CONFLICT DO NOTHING");
             client.batch_execute(&make).await.map_err(|e| e.to_string())?;
         }
-        let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Seen::default())));
+        let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(KeyHistory::default())));
         let next = Arc::new(AtomicU64::new(1));
         let key_client =
             || KeyClient { server: server.clone(), stop: stop.clone(), seen: seen.clone(), began };
@@ -92,20 +92,20 @@ impl Keys {
         for _ in 0..APPENDERS {
             tasks.push(tokio::spawn(key_client().append(first, next.clone())));
         }
-        Ok(Keys { stop, seen, tasks, first })
+        Ok(KeyWorkload { stop, seen, tasks, first })
     }
 
     /// Stops them and gives what they did, and what the lists are in the end.
     ///
     /// # Errors
     /// PostgreSQL's own words.
-    pub async fn finish(self, url: &str) -> Result<(Seen, Lists), String> {
+    pub async fn finish(self, url: &str) -> Result<(KeyHistory, Lists), String> {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
             let _ = tokio::time::timeout(ANSWER_LIMIT * 4, task).await;
         }
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let client = Server::new(url)?.reach(REACH_LIMIT).await?;
+        let client = ConnectTarget::new(url)?.reach(REACH_LIMIT).await?;
         let last = self.first + KEYS - 1;
         let all = format!("SELECT key, items FROM list WHERE key BETWEEN {} AND {last}", self.first);
         let answer = client.simple_query(&all).await.map_err(|e| e.to_string())?;
@@ -116,21 +116,21 @@ impl Keys {
 }
 
 struct KeyClient {
-    server: Server,
+    server: ConnectTarget,
     stop: Arc<AtomicBool>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<KeyHistory>>,
     began: Instant,
 }
 
 /// When something was asked and answered, how, and what the answer was.
-struct Answer {
+struct TimedReply {
     sent: Duration,
     ended: Duration,
     fate: CommitOutcome,
     said: Vec<SimpleQueryMessage>,
 }
 
-impl Answer {
+impl TimedReply {
     fn row(&self) -> Option<&SimpleQueryRow> {
         rows(&self.said).next()
     }
@@ -149,7 +149,7 @@ impl KeyClient {
             let sql = format!(
                 "UPDATE register SET value = greatest(value, {value}) WHERE key = {key} RETURNING {TIMELINE}"
             );
-            let a = self.ask(&mut line, &sql).await;
+            let a = self.run_statement(&mut line, &sql).await;
             self.record(key, RegisterAccess::Write(value), &a);
         }
     }
@@ -160,7 +160,7 @@ impl KeyClient {
             let sql = format!(
                 "UPDATE register SET reads = reads + 1 WHERE key = {key} RETURNING value, {TIMELINE}"
             );
-            let a = self.ask(&mut line, &sql).await;
+            let a = self.run_statement(&mut line, &sql).await;
             // Without its row it was given a value that nobody wrote, which the invariant finds.
             let value = a.row().and_then(|r| number(r, "value")).unwrap_or(u64::MAX);
             let value = (a.fate == CommitOutcome::Acknowledged).then_some(value);
@@ -179,7 +179,7 @@ impl KeyClient {
                 "INSERT INTO list VALUES ({key}, ARRAY[{value}]) ON CONFLICT (key) \
                  DO UPDATE SET items = list.items || excluded.items RETURNING items, {TIMELINE}"
             );
-            let a = self.ask(&mut line, &sql).await;
+            let a = self.run_statement(&mut line, &sql).await;
             let seen = a.row().map(|r| numbers(r, "items")).unwrap_or_default();
             let timeline = a.timeline();
             let done = Append { key, value, seen, sent: a.sent, ended: a.ended, fate: a.fate, timeline };
@@ -187,14 +187,14 @@ impl KeyClient {
         }
     }
 
-    fn record(&self, key: u32, deed: RegisterAccess, answer: &Answer) {
-        let Answer { sent, ended, fate, .. } = *answer;
+    fn record(&self, key: u32, deed: RegisterAccess, answer: &TimedReply) {
+        let TimedReply { sent, ended, fate, .. } = *answer;
         let touch = RegisterOperation { key, deed, sent, ended, fate, timeline: answer.timeline() };
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).touches.push(touch);
     }
 
     /// One statement, over a connection that is made anew after anything went wrong.
-    async fn ask(&self, line: &mut Option<Client>, sql: &str) -> Answer {
+    async fn run_statement(&self, line: &mut Option<Client>, sql: &str) -> TimedReply {
         tokio::time::sleep(PAUSE).await;
         while line.is_none() && !self.stop.load(Ordering::Relaxed) {
             *line = self.server.connect().await;
@@ -204,7 +204,7 @@ impl KeyClient {
         }
         let sent = self.began.elapsed();
         let Some(client) = line.as_ref() else {
-            return Answer { sent, ended: sent, fate: CommitOutcome::Failed, said: Vec::new() };
+            return TimedReply { sent, ended: sent, fate: CommitOutcome::Failed, said: Vec::new() };
         };
         // The simple protocol: its answer is complete only after the commit.
         let done = tokio::time::timeout(ANSWER_LIMIT, client.simple_query(sql)).await;
@@ -212,7 +212,7 @@ impl KeyClient {
         if fate != CommitOutcome::Acknowledged {
             *line = None;
         }
-        Answer { sent, ended: self.began.elapsed(), fate, said }
+        TimedReply { sent, ended: self.began.elapsed(), fate, said }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Injects faults into a cluster under load, and proves that no acknowledged write was lost.
 //!
-//! `tanist drill` runs a [`Plan`] against a [`Cluster`]. [`ready`] reports whatever can be wrong before anything
-//! is touched; [`play`] runs the load and the faults and returns an [`Outcome`], which [`report`] renders.
+//! `tanist drill` runs a [`Plan`] against a [`TargetCluster`]. [`ready`] reports whatever can be wrong before anything
+//! is touched; [`play`] runs the load and the faults and returns an [`DrillReport`], which [`report`] renders.
 //!
 //! ```text
 //!   plan ──▶ run ──▶ traffic, inject, monitor ──▶ outcome ──▶ report (HTML, JUnit, JSON lines)
@@ -25,8 +25,8 @@ pub mod suite;
 mod traffic;
 pub mod verdict;
 
-pub use crate::cluster::Cluster;
+pub use crate::cluster::TargetCluster;
 pub use crate::error::DrillError;
-pub use crate::outcome::Outcome;
+pub use crate::outcome::DrillReport;
 pub use crate::plan::Plan;
 pub use crate::run::{Progress, play, ready};

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-use crate::server::Server;
+use crate::server::ConnectTarget;
 
 /// Pause between two rows of one client.
 pub const PAUSE: Duration = Duration::from_millis(2);
@@ -25,7 +25,7 @@ pub const INSERT_LIMIT: Duration = Duration::from_secs(30);
 pub const CLIENTS: u32 = 4;
 
 /// Writers at work.
-pub struct Load {
+pub struct WriteLoad {
     stop: Arc<AtomicBool>,
     ledger: Arc<Mutex<Vec<Operation>>>,
     tasks: Vec<JoinHandle<()>>,
@@ -37,27 +37,27 @@ pub struct Load {
 /// # Errors
 /// PostgreSQL's own words.
 pub async fn prepare(url: &str) -> Result<(), String> {
-    let client = Server::new(url)?.reach(INSERT_LIMIT).await?;
+    let client = ConnectTarget::new(url)?.reach(INSERT_LIMIT).await?;
     let table = "CREATE TABLE IF NOT EXISTS ledger (client int, seq bigint, PRIMARY KEY (client, seq))";
     client.batch_execute(table).await.map_err(|e| e.to_string())
 }
 
-impl Load {
+impl WriteLoad {
     /// Starts the writers.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn start(url: &str, clients: u32) -> Result<Load, String> {
+    pub fn start(url: &str, clients: u32) -> Result<WriteLoad, String> {
         let plain = |client| WriterOptions { client, pause: PAUSE, limit: INSERT_LIMIT };
-        Load::start_with(url, &(0..clients).map(plain).collect::<Vec<_>>())
+        WriteLoad::start_with(url, &(0..clients).map(plain).collect::<Vec<_>>())
     }
 
     /// Starts one writer for each.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn start_with(url: &str, clients: &[WriterOptions]) -> Result<Load, String> {
-        let server = Server::new(url)?;
+    pub fn start_with(url: &str, clients: &[WriterOptions]) -> Result<WriteLoad, String> {
+        let server = ConnectTarget::new(url)?;
         let (stop, ledger, began) =
             (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())), Instant::now());
         let tasks = clients.iter().map(|manner| {
@@ -66,7 +66,7 @@ impl Load {
             tokio::spawn(writer.run())
         });
         let tasks = tasks.collect();
-        Ok(Load { stop, ledger, tasks, began })
+        Ok(WriteLoad { stop, ledger, tasks, began })
     }
 
     /// When the writers started, from which the history counts.
@@ -113,7 +113,7 @@ pub struct WriterOptions {
 
 struct Writer {
     manner: WriterOptions,
-    server: Server,
+    server: ConnectTarget,
     stop: Arc<AtomicBool>,
     ledger: Arc<Mutex<Vec<Operation>>>,
     began: Instant,
@@ -148,11 +148,11 @@ impl Writer {
 }
 
 /// The result of a statement that had a time limit.
-pub(crate) type Timed<T> = Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>;
+pub(crate) type TimedResult<T> = Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>;
 
 /// What a result says of the write: a server that refused it did not do it,
 /// unless it was being shut down while the commit waited.
-pub(crate) fn commit_outcome<T>(done: &Timed<T>) -> CommitOutcome {
+pub(crate) fn commit_outcome<T>(done: &TimedResult<T>) -> CommitOutcome {
     let is_refusal = |code: &SqlState| matches!(code.code(), "25006" | "57P03" | "53300");
     match done {
         Ok(Ok(_)) => CommitOutcome::Acknowledged,
@@ -166,7 +166,7 @@ pub(crate) fn commit_outcome<T>(done: &Timed<T>) -> CommitOutcome {
 /// # Errors
 /// PostgreSQL's own words.
 pub async fn read_back_of(url: &str, clients: RangeInclusive<u32>) -> Result<BTreeSet<(u32, u64)>, String> {
-    let client = Server::new(url)?.connect().await.ok_or("the server can't be reached")?;
+    let client = ConnectTarget::new(url)?.connect().await.ok_or("the server can't be reached")?;
     let (first, last) = clients.into_inner();
     let all = format!("SELECT client, seq FROM ledger WHERE client BETWEEN {first} AND {last}");
     let rows = client.query(&all, &[]).await.map_err(|e| e.to_string())?;

@@ -8,22 +8,22 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::requests::Notice;
+use api::requests::DrillProgress;
 use api::times::millis;
 use api::{Client, ClientError, endpoints};
 use serde::Serialize;
 use tokio::task::JoinHandle;
 
-use crate::cluster::{Cluster, LOOK};
+use crate::cluster::{LOOK, TargetCluster};
 
 /// Between two notices.
 const EVERY: Duration = Duration::from_secs(1);
 /// Longest that an agent may take to hear one: the next is due.
-const HEARD: Duration = Duration::from_millis(900);
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Who led, and whether writes were taken, from a moment on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Sample {
+pub struct LeaderSample {
     /// Milliseconds since the load began.
     pub at_ms: u64,
     pub term: u64,
@@ -33,8 +33,8 @@ pub struct Sample {
 
 /// A drill that is seen, and sees.
 pub struct Monitor {
-    notice: Arc<Mutex<Notice>>,
-    looks: Arc<Mutex<Vec<Sample>>>,
+    notice: Arc<Mutex<DrillProgress>>,
+    looks: Arc<Mutex<Vec<LeaderSample>>>,
     client: Client,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -48,7 +48,7 @@ impl Drop for Monitor {
 
 impl Monitor {
     /// Begins, for a load that began at `began`.
-    pub fn begin(cluster: &Cluster, notice: Notice, began: Instant) -> Monitor {
+    pub fn begin(cluster: &TargetCluster, notice: DrillProgress, began: Instant) -> Monitor {
         let (notice, looks) = (Arc::new(Mutex::new(notice)), Arc::new(Mutex::new(Vec::new())));
         // One that stands still holds up nobody else's.
         let heralds = each_agent(&cluster.client).map(|one| tokio::spawn(herald(one, notice.clone())));
@@ -64,11 +64,11 @@ impl Monitor {
     }
 
     /// Says how it ended, and what was seen.
-    pub async fn end(self, verdict: &str) -> Vec<Sample> {
+    pub async fn end(self, verdict: &str) -> Vec<LeaderSample> {
         self.tasks.iter().for_each(JoinHandle::abort);
         let mut notice = self.notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
         notice.verdict = Some(verdict.to_string());
-        tell_all(&self.client, &notice).await;
+        notify_agents(&self.client, &notice).await;
         self.looks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -79,7 +79,7 @@ impl Monitor {
 ///
 /// # Errors
 /// An agent's word that another drill runs.
-pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> {
+pub async fn claim(client: &Client, notice: &DrillProgress) -> Result<(), ClientError> {
     let claimant = format!("{}-{}", std::process::id(), notice.began_ms);
     for one in each_agent(client) {
         match one.call(endpoints::claim_drill(&claimant, notice)).await {
@@ -91,19 +91,19 @@ pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> 
 }
 
 /// Keeps a claim from lapsing, for as long as it is waited for.
-pub async fn keep_telling(client: &Client, notice: &Notice) -> Infallible {
+pub async fn keep_telling(client: &Client, notice: &DrillProgress) -> Infallible {
     loop {
         tokio::time::sleep(EVERY).await;
-        tell_all(client, notice).await;
+        notify_agents(client, notice).await;
     }
 }
 
 /// Tells every agent at once.
-pub async fn tell_all(client: &Client, notice: &Notice) {
+pub async fn notify_agents(client: &Client, notice: &DrillProgress) {
     let mut told = tokio::task::JoinSet::new();
     for one in each_agent(client) {
         let notice = notice.clone();
-        told.spawn(async move { tell(&one, &notice).await });
+        told.spawn(async move { notify_agent(&one, &notice).await });
     }
     while told.join_next().await.is_some() {}
 }
@@ -114,30 +114,30 @@ fn each_agent(client: &Client) -> impl Iterator<Item = Client> {
     urls.into_iter().map(|url| client.only(url.clone()))
 }
 
-async fn tell(client: &Client, notice: &Notice) {
+async fn notify_agent(client: &Client, notice: &DrillProgress) {
     let sent = client.call(endpoints::report_drill(notice));
-    let _ = tokio::time::timeout(HEARD, sent).await;
+    let _ = tokio::time::timeout(NOTIFY_TIMEOUT, sent).await;
 }
 
-async fn herald(client: Client, notice: Arc<Mutex<Notice>>) {
+async fn herald(client: Client, notice: Arc<Mutex<DrillProgress>>) {
     let mut beat = tokio::time::interval(EVERY);
     loop {
         beat.tick().await;
         let now = notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        tell(&client, &now).await;
+        notify_agent(&client, &now).await;
     }
 }
 
-async fn look(cluster: Cluster, looks: Arc<Mutex<Vec<Sample>>>, began: Instant) {
+async fn look(cluster: TargetCluster, looks: Arc<Mutex<Vec<LeaderSample>>>, began: Instant) {
     loop {
         if let Ok(status) = cluster.client.current_status().await {
             let at_ms = millis(began.elapsed());
             let mut looks = looks.lock().unwrap_or_else(PoisonError::into_inner);
-            let same = |l: &Sample| (l.term, &l.leader) == (status.term, &status.leader);
+            let same = |l: &LeaderSample| (l.term, &l.leader) == (status.term, &status.leader);
             // One that is cut off may answer first, with an older term.
             let older = looks.last().is_some_and(|l| l.term > status.term);
             if !older && !looks.last().is_some_and(same) {
-                looks.push(Sample { at_ms, term: status.term, leader: status.leader });
+                looks.push(LeaderSample { at_ms, term: status.term, leader: status.leader });
             }
         }
         tokio::time::sleep(LOOK).await;

@@ -158,7 +158,7 @@ impl Fault {
 
     /// What is done to `node`, in words.
     #[must_use]
-    pub fn words(self, node: &str) -> String {
+    pub fn describe(self, node: &str) -> String {
         match self {
             Fault::Switchover => format!("planned switchover away from {node}"),
             Fault::KillPostmaster => format!("the postmaster of {node} is killed (SIGKILL)"),

@@ -3,19 +3,19 @@
 
 use std::time::{Duration, Instant};
 
-use api::requests::Notice;
+use api::requests::DrillProgress;
 use api::times::{millis, now_ms};
 use itertools::Itertools;
 
-use crate::cluster::{Cluster, LOOK, Survey};
+use crate::cluster::{InitialState, LOOK, TargetCluster};
 use crate::error::DrillError;
-use crate::inject::{clear_away, inject, prepare};
-use crate::monitor::{Monitor, claim, keep_telling, tell_all};
+use crate::inject::{clean_up, inject, prepare};
+use crate::monitor::{Monitor, claim, keep_telling, notify_agents};
 use crate::outcome::assemble::{Recording, assemble, cpu_time};
 use crate::outcome::verify::read_back;
-use crate::outcome::{LeftOut, Outcome, Played};
+use crate::outcome::{DrillReport, SkippedStep, StepResult};
 use crate::plan::{Fault, Plan, Step};
-use crate::traffic::Load;
+use crate::traffic::TrafficLoad;
 use crate::traffic::transport::Transport;
 
 /// Longest that a cluster may take to be whole after a fault.
@@ -32,13 +32,13 @@ const DEAD: Duration = Duration::from_secs(60);
 /// A plan that can be played here, and what of it can't.
 pub struct PreparedDrill {
     /// On what.
-    pub cluster: Cluster,
+    pub cluster: TargetCluster,
     /// As it was found.
-    pub survey: Survey,
+    pub survey: InitialState,
     /// The plan, with the steps that will be played.
     pub plan: Plan,
     /// The others.
-    pub left_out: Vec<LeftOut>,
+    pub left_out: Vec<SkippedStep>,
     /// Where the load will write; it is taken away in the end.
     pub table: String,
 }
@@ -46,9 +46,9 @@ pub struct PreparedDrill {
 /// What is told while it runs.
 pub enum Progress {
     /// Something begins, so long after the load did.
-    Begins(Duration, String),
+    StepStarted(Duration, String),
     /// It ended, and how.
-    Ends(String),
+    StepFinished(String),
 }
 
 /// Looks whether a plan can be played, and touches nothing. On a cluster that is no
@@ -56,11 +56,17 @@ pub enum Progress {
 ///
 /// # Errors
 /// Why it can't be.
-pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<PreparedDrill, DrillError> {
+pub async fn ready(
+    mut cluster: TargetCluster,
+    mut plan: Plan,
+    named: bool,
+) -> Result<PreparedDrill, DrillError> {
     let survey = cluster.survey().await?;
     cluster.meet(&survey);
     let is_role = |step: &Step| matches!(step.on.as_str(), "leader" | "standby");
-    if let Some(step) = plan.steps.iter().find(|s| !is_role(s) && Survey::aim(&survey.status, s).is_none()) {
+    if let Some(step) =
+        plan.steps.iter().find(|s| !is_role(s) && InitialState::aim(&survey.status, s).is_none())
+    {
         let why = format!("{} is on '{}', and this cluster has no such member", step.title(), step.on);
         return Err(DrillError::Wrong { path: plan.name, why });
     }
@@ -69,7 +75,7 @@ pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<
     plan.steps.retain(|step| {
         let gentle = named || cluster.stage.is_some() || step.fault == Fault::Switchover;
         let why = if gentle { survey.obstacle(&cluster, step) } else { Some(unasked.to_string()) };
-        left_out.extend(why.as_ref().map(|why| LeftOut::new(step, why)));
+        left_out.extend(why.as_ref().map(|why| SkippedStep::new(step, why)));
         why.is_none()
     });
     if plan.steps.is_empty() && !left_out.is_empty() {
@@ -82,11 +88,11 @@ pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<
 
 /// After a drill that was broken off: guards undo what they did for it as soon as they
 /// hear that it is over, and what it wrote goes. Whether that is gone.
-pub async fn leave(cluster: &Cluster, table: &str) -> bool {
-    let notice = Notice { verdict: Some("broken off".to_string()), ..Notice::default() };
-    tell_all(&cluster.client, &notice).await;
+pub async fn leave(cluster: &TargetCluster, table: &str) -> bool {
+    let notice = DrillProgress { verdict: Some("broken off".to_string()), ..DrillProgress::default() };
+    notify_agents(&cluster.client, &notice).await;
     let Ok(transport) = Transport::to(cluster, table.to_string()) else { return false };
-    tokio::time::timeout(LEAVE_LIMIT, transport.clear_away()).await.unwrap_or(false)
+    tokio::time::timeout(LEAVE_LIMIT, transport.clean_up()).await.unwrap_or(false)
 }
 
 /// Plays it. `again` is the command that does so once more.
@@ -97,26 +103,26 @@ pub async fn play(
     stand: PreparedDrill,
     again: String,
     tell: &dyn Fn(&Progress),
-) -> Result<Outcome, DrillError> {
+) -> Result<DrillReport, DrillError> {
     let PreparedDrill { cluster, survey, plan, mut left_out, table } = stand;
     let transport = Transport::to(&cluster, table).map_err(DrillError::NoWrites)?;
-    let (notice, postgres) = take_stage(&cluster, &plan, &transport).await?;
+    let (notice, postgres) = lock_and_prepare(&cluster, &plan, &transport).await?;
     let began_cpu = cpu_time();
-    let load = Load::start(&transport, &plan.load);
+    let load = TrafficLoad::start(&transport, &plan.load);
     let began_ms = now_ms();
     let of = notice.of;
-    let monitor = Monitor::begin(&cluster, Notice { began_ms, ..notice }, load.began);
+    let monitor = Monitor::begin(&cluster, DrillProgress { began_ms, ..notice }, load.began);
     if let Err(why) = flows(&load).await {
         monitor.end("broken off").await;
-        transport.clear_away().await;
+        transport.clean_up().await;
         return Err(why);
     }
     ramp_up(&load, &plan, tell).await;
-    let (mut played, mut undone): (Vec<Played>, Vec<LeftOut>) = Default::default();
+    let (mut played, mut undone): (Vec<StepResult>, Vec<SkippedStep>) = Default::default();
     let mut healed = true;
     for (i, step) in (1..).zip(&plan.steps) {
         if !healed {
-            left_out.push(LeftOut::new(step, "the cluster was not whole after the step before"));
+            left_out.push(SkippedStep::new(step, "the cluster was not whole after the step before"));
             continue;
         }
         tokio::time::sleep(Duration::from_secs_f64(step.calm_s)).await;
@@ -127,22 +133,22 @@ pub async fn play(
                 played.push(one);
             }
             Err(why) => {
-                tell(&Progress::Ends(format!("left out: {why}")));
-                undone.push(LeftOut::new(step, &why));
+                tell(&Progress::StepFinished(format!("left out: {why}")));
+                undone.push(SkippedStep::new(step, &why));
             }
         }
     }
     tokio::time::sleep(TAIL).await;
     go_on(&load, &plan).await;
     let took = load.began.elapsed();
-    tell(&Progress::Begins(took, "every member is read back".to_string()));
+    tell(&Progress::StepStarted(took, "every member is read back".to_string()));
     let requests = load.finish().await;
     let cpu = cpu_time().saturating_sub(began_cpu);
     let now = cluster.client.current_status().await.unwrap_or_else(|_| survey.status.clone());
     let members = read_back(&cluster, &now, &transport.rows(), &requests).await;
-    transport.clear_away().await;
+    transport.clean_up().await;
     let read = members.iter().filter(|m| m.unread.is_none()).count();
-    tell(&Progress::Ends(format!("{read} of {}", members.len())));
+    tell(&Progress::StepFinished(format!("{read} of {}", members.len())));
     let events = cluster.client.history_since(0).await.unwrap_or_default();
     let recording = Recording { began_ms, took, cpu, requests, members, events, postgres, healed, undone };
     let mut outcome = assemble(&cluster, &now, plan, recording, played, left_out);
@@ -153,13 +159,14 @@ pub async fn play(
 }
 
 /// Keeps other drills out, then makes the table. Gives what the agents were told, and the server's version.
-async fn take_stage(
-    cluster: &Cluster,
+async fn lock_and_prepare(
+    cluster: &TargetCluster,
     plan: &Plan,
     transport: &Transport,
-) -> Result<(Notice, String), DrillError> {
+) -> Result<(DrillProgress, String), DrillError> {
     let (of, began_ms) = (u32::try_from(plan.steps.len()).unwrap_or(u32::MAX), now_ms());
-    let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
+    let notice =
+        DrillProgress { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
     claim(&cluster.client, &notice).await?;
     // It may wait for a standby for longer than a claim lasts.
     let prepared = tokio::select! {
@@ -169,7 +176,8 @@ async fn take_stage(
     match prepared {
         Ok(postgres) => Ok((notice, postgres)),
         Err(why) => {
-            tell_all(&cluster.client, &Notice { verdict: Some("broken off".into()), ..notice }).await;
+            notify_agents(&cluster.client, &DrillProgress { verdict: Some("broken off".into()), ..notice })
+                .await;
             Err(DrillError::NoWrites(why))
         }
     }
@@ -177,23 +185,23 @@ async fn take_stage(
 
 /// One step, from the fault until the cluster is whole.
 async fn take(
-    cluster: &Cluster,
-    before: &Survey,
+    cluster: &TargetCluster,
+    before: &InitialState,
     step: &Step,
-    load: &Load,
+    load: &TrafficLoad,
     place: &str,
     tell: &dyn Fn(&Progress),
-) -> Result<Played, String> {
+) -> Result<StepResult, String> {
     let status = cluster.client.current_status().await.map_err(|e| e.to_string())?;
-    let node = Survey::aim(&status, step).ok_or(format!("there is no '{}' now", step.on))?;
-    let (at, what) = (load.began.elapsed(), step.fault.words(&node.name));
-    tell(&Progress::Begins(at, format!("{place} {what}")));
+    let node = InitialState::aim(&status, step).ok_or(format!("there is no '{}' now", step.on))?;
+    let (at, what) = (load.began.elapsed(), step.fault.describe(&node.name));
+    tell(&Progress::StepStarted(at, format!("{place} {what}")));
     let made = match prepare(cluster, before, step, &node).await {
         Ok(()) => inject(cluster, step, &node).await,
         Err(why) => Err(why),
     };
     if made.is_err() {
-        clear_away(cluster, step, &node).await?;
+        clean_up(cluster, step, &node).await?;
     }
     let by = made?;
     tokio::time::sleep(step.lasts()).await;
@@ -202,7 +210,7 @@ async fn take(
     }
     let mut whole = cluster.wait_whole(before, HEAL_LIMIT).await;
     if step.fault == Fault::JumpClock {
-        clear_away(cluster, step, &node).await?;
+        clean_up(cluster, step, &node).await?;
         whole = cluster.wait_whole(before, HEAL_LIMIT).await;
     }
     let now = cluster.client.current_status().await.map_err(|e| e.to_string())?;
@@ -218,8 +226,8 @@ async fn take(
     let healed = whole.map_or("NOT whole again".to_string(), |w| {
         format!("whole again after {:.1} s", w.saturating_sub(at).as_secs_f64())
     });
-    tell(&Progress::Ends(format!("writes away {gap:.2} s, {leader} leads, {healed}")));
-    Ok(Played {
+    tell(&Progress::StepFinished(format!("writes away {gap:.2} s, {leader} leads, {healed}")));
+    Ok(StepResult {
         name: step.title(),
         what,
         node: node.name,
@@ -227,12 +235,12 @@ async fn take(
         at_ms: millis(at),
         whole_ms: whole.map(millis),
         trouble,
-        ..Played::default()
+        ..StepResult::default()
     })
 }
 
 /// Until clients are at work: a fault before that would show nothing.
-async fn flows(load: &Load) -> Result<(), DrillError> {
+async fn flows(load: &TrafficLoad) -> Result<(), DrillError> {
     while load.answered() < FLOW {
         if load.began.elapsed() > DEAD {
             return Err(DrillError::NoWrites(format!("nothing was answered within {} s", DEAD.as_secs())));
@@ -243,16 +251,16 @@ async fn flows(load: &Load) -> Result<(), DrillError> {
 }
 
 /// Until all clients have come: the verdict speaks of the plan's whole load.
-async fn ramp_up(load: &Load, plan: &Plan, tell: &dyn Fn(&Progress)) {
+async fn ramp_up(load: &TrafficLoad, plan: &Plan, tell: &dyn Fn(&Progress)) {
     if plan.load.ramp_s > 0.0 {
-        tell(&Progress::Begins(load.began.elapsed(), "clients come one by one".to_string()));
+        tell(&Progress::StepStarted(load.began.elapsed(), "clients come one by one".to_string()));
         tokio::time::sleep_until(load.whole.into()).await;
-        tell(&Progress::Ends(format!("{} are at work", plan.load.clients)));
+        tell(&Progress::StepFinished(format!("{} are at work", plan.load.clients)));
     }
 }
 
 /// Until the load has lasted and asked as much as the plan wants.
-async fn go_on(load: &Load, plan: &Plan) {
+async fn go_on(load: &TrafficLoad, plan: &Plan) {
     let (mut answered, mut since) = (0, Instant::now());
     while load.began.elapsed().as_secs_f64() < plan.load.duration_s || load.answered() < plan.load.requests {
         if load.answered() != answered {

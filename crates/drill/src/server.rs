@@ -27,7 +27,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 
 /// Where to connect, and how.
 #[derive(Clone)]
-pub struct Server {
+pub struct ConnectTarget {
     /// One for each host of the URL.
     hosts: Vec<Config>,
     /// Which of them did last.
@@ -35,12 +35,12 @@ pub struct Server {
     tls: Option<MakeRustlsConnect>,
 }
 
-impl Server {
+impl ConnectTarget {
     /// Understands `url`.
     ///
     /// # Errors
     /// What is wrong with it, or with the CA's file.
-    pub fn new(url: &str) -> Result<Server, String> {
+    pub fn new(url: &str) -> Result<ConnectTarget, String> {
         if !url.contains("://") {
             return Err("it is no URL such as postgresql://USER@HOST:PORT/DATABASE".to_string());
         }
@@ -71,7 +71,7 @@ impl Server {
             all.push(config);
         }
         let tls = ca.map(trusting).transpose()?;
-        Ok(Server { hosts: all, last: Arc::default(), tls })
+        Ok(ConnectTarget { hosts: all, last: Arc::default(), tls })
     }
 
     /// Connects to the first host that answers as the URL wants it; the task of a
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_url_of_libpqs_means_the_same_here() {
         let url = "postgresql://u:p@10.0.0.1:1,10.0.0.2:2/db?target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=2000&keepalives_idle=1&keepalives_interval=1";
-        let server = Server::new(url).unwrap();
+        let server = ConnectTarget::new(url).unwrap();
         let ports: Vec<&[u16]> = server.hosts.iter().map(Config::get_ports).collect();
         assert_eq!(ports, [[1], [2]]);
         for host in &server.hosts {
@@ -230,6 +230,8 @@ mod tests {
             without_password("postgresql://h/db?a=b&password=p&sslpassword=q&c=d"),
             "postgresql://h/db?a=b&c=d"
         );
-        assert!(Server::new("postgresql://u@h/db?sslmode=verify-full&sslrootcert=/nonexistent").is_err());
+        assert!(
+            ConnectTarget::new("postgresql://u@h/db?sslmode=verify-full&sslrootcert=/nonexistent").is_err()
+        );
     }
 }

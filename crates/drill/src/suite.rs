@@ -19,14 +19,14 @@ pub fn all() -> Vec<Plan> {
     let whole = default();
     let alone = |i: usize| {
         let step = whole.steps[i].clone();
-        let about = step.fault.words(&format!("the {}", step.on));
+        let about = step.fault.describe(&format!("the {}", step.on));
         Plan { name: step.title(), about, steps: vec![step], ..whole.clone() }
     };
     let steps: Vec<Plan> = (0..whole.steps.len()).map(alone).collect();
     std::iter::once(whole).chain(steps).collect()
 }
 
-/// The plan that `asked` names: one of these, or a file.
+/// The plan that `describe_traffic` names: one of these, or a file.
 ///
 /// # Errors
 /// `NoPlan`, `Unreadable`, `Wrong`.

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Change;
-use cluster::report::{Leading, Progress, Report, ServerReport, WalTrust};
+use cluster::report::{LeaderReport, Progress, Report, ServerReport, WalTrust};
 use cluster::standby_cluster::SourceProbe;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, MemberId, NodeId, Term, Time};
@@ -26,8 +26,8 @@ use crate::lease::{self, Lease, LeaseTable, RequestId};
 use crate::operations::{level, restart};
 use crate::replication::{isolation, rejoin, sync_standbys, upstream};
 use crate::state::retry::{self, ActionError, preempts};
-use crate::state::{Facts, Outcome, PeerReport, Timers, View};
-use crate::verdict::{Verdict, Waiting};
+use crate::state::{ActionOutcome, LocalState, PeerReport, Timers, View};
+use crate::verdict::{Decision, WaitReason};
 use crate::vip::{self, VipClaim};
 
 /// A command that failed is not sent again before this has passed.
@@ -39,7 +39,7 @@ pub const STALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Something that happened.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum ControllerEvent {
     /// Time has passed.
     Tick,
     /// Our own loop ran late by so much.
@@ -49,7 +49,7 @@ pub enum Event {
     /// Another agent's report.
     Report(Box<Report>),
     /// The own server was probed; `leading` while it is primary.
-    Probed(Box<ServerReport>, Option<Box<Leading>>),
+    Probed(Box<ServerReport>, Option<Box<LeaderReport>>),
     /// The cluster that ours follows in this term was asked how it is.
     Looked(Term, Box<SourceProbe>),
     /// What is on disk now.
@@ -67,7 +67,7 @@ pub enum Event {
     /// How far long work is.
     Progress(Option<Progress>),
     /// A deed ended.
-    Done(Box<Action>, Result<Outcome, ActionError>),
+    Done(Box<Action>, Result<ActionOutcome, ActionError>),
     /// A proxy asks for a lease.
     LeaseAsked(RequestId),
     /// A command was answered: accepted or not.
@@ -92,7 +92,7 @@ pub struct Effects {
 /// The machine.
 #[derive(Debug)]
 pub struct Controller {
-    facts: Facts,
+    facts: LocalState,
     lease_table: LeaseTable,
     state: Arc<ClusterState>,
     peers: BTreeMap<NodeId, PeerReport>,
@@ -101,7 +101,7 @@ pub struct Controller {
     submitting: Option<Change>,
     resubmit_at: Time,
     wants_out: bool,
-    waiting: Option<Waiting>,
+    waiting: Option<WaitReason>,
     rule: &'static str,
     headline: Option<Report>,
     /// Somebody else begins to miss the leader, and waits for our word (C-24).
@@ -112,7 +112,7 @@ pub struct Controller {
 impl Controller {
     /// A machine that knows what `facts` say and nothing of the cluster.
     #[must_use]
-    pub fn new(facts: Facts) -> Controller {
+    pub fn new(facts: LocalState) -> Controller {
         Controller {
             facts,
             lease_table: LeaseTable::default(),
@@ -132,7 +132,7 @@ impl Controller {
     }
 
     /// Takes in one event and says what to do.
-    pub fn step(&mut self, now: Time, wall_ms: u64, event: Event) -> Effects {
+    pub fn step(&mut self, now: Time, wall_ms: u64, event: ControllerEvent) -> Effects {
         self.timers.ends.began.get_or_insert(now);
         self.take(now, event);
         self.observe(now, wall_ms);
@@ -163,7 +163,7 @@ impl Controller {
 
     /// What we wait for.
     #[must_use]
-    pub fn waiting(&self) -> Option<&Waiting> {
+    pub fn waiting(&self) -> Option<&WaitReason> {
         self.waiting.as_ref()
     }
 
@@ -251,7 +251,7 @@ impl Controller {
 
     /// What we say of our server as long as it is primary.
     #[must_use]
-    pub fn leading(&self) -> Option<Leading> {
+    pub fn leading(&self) -> Option<LeaderReport> {
         let mut leading = self.facts.leading.clone()?;
         let term = self.state.ctl.term;
         leading.term = term;
@@ -262,11 +262,11 @@ impl Controller {
         Some(leading)
     }
 
-    fn take(&mut self, now: Time, event: Event) {
+    fn take(&mut self, now: Time, event: ControllerEvent) {
         match event {
-            Event::Tick => {}
-            Event::Late(late) => self.timers.on_late(late, now),
-            Event::State(state) if state.revision >= self.state.revision => {
+            ControllerEvent::Tick => {}
+            ControllerEvent::Late(late) => self.timers.on_late(late, now),
+            ControllerEvent::State(state) if state.revision >= self.state.revision => {
                 self.timers.on_state(&state, now);
                 let standing = state.members.get(&self.facts.node).map(|m| &m.state);
                 if standing != self.state.members.get(&self.facts.node).map(|m| &m.state) {
@@ -275,38 +275,40 @@ impl Controller {
                 self.facts.agreed(&self.state, &state);
                 self.state = state;
             }
-            Event::State(_) => {}
-            Event::Report(report) => self.hear(now, *report),
-            Event::Probed(server, leading) => {
+            ControllerEvent::State(_) => {}
+            ControllerEvent::Report(report) => self.receive_report(now, *report),
+            ControllerEvent::Probed(server, leading) => {
                 self.facts.probed(now, self.state.ctl.term, *server, leading.map(|l| *l));
             }
-            Event::Looked(term, look) if term == self.state.ctl.term => {
+            ControllerEvent::Looked(term, look) if term == self.state.ctl.term => {
                 self.facts.tracking.looked(now, *look)
             }
-            Event::Looked(..) => {}
-            Event::Vows(vows) => self.facts.vows = *vows,
-            Event::WalChecked(found) => self.facts.wal.on_checked(now, found),
-            Event::LeaderAlive(ago) => self.facts.leader_lives(now, ago),
-            Event::Hung(true) => {
+            ControllerEvent::Looked(..) => {}
+            ControllerEvent::Vows(vows) => self.facts.vows = *vows,
+            ControllerEvent::WalChecked(found) => self.facts.wal.on_checked(now, found),
+            ControllerEvent::LeaderAlive(ago) => self.facts.leader_lives(now, ago),
+            ControllerEvent::Hung(true) => {
                 self.facts.hung_since.get_or_insert(now);
             }
-            Event::Hung(false) => self.facts.hung_since = None,
-            Event::Stalled(stalled) => self.facts.stalled = stalled,
-            Event::StoreRead(started, term) if term == self.state.ctl.term => {
+            ControllerEvent::Hung(false) => self.facts.hung_since = None,
+            ControllerEvent::Stalled(stalled) => self.facts.stalled = stalled,
+            ControllerEvent::StoreRead(started, term) if term == self.state.ctl.term => {
                 self.timers.store_read_at = started
             }
-            Event::StoreRead(..) => {}
-            Event::LeaseAsked(ticket) => self.lease_table.request(now, ticket, &self.state.settings.timing),
-            Event::Progress(progress) => self.facts.progress = progress,
-            Event::Done(action, outcome) => self.done(now, *action, outcome),
-            Event::Submitted(answer) => {
+            ControllerEvent::StoreRead(..) => {}
+            ControllerEvent::LeaseAsked(ticket) => {
+                self.lease_table.request(now, ticket, &self.state.settings.timing)
+            }
+            ControllerEvent::Progress(progress) => self.facts.progress = progress,
+            ControllerEvent::Done(action, outcome) => self.done(now, *action, outcome),
+            ControllerEvent::Submitted(answer) => {
                 self.submitting = None;
                 self.resubmit_at = if answer.is_ok() { now } else { now + RESUBMIT };
             }
         }
     }
 
-    fn done(&mut self, now: Time, action: Action, outcome: Result<Outcome, ActionError>) {
+    fn done(&mut self, now: Time, action: Action, outcome: Result<ActionOutcome, ActionError>) {
         if self.running.as_ref() == Some(&action) {
             self.running = None;
             self.facts.progress = None;
@@ -315,7 +317,7 @@ impl Controller {
     }
 
     /// What of a verdict is not under way already.
-    fn begin(&mut self, now: Time, verdict: Verdict) -> Effects {
+    fn begin(&mut self, now: Time, verdict: Decision) -> Effects {
         self.wants_out = verdict.wants_out;
         let unexplained = wal_trust::explain(&self.view(now, 0), &verdict);
         (self.waiting, self.rule) = (verdict.waiting.or(unexplained), verdict.rule);
@@ -345,7 +347,7 @@ impl Controller {
     }
 
     /// Takes in a report, unless a newer one of the same agent was heard.
-    fn hear(&mut self, now: Time, report: Report) {
+    fn receive_report(&mut self, now: Time, report: Report) {
         let node = report.member.node.clone();
         let stale = |old: &PeerReport| old.report.boot == report.boot && old.report.seq >= report.seq;
         if self.peers.get(&node).is_some_and(stale) {

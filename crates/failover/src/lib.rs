@@ -1,8 +1,8 @@
 //! Decides who leads and what each node does next.
 //!
-//! The agent feeds [`Event`]s to a [`Controller`] and carries out the [`Effects`] that it returns.
-//! The controller keeps the agreed `ClusterState`, the peers' `Report`s and the agent's own [`Facts`].
-//! After each event it calls [`decide()`] with a [`View`] of them. The [`Verdict`] holds at most one
+//! The agent feeds [`ControllerEvent`]s to a [`Controller`] and carries out the [`Effects`] that it returns.
+//! The controller keeps the agreed `ClusterState`, the peers' `Report`s and the agent's own [`LocalState`].
+//! After each event it calls [`decide()`] with a [`View`] of them. The [`Decision`] holds at most one
 //! action on the local server, one command for the store and one promise to persist. It stays the
 //! same until the view changes, so nothing depends on an action having succeeded, and a restarted
 //! agent needs no memory of what it did.
@@ -43,11 +43,11 @@ mod state;
 mod verdict;
 pub mod vip;
 
-pub use controller::{Controller, Effects, Event, STALL_LIMIT, pace};
+pub use controller::{Controller, ControllerEvent, Effects, STALL_LIMIT, pace};
 pub use decide::decide;
 pub use election::{fencing, suspicion};
 pub use operations::{forecast, incidents, plans, restart, shutdown};
 pub use replication::{rejoin, replay, sync_standbys};
 pub use state::retry::{self, ActionError};
-pub use state::{Facts, Outcome, PeerReport, Timers, View};
-pub use verdict::{Verdict, Waiting};
+pub use state::{ActionOutcome, LocalState, PeerReport, Timers, View};
+pub use verdict::{Decision, WaitReason};

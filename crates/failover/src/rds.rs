@@ -17,17 +17,17 @@ use alloc::vec::Vec;
 
 use cluster::rds::observation::{AwsStatus, REACH_MS};
 use cluster::rds::status::{BACKING_UP, is_ready};
-use cluster::rds::step::Step;
+use cluster::rds::step::FleetChange;
 use cluster::rds::{OBSERVERS_MIN, Observers, PROXY_LEASE_MS};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
 
-use status::{Condition, condition};
+use status::{InstanceCondition, condition};
 
 /// Silence is counted from the last answer, so the primary may have lived for so long in it.
 const PROBE_MS: u64 = 500;
 /// An API that has not answered for so long went down with the primary.
-const API_PATIENCE_MS: u64 = 10_000;
+const API_TIMEOUT_MS: u64 = 10_000;
 /// Between two tries to have the same replica promoted.
 const TRY_AGAIN_MS: u64 = 30_000;
 /// How long clients are held for a failover that an operator has asked for, before a primary that lives goes on.
@@ -48,7 +48,7 @@ pub struct Ages {
 ///
 /// # Errors
 /// What it waits for, in words that follow "waits".
-pub fn decide(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Option<Step>, String> {
+pub fn decide(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Option<FleetChange>, String> {
     match panel.state.ctl.phase {
         Phase::Open => revoke(panel),
         Phase::Revoking => elect(panel, ages).map(Some),
@@ -65,17 +65,17 @@ pub fn forecast(
     to: Option<&NodeId>,
     any_loss: bool,
     ages: Ages,
-) -> Result<Step, String> {
+) -> Result<FleetChange, String> {
     let bound = (!any_loss).then_some(panel.fleet.policy.loss_bound_ms);
     let (candidate, loss_ms) = best(panel, |name| to.is_none_or(|to| to == name), bound, ages)?;
     let catches_up = !any_loss && panel.writes(&panel.fleet.primary);
-    Ok(Step::Elect { candidate, loss_ms: if catches_up { Some(0) } else { loss_ms } })
+    Ok(FleetChange::Elect { candidate, loss_ms: if catches_up { Some(0) } else { loss_ms } })
 }
 
-fn revoke(panel: &Observers<'_>) -> Result<Option<Step>, String> {
+fn revoke(panel: &Observers<'_>) -> Result<Option<FleetChange>, String> {
     let Some((missed_by, silent_ms)) = missed(panel) else { return Ok(None) };
     must_be_gone(panel)?;
-    Ok(Some(Step::Revoke { missed_by, silent_ms }))
+    Ok(Some(FleetChange::Revoke { missed_by, silent_ms }))
 }
 
 /// The majority that misses the primary in this term, and for how long the first of them does.
@@ -94,7 +94,7 @@ fn must_be_gone(panel: &Observers<'_>) -> Result<(), String> {
     if panel.state.ctl.paused {
         return Err("for 'tanist resume' or 'tanist failover': automatic failover is paused".into());
     }
-    if panel.seats() < OBSERVERS_MIN {
+    if panel.member_count() < OBSERVERS_MIN {
         return Err(format!("for 'tanist failover': fewer than {OBSERVERS_MIN} observers decide nothing"));
     }
     if panel.fleet.is_deposed() {
@@ -106,7 +106,7 @@ fn must_be_gone(panel: &Observers<'_>) -> Result<(), String> {
         "some observer still writes there".into()
     } else if let Some((replica, _)) = fed {
         format!("{replica} still gets WAL from it")
-    } else if panel.all_said(primary).any(|(said, age)| said.has_clients && age < REACH_MS) {
+    } else if panel.aws_statuses(primary).any(|(said, age)| said.has_clients && age < REACH_MS) {
         "CloudWatch still counts clients there".into()
     } else {
         return Ok(());
@@ -114,13 +114,13 @@ fn must_be_gone(panel: &Observers<'_>) -> Result<(), String> {
     Err(format!("for the way to {primary} to be mended, or for 'tanist failover': {sign}"))
 }
 
-fn elect(panel: &Observers<'_>, ages: Ages) -> Result<Step, String> {
+fn elect(panel: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
     let (fleet, ctl) = (panel.fleet, &panel.state.ctl);
     let lives = !fleet.is_deposed() && panel.writes(&fleet.primary);
     // A write from before the term may be the last that it ever took.
     let is_back = lives && panel.answer(&fleet.primary).is_some_and(|(_, age)| age < ages.phase);
     if is_back && (!ctl.asked || ages.phase > CATCH_UP_LIMIT_MS) {
-        return Ok(Step::Open(fleet.primary.clone()));
+        return Ok(FleetChange::Open(fleet.primary.clone()));
     }
     if !ctl.asked {
         must_be_gone(panel)?;
@@ -153,12 +153,13 @@ fn elect(panel: &Observers<'_>, ages: Ages) -> Result<Step, String> {
         .map_err(|why| format!("for a replica that can be promoted: {why}{way_back}"));
     let (candidate, loss_ms) = chosen?;
     let lsn = |name: &NodeId| panel.answer(name).map(|(answer, _)| answer.lsn);
-    let is_awaited = |name: &NodeId| panel.said(name).is_none_or(|(_, age)| age >= gone_ms(panel, ages));
+    let is_awaited =
+        |name: &NodeId| panel.aws_status(name).is_none_or(|(_, age)| age >= gone_ms(panel, ages));
     match fleet.replicas().find(|(name, _)| may(name) && lsn(name) > lsn(&candidate) && is_awaited(name)) {
-        Some((name, _)) if ages.closed < API_PATIENCE_MS => {
+        Some((name, _)) if ages.closed < API_TIMEOUT_MS => {
             Err(format!("for RDS to say how {name} is, which has most"))
         }
-        Some(_) | None => Ok(Step::Elect { candidate, loss_ms }),
+        Some(_) | None => Ok(FleetChange::Elect { candidate, loss_ms }),
     }
 }
 
@@ -170,45 +171,46 @@ fn gone_ms(panel: &Observers<'_>, ages: Ages) -> u64 {
 /// RDS's own failover loses nothing, and its event comes late: a Multi-AZ primary is waited for without one.
 fn leave_to_rds(panel: &Observers<'_>, ages: Ages) -> Result<(), String> {
     let (name, policy) = (&panel.fleet.primary, &panel.fleet.policy);
-    let said = panel.said(name);
+    let said = panel.aws_status(name);
     let agreed = panel.fleet.instances.get(name).is_some_and(|i| i.shape.multi_az);
     let (status, multi_az) = said.map_or(("available", agreed), |(s, _)| (&s.status, s.multi_az));
     let recovers =
         panel.sightings(name).any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
     // An observer that does not miss the primary reads no events, so one report of a reason to wait is enough.
     let reported = |flag: fn(&AwsStatus) -> bool| {
-        said.is_some_and(|(s, _)| flag(s)) || panel.all_said(name).any(|(s, age)| age < REACH_MS && flag(s))
+        said.is_some_and(|(s, _)| flag(s))
+            || panel.aws_statuses(name).any(|(s, age)| age < REACH_MS && flag(s))
     };
-    let is_checked = panel.all_said(name).any(|(s, age)| !s.events_unknown && age < gone_ms(panel, ages));
+    let is_checked = panel.aws_statuses(name).any(|(s, age)| !s.events_unknown && age < gone_ms(panel, ages));
     let (limit, what) = match condition(status) {
-        Condition::Meant => {
+        InstanceCondition::Meant => {
             return Err(format!(
                 "for {name} to be back by that name, or for 'tanist failover': RDS calls it '{status}'"
             ));
         }
-        Condition::Broken => return Ok(()),
+        InstanceCondition::Broken => return Ok(()),
         _ if reported(|s| s.failing_over) => {
             let work = if multi_az { "Multi-AZ failover" } else { "recovery" };
             (policy.work_limit_ms(), format!("to end its {work} of {name}"))
         }
-        Condition::Busy => {
+        InstanceCondition::Busy => {
             (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'"))
         }
-        Condition::Up if recovers || reported(|s| s.restarting) => {
+        InstanceCondition::Up if recovers || reported(|s| s.restarting) => {
             (policy.patience_ms, format!("to bring {name} back, which is starting"))
         }
-        Condition::Up if multi_az => {
+        InstanceCondition::Up if multi_az => {
             (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby"))
         }
         // A snapshot suspends the I/O of a Single-AZ instance, for seconds to minutes.
-        Condition::Up if status == BACKING_UP || reported(|s| s.backing_up) => {
+        InstanceCondition::Up if status == BACKING_UP || reported(|s| s.backing_up) => {
             (policy.patience_ms, format!("to finish its backup of {name}"))
         }
-        Condition::Up if is_checked => return Ok(()),
-        Condition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => {
-            (API_PATIENCE_MS, format!("to list the events of {name}"))
+        InstanceCondition::Up if is_checked => return Ok(()),
+        InstanceCondition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => {
+            (API_TIMEOUT_MS, format!("to list the events of {name}"))
         }
-        Condition::Up => (API_PATIENCE_MS, format!("to say how {name} is")),
+        InstanceCondition::Up => (API_TIMEOUT_MS, format!("to say how {name} is")),
     };
     if ages.closed < limit { Err(format!("up to {} s for RDS {what}", limit / 1000)) } else { Ok(()) }
 }
@@ -223,7 +225,7 @@ fn best(
     let home = panel.fleet.instances.get(&panel.fleet.primary).map(|i| &i.id.region);
     let (mut fit, mut unfit) = (Vec::new(), Vec::new());
     for (name, replica) in panel.fleet.replicas().filter(|(name, _)| may(name)) {
-        match judge(panel, name, bound_ms, ages) {
+        match check_loss_bound(panel, name, bound_ms, ages) {
             Ok((lsn, loss_ms)) => {
                 // While the primary lives, who has most is who was asked last.
                 let lsn =
@@ -238,7 +240,7 @@ fn best(
 }
 
 /// Say it has all up to 9 s ago, and proxies let go 5 s ago, or 3 s ago if they were cut off: 6 s may be lost.
-fn judge(
+fn check_loss_bound(
     panel: &Observers<'_>,
     name: &NodeId,
     bound_ms: Option<u64>,
@@ -264,44 +266,49 @@ fn judge(
     }
 }
 
-fn promote(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
+fn promote(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetChange, String> {
     let fleet = panel.fleet;
     let name = fleet.candidate.as_ref().ok_or("for a candidate")?;
     if panel.writes(name) {
-        return Ok(Step::Open(name.clone()));
+        return Ok(FleetChange::Open(name.clone()));
     }
-    let status = panel.said(name).map_or("not described", |(said, _)| &said.status);
+    let status = panel.aws_status(name).map_or("not described", |(said, _)| &said.status);
     let limit = fleet.policy.work_limit_ms();
-    if ages.phase > limit || matches!(condition(status), Condition::Broken | Condition::Meant) {
-        return Ok(Step::Abandon(format!(
+    if ages.phase > limit || matches!(condition(status), InstanceCondition::Broken | InstanceCondition::Meant)
+    {
+        return Ok(FleetChange::Abandon(format!(
             "{name} is '{status}' and takes no writes after {} s",
             ages.phase / 1000
         )));
     }
     if let Some(why) = panel.exclusion(name).filter(|_| fleet.tries == 0) {
-        return Ok(Step::Abandon(format!("{name} {why}")));
+        return Ok(FleetChange::Abandon(format!("{name} {why}")));
     }
     // RDS may accept the call and do nothing, do it and lose the answer, or be busy with something else and refuse.
     let is_unrefused = fleet.instances.get(name).is_some_and(|i| i.was_accepted)
         || fleet.tries > 0 && ages.tried >= TRY_AGAIN_MS;
     if is_unrefused
         && !fleet.is_deposed()
-        && condition(status) == Condition::Busy
-        && panel.said(name).is_some()
+        && condition(status) == InstanceCondition::Busy
+        && panel.aws_status(name).is_some()
     {
-        return Ok(Step::Depose);
+        return Ok(FleetChange::Depose);
     }
     let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && is_ready(status);
     let is_unwanted = !panel.state.ctl.asked || fleet.tries > 0;
     if is_due && is_unwanted && !fleet.is_deposed() && panel.writes(&fleet.primary) {
-        return Ok(Step::Abandon(format!("RDS has not begun, and {} takes writes", fleet.primary)));
+        return Ok(FleetChange::Abandon(format!("RDS has not begun, and {} takes writes", fleet.primary)));
     }
     let has_other = fleet.replicas().any(|(other, _)| panel.promotable(other, REACH_MS).is_ok());
-    if is_due && has_other && !fleet.is_deposed() && panel.said(name).is_none_or(|(_, age)| age >= REACH_MS) {
-        return Ok(Step::Abandon(format!("RDS does not answer for {name}")));
+    if is_due
+        && has_other
+        && !fleet.is_deposed()
+        && panel.aws_status(name).is_none_or(|(_, age)| age >= REACH_MS)
+    {
+        return Ok(FleetChange::Abandon(format!("RDS does not answer for {name}")));
     }
     if is_due && reconcile::reaches(panel, me, name) {
-        return Ok(Step::Try);
+        return Ok(FleetChange::Try);
     }
     Err(format!("up to {} s for RDS to promote {name}, which it calls '{status}'", limit / 1000))
 }

@@ -14,31 +14,31 @@ use core::time::Duration;
 
 use cluster::command::{Change, Evidence, Kind, Member, MemberState, StandbyChange};
 use cluster::report::ServerState;
-use cluster::standby_cluster::{Follows, Point, PromotionOrder, SourceEnd, Stage};
+use cluster::standby_cluster::{Follows, PromotionOrder, SourceEnd, StandbyPhase, WalPoint};
 use cluster::state::Phase;
 use cluster::{Action, Durability, MemberId, SyncRule};
 
 use crate::election::{ballot, fencing};
 use crate::state::View;
-use crate::verdict::{Verdict, Waiting};
+use crate::verdict::{Decision, WaitReason};
 
 /// A promotion waits so long for members that are heard and have not said how far they have come.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// All that a member does while its cluster follows another.
-pub(crate) fn follow(view: &View<'_>) -> Option<Verdict> {
+pub(crate) fn follow(view: &View<'_>) -> Option<Decision> {
     let (follows, term) = (view.state.standby()?, view.term());
     if view.me.vows.promise > term {
-        return Some(Verdict::wait(Waiting::News));
+        return Some(Decision::wait(WaitReason::News));
     }
     if let Some(action) = fencing::fence(view) {
-        return Some(Verdict { action: Some(action), command: quarantine(view), ..Verdict::default() });
+        return Some(Decision { action: Some(action), command: quarantine(view), ..Decision::default() });
     }
     Some(match follows.stage {
-        Stage::Following if view.me.kind == Kind::Data => follow::track(view, follows),
-        _ if ballot::must_recruit(view) => Verdict::act(view, Action::Recruit { term }),
-        Stage::Promoting(order) if ballot::is_our_turn(view) => conclude(view, follows, order),
-        Stage::Promoting(_) | Stage::Following | Stage::Demoting => Verdict::default(),
+        StandbyPhase::Following if view.me.kind == Kind::Data => follow::track(view, follows),
+        _ if ballot::must_recruit(view) => Decision::act(view, Action::Recruit { term }),
+        StandbyPhase::Promoting(order) if ballot::is_our_turn(view) => conclude(view, follows, order),
+        StandbyPhase::Promoting(_) | StandbyPhase::Following | StandbyPhase::Demoting => Decision::default(),
     })
 }
 
@@ -52,7 +52,7 @@ fn quarantine(view: &View<'_>) -> Option<Change> {
 
 /// The leader's part of a demotion: as a switchover, to nobody. Should it die on the way, the next
 /// leader finds the same order.
-pub(crate) fn step_down(view: &View<'_>) -> Option<Verdict> {
+pub(crate) fn step_down(view: &View<'_>) -> Option<Decision> {
     if !view.state.is_demoting() || !view.i_lead() || view.phase() != Phase::Open {
         return None;
     }
@@ -60,31 +60,31 @@ pub(crate) fn step_down(view: &View<'_>) -> Option<Verdict> {
     if vows.resigned < term {
         let action =
             if view.me.prepared < term { Action::Prepare { term } } else { Action::HandOver { term } };
-        return Some(Verdict::act(view, action));
+        return Some(Decision::act(view, action));
     }
     let scanned = view.me.recruited.as_ref().filter(|r| r.term == term.next());
     let said = ballot::evidence_of(&view.my_id()?, vows, scanned, term.next());
     if said.position.is_some_and(|p| p.term == term) {
-        return Some(Verdict::ask(Change::Standby(StandbyChange::Demoted(said))));
+        return Some(Decision::ask(Change::Standby(StandbyChange::Demoted(said))));
     }
-    scanned.is_none().then(|| Verdict::act(view, Action::Recruit { term: term.next() }))
+    scanned.is_none().then(|| Decision::act(view, Action::Recruit { term: term.next() }))
 }
 
 /// Two clusters that follow each other may be promoted at once. A look of this term was begun after our
 /// server withdrew its notice, so at least one of the two misses the other's, and goes back to following.
-fn conclude(view: &View<'_>, follows: &Follows, order: PromotionOrder) -> Verdict {
+fn conclude(view: &View<'_>, follows: &Follows, order: PromotionOrder) -> Decision {
     if let SourceEnd::Final(_) = order.end {
-        let Some(look) = &view.me.tracking.look else { return Verdict::wait(Waiting::Source) };
+        let Some(look) = &view.me.tracking.look else { return Decision::wait(WaitReason::Source) };
         if forecast::source_end(view.state, follows, look) != order.end {
             let (source, rewinds_below) = (follows.source.clone(), follows.rewinds_below);
-            return Verdict::ask(Change::Standby(StandbyChange::Follow {
+            return Decision::ask(Change::Standby(StandbyChange::Follow {
                 term: view.term(),
                 source,
                 rewinds_below,
             }));
         }
     }
-    take_over(view, order).map_or(Verdict::wait(Waiting::Candidate), Verdict::ask)
+    take_over(view, order).map_or(Decision::wait(WaitReason::Candidate), Decision::ask)
 }
 
 fn take_over(view: &View<'_>, order: PromotionOrder) -> Option<Change> {
@@ -98,7 +98,7 @@ fn take_over(view: &View<'_>, order: PromotionOrder) -> Option<Change> {
     }
     let rank = |e: &Evidence| {
         let m = view.state.member(&e.member).filter(|m| m.is_data_voter() && m.leads())?;
-        let point = Point { timeline: e.lineage.timeline, lsn: e.position?.lsn };
+        let point = WalPoint { timeline: e.lineage.timeline, lsn: e.position?.lsn };
         (order.least <= point).then(|| (point, m.tags.priority, Reverse(e.member.clone())))
     };
     let leader = all.iter().filter(|e| rank(e).is_some()).max_by_key(|e| rank(e))?;

@@ -3,8 +3,8 @@
 //! The controller updates these types from events. Nothing here decides anything.
 
 mod facts;
-mod link;
 mod own_wal;
+mod packet_loss;
 mod progress;
 pub mod retry;
 mod snapshot;
@@ -12,8 +12,8 @@ mod source;
 mod timers;
 mod view;
 
-pub use facts::{Facts, Outcome, Proof};
+pub use facts::{ActionOutcome, LocalState, SyncProof};
 pub use own_wal::OwnWal;
-pub use snapshot::{ALIVE_MS, ClusterSnapshot, HEARD_MS};
-pub use timers::{LATE_MAX, LeaseExpiry, Preparation, Timers, UpstreamHealth};
+pub use snapshot::{ALIVE_MS, ClusterSnapshot, REACHABLE_MS};
+pub use timers::{LATE_MAX, LeaseExpiry, SwitchoverProgress, Timers, UpstreamHealth};
 pub use view::{PeerReport, View};

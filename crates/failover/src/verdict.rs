@@ -14,7 +14,7 @@ use crate::state::{View, retry};
 
 /// What an agent should do now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Decision {
     /// On its own server.
     pub action: Option<Action>,
     /// To the store.
@@ -24,38 +24,40 @@ pub struct Verdict {
     /// We must leave the commit rule before we can go on.
     pub wants_out: bool,
     /// What we wait for, for people.
-    pub waiting: Option<Waiting>,
+    pub waiting: Option<WaitReason>,
     /// The rule that decided.
     pub rule: &'static str,
 }
 
-impl Verdict {
+impl Decision {
     /// Nothing but waiting.
     #[must_use]
-    pub fn wait(waiting: Waiting) -> Verdict {
-        Verdict { waiting: Some(waiting), ..Verdict::default() }
+    pub fn wait(waiting: WaitReason) -> Decision {
+        Decision { waiting: Some(waiting), ..Decision::default() }
     }
 
     /// Ask the store.
     #[must_use]
-    pub fn ask(change: Change) -> Verdict {
-        Verdict { command: Some(change), ..Verdict::default() }
+    pub fn ask(change: Change) -> Decision {
+        Decision { command: Some(change), ..Decision::default() }
     }
 
     /// Act on the own server, unless the same just failed.
     #[must_use]
-    pub fn act(view: &View<'_>, action: Action) -> Verdict {
+    pub fn act(view: &View<'_>, action: Action) -> Decision {
         let what = retry::kind_of(&action);
         match view.me.failures.get(what) {
-            Some(f) if view.now < f.next_try() => Verdict::wait(Waiting::Retry { what, why: f.why.clone() }),
-            Some(_) | None => Verdict { action: Some(action), ..Verdict::default() },
+            Some(f) if view.now < f.next_try() => {
+                Decision::wait(WaitReason::Retry { what, why: f.why.clone() })
+            }
+            Some(_) | None => Decision { action: Some(action), ..Decision::default() },
         }
     }
 }
 
 /// Why nothing happens right now. Shown in `status` and in logs.
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
-pub enum Waiting {
+pub enum WaitReason {
     /// The own server has not been probed yet.
     #[display("for the first look at the own server")]
     FirstProbe,

@@ -12,10 +12,10 @@ use crate::log::say;
 use crate::{sys, tree};
 
 /// An agent that says nothing for so long is killed (A of C-28).
-pub const SILENCE: Duration = Duration::from_millis(1000);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Longest that an agent may take to its first word: reading certificates, and
 /// asking PostgreSQL's programs for their version, on a host that is very busy.
-pub const FIRST_WORD: Duration = Duration::from_secs(20);
+pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Waits before an agent that keeps dying is started again: the first, and the longest.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 /// An agent that lived so long is not in a crash loop and is started again at once.
@@ -23,23 +23,23 @@ const STEADY: Duration = Duration::from_secs(10);
 /// Longest that programs which a dead agent was running are waited for.
 const SWEEP_LIMIT: Duration = Duration::from_secs(1);
 
-pub(super) struct Agent {
+pub(super) struct AgentSupervisor {
     command: Vec<String>,
-    child: Option<Child>,
+    child: Option<AgentProcess>,
     /// Not before then, and how long the next wait will be.
     again: (Instant, Duration),
 }
 
-struct Child {
+struct AgentProcess {
     pid: i32,
     born: Instant,
     heard: Option<Instant>,
     killed: bool,
 }
 
-impl Agent {
-    pub fn new(command: Vec<String>) -> Agent {
-        Agent { command, child: None, again: (Instant::now(), AGAIN.0) }
+impl AgentSupervisor {
+    pub fn new(command: Vec<String>) -> AgentSupervisor {
+        AgentSupervisor { command, child: None, again: (Instant::now(), AGAIN.0) }
     }
 
     /// What is started: also the next version of the guard.
@@ -57,16 +57,16 @@ impl Agent {
     }
 
     /// It has said something.
-    pub fn heard(&mut self) {
+    pub fn record_request(&mut self) {
         if let Some(child) = &mut self.child {
             child.heard = Some(Instant::now());
         }
     }
 
     /// The guard itself was held up, so what it has not heard means nothing.
-    pub fn forgive(&mut self) {
+    pub fn extend_timeout(&mut self) {
         if self.child.as_ref().is_some_and(|c| c.heard.is_some()) {
-            self.heard();
+            self.record_request();
         }
     }
 
@@ -79,7 +79,7 @@ impl Agent {
     }
 
     /// It is not started again for so long.
-    pub fn stay_away(&mut self, time: Duration) {
+    pub fn delay_restart(&mut self, time: Duration) {
         self.again.0 = self.again.0.max(Instant::now() + time);
     }
 
@@ -96,14 +96,14 @@ impl Agent {
     /// Kills one that is silent, starts one where there is none.
     pub fn keep(&mut self) {
         match &self.child {
-            Some(child) => self.judge(child.heard.is_some(), child.heard.unwrap_or(child.born)),
+            Some(child) => self.check_liveness(child.heard.is_some(), child.heard.unwrap_or(child.born)),
             None if Instant::now() >= self.again.0 => self.start(),
             None => {}
         }
     }
 
-    fn judge(&mut self, spoke: bool, since: Instant) {
-        let limit = if spoke { SILENCE } else { FIRST_WORD };
+    fn check_liveness(&mut self, spoke: bool, since: Instant) {
+        let limit = if spoke { SILENCE_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
         if since.elapsed() > limit && self.child.as_ref().is_some_and(|c| !c.killed) {
             say!("the agent has been silent for {limit:?}: killing it");
             self.kill();
@@ -112,7 +112,9 @@ impl Agent {
 
     fn start(&mut self) {
         match sys::spawn_agent(&self.command) {
-            Ok(pid) => self.child = Some(Child { pid, born: Instant::now(), heard: None, killed: false }),
+            Ok(pid) => {
+                self.child = Some(AgentProcess { pid, born: Instant::now(), heard: None, killed: false })
+            }
             Err(why) => {
                 say!("TAN0501: the agent can't be started: {why}");
                 self.again = (Instant::now() + AGAIN.1, AGAIN.1);

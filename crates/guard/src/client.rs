@@ -17,7 +17,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status, WaitFor};
+use crate::protocol::{
+    FaultRequest, GuardCommand, GuardEvent, GuardResponse, GuardStatus, NumberedRequest, ShutdownWait,
+    StartRequest, VipLease,
+};
 use crate::sys::Alarm;
 
 /// The guard did not do what it was asked.
@@ -49,7 +52,7 @@ const WAITING_MAX: usize = 256;
 #[derive(Clone)]
 pub struct Client {
     line: mpsc::Sender<Vec<u8>>,
-    outstanding: Arc<Mutex<Outstanding>>,
+    outstanding: Arc<Mutex<PendingRequests>>,
     /// Set for the deadline.
     pub(super) alarm: Arc<Alarm>,
     /// Whether the guard knows numbers, once it has been asked.
@@ -58,7 +61,7 @@ pub struct Client {
 
 /// Who waits for the answer to which request.
 #[derive(Default)]
-struct Outstanding {
+struct PendingRequests {
     last: u64,
     /// The last deadline that the guard was given or is to have, in ms by the boot clock.
     deadline_ms: Option<u64>,
@@ -68,7 +71,7 @@ struct Outstanding {
 }
 
 struct Reply {
-    answer: Answer,
+    answer: GuardResponse,
     numbered: bool,
 }
 
@@ -78,19 +81,19 @@ impl Client {
     ///
     /// # Errors
     /// [`Error`] when nobody listens there.
-    pub async fn connect(socket: &Path) -> Result<(Client, mpsc::UnboundedReceiver<Event>)> {
+    pub async fn connect(socket: &Path) -> Result<(Client, mpsc::UnboundedReceiver<GuardEvent>)> {
         let stream = UnixStream::connect(socket).await;
         let stream = stream.map_err(|e| failed("be reached", &e.to_string()))?;
         let alarm = Arc::new(Alarm::new().map_err(|e| failed("be watched", &e.to_string()))?);
         let (read, write) = stream.into_split();
-        let outstanding = Arc::new(Mutex::new(Outstanding::default()));
+        let outstanding = Arc::new(Mutex::new(PendingRequests::default()));
         let (line, lines) = mpsc::channel(WAITING_MAX);
         let (news_tx, news) = mpsc::unbounded_channel();
         let answered = outstanding.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = listen(read, &answered, news_tx) => {}
-                () = speak(write, lines) => {}
+                () = write_requests(write, lines) => {}
             }
             let mut outstanding = answered.lock();
             outstanding.over = true;
@@ -99,24 +102,26 @@ impl Client {
         Ok((Client { line, outstanding, alarm, numbers: Arc::default() }, news))
     }
 
-    async fn ask(&self, operation: &'static str, ask: &Ask) -> Result<Answer> {
+    async fn ask(&self, operation: &'static str, ask: &GuardCommand) -> Result<GuardResponse> {
         let numbers = *self.numbers.get_or_try_init(|| self.greet()).await?;
         let reply = if numbers {
-            self.send(operation, |number| Request { number, ask }).await?
+            self.send(operation, |number| NumberedRequest { number, ask }).await?
         } else {
             self.send(operation, |_| ask).await?
         };
         match reply.answer {
-            Answer::Failed(why) => Err(failed(operation, &why)),
-            answer @ (Answer::Done | Answer::Started(_) | Answer::Status(_)) => Ok(answer),
+            GuardResponse::Failed(why) => Err(failed(operation, &why)),
+            answer @ (GuardResponse::Done | GuardResponse::Started(_) | GuardResponse::Status(_)) => {
+                Ok(answer)
+            }
         }
     }
 
     /// For a request whose only answer is `Done`.
-    async fn perform(&self, operation: &'static str, ask: &Ask) -> Result<()> {
+    async fn perform(&self, operation: &'static str, ask: &GuardCommand) -> Result<()> {
         match self.ask(operation, ask).await? {
-            Answer::Done => Ok(()),
-            Answer::Started(_) | Answer::Status(_) | Answer::Failed(_) => {
+            GuardResponse::Done => Ok(()),
+            GuardResponse::Started(_) | GuardResponse::Status(_) | GuardResponse::Failed(_) => {
                 Err(failed(operation, "it said something else"))
             }
         }
@@ -124,7 +129,8 @@ impl Client {
 
     /// A guard that does not know numbers refuses a numbered request, without one.
     async fn greet(&self) -> Result<bool> {
-        let reply = self.send("be greeted", |number| Request { number, ask: Ask::Hello }).await?;
+        let reply =
+            self.send("be greeted", |number| NumberedRequest { number, ask: GuardCommand::Hello }).await?;
         if !reply.numbered {
             tracing::info!("the guard is older than this agent and answers in turn");
         }
@@ -177,15 +183,15 @@ impl Client {
         if let Some(until) = deadline_ms {
             self.intend(until);
         }
-        self.perform("arm its deadline", &Ask::Arm { deadline_ms }).await
+        self.perform("arm its deadline", &GuardCommand::Arm { deadline_ms }).await
     }
 
     /// The virtual addresses are ours for so long.
     ///
     /// # Errors
     /// [`Error`].
-    pub async fn hold(&self, hold: Hold) -> Result<()> {
-        self.perform("hold the virtual address", &Ask::Hold(hold)).await
+    pub async fn hold(&self, hold: VipLease) -> Result<()> {
+        self.perform("hold the virtual address", &GuardCommand::Hold(hold)).await
     }
 
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
@@ -214,10 +220,10 @@ impl Client {
     ///
     /// # Errors
     /// [`Error`].
-    pub async fn start(&self, start: Start) -> Result<i32> {
-        match self.ask("start the server", &Ask::Start(start)).await? {
-            Answer::Started(pid) => Ok(pid),
-            Answer::Done | Answer::Status(_) | Answer::Failed(_) => {
+    pub async fn start(&self, start: StartRequest) -> Result<i32> {
+        match self.ask("start the server", &GuardCommand::Start(start)).await? {
+            GuardResponse::Started(pid) => Ok(pid),
+            GuardResponse::Done | GuardResponse::Status(_) | GuardResponse::Failed(_) => {
                 Err(failed("start the server", "it said something else"))
             }
         }
@@ -228,7 +234,7 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn signal(&self, signal: i32) -> Result<()> {
-        self.perform("signal the server", &Ask::Signal { signal }).await
+        self.perform("signal the server", &GuardCommand::Signal { signal }).await
     }
 
     /// Kills the server's whole tree; returns when nothing of it is left.
@@ -236,15 +242,15 @@ impl Client {
     /// # Errors
     /// [`Error`], also when something would not die.
     pub async fn kill_tree(&self) -> Result<()> {
-        self.perform("kill the server", &Ask::Kill).await
+        self.perform("kill the server", &GuardCommand::Kill).await
     }
 
     /// Has a fault made, for a drill; it begins a moment after the answer.
     ///
     /// # Errors
     /// [`Error`], also where drills are not allowed.
-    pub async fn fault(&self, order: Order) -> Result<()> {
-        self.perform("make a fault", &Ask::Fault(order)).await
+    pub async fn fault(&self, order: FaultRequest) -> Result<()> {
+        self.perform("make a fault", &GuardCommand::Fault(order)).await
     }
 
     /// Tells that a drill runs, or is over.
@@ -252,25 +258,25 @@ impl Client {
     /// # Errors
     /// [`Error`], also by one that does not know of drills.
     pub async fn drill(&self, runs: bool) -> Result<()> {
-        self.perform("hear of a drill", &Ask::Drill { runs }).await
+        self.perform("hear of a drill", &GuardCommand::Drill { runs }).await
     }
 
     /// Tells a guard that is stopping what to wait for.
     ///
     /// # Errors
     /// [`Error`].
-    pub async fn wait_for(&self, what: WaitFor) -> Result<()> {
-        self.perform("delay its stop", &Ask::WaitFor(what)).await
+    pub async fn wait_for(&self, what: ShutdownWait) -> Result<()> {
+        self.perform("delay its stop", &GuardCommand::WaitFor(what)).await
     }
 
     /// What is.
     ///
     /// # Errors
     /// [`Error`].
-    pub async fn status(&self) -> Result<Status> {
-        match self.ask("tell how things are", &Ask::Status).await? {
-            Answer::Status(status) => Ok(status),
-            Answer::Done | Answer::Started(_) | Answer::Failed(_) => {
+    pub async fn status(&self) -> Result<GuardStatus> {
+        match self.ask("tell how things are", &GuardCommand::Status).await? {
+            GuardResponse::Status(status) => Ok(status),
+            GuardResponse::Done | GuardResponse::Started(_) | GuardResponse::Failed(_) => {
                 Err(failed("tell how things are", "it said something else"))
             }
         }
@@ -282,7 +288,7 @@ fn failed(operation: &'static str, why: &str) -> Error {
 }
 
 /// Until the line breaks, or nobody asks any more.
-async fn speak(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Vec<u8>>) {
+async fn write_requests(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Vec<u8>>) {
     while let Some(line) = lines.recv().await {
         if write.write_all(&line).await.is_err() {
             return;
@@ -290,19 +296,27 @@ async fn speak(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Vec<u8>>) {
     }
 }
 
-async fn listen(read: OwnedReadHalf, outstanding: &Mutex<Outstanding>, news: mpsc::UnboundedSender<Event>) {
+async fn listen(
+    read: OwnedReadHalf,
+    outstanding: &Mutex<PendingRequests>,
+    news: mpsc::UnboundedSender<GuardEvent>,
+) {
     let mut lines = BufReader::new(read).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
-            Ok(Event::Numbered { number, answer }) => {
+            Ok(GuardEvent::Numbered { number, answer }) => {
                 let waiting = outstanding.lock().waiting.remove(&number);
                 tell(waiting, Reply { answer, numbered: true });
             }
-            Ok(Event::Answer(answer)) => {
+            Ok(GuardEvent::Answer(answer)) => {
                 let oldest = outstanding.lock().waiting.pop_first();
                 tell(oldest.map(|(_, waiting)| waiting), Reply { answer, numbered: false });
             }
-            Ok(event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired | Event::Stopping)) => {
+            Ok(
+                event @ (GuardEvent::PostmasterEnded { .. }
+                | GuardEvent::DeadlineFired
+                | GuardEvent::Stopping),
+            ) => {
                 let _ = news.send(event);
             }
             Err(why) => tracing::warn!(%why, "the guard said something that can't be read"),

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::agent::Agent;
+use crate::agent::AgentSupervisor;
 use crate::cgroup::throttle;
 use crate::log::say;
-use crate::protocol::{Fault, Order};
-use crate::server::Server;
+use crate::protocol::{Fault, FaultRequest};
+use crate::server::ServerSupervisor;
 
 /// Longest that a fault may last.
 const TIME_MS_MAX: u64 = 60_000;
@@ -27,9 +27,9 @@ const DRILL_SILENCE: Duration = Duration::from_secs(5);
 /// Between the answer and the fault.
 const NOTICE: Duration = Duration::from_millis(100);
 
-pub(super) struct Faults {
+pub(super) struct FaultInjector {
     allowed: bool,
-    due: Option<(Instant, Order)>,
+    due: Option<(Instant, FaultRequest)>,
     held: Vec<ActiveFault>,
     /// When a running drill was last heard of.
     drill: Option<Instant>,
@@ -39,23 +39,23 @@ pub(super) struct Faults {
 struct ActiveFault {
     until: Instant,
     watched: bool,
-    effect: Effect,
+    effect: FaultEffect,
 }
 
-enum Effect {
+enum FaultEffect {
     /// Who stands still: at most agent and postmaster.
     Frozen(i32),
     Cut,
-    Slow(throttle::Slow),
+    Slow(throttle::DiskThrottle),
 }
 
-impl Faults {
-    pub fn new(allowed: bool) -> Faults {
-        Faults { allowed, due: None, held: Vec::new(), drill: None }
+impl FaultInjector {
+    pub fn new(allowed: bool) -> FaultInjector {
+        FaultInjector { allowed, due: None, held: Vec::new(), drill: None }
     }
 
     /// Takes note of one, or says why not.
-    pub fn order(&mut self, order: Order) -> Result<(), String> {
+    pub fn order(&mut self, order: FaultRequest) -> Result<(), String> {
         if !self.allowed {
             return Err("TAN0503: this host's configuration does not allow drills; \
                 set allow_drills = true and restart 'tanist run'"
@@ -67,24 +67,24 @@ impl Faults {
         if self.due.is_some() {
             return Err("another fault is about to begin".to_string());
         }
-        self.hear_drill(true);
+        self.record_drill_heartbeat(true);
         self.due = Some((Instant::now() + NOTICE, order));
         Ok(())
     }
 
     /// A drill runs, or says that it is over.
-    pub fn hear_drill(&mut self, runs: bool) {
+    pub fn record_drill_heartbeat(&mut self, runs: bool) {
         self.drill = runs.then(Instant::now);
     }
 
     /// Begins what is due, ends what has lasted.
-    pub fn turn(&mut self, agent: &mut Agent, server: &Server, pgdata: &Path) {
+    pub fn turn(&mut self, agent: &mut AgentSupervisor, server: &ServerSupervisor, pgdata: &Path) {
         let now = Instant::now();
         let silent = self.drill.is_none_or(|at| at.elapsed() > DRILL_SILENCE);
         self.held.retain_mut(|held| {
             // A pid that is nobody's any more is not ours to wake.
             let known = |pid| agent.pid() == Some(pid) || server.postmaster() == Some(pid);
-            if matches!(held.effect, Effect::Frozen(pid) if !known(pid)) {
+            if matches!(held.effect, FaultEffect::Frozen(pid) if !known(pid)) {
                 return false;
             }
             let left = held.watched && silent;
@@ -109,42 +109,48 @@ impl Faults {
         self.held.clear();
     }
 
-    fn begin(&mut self, order: Order, agent: &mut Agent, server: &Server, pgdata: &Path) {
+    fn begin(
+        &mut self,
+        order: FaultRequest,
+        agent: &mut AgentSupervisor,
+        server: &ServerSupervisor,
+        pgdata: &Path,
+    ) {
         let time = Duration::from_millis(order.ms);
         match order.fault {
             Fault::FreezeAgent => self.freeze(agent.pid(), &order),
             Fault::FreezePostmaster => self.freeze(server.postmaster(), &order),
             Fault::KillAgent => {
                 agent.kill();
-                agent.stay_away(time);
+                agent.delay_restart(time);
             }
             Fault::KillPostmaster => {
                 let _ = server.signal(Signal::SIGKILL);
             }
             Fault::KillNode => {
                 agent.kill();
-                server.strike();
+                server.send_kill();
                 let _ = kill(Pid::this(), Signal::SIGKILL);
             }
             Fault::CutNetwork => {
-                self.hold(&order, network::cut(order.ms, order.spared).map(|()| Effect::Cut))
+                self.hold(&order, network::cut(order.ms, order.spared).map(|()| FaultEffect::Cut))
             }
             Fault::SlowDisk => {
                 let slow = server.postmaster().ok_or("no postmaster is running".to_string());
                 let slow = slow.and_then(|pid| throttle::slow(pgdata, pid, &server.pids()));
-                self.hold(&order, slow.map(Effect::Slow));
+                self.hold(&order, slow.map(FaultEffect::Slow));
             }
         }
     }
 
-    fn freeze(&mut self, pid: Option<i32>, order: &Order) {
+    fn freeze(&mut self, pid: Option<i32>, order: &FaultRequest) {
         let Some(pid) = pid else { return };
-        self.held.retain(|held| !matches!(held.effect, Effect::Frozen(other) if other == pid));
-        let frozen = kill(Pid::from_raw(pid), Signal::SIGSTOP).map(|()| Effect::Frozen(pid));
+        self.held.retain(|held| !matches!(held.effect, FaultEffect::Frozen(other) if other == pid));
+        let frozen = kill(Pid::from_raw(pid), Signal::SIGSTOP).map(|()| FaultEffect::Frozen(pid));
         self.hold(order, frozen.map_err(|e| e.to_string()));
     }
 
-    fn hold(&mut self, order: &Order, made: Result<Effect, String>) {
+    fn hold(&mut self, order: &FaultRequest, made: Result<FaultEffect, String>) {
         let until = Instant::now() + Duration::from_millis(order.ms);
         match made {
             Ok(effect) => self.held.push(ActiveFault { until, watched: order.watched, effect }),
@@ -156,11 +162,11 @@ impl Faults {
 impl ActiveFault {
     fn end(&mut self) {
         match &mut self.effect {
-            Effect::Frozen(pid) => {
+            FaultEffect::Frozen(pid) => {
                 let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
             }
-            Effect::Cut => network::mend(),
-            Effect::Slow(slow) => slow.end(),
+            FaultEffect::Cut => network::restore(),
+            FaultEffect::Slow(slow) => slow.end(),
         }
     }
 }

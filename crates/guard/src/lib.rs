@@ -53,18 +53,18 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use agent::Agent;
-use fault::Faults;
+use agent::AgentSupervisor;
+use fault::FaultInjector;
 use log::say;
-use protocol::{Answer, Ask, Event, Status};
-use proxy::Proxy;
-use reexec::{InheritedState, Trial};
-use server::Server;
-use shutdown::{Drain, ServerStop, Step};
+use protocol::{GuardCommand, GuardEvent, GuardResponse, GuardStatus};
+use proxy::ProxySupervisor;
+use reexec::{InheritedState, ReexecCheck};
+use server::ServerSupervisor;
+use shutdown::{Drain, DrainStep, ServerStop};
 use socket::GuardSocket;
-use vip::{Addresses, Floating};
+use vip::{VipConfig, VipHandle};
 
-pub use agent::{FIRST_WORD, SILENCE};
+pub use agent::{FIRST_REQUEST_TIMEOUT, SILENCE_TIMEOUT};
 pub use error::GuardError;
 pub use lock::LOCK_FILE;
 
@@ -93,7 +93,7 @@ pub struct GuardConfig {
     /// Whether faults may be made here on request.
     pub allow_drills: bool,
     /// Addresses that this host has while its server leads.
-    pub floating: Option<Floating>,
+    pub floating: Option<VipConfig>,
     /// The unit in which the server runs; without one it is our child.
     pub unit: Option<unit::Unit>,
 }
@@ -101,12 +101,12 @@ pub struct GuardConfig {
 struct Guard {
     socket: GuardSocket,
     signals: SignalFd,
-    agent: Agent,
-    proxy: Proxy,
-    server: Server,
-    addresses: Addresses,
+    agent: AgentSupervisor,
+    proxy: ProxySupervisor,
+    server: ServerSupervisor,
+    addresses: VipHandle,
     pgdata: PathBuf,
-    faults: Faults,
+    faults: FaultInjector,
     turned: Instant,
     deadline_ms: Option<u64>,
     fired: bool,
@@ -120,7 +120,7 @@ struct Guard {
     ending: Option<ServerStop>,
     /// The agent ends, and then this becomes the next version.
     reexec_due: bool,
-    trial: Trial,
+    trial: ReexecCheck,
 }
 
 /// Guards until it is told to end by a signal.
@@ -135,22 +135,22 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     let signals = sys::take_signals().map_err(|e| unusable(&config.dir, e))?;
     let held = InheritedState::from_before();
     if held.guard == 0 {
-        config.floating.as_ref().map_or(Ok(()), Floating::check).map_err(GuardError::Address)?;
+        config.floating.as_ref().map_or(Ok(()), VipConfig::check).map_err(GuardError::Address)?;
     }
     let addresses =
-        Addresses::keep(config.floating, held.address_ms).map_err(|e| unusable(&config.dir, e))?;
+        VipHandle::keep(config.floating, held.address_ms).map_err(|e| unusable(&config.dir, e))?;
     let socket = GuardSocket::listen(&config.socket).map_err(|e| unusable(&config.socket, e))?;
-    let mut server = Server::new(&config.pgdata, &config.dir, config.unit);
+    let mut server = ServerSupervisor::new(&config.pgdata, &config.dir, config.unit);
     server.adopt(held.postmaster);
     let mut guard = Guard {
         socket,
         signals,
-        agent: Agent::new(config.agent),
-        proxy: Proxy::new(config.proxy, held.proxy),
+        agent: AgentSupervisor::new(config.agent),
+        proxy: ProxySupervisor::new(config.proxy, held.proxy),
         server,
         addresses,
         pgdata: config.pgdata,
-        faults: Faults::new(config.allow_drills),
+        faults: FaultInjector::new(config.allow_drills),
         turned: Instant::now(),
         deadline_ms: held.deadline_ms,
         fired: held.fired,
@@ -159,13 +159,13 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         draining: None,
         ending: None,
         reexec_due: false,
-        trial: Trial::new(config.trial),
+        trial: ReexecCheck::new(config.trial),
     };
     if held.guard == 0 {
         // A server of a guard that was killed may have outlived it.
         let _ = guard.kill_server();
     }
-    let mut notify = notify::Notify::from_environment();
+    let mut notify = notify::SystemdNotifier::from_environment();
     while !guard.turn() {
         if let Some(notify) = &mut notify {
             notify.turn(guard.state());
@@ -184,7 +184,7 @@ impl Guard {
     /// after a pause of the whole host nothing is more urgent.
     fn turn(&mut self) -> bool {
         self.enforce_deadline();
-        self.strike_again();
+        self.retry_kill();
         self.reap();
         self.faults.turn(&mut self.agent, &self.server, &self.pgdata);
         self.keep_agent();
@@ -199,13 +199,13 @@ impl Guard {
         false
     }
 
-    fn state(&self) -> notify::State {
+    fn state(&self) -> notify::ServiceState {
         match (self.agent.pid(), self.server.postmaster()) {
-            _ if self.ending.is_some() => notify::State::Stopping,
-            _ if self.draining.is_some() => notify::State::Draining,
-            (Some(_), Some(_)) => notify::State::Running,
-            (Some(_), None) => notify::State::NoServer,
-            (None, _) => notify::State::NoAgent,
+            _ if self.ending.is_some() => notify::ServiceState::Stopping,
+            _ if self.draining.is_some() => notify::ServiceState::Draining,
+            (Some(_), Some(_)) => notify::ServiceState::Running,
+            (Some(_), None) => notify::ServiceState::NoServer,
+            (None, _) => notify::ServiceState::NoAgent,
         }
     }
 
@@ -253,15 +253,15 @@ impl Guard {
     fn is_killed(&mut self) {
         self.dying = None;
         if std::mem::take(&mut self.unreported) {
-            self.socket.tell(&Event::DeadlineFired);
+            self.socket.send_event(&GuardEvent::DeadlineFired);
         }
     }
 
-    fn strike_again(&mut self) {
+    fn retry_kill(&mut self) {
         if self.dying.is_none_or(|at| Instant::now() < at) {
             return;
         }
-        self.server.strike();
+        self.server.send_kill();
         if self.server.is_gone() {
             say!("nothing is left of the server now");
             self.is_killed();
@@ -291,7 +291,7 @@ impl Guard {
             say!("the postmaster ({pid}) {how}");
             // What it left are orphans, which may still acknowledge (finding 3).
             let _ = self.kill_server();
-            self.socket.tell(&Event::PostmasterEnded { pid, how });
+            self.socket.send_event(&GuardEvent::PostmasterEnded { pid, how });
         } else if self.agent.is_over(pid) {
             say!("the agent ({pid}) {how}");
             self.socket.hang_up();
@@ -307,7 +307,7 @@ impl Guard {
 
     fn keep_agent(&mut self) {
         if self.turned.elapsed() > HELD_UP {
-            self.agent.forgive();
+            self.agent.extend_timeout();
         }
         self.turned = Instant::now();
         if self.ending.is_some() {
@@ -363,12 +363,12 @@ impl Guard {
         let Some(drain) = &mut self.draining else { return };
         let now = Instant::now();
         if drain.must_announce(now) {
-            self.socket.tell(&Event::Stopping);
+            self.socket.send_event(&GuardEvent::Stopping);
         }
         match drain.next(now, self.agent.is_up(), self.proxy.pid().is_some()) {
-            Step::Wait => {}
-            Step::SignalProxy => self.proxy.end(),
-            Step::StopServer => self.end(false),
+            DrainStep::Wait => {}
+            DrainStep::SignalProxy => self.proxy.end(),
+            DrainStep::StopServer => self.end(false),
         }
     }
 
@@ -404,49 +404,50 @@ impl Guard {
 
     fn listen(&mut self) {
         for request in self.socket.requests() {
-            self.agent.heard();
-            let answer = request.ask.and_then(|ask| self.obey(ask)).unwrap_or_else(Answer::Failed);
+            self.agent.record_request();
+            let answer =
+                request.ask.and_then(|ask| self.handle_request(ask)).unwrap_or_else(GuardResponse::Failed);
             self.socket.answer(request.number, answer);
         }
     }
 
-    fn obey(&mut self, ask: Ask) -> Result<Answer, String> {
+    fn handle_request(&mut self, ask: GuardCommand) -> Result<GuardResponse, String> {
         match ask {
-            Ask::Hello => {}
-            Ask::Arm { deadline_ms } => self.deadline_ms = deadline_ms,
+            GuardCommand::Hello => {}
+            GuardCommand::Arm { deadline_ms } => self.deadline_ms = deadline_ms,
             // A word that was on its way while the server was killed is for nobody.
-            Ask::Hold(hold) if self.server.postmaster() != Some(hold.postmaster) => {
+            GuardCommand::Hold(hold) if self.server.postmaster() != Some(hold.postmaster) => {
                 return Err("that postmaster does not run any more".to_string());
             }
-            Ask::Hold(hold) => self.addresses.hold(&hold)?,
-            Ask::Status => {
-                return Ok(Answer::Status(Status {
+            GuardCommand::Hold(hold) => self.addresses.hold(&hold)?,
+            GuardCommand::Status => {
+                return Ok(GuardResponse::Status(GuardStatus {
                     postmaster: self.server.postmaster(),
                     deadline_ms: self.deadline_ms,
                     fired: std::mem::take(&mut self.fired),
                 }));
             }
-            Ask::Signal { signal } => {
+            GuardCommand::Signal { signal } => {
                 let signal = Signal::try_from(signal).map_err(|e| e.to_string())?;
                 self.server.signal(signal)?;
             }
-            Ask::Kill => {
+            GuardCommand::Kill => {
                 let killed = self.kill_server();
                 self.reap();
                 killed?;
             }
-            Ask::Start(start) => {
+            GuardCommand::Start(start) => {
                 let pid = self.server.start(&start)?;
                 // Nothing was left of the one before: this one is not to be struck.
                 self.is_killed();
-                return Ok(Answer::Started(pid));
+                return Ok(GuardResponse::Started(pid));
             }
-            Ask::Fault(order) => self.faults.order(order)?,
-            Ask::Drill { runs } => self.faults.hear_drill(runs),
-            Ask::WaitFor(what) => {
+            GuardCommand::Fault(order) => self.faults.order(order)?,
+            GuardCommand::Drill { runs } => self.faults.record_drill_heartbeat(runs),
+            GuardCommand::WaitFor(what) => {
                 self.draining.iter_mut().for_each(|d| d.record_answer(what, Instant::now()))
             }
         }
-        Ok(Answer::Done)
+        Ok(GuardResponse::Done)
     }
 }

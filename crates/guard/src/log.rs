@@ -43,7 +43,7 @@ pub(super) fn write(words: &str) {
     // The guard says little, and all of it is worth a notice.
     let priority = if is_journal() { "<5>" } else { "" };
     // What can't be written is lost; there is nobody to tell.
-    let _ = Lossy.write(format!("{priority}guard: {words}\n").as_bytes());
+    let _ = LossyStderr.write(format!("{priority}guard: {words}\n").as_bytes());
 }
 
 /// Whether stderr is the journal: systemd names its device and inode, as the variable outlives a redirection.
@@ -59,9 +59,9 @@ pub fn is_journal() -> bool {
 /// Stderr, for whoever must not stand still because a log does: what it does not
 /// take at once is dropped.
 #[derive(Clone, Copy, Debug)]
-pub struct Lossy;
+pub struct LossyStderr;
 
-impl Write for Lossy {
+impl Write for LossyStderr {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         if let Some(writer) = writer() {
             WAITING.fetch_add(1, Ordering::Relaxed);

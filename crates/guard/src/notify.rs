@@ -15,7 +15,7 @@ const EXTEND_EVERY: Duration = Duration::from_secs(5);
 
 /// What systemd is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum ServiceState {
     Running,
     NoServer,
     NoAgent,
@@ -23,21 +23,21 @@ pub(super) enum State {
     Stopping,
 }
 
-impl State {
+impl ServiceState {
     fn message(self) -> &'static str {
         match self {
-            State::Running => "READY=1\nSTATUS=Agent and PostgreSQL run",
-            State::NoServer => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
-            State::NoAgent => "READY=1\nSTATUS=The agent has ended and is started again",
-            State::Draining => {
+            ServiceState::Running => "READY=1\nSTATUS=Agent and PostgreSQL run",
+            ServiceState::NoServer => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
+            ServiceState::NoAgent => "READY=1\nSTATUS=The agent has ended and is started again",
+            ServiceState::Draining => {
                 "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Switching over if primary, then draining the proxy"
             }
-            State::Stopping => "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Stopping PostgreSQL",
+            ServiceState::Stopping => "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Stopping PostgreSQL",
         }
     }
 }
 
-pub(super) struct Notify {
+pub(super) struct SystemdNotifier {
     socket: UnixDatagram,
     to: SocketAddr,
     every: Option<Duration>,
@@ -45,9 +45,9 @@ pub(super) struct Notify {
     told: (&'static str, Instant),
 }
 
-impl Notify {
+impl SystemdNotifier {
     /// `None` where nobody asks to be told.
-    pub fn from_environment() -> Option<Notify> {
+    pub fn from_environment() -> Option<SystemdNotifier> {
         let [name, period, _] = VARIABLES.map(|v| std::env::var(v).ok());
         let name = name?;
         let to = match name.strip_prefix('@') {
@@ -57,13 +57,13 @@ impl Notify {
         let socket = UnixDatagram::unbound().ok()?;
         socket.set_nonblocking(true).ok()?;
         let every = period.and_then(|p| p.parse().ok()).map(|p| Duration::from_micros(p) / BEATS);
-        Some(Notify { socket, to: to.ok()?, every, told: ("", Instant::now()) })
+        Some(SystemdNotifier { socket, to: to.ok()?, every, told: ("", Instant::now()) })
     }
 
     /// For each turn of the loop that keeps the deadline: that loop is what the watchdog watches.
     /// Ready does not wait for the server, which may need hours for its copy, or other hosts that are off.
-    pub fn turn(&mut self, state: State) {
-        let extend = matches!(state, State::Draining | State::Stopping).then_some(EXTEND_EVERY);
+    pub fn turn(&mut self, state: ServiceState) {
+        let extend = matches!(state, ServiceState::Draining | ServiceState::Stopping).then_some(EXTEND_EVERY);
         let state = state.message();
         let elapsed = self.told.1.elapsed();
         let due = state != self.told.0 || self.every.into_iter().chain(extend).any(|every| elapsed >= every);

@@ -24,7 +24,7 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// A request and its number, by which its answer is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request<A> {
+pub struct NumberedRequest<A> {
     /// Counted by the agent, for each connection.
     pub number: u64,
     /// What is asked.
@@ -34,7 +34,7 @@ pub struct Request<A> {
 /// From the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ask {
+pub enum GuardCommand {
     /// Nothing: to hear whether the answer has a number.
     Hello,
     /// "I am well": the server may run until this moment of CLOCK_BOOTTIME, in
@@ -44,11 +44,11 @@ pub enum Ask {
         deadline_ms: Option<u64>,
     },
     /// The virtual addresses are this host's.
-    Hold(Hold),
+    Hold(VipLease),
     /// What is.
     Status,
     /// Start the postmaster.
-    Start(Start),
+    Start(StartRequest),
     /// Send it a signal.
     Signal {
         /// Its number.
@@ -57,20 +57,20 @@ pub enum Ask {
     /// Kill everything of the server, and answer when nothing is left.
     Kill,
     /// Make a fault, where the host's configuration allows drills.
-    Fault(Order),
+    Fault(FaultRequest),
     /// A drill runs, or is over: what it had done and wants watched ends with it.
     Drill {
         /// It runs.
         runs: bool,
     },
-    /// The answer to `Event::Stopping`, repeated until the agent is stopped.
-    WaitFor(WaitFor),
+    /// The answer to `GuardEvent::Stopping`, repeated until the agent is stopped.
+    WaitFor(ShutdownWait),
 }
 
 /// What a guard that was told to stop should wait for before it stops PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum WaitFor {
+pub enum ShutdownWait {
     /// The switchover away from this host.
     Switchover,
     /// The transactions of the local proxy's clients.
@@ -81,7 +81,7 @@ pub enum WaitFor {
 
 /// For how long the virtual addresses are this host's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct VipLease {
     /// As long as this postmaster lives,
     pub postmaster: i32,
     /// and at most until this moment of CLOCK_BOOTTIME, in milliseconds.
@@ -92,7 +92,7 @@ pub struct Hold {
 
 /// A fault as a drill asks for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct FaultRequest {
     /// Which.
     pub fault: Fault,
     /// How long it lasts, in milliseconds; of no meaning for some.
@@ -105,17 +105,17 @@ pub struct Order {
     pub spared: Option<u16>,
 }
 
-impl Order {
+impl FaultRequest {
     /// One that ends by its time alone.
     #[must_use]
-    pub fn plain(fault: Fault, ms: u64) -> Order {
-        Order { fault, ms, watched: false, spared: None }
+    pub fn plain(fault: Fault, ms: u64) -> FaultRequest {
+        FaultRequest { fault, ms, watched: false, spared: None }
     }
 }
 
 /// How a postmaster is started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct StartRequest {
     /// Program and arguments.
     pub argv: Vec<String>,
     /// The whole environment.
@@ -129,16 +129,16 @@ pub struct Start {
 /// From the guard: an answer to each request, and news between them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Event {
+pub enum GuardEvent {
     /// To the request with that number.
     Numbered {
         /// Which.
         number: u64,
         /// The answer.
-        answer: Answer,
+        answer: GuardResponse,
     },
     /// To the oldest request without a number that has none.
-    Answer(Answer),
+    Answer(GuardResponse),
     /// The postmaster is gone.
     PostmasterEnded {
         /// Which.
@@ -148,27 +148,27 @@ pub enum Event {
     },
     /// The deadline has passed, and nothing is left of the server.
     DeadlineFired,
-    /// The guard was told to stop, and asks what it should wait for (`Ask::WaitFor`).
+    /// The guard was told to stop, and asks what it should wait for (`GuardCommand::ShutdownWait`).
     Stopping,
 }
 
 /// To one request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Answer {
+pub enum GuardResponse {
     /// It is done.
     Done,
     /// The postmaster's pid.
     Started(i32),
     /// What is.
-    Status(Status),
+    Status(GuardStatus),
     /// Why it was not done.
     Failed(String),
 }
 
 /// What is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct GuardStatus {
     /// The postmaster, if one runs.
     pub postmaster: Option<i32>,
     /// The deadline in force.

@@ -16,7 +16,7 @@ const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// One that lived so long is not in a crash loop.
 const STEADY: Duration = Duration::from_secs(10);
 
-pub(super) struct Proxy {
+pub(super) struct ProxySupervisor {
     /// Program and arguments; empty where there is to be none.
     command: Vec<String>,
     child: Option<(i32, Instant)>,
@@ -24,10 +24,14 @@ pub(super) struct Proxy {
     again: (Instant, Duration),
 }
 
-impl Proxy {
+impl ProxySupervisor {
     /// `held`: one that runs already.
-    pub fn new(command: Vec<String>, held: Option<i32>) -> Proxy {
-        Proxy { command, child: held.map(|pid| (pid, Instant::now())), again: (Instant::now(), AGAIN.0) }
+    pub fn new(command: Vec<String>, held: Option<i32>) -> ProxySupervisor {
+        ProxySupervisor {
+            command,
+            child: held.map(|pid| (pid, Instant::now())),
+            again: (Instant::now(), AGAIN.0),
+        }
     }
 
     pub fn pid(&self) -> Option<i32> {

@@ -20,7 +20,7 @@ use crate::log::say;
 use crate::sys;
 
 /// Where one version leaves word for the next.
-const WORD: &str = "TANIST_GUARD_HOLDS";
+const STATE_VARIABLE: &str = "TANIST_GUARD_HOLDS";
 
 /// What a guard holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub(super) struct InheritedState {
 impl InheritedState {
     /// What the version before held, if this process was a guard already.
     pub fn from_before() -> InheritedState {
-        let word = std::env::var(WORD).ok();
+        let word = std::env::var(STATE_VARIABLE).ok();
         let held: Option<InheritedState> = word.and_then(|word| serde_json::from_str(&word).ok());
         held.filter(|h| h.guard == std::process::id()).unwrap_or_default()
     }
@@ -55,25 +55,27 @@ impl InheritedState {
         let given = std::env::args_os().skip(1).map(|a| text(a.into_vec()));
         let arguments: Vec<CString> =
             std::iter::once(Ok(program.clone())).chain(given).collect::<Result<_, _>>()?;
-        let kept = std::env::vars_os().filter(|(name, _)| name != WORD);
+        let kept = std::env::vars_os().filter(|(name, _)| name != STATE_VARIABLE);
         let pair = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             text([name.into_vec(), b"=".to_vec(), value.into_vec()].concat())
         };
-        let environment: Vec<CString> =
-            kept.map(pair).chain([text(format!("{WORD}={word}").into_bytes())]).collect::<Result<_, _>>()?;
+        let environment: Vec<CString> = kept
+            .map(pair)
+            .chain([text(format!("{STATE_VARIABLE}={word}").into_bytes())])
+            .collect::<Result<_, _>>()?;
         execve(&program, &arguments, &environment).map_err(|e| e.to_string())
     }
 }
 
 /// The next version, run once as a child that only reads its configuration. Nobody waits for it.
-pub(super) struct Trial {
+pub(super) struct ReexecCheck {
     command: Vec<String>,
     child: Option<i32>,
 }
 
-impl Trial {
-    pub fn new(command: Vec<String>) -> Trial {
-        Trial { command, child: None }
+impl ReexecCheck {
+    pub fn new(command: Vec<String>) -> ReexecCheck {
+        ReexecCheck { command, child: None }
     }
 
     /// Begins one, in the place of one that hangs; whether there is nothing to be tried.

@@ -20,7 +20,7 @@ use nix::unistd::Pid;
 
 use crate::cgroup::{Cgroup, throttle};
 use crate::log::say;
-use crate::protocol::Start;
+use crate::protocol::StartRequest;
 use crate::unit::{self, Unit};
 use crate::{sys, tree};
 
@@ -30,7 +30,7 @@ pub const KILL_LIMIT: Duration = Duration::from_secs(5);
 /// loop must see its own children end.
 const LOOK: Duration = Duration::from_millis(1);
 
-pub(super) struct Server {
+pub(super) struct ServerSupervisor {
     pgdata: PathBuf,
     cgroup: Option<Cgroup>,
     postmaster: Option<i32>,
@@ -39,9 +39,9 @@ pub(super) struct Server {
     watched: Option<std::io::Result<OwnedFd>>,
 }
 
-impl Server {
+impl ServerSupervisor {
     /// With a cgroup in which the host lets us put it.
-    pub fn new(pgdata: &Path, dir: &Path, unit: Option<Unit>) -> Server {
+    pub fn new(pgdata: &Path, dir: &Path, unit: Option<Unit>) -> ServerSupervisor {
         let cgroup =
             unit.as_ref().map_or_else(|| Cgroup::make(dir), |u| Err(format!("it runs in {}", u.name)));
         match &cgroup {
@@ -52,7 +52,13 @@ impl Server {
             }
             Err(why) => say!("no cgroup for the server, its processes are known by their directory: {why}"),
         }
-        Server { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None, unit, watched: None }
+        ServerSupervisor {
+            pgdata: pgdata.to_owned(),
+            cgroup: cgroup.ok(),
+            postmaster: None,
+            unit,
+            watched: None,
+        }
     }
 
     /// Takes over the postmaster of the version before, or of a unit.
@@ -106,7 +112,7 @@ impl Server {
     }
 
     /// One blow at everything that is there now.
-    pub fn strike(&self) {
+    pub fn send_kill(&self) {
         if let Some(cgroup) = &self.cgroup {
             cgroup.kill();
         }
@@ -122,14 +128,14 @@ impl Server {
     /// What would not die, or that it can't be told.
     pub fn kill(&self) -> Result<(), String> {
         let began = Instant::now();
-        self.strike();
+        self.send_kill();
         while self.is_alive() {
             if began.elapsed() > KILL_LIMIT {
                 let left = self.pids();
                 return Err(format!("processes {left:?} of the server live on {KILL_LIMIT:?} after SIGKILL"));
             }
             std::thread::sleep(LOOK);
-            self.strike();
+            self.send_kill();
         }
         if !self.is_gone() {
             return Err("/proc can't be read, so nobody can tell what is left of the server".to_string());
@@ -139,7 +145,7 @@ impl Server {
 
     /// Belt and braces: never in a way that opens the server read-write, and
     /// never beside processes of an earlier life.
-    pub fn start(&mut self, start: &Start) -> Result<i32, String> {
+    pub fn start(&mut self, start: &StartRequest) -> Result<i32, String> {
         if self.postmaster.is_some() {
             return Err("a postmaster is running".into());
         }

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::activity::{self, Activity, Worker};
-use crate::protocol::WaitFor;
+use crate::protocol::ShutdownWait;
 
 /// How long the agent's last answer is valid, and how long its first answer may take.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
@@ -26,13 +26,13 @@ const STALL_LIMIT: Duration = Duration::from_secs(10);
 pub(super) struct Drain {
     began: Instant,
     announced: Option<Instant>,
-    answer: Option<(WaitFor, Instant)>,
+    answer: Option<(ShutdownWait, Instant)>,
     proxy_signalled: Option<Instant>,
 }
 
 /// What the guard does next during a `Drain`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum DrainStep {
     Wait,
     SignalProxy,
     StopServer,
@@ -52,25 +52,25 @@ impl Drain {
         due
     }
 
-    pub fn record_answer(&mut self, answer: WaitFor, now: Instant) {
+    pub fn record_answer(&mut self, answer: ShutdownWait, now: Instant) {
         self.answer = Some((answer, now));
     }
 
     /// `agent_is_up`: an agent runs and has contacted the guard.
-    pub fn next(&mut self, now: Instant, agent_is_up: bool, proxy_runs: bool) -> Step {
+    pub fn next(&mut self, now: Instant, agent_is_up: bool, proxy_runs: bool) -> DrainStep {
         let wait_for = match self.answer {
             Some((answer, at)) if now - at < ANSWER_LIMIT => answer,
-            None if agent_is_up && now - self.began < ANSWER_LIMIT => return Step::Wait,
-            Some(_) | None => WaitFor::Clients,
+            None if agent_is_up && now - self.began < ANSWER_LIMIT => return DrainStep::Wait,
+            Some(_) | None => ShutdownWait::Clients,
         };
         match (wait_for, self.proxy_signalled) {
-            (WaitFor::Switchover, _) => Step::Wait,
-            (WaitFor::Clients, None) if proxy_runs => {
+            (ShutdownWait::Switchover, _) => DrainStep::Wait,
+            (ShutdownWait::Clients, None) if proxy_runs => {
                 self.proxy_signalled = Some(now);
-                Step::SignalProxy
+                DrainStep::SignalProxy
             }
-            (WaitFor::Clients, Some(at)) if proxy_runs && now - at < DRAIN_LIMIT => Step::Wait,
-            (WaitFor::Clients | WaitFor::Nothing, _) => Step::StopServer,
+            (ShutdownWait::Clients, Some(at)) if proxy_runs && now - at < DRAIN_LIMIT => DrainStep::Wait,
+            (ShutdownWait::Clients | ShutdownWait::Nothing, _) => DrainStep::StopServer,
         }
     }
 }
@@ -124,28 +124,28 @@ mod tests {
     fn the_proxy_drains_after_a_switchover_of_any_length() {
         let at = clock();
         let mut drain = Drain::new(at(0));
-        assert_eq!(drain.next(at(0), true, true), Step::Wait);
+        assert_eq!(drain.next(at(0), true, true), DrainStep::Wait);
         for second in 0..1000 {
-            drain.record_answer(WaitFor::Switchover, at(second));
-            assert_eq!(drain.next(at(second), true, true), Step::Wait);
+            drain.record_answer(ShutdownWait::Switchover, at(second));
+            assert_eq!(drain.next(at(second), true, true), DrainStep::Wait);
         }
-        drain.record_answer(WaitFor::Clients, at(1000));
-        assert_eq!(drain.next(at(1000), true, true), Step::SignalProxy);
-        assert_eq!(drain.next(at(1020), true, true), Step::Wait);
-        assert_eq!(drain.next(at(1021), true, false), Step::StopServer);
-        assert_eq!(drain.next(at(1040), true, true), Step::StopServer, "the proxy hangs");
+        drain.record_answer(ShutdownWait::Clients, at(1000));
+        assert_eq!(drain.next(at(1000), true, true), DrainStep::SignalProxy);
+        assert_eq!(drain.next(at(1020), true, true), DrainStep::Wait);
+        assert_eq!(drain.next(at(1021), true, false), DrainStep::StopServer);
+        assert_eq!(drain.next(at(1040), true, true), DrainStep::StopServer, "the proxy hangs");
     }
 
     #[test]
     fn a_silent_agent_and_a_cluster_without_a_primary_are_not_waited_for() {
         let at = clock();
-        assert_eq!(Drain::new(at(0)).next(at(0), false, false), Step::StopServer);
+        assert_eq!(Drain::new(at(0)).next(at(0), false, false), DrainStep::StopServer);
         let mut drain = Drain::new(at(0));
-        assert_eq!(drain.next(at(4), true, false), Step::StopServer);
-        drain.record_answer(WaitFor::Switchover, at(4));
-        assert_eq!(drain.next(at(8), true, true), Step::SignalProxy);
-        drain.record_answer(WaitFor::Nothing, at(9));
-        assert_eq!(drain.next(at(9), true, true), Step::StopServer);
+        assert_eq!(drain.next(at(4), true, false), DrainStep::StopServer);
+        drain.record_answer(ShutdownWait::Switchover, at(4));
+        assert_eq!(drain.next(at(8), true, true), DrainStep::SignalProxy);
+        drain.record_answer(ShutdownWait::Nothing, at(9));
+        assert_eq!(drain.next(at(9), true, true), DrainStep::StopServer);
     }
 
     #[test]

@@ -14,12 +14,12 @@ use std::time::Duration;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 use crate::log::say;
-use crate::protocol::{Answer, Ask, Event, REQUEST_BYTES_MAX, Request};
+use crate::protocol::{GuardCommand, GuardEvent, GuardResponse, NumberedRequest, REQUEST_BYTES_MAX};
 
 /// Callers that are looked at in one turn.
 const CALLS_MAX: usize = 16;
 /// Pause when the host has no descriptor left for a call.
-const DEAF: Duration = Duration::from_millis(5);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
 
 /// The socket, and the agent's connection with what of a request has come in.
 pub(super) struct GuardSocket {
@@ -32,15 +32,15 @@ pub(super) struct GuardSocket {
 pub(super) struct IncomingRequest {
     pub number: Option<u64>,
     /// Or why it is none that this guard knows.
-    pub ask: Result<Ask, String>,
+    pub ask: Result<GuardCommand, String>,
 }
 
 impl IncomingRequest {
     /// The number is read by itself: it is needed for the refusal too.
     fn read(line: &[u8]) -> IncomingRequest {
         let unknown = |e: serde_json::Error| format!("this guard does not know that request ({e})");
-        match serde_json::from_slice::<Request<serde_json::Value>>(line) {
-            Ok(Request { number, ask }) => {
+        match serde_json::from_slice::<NumberedRequest<serde_json::Value>>(line) {
+            Ok(NumberedRequest { number, ask }) => {
                 IncomingRequest { number: Some(number), ask: serde_json::from_value(ask).map_err(unknown) }
             }
             Err(_) => IncomingRequest { number: None, ask: serde_json::from_slice(line).map_err(unknown) },
@@ -69,7 +69,7 @@ impl GuardSocket {
                 Ok((stream, _)) => stream,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return,
                 // The caller still waits, so without a pause we would turn as fast as we can.
-                Err(_) => return std::thread::sleep(DEAF),
+                Err(_) => return std::thread::sleep(ACCEPT_PAUSE),
             };
             let caller = getsockopt(&stream, PeerCredentials).map(|c| c.pid()).ok();
             if caller.is_none() || caller != agent {
@@ -102,10 +102,10 @@ impl GuardSocket {
     }
 
     /// With the request's own number, or in its turn.
-    pub fn answer(&mut self, number: Option<u64>, answer: Answer) {
-        self.tell(&match number {
-            Some(number) => Event::Numbered { number, answer },
-            None => Event::Answer(answer),
+    pub fn answer(&mut self, number: Option<u64>, answer: GuardResponse) {
+        self.send_event(&match number {
+            Some(number) => GuardEvent::Numbered { number, answer },
+            None => GuardEvent::Answer(answer),
         });
     }
 
@@ -126,7 +126,7 @@ impl GuardSocket {
         }
     }
 
-    pub fn tell(&mut self, event: &Event) {
+    pub fn send_event(&mut self, event: &GuardEvent) {
         let Some(stream) = &mut self.stream else { return };
         let Ok(mut bytes) = serde_json::to_vec(event) else { return };
         bytes.push(b'\n');

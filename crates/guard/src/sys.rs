@@ -19,7 +19,7 @@ use rustix::time::{
     timerfd_create, timerfd_settime,
 };
 
-use crate::protocol::Start;
+use crate::protocol::StartRequest;
 
 /// Milliseconds of CLOCK_BOOTTIME, which goes on while the host sleeps.
 #[must_use]
@@ -156,7 +156,7 @@ fn spawn_program(command: &[String], nice: i32, end: Signal, oom: &str) -> std::
 /// Starts a postmaster in a session of its own, as its user, with nothing of
 /// our environment, in the cgroup behind `cgroup_procs`. PDEATHSIG is set after the
 /// change of user, which clears it.
-pub(crate) fn spawn_postmaster(start: &Start, cgroup_procs: Option<File>) -> std::io::Result<i32> {
+pub(crate) fn spawn_postmaster(start: &StartRequest, cgroup_procs: Option<File>) -> std::io::Result<i32> {
     // The directory is the server's user's: a link in it must not lead us to a file of root's.
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);

@@ -29,7 +29,7 @@ pub fn pids(pgdata: &Path) -> Vec<i32> {
     let inside = |pid: &i32| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| wanted.contains(&cwd));
     let ours = |pid: &i32| inside(pid) && !is_at_a_terminal(*pid);
     let me = i32::try_from(std::process::id()).unwrap_or_default();
-    everybody().filter(|p| *p != me).filter(ours).filter(|p| !is_zombie(*p)).collect()
+    all_processes().filter(|p| *p != me).filter(ours).filter(|p| !is_zombie(*p)).collect()
 }
 
 /// Whether somebody sits at a terminal there: an operator's shell that stands in
@@ -52,7 +52,7 @@ fn names(pgdata: &Path) -> [PathBuf; 2] {
     [name, removed.into()]
 }
 
-fn everybody() -> impl Iterator<Item = i32> {
+fn all_processes() -> impl Iterator<Item = i32> {
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     all.filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok())
 }
@@ -61,12 +61,12 @@ fn everybody() -> impl Iterator<Item = i32> {
 #[must_use]
 pub fn children() -> Vec<i32> {
     let me = i32::try_from(std::process::id()).unwrap_or_default();
-    everybody().filter(|p| parent_of(*p) == Some(me) && !is_zombie(*p)).collect()
+    all_processes().filter(|p| parent_of(*p) == Some(me) && !is_zombie(*p)).collect()
 }
 
 /// `root` and all its living descendants.
 pub fn family(root: i32) -> Vec<i32> {
-    let all: Vec<(i32, i32)> = everybody().filter_map(|pid| Some((pid, parent_of(pid)?))).collect();
+    let all: Vec<(i32, i32)> = all_processes().filter_map(|pid| Some((pid, parent_of(pid)?))).collect();
     let (mut family, mut next) = (vec![root], 0);
     while let Some(&parent) = family.get(next).filter(|_| family.len() <= all.len()) {
         family.extend(all.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| *pid));

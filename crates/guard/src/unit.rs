@@ -25,7 +25,7 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, geteuid};
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use crate::protocol::Start;
+use crate::protocol::StartRequest;
 use crate::sys;
 
 /// Longest that a start may take until the launcher asks. The guard waits, as there is no server to fence.
@@ -51,7 +51,7 @@ pub fn drop_in(name: &str) -> PathBuf {
 
 impl Unit {
     /// The guard's side: the postmaster's pid. After an error something of the server may run.
-    pub(super) fn start(&self, start: &Start) -> Result<i32, String> {
+    pub(super) fn start(&self, start: &StartRequest) -> Result<i32, String> {
         let started = self.launch(start);
         let _ = std::fs::remove_file(&self.socket);
         started.map_err(|why| {
@@ -62,7 +62,7 @@ impl Unit {
         })
     }
 
-    fn launch(&self, start: &Start) -> io::Result<i32> {
+    fn launch(&self, start: &StartRequest) -> io::Result<i32> {
         if !drop_in(&self.name).exists() {
             return Err(io::Error::other(format!("{} is missing", drop_in(&self.name).display())));
         }
@@ -113,7 +113,7 @@ impl Unit {
         // A guard that gives up on this start finds us there; if it has done so before, the write fails.
         std::env::set_current_dir(pgdata)?;
         line.write_all(b" ")?;
-        let start: Start = read(&line, LAUNCH_LIMIT)?;
+        let start: StartRequest = read(&line, LAUNCH_LIMIT)?;
         let signals = sys::take_signals()?;
         let started = sys::spawn_postmaster(&start, None);
         writeln!(line, "{}", serde_json::to_string(&started.as_ref().map_err(ToString::to_string))?)?;

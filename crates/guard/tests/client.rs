@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use guard::client::Client;
-use guard::protocol::{Answer, Event, Status};
+use guard::protocol::{GuardEvent, GuardResponse, GuardStatus};
 use guard::{agent_deadline, sys};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixListener;
@@ -20,22 +20,22 @@ struct FakeGuard {
 }
 
 impl FakeGuard {
-    async fn hear(&mut self) -> serde_json::Value {
+    async fn receive(&mut self) -> serde_json::Value {
         serde_json::from_str(&self.asked.next_line().await.unwrap().unwrap()).unwrap()
     }
 
-    async fn say(&mut self, event: &Event) {
+    async fn send(&mut self, event: &GuardEvent) {
         self.says.write_all(format!("{}\n", serde_json::to_string(event).unwrap()).as_bytes()).await.unwrap();
     }
 
-    async fn answer(&mut self, request: &serde_json::Value, answer: Answer) {
-        self.say(&Event::Numbered { number: request["number"].as_u64().unwrap(), answer }).await;
+    async fn answer(&mut self, request: &serde_json::Value, answer: GuardResponse) {
+        self.send(&GuardEvent::Numbered { number: request["number"].as_u64().unwrap(), answer }).await;
     }
 
     async fn greet(&mut self) {
-        let hello = self.hear().await;
+        let hello = self.receive().await;
         assert_eq!(hello["ask"], "hello");
-        self.answer(&hello, Answer::Done).await;
+        self.answer(&hello, GuardResponse::Done).await;
     }
 }
 
@@ -48,8 +48,8 @@ async fn connect() -> (tempfile::TempDir, Client, FakeGuard) {
     (dir, client, FakeGuard { asked: BufReader::new(read).lines(), says })
 }
 
-fn status(pid: i32) -> Status {
-    Status { postmaster: Some(pid), deadline_ms: None, fired: false }
+fn status(pid: i32) -> GuardStatus {
+    GuardStatus { postmaster: Some(pid), deadline_ms: None, fired: false }
 }
 
 /// An action is given up while its request is on the way: the answer comes for nobody,
@@ -62,18 +62,18 @@ async fn an_answer_that_nobody_waits_for_is_nobody_elses() {
         async move { client.kill_tree().await }
     });
     fake.greet().await;
-    let kill = fake.hear().await;
+    let kill = fake.receive().await;
     given_up.abort();
     assert!(given_up.await.is_err());
     let asking = tokio::spawn({
         let client = client.clone();
         async move { client.status().await }
     });
-    let asked = fake.hear().await;
-    fake.answer(&serde_json::json!({ "number": 9999 }), Answer::Status(status(1))).await;
-    fake.answer(&kill, Answer::Done).await;
-    fake.answer(&kill, Answer::Done).await;
-    fake.answer(&asked, Answer::Status(status(7))).await;
+    let asked = fake.receive().await;
+    fake.answer(&serde_json::json!({ "number": 9999 }), GuardResponse::Status(status(1))).await;
+    fake.answer(&kill, GuardResponse::Done).await;
+    fake.answer(&kill, GuardResponse::Done).await;
+    fake.answer(&asked, GuardResponse::Status(status(7))).await;
     assert_eq!(asking.await.unwrap().unwrap(), status(7));
 }
 
@@ -86,8 +86,8 @@ async fn a_request_is_never_half_written() {
         async move { client.arm(None).await }
     });
     fake.greet().await;
-    let arm = fake.hear().await;
-    fake.answer(&arm, Answer::Done).await;
+    let arm = fake.receive().await;
+    fake.answer(&arm, GuardResponse::Done).await;
     first.await.unwrap().unwrap();
     for i in 0..100 {
         // Polled once, as by whoever is aborted at the first wait.
@@ -96,9 +96,9 @@ async fn a_request_is_never_half_written() {
         drop(asking);
     }
     for i in 0..100 {
-        let asked = fake.hear().await;
+        let asked = fake.receive().await;
         assert_eq!(asked["ask"]["signal"]["signal"], i);
-        fake.answer(&asked, Answer::Done).await;
+        fake.answer(&asked, GuardResponse::Done).await;
     }
 }
 
@@ -121,8 +121,8 @@ async fn an_answer_to_another_question_is_refused() {
         async move { client.kill_tree().await }
     });
     fake.greet().await;
-    let kill = fake.hear().await;
-    fake.answer(&kill, Answer::Status(status(7))).await;
+    let kill = fake.receive().await;
+    fake.answer(&kill, GuardResponse::Status(status(7))).await;
     assert!(killing.await.unwrap().unwrap_err().to_string().contains("something else"));
 }
 
@@ -134,12 +134,15 @@ async fn a_guard_of_an_older_build_is_spoken_to_without_numbers() {
         let client = client.clone();
         async move { (client.kill_tree().await, client.status().await) }
     });
-    assert_eq!(fake.hear().await["ask"], "hello");
-    fake.say(&Event::Answer(Answer::Failed("this guard does not know that request".to_string()))).await;
-    assert_eq!(fake.hear().await, "kill");
-    fake.say(&Event::Answer(Answer::Done)).await;
-    assert_eq!(fake.hear().await, "status");
-    fake.say(&Event::Answer(Answer::Status(status(7)))).await;
+    assert_eq!(fake.receive().await["ask"], "hello");
+    fake.send(&GuardEvent::Answer(GuardResponse::Failed(
+        "this guard does not know that request".to_string(),
+    )))
+    .await;
+    assert_eq!(fake.receive().await, "kill");
+    fake.send(&GuardEvent::Answer(GuardResponse::Done)).await;
+    assert_eq!(fake.receive().await, "status");
+    fake.send(&GuardEvent::Answer(GuardResponse::Status(status(7)))).await;
     let (killed, found) = asking.await.unwrap();
     killed.unwrap();
     assert_eq!(found.unwrap(), status(7));
@@ -153,7 +156,7 @@ async fn a_guard_that_hangs_up_is_no_riddle() {
         async move { client.status().await }
     });
     fake.greet().await;
-    fake.hear().await;
+    fake.receive().await;
     drop(fake);
     assert!(asking.await.unwrap().unwrap_err().to_string().contains("hung up"));
     assert!(client.status().await.unwrap_err().to_string().contains("hung up"));
@@ -176,7 +179,7 @@ async fn the_agent_kills_at_the_deadline_where_the_guard_stands_still() {
     });
     fake.greet().await;
     // Heard, and not answered. What is moved on later counts.
-    fake.hear().await;
+    fake.receive().await;
     let (began, reach) = (std::time::Instant::now(), Duration::from_millis(1500));
     client.intend(sys::boottime_ms() + u64::try_from(reach.as_millis()).unwrap());
     let ended = tokio::task::spawn_blocking(move || server.wait().unwrap());
@@ -196,7 +199,7 @@ async fn the_agent_keeps_a_deadline_that_was_brought_forward() {
     std::thread::spawn(move || agent_deadline::keep(&keeping, &pgdata));
     tokio::spawn(async move { asking.status().await });
     fake.greet().await;
-    fake.hear().await;
+    fake.receive().await;
     client.intend(sys::boottime_ms() + 100);
     assert!(!server.wait().unwrap().success(), "it ran to its end");
 }
@@ -223,8 +226,8 @@ async fn the_agent_leaves_the_deadline_to_a_guard_that_answers() {
     });
     // A request that is not answered yet is no proof against the guard before the deadline.
     fake.greet().await;
-    let arm = fake.hear().await;
-    fake.answer(&arm, Answer::Done).await;
+    let arm = fake.receive().await;
+    fake.answer(&arm, GuardResponse::Done).await;
     asking.await.unwrap().unwrap();
     client.intend(sys::boottime_ms() + 1);
     wait_until_long_past(&client).await;
@@ -242,7 +245,7 @@ async fn a_deadline_ends_nothing_where_no_server_runs() {
         async move { client.arm(Some(sys::boottime_ms() + 1)).await }
     });
     fake.greet().await;
-    fake.hear().await;
+    fake.receive().await;
     wait_until_long_past(&client).await;
     assert!(client.is_waited_for() && !agent_deadline::is_due(&client, dir.path()), "nothing runs there");
     let mut server = std::process::Command::new("sleep").arg("1000").current_dir(dir.path()).spawn().unwrap();

@@ -9,9 +9,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use guard::protocol::{Answer, Ask, Event, Fault, Hold, Order};
-use guard::{FIRST_WORD, SILENCE, cgroup::Cgroup, sys};
-use guarded::{Guarded, Setup, install_agent, lives, skipped, wait_until};
+use guard::protocol::{Fault, FaultRequest, GuardCommand, GuardEvent, GuardResponse, VipLease};
+use guard::{FIRST_REQUEST_TIMEOUT, SILENCE_TIMEOUT, cgroup::Cgroup, sys};
+use guarded::{GuardSetup, TestGuard, install_agent, lives, skipped, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
@@ -20,7 +20,7 @@ const SERVER: &str = "sleep 1000 & echo $! > child; wait";
 /// One whose child leaves the directory, the session and its parent.
 const RUNAWAY: &str = "(cd / && setsid sleep 1000 & echo $! > runaway); sleep 1000";
 
-fn pid_in(guarded: &Guarded, file: &str) -> i32 {
+fn pid_in(guarded: &TestGuard, file: &str) -> i32 {
     let path = guarded.pgdata().join(file);
     let read = || std::fs::read_to_string(&path).ok()?.trim().parse().ok();
     wait_until(file, || read().is_some());
@@ -31,10 +31,12 @@ fn signal(pid: i32, signal: Signal) {
     kill(Pid::from_raw(pid), signal).unwrap();
 }
 
-fn refused(answer: &Answer) -> String {
+fn refused(answer: &GuardResponse) -> String {
     match answer {
-        Answer::Failed(why) => why.clone(),
-        other @ (Answer::Done | Answer::Started(_) | Answer::Status(_)) => panic!("not refused: {other:?}"),
+        GuardResponse::Failed(why) => why.clone(),
+        other @ (GuardResponse::Done | GuardResponse::Started(_) | GuardResponse::Status(_)) => {
+            panic!("not refused: {other:?}")
+        }
     }
 }
 
@@ -46,7 +48,7 @@ fn in_a_role() {
 
 #[test]
 fn a_second_guard_is_refused_and_harms_nobody() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
@@ -54,23 +56,23 @@ fn a_second_guard_is_refused_and_harms_nobody() {
     assert!(!well && said.contains("TAN0502") && said.contains(&format!("pid {}", guarded.pid())), "{said}");
     assert!(lives(postmaster) && lives(child), "the first guard's server was harmed");
     // The socket is still the first one's.
-    guarded.call_as_a_stranger(&Ask::Status);
+    guarded.call_as_a_stranger(&GuardCommand::Status);
     assert!(lives(guarded.process.id().cast_signed()));
 }
 
 #[test]
 fn only_the_guards_own_agent_is_heard() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    assert_eq!(guarded.call_as_a_stranger(&Ask::Kill), "", "a stranger was answered");
+    assert_eq!(guarded.call_as_a_stranger(&GuardCommand::Kill), "", "a stranger was answered");
     assert_eq!(agent.status().postmaster, Some(postmaster));
     assert!(guarded.log().contains("was turned away"));
 }
 
 #[test]
 fn a_request_that_is_not_known_is_answered_in_its_turn() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     assert!(refused(&agent.ask_raw(r#"{"of-the-future":{}}"#)).contains("does not know"));
     assert_eq!(agent.status().postmaster, None);
@@ -80,39 +82,39 @@ fn a_request_that_is_not_known_is_answered_in_its_turn() {
 /// a request without a number, of an older agent, is answered in its turn.
 #[test]
 fn a_numbered_request_is_answered_by_its_number() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
-    agent.say(r#"{"number":7,"ask":"hello"}"#);
-    agent.say(r#"{"number":3,"ask":{"of-the-future":{}},"of-the-future":1}"#);
-    agent.say(r#"{"number":9,"ask":{"signal":{"signal":2}}}"#);
-    assert_eq!(agent.hear(), Event::Numbered { number: 7, answer: Answer::Done });
-    let failed = |event: Event| match event {
-        Event::Numbered { number, answer } => (number, refused(&answer)),
-        other @ (Event::Answer(_)
-        | Event::PostmasterEnded { .. }
-        | Event::DeadlineFired
-        | Event::Stopping) => {
+    agent.send(r#"{"number":7,"ask":"hello"}"#);
+    agent.send(r#"{"number":3,"ask":{"of-the-future":{}},"of-the-future":1}"#);
+    agent.send(r#"{"number":9,"ask":{"signal":{"signal":2}}}"#);
+    assert_eq!(agent.receive(), GuardEvent::Numbered { number: 7, answer: GuardResponse::Done });
+    let failed = |event: GuardEvent| match event {
+        GuardEvent::Numbered { number, answer } => (number, refused(&answer)),
+        other @ (GuardEvent::Answer(_)
+        | GuardEvent::PostmasterEnded { .. }
+        | GuardEvent::DeadlineFired
+        | GuardEvent::Stopping) => {
             panic!("{other:?}")
         }
     };
-    let (number, why) = failed(agent.hear());
+    let (number, why) = failed(agent.receive());
     assert!(number == 3 && why.contains("does not know"), "{number}: {why}");
-    let (number, why) = failed(agent.hear());
+    let (number, why) = failed(agent.receive());
     assert!(number == 9 && why.contains("no postmaster"), "{number}: {why}");
     assert_eq!(agent.status().postmaster, None);
 }
 
 #[test]
 fn a_silent_agent_is_replaced_before_and_after_its_first_word() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let first = guarded.agent();
     // It never says a word.
     let mut second = guarded.agent();
     assert!(!lives(first.pid) && second.pid != first.pid);
     // The guard says which patience ended: one that is starting has more of it.
-    assert!(guarded.log().contains(&format!("silent for {FIRST_WORD:?}")), "{}", guarded.log());
+    assert!(guarded.log().contains(&format!("silent for {FIRST_REQUEST_TIMEOUT:?}")), "{}", guarded.log());
     assert!(
-        !guarded.log().contains(&format!("silent for {SILENCE:?}")),
+        !guarded.log().contains(&format!("silent for {SILENCE_TIMEOUT:?}")),
         "an agent that is starting was killed"
     );
     second.status();
@@ -122,12 +124,12 @@ fn a_silent_agent_is_replaced_before_and_after_its_first_word() {
 
 #[test]
 fn a_guard_that_was_held_up_blames_nobody() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     agent.status();
     let began = Instant::now();
     kill(guarded.pid(), Signal::SIGSTOP).unwrap();
-    wait_until("more time than an agent may be silent", || began.elapsed() > SILENCE * 2);
+    wait_until("more time than an agent may be silent", || began.elapsed() > SILENCE_TIMEOUT * 2);
     kill(guarded.pid(), Signal::SIGCONT).unwrap();
     agent.status();
     assert!(lives(agent.pid) && !guarded.log().contains("silent"));
@@ -135,7 +137,7 @@ fn a_guard_that_was_held_up_blames_nobody() {
 
 #[test]
 fn an_agent_that_dies_is_replaced_with_all_it_ran_and_the_server_stays() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), RUNAWAY);
     let runaway = pid_in(&guarded, "runaway");
@@ -153,12 +155,12 @@ fn an_agent_that_dies_is_replaced_with_all_it_ran_and_the_server_stays() {
 
 #[test]
 fn the_deadline_kills_everything_of_the_server() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
-    agent.ask(&Ask::Arm { deadline_ms: Some(sys::boottime_ms() + 100) });
-    agent.wait_until("the deadline", |_, news| news.contains(&Event::DeadlineFired));
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100) });
+    agent.wait_until("the deadline", |_, news| news.contains(&GuardEvent::DeadlineFired));
     assert!(!lives(postmaster) && !lives(child));
     assert!(agent.status().postmaster.is_none());
 }
@@ -168,7 +170,7 @@ fn the_deadline_kills_everything_of_the_server() {
 /// and only then says so.
 #[test]
 fn the_deadline_holds_until_nothing_is_left() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
@@ -178,27 +180,27 @@ fn the_deadline_holds_until_nothing_is_left() {
         assert!(done.unwrap().success());
     };
     descriptors("3");
-    agent.ask(&Ask::Arm { deadline_ms: Some(sys::boottime_ms()) });
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms()) });
     agent.wait_until("the postmaster's end", |status, _| status.postmaster.is_none());
-    agent.ask(&Ask::Arm { deadline_ms: None });
+    agent.ask(&GuardCommand::Arm { deadline_ms: None });
     assert!(lives(child), "what the guard can't see it can't have killed");
-    assert!(!agent.news.contains(&Event::DeadlineFired), "a deadline was told with the server alive");
+    assert!(!agent.news.contains(&GuardEvent::DeadlineFired), "a deadline was told with the server alive");
     descriptors("1024");
-    agent.wait_until("the deadline", |_, news| news.contains(&Event::DeadlineFired));
+    agent.wait_until("the deadline", |_, news| news.contains(&GuardEvent::DeadlineFired));
     assert!(!lives(child));
     // The next one is not struck for it.
     let next = agent.start_server(&guarded.pgdata(), SERVER);
-    agent.ask(&Ask::Arm { deadline_ms: None });
+    agent.ask(&GuardCommand::Arm { deadline_ms: None });
     assert_eq!((agent.status().postmaster, lives(next)), (Some(next), true));
 }
 
 #[test]
 fn the_deadline_holds_while_the_server_is_stopped_in_order() {
-    let mut guarded = Guarded::start(Setup::default());
+    let mut guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     agent.start_server(&guarded.pgdata(), "trap '' INT; echo 1 > ready; sleep 1000 & wait; sleep 1000");
     pid_in(&guarded, "ready");
-    agent.ask(&Ask::Arm { deadline_ms: Some(sys::boottime_ms() + 500) });
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 500) });
     kill(guarded.pid(), Signal::SIGTERM).unwrap();
     wait_until("the guard's end", || guarded.process.try_wait().unwrap().is_some());
     assert!(guarded.log().contains("deadline has passed"), "{}", guarded.log());
@@ -206,7 +208,7 @@ fn the_deadline_holds_while_the_server_is_stopped_in_order() {
 
 #[test]
 fn what_the_server_forked_dies_with_it_wherever_it_went() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), RUNAWAY);
     let runaway = pid_in(&guarded, "runaway");
@@ -221,11 +223,11 @@ fn what_the_server_forked_dies_with_it_wherever_it_went() {
     assert!(!cgroup.pids().contains(&agent.pid));
     // Nobody has to ask: orphans of a postmaster that is gone may still acknowledge.
     signal(postmaster, Signal::SIGKILL);
-    let ended = |e: &Event| matches!(e, Event::PostmasterEnded { pid, .. } if *pid == postmaster);
+    let ended = |e: &GuardEvent| matches!(e, GuardEvent::PostmasterEnded { pid, .. } if *pid == postmaster);
     agent.wait_until("word of it", |_, news| news.iter().any(ended));
     assert!(!lives(runaway) && !cgroup.is_populated());
     agent.start_server(&guarded.pgdata(), RUNAWAY);
-    assert_eq!(agent.ask(&Ask::Kill), Answer::Done);
+    assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
     assert!(!cgroup.is_populated());
     let dir = cgroup.dir().to_owned();
     drop(guarded);
@@ -240,20 +242,20 @@ fn without_a_cgroup_the_directory_tells_also_when_it_is_gone() {
             "it takes root to hide cgroups",
         );
     }
-    let guarded = Guarded::start(Setup { hide_cgroup: true, ..Setup::default() });
+    let guarded = TestGuard::start(GuardSetup { hide_cgroup: true, ..GuardSetup::default() });
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
     assert_eq!(guarded.log().matches("no cgroup for the server").count(), 1, "{}", guarded.log());
     std::fs::remove_dir_all(guarded.pgdata()).unwrap();
-    assert_eq!(agent.ask(&Ask::Kill), Answer::Done);
+    assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
     assert!(!lives(postmaster) && !lives(child), "a removed directory hid the server");
 }
 
 #[test]
 fn a_log_that_takes_nothing_ends_nobody() {
     let check = |what: &str, log: &dyn Fn(&Path) -> Stdio| {
-        let guarded = Guarded::start_logging_to(Setup::default(), log);
+        let guarded = TestGuard::start_logging_to(GuardSetup::default(), log);
         let mut agent = guarded.agent();
         let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
         signal(agent.pid, Signal::SIGKILL);
@@ -271,14 +273,14 @@ fn a_log_that_takes_nothing_ends_nobody() {
 }
 
 /// A file system in a file, which can be frozen; thawed and unmounted when dropped.
-struct Disk(tempfile::TempDir);
+struct FreezableDisk(tempfile::TempDir);
 
 fn ran(program: &str, arguments: &[&str], path: &Path) -> bool {
     std::process::Command::new(program).args(arguments).arg(path).output().is_ok_and(|o| o.status.success())
 }
 
-impl Disk {
-    fn make() -> Disk {
+impl FreezableDisk {
+    fn make() -> FreezableDisk {
         let dir = tempfile::tempdir().unwrap();
         let image = dir.path().join("image");
         std::fs::File::create(&image).unwrap().set_len(32 << 20).unwrap();
@@ -286,7 +288,7 @@ impl Disk {
         assert!(ran("mkfs.ext4", &["-q", "-F"], &image), "mkfs.ext4");
         let image = image.display().to_string();
         assert!(ran("mount", &["-o", "loop", &image], &dir.path().join("at")), "mount");
-        Disk(dir)
+        FreezableDisk(dir)
     }
 
     fn at(&self) -> std::path::PathBuf {
@@ -294,7 +296,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for FreezableDisk {
     fn drop(&mut self) {
         let _ = ran("fsfreeze", &["--unfreeze"], &self.at());
         let _ = ran("umount", &["-l"], &self.at());
@@ -308,15 +310,15 @@ fn a_log_whose_disk_hangs_delays_no_deadline() {
     if !nix::unistd::geteuid().is_root() {
         return skipped("a log whose disk hangs", "it takes root to mount a disk");
     }
-    let disk = Disk::make();
+    let disk = FreezableDisk::make();
     let at = disk.at();
     let log = |_: &Path| std::fs::File::create(at.join("log")).unwrap().into();
-    let guarded = Guarded::start_logging_to(Setup::default(), log);
+    let guarded = TestGuard::start_logging_to(GuardSetup::default(), log);
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     assert!(ran("fsfreeze", &["--freeze"], &at), "fsfreeze");
-    agent.ask(&Ask::Arm { deadline_ms: Some(sys::boottime_ms() + 100) });
-    agent.wait_until("the deadline", |_, news| news.contains(&Event::DeadlineFired));
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100) });
+    agent.wait_until("the deadline", |_, news| news.contains(&GuardEvent::DeadlineFired));
     assert!(!lives(postmaster));
     // And it goes on: an agent that dies is replaced, which is said, too.
     signal(agent.pid, Signal::SIGKILL);
@@ -341,7 +343,7 @@ fn fill(pipe: &std::io::PipeWriter, most: usize) {
 
 #[test]
 fn the_server_runs_as_any_other_process_does() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let of = |pid: i32, field: usize| {
@@ -358,42 +360,59 @@ fn the_server_runs_as_any_other_process_does() {
 
 #[test]
 fn faults_are_refused_where_drills_are_not_allowed() {
-    let guarded = Guarded::start(Setup::default());
+    let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     for fault in [Fault::FreezeAgent, Fault::KillPostmaster, Fault::KillNode] {
-        assert!(refused(&agent.ask(&Ask::Fault(Order::plain(fault, 100)))).starts_with("TAN0503"));
+        assert!(
+            refused(&agent.ask(&GuardCommand::Fault(FaultRequest::plain(fault, 100)))).starts_with("TAN0503")
+        );
     }
     assert_eq!(agent.status().postmaster, Some(postmaster));
 }
 
 #[test]
 fn faults_happen_last_and_end_where_drills_are_allowed() {
-    let mut guarded = Guarded::start(Setup { allow_drills: true, ..Setup::default() });
+    let mut guarded = TestGuard::start(GuardSetup { allow_drills: true, ..GuardSetup::default() });
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let state = |pid| guard::tree::state_of(pid);
-    assert!(refused(&agent.ask(&Ask::Fault(Order::plain(Fault::KillNode, 3_600_000)))).contains("at most"));
-    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::FreezePostmaster, 200))), Answer::Done);
+    assert!(
+        refused(&agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillNode, 3_600_000))))
+            .contains("at most")
+    );
+    assert_eq!(
+        agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::FreezePostmaster, 200))),
+        GuardResponse::Done
+    );
     agent.wait_until("it to stand still", |_, _| state(postmaster) == Some('T'));
     agent.wait_until("it to go on", |_, _| state(postmaster) != Some('T'));
-    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::FreezeAgent, 200))), Answer::Done);
+    assert_eq!(
+        agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::FreezeAgent, 200))),
+        GuardResponse::Done
+    );
     wait_until("it to stand still", || state(agent.pid) == Some('T'));
     wait_until("it to go on", || state(agent.pid) != Some('T'));
-    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::KillPostmaster, 0))), Answer::Done);
+    assert_eq!(
+        agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillPostmaster, 0))),
+        GuardResponse::Done
+    );
     agent.wait_until("its end", |s, _| s.postmaster.is_none());
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::KillAgent, 0))), Answer::Done);
+    assert_eq!(
+        agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillAgent, 0))),
+        GuardResponse::Done
+    );
     let mut next = guarded.agent();
     assert_eq!(next.status().postmaster, Some(postmaster));
-    assert_eq!(next.ask(&Ask::Fault(Order::plain(Fault::KillNode, 0))), Answer::Done);
+    assert_eq!(next.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillNode, 0))), GuardResponse::Done);
     wait_until("the guard's end", || guarded.process.try_wait().unwrap().is_some());
     wait_until("everybody's end", || !lives(postmaster) && !lives(next.pid));
 }
 
 #[test]
 fn a_proxy_outlives_agents_and_is_started_again_when_it_dies() {
-    let guarded = Guarded::start(Setup { proxy: true, ..Setup::default() });
+    let guarded = TestGuard::start(GuardSetup { proxy: true, ..GuardSetup::default() });
     let agent = guarded.agent();
     let proxy = pid_in(&guarded, "proxy.pid");
     wait_until("the proxy", || lives(proxy));
@@ -413,22 +432,22 @@ fn a_virtual_address_goes_with_its_server_and_outlives_nobody() {
     if !geteuid().is_root() {
         return skipped("a virtual address", "it needs root");
     }
-    let guarded = Guarded::start(Setup { floating: true, ..Setup::default() });
+    let guarded = TestGuard::start(GuardSetup { floating: true, ..GuardSetup::default() });
     let mut agent = guarded.agent();
     let hold = |postmaster, are_free| {
         let until_ms = sys::boottime_ms() + 3_000;
-        Ask::Hold(Hold { postmaster, until_ms, are_free })
+        GuardCommand::Hold(VipLease { postmaster, until_ms, are_free })
     };
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     assert!(refused(&agent.ask(&hold(postmaster + 1, true))).contains("does not run any more"));
-    assert_eq!(agent.ask(&hold(postmaster, false)), Answer::Done);
-    assert_eq!(agent.ask(&hold(postmaster, true)), Answer::Done);
+    assert_eq!(agent.ask(&hold(postmaster, false)), GuardResponse::Done);
+    assert_eq!(agent.ask(&hold(postmaster, true)), GuardResponse::Done);
     agent.wait_until("the address", |_, _| guarded.has_address());
-    assert_eq!(agent.ask(&Ask::Kill), Answer::Done);
+    assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
     agent.wait_until("it to go with its server", |_, _| !guarded.has_address());
 
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    assert_eq!(agent.ask(&hold(postmaster, true)), Answer::Done);
+    assert_eq!(agent.ask(&hold(postmaster, true)), GuardResponse::Done);
     agent.wait_until("the address again", |_, _| guarded.has_address());
     // Nobody is left who could take it off but the kernel.
     kill(guarded.pid(), Signal::SIGSTOP).unwrap();

@@ -21,7 +21,7 @@ pub type AddressBook = BTreeMap<NodeId, Addresses>;
 /// What `me` is to remember of `state`.
 #[must_use]
 pub fn of(state: &ClusterState, me: &NodeId) -> AddressBook {
-    let others = state.members.iter().filter(|(node, m)| *node != me && m.has_seat());
+    let others = state.members.iter().filter(|(node, m)| *node != me && m.has_membership());
     others.map(|(node, m)| (node.clone(), m.addresses.clone())).collect()
 }
 

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use cluster::Durability;
 use cluster::command::Kind;
 
-use crate::host::{HostConfig, Postgres, ProxyPorts};
-use crate::store::Store;
+use crate::host::{HostConfig, PostgresSection, ProxyPorts};
+use crate::store::StoreSection;
 
 /// A string, a list, a path or a number as TOML has it.
 fn value(of: impl serde::Serialize) -> String {
@@ -95,7 +95,7 @@ fn unusual<T: Default + serde::Serialize>(comment: &str, name: &str, section: &T
     if lines.is_empty() { String::new() } else { format!("\n# {comment}\n[{name}]\n{}", lines.concat()) }
 }
 
-fn of_postgres(p: &Postgres) -> Vec<(&'static str, String)> {
+fn of_postgres(p: &PostgresSection) -> Vec<(&'static str, String)> {
     let mut keys =
         vec![("bin_dir", value(&p.bin_dir)), ("port", value(p.port)), ("listen", value(&p.listen))];
     keys.extend(p.unit.as_ref().map(|unit| ("unit", value(unit))));
@@ -113,7 +113,7 @@ fn of_proxy(p: &ProxyPorts) -> Vec<(&'static str, String)> {
     keys
 }
 
-fn of_etcd(s: &Store) -> Vec<(&'static str, String)> {
+fn of_etcd(s: &StoreSection) -> Vec<(&'static str, String)> {
     let mut keys =
         vec![("kind", value(s.kind)), ("endpoints", value(&s.endpoints)), ("prefix", value(&s.prefix))];
     keys.extend(s.user.as_ref().map(|user| ("user", value(user))));
@@ -126,12 +126,12 @@ fn of_etcd(s: &Store) -> Vec<(&'static str, String)> {
 mod tests {
     use super::*;
     use crate::access::{ApiAccess, PostgresTls};
-    use crate::host::{Hooks, Listen, Postgres, Tls};
+    use crate::host::{Hooks, ListenAddresses, PostgresSection, TlsFiles};
     use crate::virtual_ip::VirtualIp;
 
     #[test]
     fn what_is_written_is_read_back() {
-        let etcd: Store = "etcd=https://db1:2379,https://db2:2379".parse().unwrap();
+        let etcd: StoreSection = "etcd=https://db1:2379,https://db2:2379".parse().unwrap();
         let config = HostConfig {
             cluster: "sh\"op".into(),
             name: cluster::NodeId::new("db1").unwrap(),
@@ -145,15 +145,18 @@ mod tests {
             allow_drills: false,
             traces: None,
             hooks: Hooks::default(),
-            replica: crate::replica::Replica::default(),
+            replica: crate::replica::ReplicaSection::default(),
             zone: "a".into(),
             priority: 0,
             wal_max_mb: crate::host::wal_max_mb(),
-            listen: Listen { api: "[fd00::1]:8008, 127.0.0.1:8008".into(), peers: "[fd00::1]:8009".into() },
+            listen: ListenAddresses {
+                api: "[fd00::1]:8008, 127.0.0.1:8008".into(),
+                peers: "[fd00::1]:8009".into(),
+            },
             api: ApiAccess { require_tls: true, ..ApiAccess::default() },
             postgres_tls: Some(PostgresTls { ca: "/own".into(), cert: None, key: None }),
-            tls: Tls { ca: "/ca".into(), cert: "/c".into(), key: "/k".into() },
-            store: Some(Store {
+            tls: TlsFiles { ca: "/ca".into(), cert: "/c".into(), key: "/k".into() },
+            store: Some(StoreSection {
                 user: Some("tanist".into()),
                 password_file: Some("/etc/tanist/etcd.pass".into()),
                 ca: Some("/ca".into()),
@@ -161,7 +164,7 @@ mod tests {
                 key: Some("/k".into()),
                 ..etcd
             }),
-            postgres: Some(Postgres {
+            postgres: Some(PostgresSection {
                 bin_dir: "/bin".into(),
                 port: 5432,
                 listen: vec!["fd00::1".into()],

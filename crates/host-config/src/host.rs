@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{ApiAccess, PostgresTls};
 use crate::address::check_address;
-use crate::replica::Replica;
-use crate::store::{self, Store};
+use crate::replica::ReplicaSection;
+use crate::store::{self, StoreSection};
 use crate::virtual_ip::VirtualIp;
 
 /// One host.
@@ -56,17 +56,17 @@ pub struct HostConfig {
     #[serde(default = "wal_max_mb")]
     pub wal_max_mb: u64,
     /// Where we listen.
-    pub listen: Listen,
+    pub listen: ListenAddresses,
     /// Who may use the API, and how.
     #[serde(default, skip_serializing_if = "ApiAccess::is_default")]
     pub api: ApiAccess,
     /// Our certificates.
-    pub tls: Tls,
+    pub tls: TlsFiles,
     /// Where the cluster state is kept; without it in the agents themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub store: Option<Store>,
+    pub store: Option<StoreSection>,
     /// Our server; not on a witness.
-    pub postgres: Option<Postgres>,
+    pub postgres: Option<PostgresSection>,
     /// The operator's certificates for the servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postgres_tls: Option<PostgresTls>,
@@ -77,18 +77,18 @@ pub struct HostConfig {
     pub hooks: Hooks,
     /// How our copy of the database is made, and how the WAL archive is read.
     #[serde(default, skip_serializing_if = "Replica::is_default")]
-    pub replica: Replica,
+    pub replica: ReplicaSection,
     /// Addresses that this host has while its server leads; none without it.
     pub virtual_ip: Option<VirtualIp>,
     /// Everybody else, for a cluster made here.
     #[serde(default, rename = "member")]
-    pub members: Vec<Listed>,
+    pub members: Vec<InitialMember>,
 }
 
 /// Where an agent listens: `host:port`, or several of them with commas between.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listen {
+pub struct ListenAddresses {
     /// HTTP API and dashboard.
     pub api: String,
     /// Other agents.
@@ -98,7 +98,7 @@ pub struct Listen {
 /// Certificate files, PEM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tls {
+pub struct TlsFiles {
     /// The cluster's CA.
     pub ca: PathBuf,
     /// Our certificate.
@@ -110,7 +110,7 @@ pub struct Tls {
 /// Our PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Postgres {
+pub struct PostgresSection {
     /// Where its programs are.
     pub bin_dir: PathBuf,
     /// Its port.
@@ -212,7 +212,7 @@ fn loopback() -> Vec<String> {
 /// Another node, as known beforehand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listed {
+pub struct InitialMember {
     /// Its name.
     pub name: NodeId,
     /// What it is.
@@ -291,7 +291,7 @@ impl HostConfig {
         }
         let addresses = [("listen.api", &self.listen.api), ("listen.peers", &self.listen.peers)];
         for (key, all) in addresses.into_iter().chain(self.join.iter().map(|a| ("join", a))) {
-            let checked = each(all).try_for_each(check_address);
+            let checked = split_addresses(all).try_for_each(check_address);
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
         }
         self.hooks.check()?;
@@ -324,8 +324,8 @@ impl HostConfig {
 
     /// The etcd that keeps the cluster state, if one does.
     #[must_use]
-    pub fn etcd(&self) -> Option<&Store> {
-        self.store.as_ref().filter(|s| s.kind == store::Kind::Etcd)
+    pub fn etcd(&self) -> Option<&StoreSection> {
+        self.store.as_ref().filter(|s| s.kind == store::StoreKind::Etcd)
     }
 
     /// Where others reach us.
@@ -344,7 +344,7 @@ impl HostConfig {
     pub fn registrations(&self) -> BTreeMap<NodeId, Registration> {
         let tags = Tags { priority: self.priority, zone: self.zone.clone(), ..Tags::default() };
         let own = Registration { kind: self.kind, addresses: self.addresses(), tags };
-        let other = |m: &Listed| {
+        let other = |m: &InitialMember| {
             let addresses =
                 Addresses { peers: m.peers.clone(), api: m.api.clone(), postgres: m.postgres.clone() };
             (m.name.clone(), Registration { kind: m.kind, addresses, tags: Tags::default() })
@@ -354,7 +354,7 @@ impl HostConfig {
 }
 
 /// The addresses in one that names several.
-pub fn each(addresses: &str) -> impl Iterator<Item = &str> {
+pub fn split_addresses(addresses: &str) -> impl Iterator<Item = &str> {
     addresses.split(',').map(str::trim)
 }
 
@@ -372,7 +372,7 @@ mod tests {
     fn an_address_of_version_six_stands_in_brackets() {
         assert_eq!(host_port("fd00::1", 5432), "[fd00::1]:5432");
         assert_eq!(host_port("db1", 5432), "db1:5432");
-        assert_eq!(each("[::1]:1, db1:2").collect::<Vec<_>>(), ["[::1]:1", "db1:2"]);
+        assert_eq!(split_addresses("[::1]:1, db1:2").collect::<Vec<_>>(), ["[::1]:1", "db1:2"]);
     }
 
     #[test]

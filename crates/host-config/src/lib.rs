@@ -17,7 +17,7 @@ mod virtual_ip;
 pub use access::{ApiAccess, PostgresTls};
 pub use address::check_address;
 pub use host::{
-    ConfigError, Hooks, HostConfig, Listed, Listen, Postgres, ProxyPorts, Tls, check_unit, each, host_port,
-    wal_max_mb,
+    ConfigError, Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles,
+    check_unit, host_port, split_addresses, wal_max_mb,
 };
-pub use virtual_ip::{Net, VirtualIp};
+pub use virtual_ip::{VipAddress, VirtualIp};

@@ -13,7 +13,7 @@ const LIMIT_S_MAX: u64 = 30 * 86_400;
 /// A way to make a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Method {
+pub enum ReplicaMethod {
     /// `pg_basebackup` from the leader.
     Basebackup,
     /// An older base backup on this host, and from the leader what has changed since (17 and newer).
@@ -27,9 +27,9 @@ pub enum Method {
 /// The section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Replica {
+pub struct ReplicaSection {
     /// Tried in this order, until one has made a copy that can follow the leader.
-    pub methods: Vec<Method>,
+    pub methods: Vec<ReplicaMethod>,
     /// pgBackRest's path, and options for both `restore` and `archive-get`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pgbackrest: Vec<String>,
@@ -51,10 +51,10 @@ pub struct Replica {
     pub tablespaces: BTreeMap<String, String>,
 }
 
-impl Default for Replica {
-    fn default() -> Replica {
-        Replica {
-            methods: [Method::Basebackup].into(),
+impl Default for ReplicaSection {
+    fn default() -> ReplicaSection {
+        ReplicaSection {
+            methods: [ReplicaMethod::Basebackup].into(),
             pgbackrest: Vec::new(),
             command: Vec::new(),
             incremental_base: String::new(),
@@ -65,11 +65,11 @@ impl Default for Replica {
     }
 }
 
-impl Replica {
+impl ReplicaSection {
     /// Whether it says nothing but the defaults.
     #[must_use]
     pub fn is_default(&self) -> bool {
-        *self == Replica::default()
+        *self == ReplicaSection::default()
     }
 
     /// Whether this host can read a WAL archive.
@@ -88,9 +88,9 @@ impl Replica {
         }
         let base = Some(&self.incremental_base).filter(|base| !base.is_empty());
         for (method, key, path) in [
-            (Method::Pgbackrest, "pgbackrest", self.pgbackrest.first()),
-            (Method::Command, "command", self.command.first()),
-            (Method::Incremental, "incremental_base", base),
+            (ReplicaMethod::Pgbackrest, "pgbackrest", self.pgbackrest.first()),
+            (ReplicaMethod::Command, "command", self.command.first()),
+            (ReplicaMethod::Incremental, "incremental_base", base),
         ] {
             if path.is_none() && self.methods.contains(&method) {
                 return Err(format!("one of its methods needs the key {key}"));
@@ -122,14 +122,14 @@ mod tests {
 
     #[test]
     fn what_is_half_configured_is_refused_by_name() {
-        let check = |change: fn(&mut Replica), word: &str| {
-            let mut replica = Replica::default();
+        let check = |change: fn(&mut ReplicaSection), word: &str| {
+            let mut replica = ReplicaSection::default();
             change(&mut replica);
             assert!(replica.check().unwrap_err().contains(word), "{word}");
         };
-        assert_eq!(Replica::default().check(), Ok(()));
+        assert_eq!(ReplicaSection::default().check(), Ok(()));
         check(|r| r.methods.clear(), "names none");
-        check(|r| r.methods.push(Method::Incremental), "needs the key incremental_base");
+        check(|r| r.methods.push(ReplicaMethod::Incremental), "needs the key incremental_base");
         check(|r| r.command.push("wal-g".into()), "absolute path");
         check(|r| r.restore_command.push_str("cp /a/%f ."), "%p");
         check(|r| r.limit_s = Some(0), "limit_s");

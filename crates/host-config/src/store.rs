@@ -10,9 +10,9 @@ pub const PREFIX: &str = "/tanist";
 /// `[store]`. The same on all hosts of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Store {
+pub struct StoreSection {
     /// Who keeps it.
-    pub kind: Kind,
+    pub kind: StoreKind,
     /// etcd's members, `http://host:port` or `https://host:port`.
     #[serde(default)]
     pub endpoints: Vec<String>,
@@ -39,7 +39,7 @@ pub struct Store {
 /// Who keeps the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum StoreKind {
     /// The agents, between them.
     #[default]
     Embedded,
@@ -52,14 +52,14 @@ fn prefix() -> String {
 }
 
 /// `embedded`, or `etcd=URL[,URL…]`, as verbs take it.
-impl std::str::FromStr for Store {
+impl std::str::FromStr for StoreSection {
     type Err = String;
-    fn from_str(text: &str) -> Result<Store, String> {
+    fn from_str(text: &str) -> Result<StoreSection, String> {
         let store = match text.split_once('=') {
-            None if text == "embedded" => Store { prefix: prefix(), ..Store::default() },
+            None if text == "embedded" => StoreSection { prefix: prefix(), ..StoreSection::default() },
             Some(("etcd", urls)) => {
                 let endpoints = urls.split(',').map(|u| u.trim().trim_end_matches('/').to_string()).collect();
-                Store { kind: Kind::Etcd, endpoints, prefix: prefix(), ..Store::default() }
+                StoreSection { kind: StoreKind::Etcd, endpoints, prefix: prefix(), ..StoreSection::default() }
             }
             _ => return Err("it is neither 'embedded' nor 'etcd=http://host:2379'".to_string()),
         };
@@ -67,7 +67,7 @@ impl std::str::FromStr for Store {
     }
 }
 
-impl Store {
+impl StoreSection {
     /// Whether it can be used as it stands.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl Store {
             (self.ca.is_some(), "ca"),
             (self.cert.is_some() || self.key.is_some(), "cert and key"),
         ];
-        if self.kind == Kind::Embedded {
+        if self.kind == StoreKind::Embedded {
             let stray = of_etcd.iter().find(|(given, _)| *given);
             return stray.map_or(Ok(()), |(_, key)| Err(format!("{key} is for kind = \"etcd\" only")));
         }
@@ -108,7 +108,7 @@ impl Store {
     }
 
     fn check_endpoints(&self) -> Result<(), String> {
-        if self.kind == Kind::Etcd && self.endpoints.is_empty() {
+        if self.kind == StoreKind::Etcd && self.endpoints.is_empty() {
             return Err("kind = \"etcd\" needs endpoints, such as [\"http://10.0.0.1:2379\"]".into());
         }
         for url in &self.endpoints {
@@ -127,29 +127,32 @@ mod tests {
 
     #[test]
     fn a_verb_names_a_store() {
-        let store: Store = "etcd=http://10.0.0.1:2379/, https://db2:2379".parse().unwrap();
+        let store: StoreSection = "etcd=http://10.0.0.1:2379/, https://db2:2379".parse().unwrap();
         assert_eq!(store.endpoints, ["http://10.0.0.1:2379", "https://db2:2379"]);
-        assert_eq!(("embedded".parse::<Store>().unwrap().kind, store.kind), (Kind::Embedded, Kind::Etcd));
+        assert_eq!(
+            ("embedded".parse::<StoreSection>().unwrap().kind, store.kind),
+            (StoreKind::Embedded, StoreKind::Etcd)
+        );
         for bad in ["", "etcd", "etcd=", "etcd=10.0.0.1:2379", "etcd=http://db1", "consul=http://db1:1"] {
-            assert!(bad.parse::<Store>().is_err(), "{bad}");
+            assert!(bad.parse::<StoreSection>().is_err(), "{bad}");
         }
     }
 
     #[test]
     fn what_does_not_fit_together_is_refused() {
-        let good: Store = "etcd=https://db1:2379".parse().unwrap();
-        let good = Store { ca: Some("/ca".into()), ..good };
+        let good: StoreSection = "etcd=https://db1:2379".parse().unwrap();
+        let good = StoreSection { ca: Some("/ca".into()), ..good };
         assert_eq!(good.check(), Ok(()));
         let one = || Some(PathBuf::from("/f"));
         for bad in [
-            Store { ca: None, ..good.clone() },
-            Store { user: Some("u".into()), ..good.clone() },
-            Store { cert: one(), ..good.clone() },
-            Store { prefix: "/".into(), ..good.clone() },
-            Store { prefix: "tanist".into(), ..good.clone() },
-            Store { kind: Kind::Embedded, ..good.clone() },
-            Store { endpoints: Vec::new(), ..good.clone() },
-            Store { endpoints: vec!["http://db1:1".into()], ..good.clone() },
+            StoreSection { ca: None, ..good.clone() },
+            StoreSection { user: Some("u".into()), ..good.clone() },
+            StoreSection { cert: one(), ..good.clone() },
+            StoreSection { prefix: "/".into(), ..good.clone() },
+            StoreSection { prefix: "tanist".into(), ..good.clone() },
+            StoreSection { kind: StoreKind::Embedded, ..good.clone() },
+            StoreSection { endpoints: Vec::new(), ..good.clone() },
+            StoreSection { endpoints: vec!["http://db1:1".into()], ..good.clone() },
         ] {
             assert!(bad.check().is_err(), "{bad:?}");
         }

@@ -13,32 +13,32 @@ pub struct VirtualIp {
     /// The interface that gets them, such as `eth0`.
     pub interface: String,
     /// Addresses with the length of their network, such as `10.0.0.100/24`.
-    pub addresses: Vec<Net>,
+    pub addresses: Vec<VipAddress>,
 }
 
 /// `10.0.0.100/24`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Net(pub IpNet);
+pub struct VipAddress(pub IpNet);
 
-impl TryFrom<String> for Net {
+impl TryFrom<String> for VipAddress {
     type Error = String;
-    fn try_from(text: String) -> Result<Net, String> {
+    fn try_from(text: String) -> Result<VipAddress, String> {
         // `IpNet::from_str` would accept octets with leading zeros, which other tools read as octal.
         let net =
             text.split_once('/').and_then(|(ip, bits)| IpNet::new(ip.parse().ok()?, bits.parse().ok()?).ok());
-        let net = net.filter(|net| net.prefix_len() > 0).map(Net);
+        let net = net.filter(|net| net.prefix_len() > 0).map(VipAddress);
         net.ok_or_else(|| format!("'{text}' is no address with its network, such as 10.0.0.100/24"))
     }
 }
 
-impl From<Net> for String {
-    fn from(net: Net) -> String {
+impl From<VipAddress> for String {
+    fn from(net: VipAddress) -> String {
         net.0.to_string()
     }
 }
 
-impl Net {
+impl VipAddress {
     /// Whether it is one that a host can have, and not its network's or everybody's.
     fn is_of_a_host(self) -> bool {
         let IpNet::V4(net) = self.0 else { return true };
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     fn check(address: &str, listen: &str) -> Result<(), String> {
-        let addresses = vec![Net::try_from(address.to_string())?];
+        let addresses = vec![VipAddress::try_from(address.to_string())?];
         VirtualIp { interface: "eth0".into(), addresses }.check("10.0.0.1", &[listen.to_string()])
     }
 

@@ -21,11 +21,11 @@ use hickory_proto::rr::Name;
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use crate::Steered;
+use crate::IntegrationHandle;
 
-pub use server::{Sockets, Unbound};
-pub use update::{DnsUpdate, Key, update};
-use zone::{Hosts, Zone};
+pub use server::{BindError, DnsSockets};
+pub use update::{DnsUpdate, TsigKey, update};
+use zone::{ResolvedHosts, Zone};
 
 /// Longest that an answer may be told to hold: somebody else may lead in a second.
 const TTL_S_MAX: u32 = 60;
@@ -108,7 +108,7 @@ impl Dns {
 }
 
 /// Answers on `sockets` until nobody says any more who leads.
-pub async fn serve(dns: Dns, sockets: Sockets, mut steered: Steered) {
+pub async fn serve(dns: Dns, sockets: DnsSockets, mut steered: IntegrationHandle) {
     let (tell, zone) = watch::channel(Zone::of(&dns, &steered.topology.borrow(), &BTreeMap::new(), 0));
     let answering = server::answer_all(sockets, zone);
     let book = hosts::keep(steered.topology.clone());

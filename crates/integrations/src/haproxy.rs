@@ -10,7 +10,7 @@ pub use runtime::{Backend, steer};
 
 /// How HAProxy finds out who leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Check {
+pub enum HealthCheck {
     /// It asks each agent over HTTP.
     Http,
     /// It logs in at each server as this role, without a password, and reads whether that is in hot
@@ -41,7 +41,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// The path of a socket as one word. HAProxy splits addresses at commas and expands `$` even inside quotes.
-fn socket_word(path: &str) -> Result<String, String> {
+fn socket_argument(path: &str) -> Result<String, String> {
     if path.is_empty() || path.contains(|c: char| c.is_control() || ",$".contains(c)) {
         return Err(format!(
             "the socket path {path:?} is empty or contains a comma, $ or a control character"
@@ -58,7 +58,7 @@ fn socket_word(path: &str) -> Result<String, String> {
 pub fn config(
     cluster: &str,
     servers: &[Server],
-    check: &Check,
+    check: &HealthCheck,
     listeners: &Listeners,
 ) -> Result<String, String> {
     check_name(cluster)?;
@@ -70,7 +70,7 @@ pub fn config(
         listeners.write, listeners.read
     );
     out += "# To be printed anew whenever a member comes or goes.\n";
-    if let Check::Login(role) = check {
+    if let HealthCheck::Login(role) = check {
         let _ = writeln!(
             out,
             "# It logs in as a role that may do nothing. Once:  CREATE ROLE {role} LOGIN CONNECTION LIMIT 20;\n\
@@ -78,7 +78,7 @@ pub fn config(
         );
     }
     if let Some(socket) = &listeners.socket {
-        let socket = socket_word(socket)?;
+        let socket = socket_argument(socket)?;
         let _ = write!(out, "global\n    stats socket {socket} mode 660 level admin\n");
     }
     for (section, address) in [(&write, &listeners.write), (&format!("{cluster}_read"), &listeners.read)] {
@@ -92,14 +92,16 @@ pub fn config(
         out +=
             "    timeout connect 2s\n    timeout client 24d\n    timeout server 24d\n    timeout check 1s\n";
         out += "    option clitcpka\n    option srvtcpka\n    option redispatch\n    retries 3\n";
-        out += &asked(check, reads);
+        out += &check_directives(check, reads);
         // An agent that restarts does not answer for half a second, and nobody is to lose a session for that. One
         // that comes to lead is seen within 500 ms.
         out += "    default-server inter 1s fastinter 300ms downinter 500ms fall 3 rise 1 on-marked-down shutdown-sessions init-addr last,libc,none\n";
         for server in servers {
             let port = match (&server.api, check) {
-                (Some(api), Check::Http) if api.host == server.postgres.host => format!(" port {}", api.port),
-                (Some(api), Check::Http) => format!(" addr {} port {}", api.host, api.port),
+                (Some(api), HealthCheck::Http) if api.host == server.postgres.host => {
+                    format!(" port {}", api.port)
+                }
+                (Some(api), HealthCheck::Http) => format!(" addr {} port {}", api.host, api.port),
                 _ => String::new(),
             };
             let _ = writeln!(out, "    server {} {} check{port}", server.name, server.postgres);
@@ -116,13 +118,13 @@ pub fn config(
 }
 
 /// The lines that say what a server is asked.
-fn asked(check: &Check, reads: bool) -> String {
+fn check_directives(check: &HealthCheck, reads: bool) -> String {
     match check {
-        Check::Http => {
+        HealthCheck::Http => {
             let path = if reads { "/replica" } else { "/primary" };
             format!("    option httpchk OPTIONS {path}\n    http-check expect status 200\n")
         }
-        Check::Login(role) => {
+        HealthCheck::Login(role) => {
             let wanted: &[u8] = if reads { b"in_hot_standby\0on\0" } else { b"in_hot_standby\0off\0" };
             format!(
                 "    option tcp-check\n    tcp-check connect\n    tcp-check send-binary {}\n    tcp-check expect binary {}\n    tcp-check send-binary 5800000004\n",
@@ -157,7 +159,7 @@ mod tests {
             config(
                 cluster,
                 &[],
-                &Check::Http,
+                &HealthCheck::Http,
                 &Listeners { write: at.clone(), read: at, socket: Some(socket.into()) },
             )
         };

@@ -16,4 +16,4 @@ mod steer;
 pub mod text;
 
 pub use server::{Address, Server};
-pub use steer::{Drained, Standing, Steered, Topology, all_drained};
+pub use steer::{DrainedTerms, IntegrationHandle, MemberEndpoint, Topology, all_drained};

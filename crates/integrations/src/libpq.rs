@@ -9,7 +9,7 @@ use crate::Server;
 
 /// Whom the connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Want {
+pub enum SessionTarget {
     /// The leader.
     Write,
     /// A standby, and the leader while there is none.
@@ -29,18 +29,20 @@ pub struct ConnectionString {
 
 /// For `user` and `database` on `servers`, in each driver's words.
 #[must_use]
-pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Vec<ConnectionString> {
+pub fn strings(servers: &[Server], want: SessionTarget, user: &str, database: &str) -> Vec<ConnectionString> {
     let hosts = servers.iter().map(|s| s.postgres.to_string()).collect::<Vec<_>>().join(",");
     let uri_hosts = hosts.replace('%', "%25");
     let (user_part, name) = (encoded(user), encoded(database));
     let (user, database) = (ado_net(user), ado_net(database));
     let libpq = match want {
-        Want::Write => "read-write",
-        Want::Read => "prefer-standby",
+        SessionTarget::Write => "read-write",
+        SessionTarget::Read => "prefer-standby",
     };
     let (jdbc, npgsql) = match want {
-        Want::Write => ("primary", "primary"),
-        Want::Read => ("preferSecondary&loadBalanceHosts=true", "prefer-standby;Load Balance Hosts=true"),
+        SessionTarget::Write => ("primary", "primary"),
+        SessionTarget::Read => {
+            ("preferSecondary&loadBalanceHosts=true", "prefer-standby;Load Balance Hosts=true")
+        }
     };
     // A host that is gone refuses nobody, and without `tcp_user_timeout` a client waits 15 minutes for it. Linux
     // also applies that limit to a live server that is not reading, as in a COPY behind a lock, so it is generous.
@@ -102,11 +104,11 @@ mod tests {
             leads: false,
         };
         let servers = [server("n1", "db1:5432"), server("n2", "[fd00::2]:5433")];
-        let all = strings(&servers, Want::Write, "shop app", "shop");
+        let all = strings(&servers, SessionTarget::Write, "shop app", "shop");
         assert!(all.iter().all(|s| s.text.contains("db1:5432,[fd00::2]:5433")), "{all:?}");
         assert!(all[0].text.starts_with("postgresql://shop%20app@"), "{}", all[0].text);
         assert!(all[2].text.contains("Username=shop app;"), "{}", all[2].text);
-        let all = strings(&servers, Want::Write, "a;Host=\"b\"", "c?d&e=f");
+        let all = strings(&servers, SessionTarget::Write, "a;Host=\"b\"", "c?d&e=f");
         assert!(all[2].text.contains(r#"Username="a;Host=""b""";Database="c?d&e=f";"#), "{}", all[2].text);
         assert!(all[1].text.contains("/c%3Fd%26e%3Df?user=a%3BHost%3D%22b%22&"), "{}", all[1].text);
     }

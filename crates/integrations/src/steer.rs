@@ -20,12 +20,12 @@ pub struct Topology {
     /// Whether any agent was heard of late: who hears none can't know that nobody leads.
     pub is_heard: bool,
     /// Everybody with a database; empty before anybody was heard.
-    pub servers: Vec<Standing>,
+    pub servers: Vec<MemberEndpoint>,
 }
 
 /// A member with a database, as its clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct MemberEndpoint {
     /// Its name in the cluster.
     pub name: String,
     /// Where its PostgreSQL listens.
@@ -36,35 +36,35 @@ pub struct Standing {
 
 impl Topology {
     /// Who leads, among the servers.
-    pub(crate) fn leading(&self) -> Option<&Standing> {
+    pub(crate) fn leading(&self) -> Option<&MemberEndpoint> {
         let (leader, _) = self.leader.as_ref()?;
         self.servers.iter().find(|s| s.name == *leader)
     }
 }
 
 /// For each neighbour the term in which it lets no transaction run any more.
-pub type Drained = BTreeMap<&'static str, Option<u64>>;
+pub type DrainedTerms = BTreeMap<&'static str, Option<u64>>;
 
 /// The term in which no neighbour lets a transaction run any more.
 #[must_use]
-pub fn all_drained(drained: &Drained) -> Option<u64> {
+pub fn all_drained(drained: &DrainedTerms) -> Option<u64> {
     let first = drained.values().next().copied().flatten();
     first.filter(|_| drained.values().all(|term| *term == first))
 }
 
 /// The topology as it changes, and a board for answers.
 #[derive(Clone, Debug)]
-pub struct Steered {
+pub struct IntegrationHandle {
     name: &'static str,
-    drained: watch::Sender<Drained>,
+    drained: watch::Sender<DrainedTerms>,
     pub(crate) topology: watch::Receiver<Topology>,
 }
 
-impl Steered {
-    /// Where all neighbours answer.
+impl IntegrationHandle {
+    /// Where all integrations answer.
     #[must_use]
-    pub fn board() -> watch::Sender<Drained> {
-        watch::Sender::new(Drained::new())
+    pub fn board() -> watch::Sender<DrainedTerms> {
+        watch::Sender::new(DrainedTerms::new())
     }
 
     /// For the neighbour `name`, which has answered nothing yet.
@@ -72,22 +72,22 @@ impl Steered {
     pub fn new(
         name: &'static str,
         topology: watch::Receiver<Topology>,
-        board: &watch::Sender<Drained>,
-    ) -> Steered {
-        let steered = Steered { name, drained: board.clone(), topology };
-        steered.say_drained(None);
+        board: &watch::Sender<DrainedTerms>,
+    ) -> IntegrationHandle {
+        let steered = IntegrationHandle { name, drained: board.clone(), topology };
+        steered.report_drained(None);
         steered
     }
 
     /// The latest topology, for a program that can't hold clients back: what runs ends with the leader.
     pub(crate) fn latest_without_draining(&mut self) -> Topology {
         let topology = self.topology.borrow_and_update().clone();
-        self.say_drained(topology.leaving.then_some(topology.term));
+        self.report_drained(topology.leaving.then_some(topology.term));
         topology
     }
 
     /// No transaction runs through it in this term any more; `None`: they do again.
-    pub(crate) fn say_drained(&self, term: Option<u64>) {
+    pub(crate) fn report_drained(&self, term: Option<u64>) {
         self.drained.send_if_modified(|all| all.insert(self.name, term) != Some(term));
     }
 }
@@ -98,10 +98,10 @@ mod tests {
 
     #[test]
     fn a_leader_goes_when_every_neighbour_has_drained() {
-        let both = |a, b| all_drained(&Drained::from([("haproxy", a), ("pgbouncer", b)]));
+        let both = |a, b| all_drained(&DrainedTerms::from([("haproxy", a), ("pgbouncer", b)]));
         assert_eq!(both(Some(3), None), None);
         assert_eq!(both(Some(3), Some(2)), None);
         assert_eq!(both(Some(3), Some(3)), Some(3));
-        assert_eq!(all_drained(&Drained::new()), None);
+        assert_eq!(all_drained(&DrainedTerms::new()), None);
     }
 }

@@ -72,14 +72,14 @@ impl RunAs {
     /// it has put into one of its folders then leads nowhere that it could not go itself.
     pub fn with_its_rights<T>(&self, work: impl FnOnce() -> T) -> T {
         use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
-        struct Before(Gid, Uid);
-        impl Drop for Before {
+        struct SavedIds(Gid, Uid);
+        impl Drop for SavedIds {
             fn drop(&mut self) {
                 setfsuid(self.1);
                 setfsgid(self.0);
             }
         }
-        let _before = Before(setfsgid(Gid::from_raw(self.gid)), setfsuid(Uid::from_raw(self.uid)));
+        let _before = SavedIds(setfsgid(Gid::from_raw(self.gid)), setfsuid(Uid::from_raw(self.uid)));
         work()
     }
 

@@ -13,19 +13,19 @@ use tokio::sync::Notify;
 #[derive(Clone, Debug)]
 pub struct Admission {
     /// The least recently active first.
-    open: Arc<Mutex<VecDeque<Entry>>>,
+    open: Arc<Mutex<VecDeque<OpenConnection>>>,
     max: usize,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct OpenConnection {
     evict: Arc<Notify>,
     protected: bool,
 }
 
 /// One connection's place; dropping it frees the place.
 #[derive(Debug)]
-pub struct Slot {
+pub struct ConnectionPermit {
     admission: Admission,
     evict: Arc<Notify>,
 }
@@ -38,7 +38,7 @@ impl Admission {
     }
 
     /// A place for a new connection; `None` if all places are held by protected ones.
-    pub async fn admit(&self) -> Option<Slot> {
+    pub async fn admit(&self) -> Option<ConnectionPermit> {
         // Lets evicted connections close, and admitted ones be read, however fast new ones arrive.
         tokio::task::yield_now().await;
         let mut open = self.open.lock();
@@ -47,12 +47,12 @@ impl Admission {
             open.remove(oldest)?.evict.notify_one();
         }
         let evict = Arc::<Notify>::default();
-        open.push_back(Entry { evict: evict.clone(), protected: false });
-        Some(Slot { admission: self.clone(), evict })
+        open.push_back(OpenConnection { evict: evict.clone(), protected: false });
+        Some(ConnectionPermit { admission: self.clone(), evict })
     }
 }
 
-impl Slot {
+impl ConnectionPermit {
     /// Runs the connection until it ends, or until it must make room (`None`).
     pub async fn hold<T>(&self, connection: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -65,17 +65,17 @@ impl Slot {
     pub fn touch(&self, protected: bool) {
         let mut open = self.admission.open.lock();
         if self.leave(&mut open) {
-            open.push_back(Entry { evict: self.evict.clone(), protected });
+            open.push_back(OpenConnection { evict: self.evict.clone(), protected });
         }
     }
 
-    fn leave(&self, open: &mut VecDeque<Entry>) -> bool {
+    fn leave(&self, open: &mut VecDeque<OpenConnection>) -> bool {
         let place = open.iter().position(|entry| Arc::ptr_eq(&entry.evict, &self.evict));
         place.and_then(|place| open.remove(place)).is_some()
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.leave(&mut self.admission.open.lock());
     }

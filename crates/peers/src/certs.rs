@@ -29,22 +29,22 @@ pub(crate) const PROXY_SUFFIX: &str = ".proxy.tanist";
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// How long an authority is good.
-const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
+const CA_VALIDITY: Duration = DAY.saturating_mul(3652);
 /// How long a certificate is good that it gives out; its bearer renews it before that.
-const LIFE: Duration = DAY.saturating_mul(365);
+const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(365);
 /// It is good since so long ago: the bearer's clock may be behind ours.
 const BEFORE: Duration = DAY;
 
 /// A certificate authority: its certificate and key, both PEM.
 #[derive(Clone)]
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate: String,
     key: String,
 }
 
 /// A certificate and its key, both PEM.
 #[derive(Clone)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// The key; keep it in a file of mode 0600.
@@ -72,28 +72,28 @@ pub fn request(node: &NodeId) -> Result<(String, String), PeersError> {
     Ok((key.serialize_pem(), asked))
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// One that was read from elsewhere.
     #[must_use]
-    pub fn new(certificate: String, key: String) -> Authority {
-        Authority { certificate, key }
+    pub fn new(certificate: String, key: String) -> CertificateAuthority {
+        CertificateAuthority { certificate, key }
     }
 
     /// Makes a new authority for `cluster`.
     ///
     /// # Errors
     /// When the library can't make one.
-    pub fn create(cluster: &str) -> Result<Authority, PeersError> {
+    pub fn create(cluster: &str) -> Result<CertificateAuthority, PeersError> {
         let key = KeyPair::generate().map_err(material_error)?;
         let mut params = CertificateParams::new(Vec::<String>::new()).map_err(material_error)?;
         // Each has a name of its own: certificates name by it who signed them.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         params.distinguished_name.push(DnType::CommonName, format!("tanist {cluster} {since:x}"));
-        set_validity(&mut params, AUTHORITY_LIFE);
+        set_validity(&mut params, CA_VALIDITY);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(material_error)?.pem();
-        Ok(Authority { certificate, key: key.serialize_pem() })
+        Ok(CertificateAuthority { certificate, key: key.serialize_pem() })
     }
 
     /// Its certificate, PEM: what every node must have.
@@ -112,10 +112,10 @@ impl Authority {
     ///
     /// # Errors
     /// When the library can't make one.
-    pub fn issue(&self, node: &NodeId, hosts: &[String]) -> Result<Issued, PeersError> {
+    pub fn issue(&self, node: &NodeId, hosts: &[String]) -> Result<IssuedCertificate, PeersError> {
         let key = KeyPair::generate().map_err(material_error)?;
         let certificate = self.sign(node, node_names(node, hosts), both_uses(), &key)?;
-        Ok(Issued { certificate, key: key.serialize_pem() })
+        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 
     /// Signs what `node` asks for with `request`: only its key is taken from there, never a
@@ -132,11 +132,11 @@ impl Authority {
     ///
     /// # Errors
     /// When the library can't make one.
-    pub fn issue_to_proxy(&self, proxy: &NodeId) -> Result<Issued, PeersError> {
+    pub fn issue_to_proxy(&self, proxy: &NodeId) -> Result<IssuedCertificate, PeersError> {
         let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
         let key = KeyPair::generate().map_err(material_error)?;
         let certificate = self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key)?;
-        Ok(Issued { certificate, key: key.serialize_pem() })
+        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 
     fn sign(
@@ -149,7 +149,7 @@ impl Authority {
         let mut params = CertificateParams::new(names).map_err(material_error)?;
         params.distinguished_name.push(DnType::CommonName, who.to_string());
         params.extended_key_usages = uses;
-        set_validity(&mut params, LIFE);
+        set_validity(&mut params, CERTIFICATE_VALIDITY);
         let own = KeyPair::from_pem(&self.key).map_err(material_error)?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, own).map_err(material_error)?;
         Ok(params.signed_by(key, &issuer).map_err(material_error)?.pem())
@@ -174,7 +174,7 @@ fn both_uses() -> Vec<ExtendedKeyUsagePurpose> {
     vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Writes `node.crt` and `node.key` (0600) into `dir`.
     ///
     /// # Errors

@@ -28,27 +28,27 @@ const WRITE_BYTES: usize = 16 << 10;
 /// What may go along with something else does so while the last word to that node is younger than
 /// this. The store's heartbeats are made as often, so up to 300 ms pass between two on the wire, and
 /// another leader of its group is looked for after 450 ms without one.
-const ALONG: Duration = Duration::from_millis(150);
+const PIGGYBACK_WINDOW: Duration = Duration::from_millis(150);
 /// So many may wait for that.
-const ALONG_MAX: usize = 8;
+const PIGGYBACK_MAX: usize = 8;
 
 /// One peer's connection, kept for as long as this lives.
 pub(crate) struct PeerConnection {
     pub address: String,
     queue: mpsc::Sender<Frame>,
-    along: Arc<Mutex<Along>>,
+    along: Arc<Mutex<PiggybackQueue>>,
     task: JoinHandle<()>,
 }
 
 /// What leaves with the next word to the same node, without waking anybody before.
-struct Along {
+struct PiggybackQueue {
     frames: Vec<Frame>,
     spoke: Instant,
 }
 
-impl Along {
+impl PiggybackQueue {
     /// We speak now: everything that waited goes with it.
-    fn board(this: &Mutex<Along>) -> Vec<Frame> {
+    fn take_frames(this: &Mutex<PiggybackQueue>) -> Vec<Frame> {
         let mut along = this.lock();
         along.spoke = Instant::now();
         std::mem::take(&mut along.frames)
@@ -58,7 +58,7 @@ impl Along {
 impl PeerConnection {
     pub fn open(identity: &Identity, node: &NodeId, address: &str) -> PeerConnection {
         let (queue, rx) = mpsc::channel(QUEUE_MAX);
-        let along = Arc::new(Mutex::new(Along { frames: Vec::new(), spoke: Instant::now() }));
+        let along = Arc::new(Mutex::new(PiggybackQueue { frames: Vec::new(), spoke: Instant::now() }));
         let (identity, node, at) = (identity.clone(), node.clone(), address.to_string());
         let task = tokio::spawn(keep_connected(identity, node, at, (rx, along.clone())));
         PeerConnection { address: address.to_string(), queue, along, task }
@@ -71,9 +71,9 @@ impl PeerConnection {
 
     /// Sends with the next message, or at once where there has been none lately: each write costs
     /// both sides a wake-up.
-    pub fn send_along(&self, frame: Frame) {
+    pub fn piggyback(&self, frame: Frame) {
         let mut along = self.along.lock();
-        if along.spoke.elapsed() < ALONG && along.frames.len() < ALONG_MAX {
+        if along.spoke.elapsed() < PIGGYBACK_WINDOW && along.frames.len() < PIGGYBACK_MAX {
             along.frames.push(frame);
         } else {
             drop(along);
@@ -89,10 +89,10 @@ impl Drop for PeerConnection {
 }
 
 /// What waits for one peer.
-type Speaking = (mpsc::Receiver<Frame>, Arc<Mutex<Along>>);
+type SendQueues = (mpsc::Receiver<Frame>, Arc<Mutex<PiggybackQueue>>);
 
 /// Says everything that waits to one peer, connecting again as often as needed.
-async fn keep_connected(identity: Identity, node: NodeId, address: String, mut speaking: Speaking) {
+async fn keep_connected(identity: Identity, node: NodeId, address: String, mut speaking: SendQueues) {
     let mut pause = RECONNECT.0;
     loop {
         let connected = timeout(CONNECT_LIMIT, connect(&identity, &address)).await;
@@ -101,7 +101,7 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut s
                 pause = RECONNECT.0;
                 // What was queued while we were cut off is old news.
                 while speaking.0.try_recv().is_ok() {}
-                talk(&mut stream, &mut speaking).await;
+                send_frames(&mut stream, &mut speaking).await;
             }
             Ok(Ok((_, who))) => {
                 tracing::warn!(%address, expected = %node, found = %who, "another node answers there")
@@ -120,10 +120,10 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut s
     }
 }
 
-async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), (queue, along): &mut Speaking) {
+async fn send_frames(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), (queue, along): &mut SendQueues) {
     let mut out = Vec::new();
     while let Some(first) = queue.recv().await {
-        if Along::board(along).iter().any(|frame| frame::append(&mut out, frame).is_err()) {
+        if PiggybackQueue::take_frames(along).iter().any(|frame| frame::append(&mut out, frame).is_err()) {
             return;
         }
         // What waits goes with it: each write costs a TLS record and a system call.
@@ -134,7 +134,7 @@ async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), (queue, along)
             }
             next = if out.len() < WRITE_BYTES { queue.try_recv().ok() } else { None };
         }
-        let sent = timeout(USER_TIMEOUT, say(stream, &out)).await;
+        let sent = timeout(USER_TIMEOUT, write_bytes(stream, &out)).await;
         if !matches!(sent, Ok(Ok(()))) {
             return;
         }
@@ -143,7 +143,7 @@ async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), (queue, along)
     }
 }
 
-async fn say(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
+async fn write_bytes(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
 }
@@ -151,32 +151,32 @@ async fn say(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::Kind;
+    use crate::frame::FrameKind;
     use bytes::Bytes;
 
     fn connection(spoke: Instant) -> (PeerConnection, mpsc::Receiver<Frame>) {
         let (queue, rx) = mpsc::channel(QUEUE_MAX);
-        let along = Arc::new(Mutex::new(Along { frames: Vec::new(), spoke }));
+        let along = Arc::new(Mutex::new(PiggybackQueue { frames: Vec::new(), spoke }));
         (PeerConnection { address: String::new(), queue, along, task: tokio::spawn(async {}) }, rx)
     }
 
     fn beat() -> Frame {
-        Frame { kind: Kind::Raft, body: Bytes::from_static(b"beat") }
+        Frame { kind: FrameKind::Raft, body: Bytes::from_static(b"beat") }
     }
 
     #[tokio::test]
     async fn what_may_go_along_waits_for_the_next_word_where_there_is_one() {
         // Longer than a slow machine may take for these lines.
         let (busy, mut rx) = connection(Instant::now() + Duration::from_secs(3600));
-        busy.send_along(beat());
+        busy.piggyback(beat());
         assert!(rx.try_recv().is_err(), "nobody is woken for it");
-        assert_eq!(Along::board(&busy.along), [beat()]);
-        (0..=ALONG_MAX).for_each(|_| busy.send_along(beat()));
+        assert_eq!(PiggybackQueue::take_frames(&busy.along), [beat()]);
+        (0..=PIGGYBACK_MAX).for_each(|_| busy.piggyback(beat()));
         assert_eq!(rx.try_recv().ok(), Some(beat()), "a crowd waits for nobody");
 
         let (silent, mut rx) = connection(Instant::now());
-        silent.along.lock().spoke -= ALONG;
-        silent.send_along(beat());
+        silent.along.lock().spoke -= PIGGYBACK_WINDOW;
+        silent.piggyback(beat());
         assert_eq!(rx.try_recv().ok(), Some(beat()), "with nobody to go along with");
     }
 }

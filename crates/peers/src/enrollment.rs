@@ -26,26 +26,26 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use crate::authorities::{Print, print};
 use crate::certs::COMMON_NAME;
 use crate::dial::CONNECT_LIMIT;
 use crate::error::{PeersError, material_error, unreachable_at};
 use crate::identity::WELCOME;
+use crate::trust_store::{CaFingerprint, ca_fingerprint};
 
 /// Longest question. A request for a certificate has some 500 bytes.
-pub const QUESTION_BYTES_MAX: u64 = 8 << 10;
+pub const REQUEST_BYTES_MAX: u64 = 8 << 10;
 /// Longest answer.
 pub const ANSWER_BYTES_MAX: u64 = 64 << 10;
 /// Longest that a question and its answer may take: the store is asked meanwhile.
-const WELCOME_LIMIT: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Who may ask at a time.
-const GUESTS_MAX: usize = 4;
+const PENDING_JOINS_MAX: usize = 4;
 /// Each place is free again only after so long: at most eight questions a second.
 pub const REST: Duration = Duration::from_millis(500);
 
 /// A question, and where its answer goes.
 #[derive(Debug)]
-pub struct Guest {
+pub struct PendingJoin {
     /// What it asks.
     pub question: Bytes,
     /// For the answer.
@@ -54,22 +54,22 @@ pub struct Guest {
 
 /// Where questions are taken in.
 #[derive(Clone)]
-pub(crate) struct GuestQueue {
+pub(crate) struct JoinQueue {
     places: Arc<Semaphore>,
-    guests: mpsc::Sender<Guest>,
+    guests: mpsc::Sender<PendingJoin>,
 }
 
-impl GuestQueue {
-    pub fn open() -> (GuestQueue, mpsc::Receiver<Guest>) {
-        let (guests, asked) = mpsc::channel(GUESTS_MAX);
-        (GuestQueue { places: Arc::new(Semaphore::new(GUESTS_MAX)), guests }, asked)
+impl JoinQueue {
+    pub fn open() -> (JoinQueue, mpsc::Receiver<PendingJoin>) {
+        let (guests, asked) = mpsc::channel(PENDING_JOINS_MAX);
+        (JoinQueue { places: Arc::new(Semaphore::new(PENDING_JOINS_MAX)), guests }, asked)
     }
 
     /// Serves one, if there is a place.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
         let full = |_| PeersError::BadFrame("too many hosts ask to be let in at once");
         let place = self.places.clone().try_acquire_owned().map_err(full)?;
-        let served = timeout(WELCOME_LIMIT, self.answer(stream)).await;
+        let served = timeout(JOIN_TIMEOUT, self.answer(stream)).await;
         tokio::spawn(async move {
             sleep(REST).await;
             drop(place);
@@ -79,10 +79,10 @@ impl GuestQueue {
 
     async fn answer(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
         let gone = |e: std::io::Error| unreachable_at("a host that asks to be let in", e);
-        let question = read(&mut stream, QUESTION_BYTES_MAX).await.map_err(gone)?;
+        let question = read(&mut stream, REQUEST_BYTES_MAX).await.map_err(gone)?;
         let (answer, answered) = oneshot::channel();
         let nobody = || unreachable_at("this agent", "nobody answers here");
-        self.guests.send(Guest { question, answer }).await.map_err(|_| nobody())?;
+        self.guests.send(PendingJoin { question, answer }).await.map_err(|_| nobody())?;
         let answer = answered.await.map_err(|_| nobody())?;
         write(&mut stream, &answer).await.map_err(gone)?;
         stream.shutdown().await.map_err(gone)
@@ -109,9 +109,9 @@ async fn read(from: &mut (impl AsyncRead + Unpin), bytes_max: u64) -> std::io::R
 ///
 /// # Errors
 /// `Unreachable`, `Timeout`, `OtherAuthority`.
-pub async fn ask(address: &str, authority: &Print, question: &[u8]) -> Result<Bytes, PeersError> {
+pub async fn ask(address: &str, authority: &CaFingerprint, question: &[u8]) -> Result<Bytes, PeersError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let known = Arc::new(KnownByPrint { print: authority.clone(), provider: provider.clone() });
+    let known = Arc::new(FingerprintVerifier { print: authority.clone(), provider: provider.clone() });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(material_error)?
@@ -129,17 +129,17 @@ pub async fn ask(address: &str, authority: &Print, question: &[u8]) -> Result<By
         write(&mut stream, question).await.map_err(gone)?;
         read(&mut stream, ANSWER_BYTES_MAX).await.map_err(gone)
     };
-    timeout(WELCOME_LIMIT, asking).await.map_err(late)?
+    timeout(JOIN_TIMEOUT, asking).await.map_err(late)?
 }
 
 /// Believes whom an authority with this print has signed; the server shows it.
 #[derive(Debug)]
-struct KnownByPrint {
-    print: Print,
+struct FingerprintVerifier {
+    print: CaFingerprint,
     provider: Arc<rustls::crypto::CryptoProvider>,
 }
 
-impl ServerCertVerifier for KnownByPrint {
+impl ServerCertVerifier for FingerprintVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -149,7 +149,7 @@ impl ServerCertVerifier for KnownByPrint {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let authority = intermediates.iter().find(|c| print(c) == self.print).ok_or(unknown)?;
+        let authority = intermediates.iter().find(|c| ca_fingerprint(c) == self.print).ok_or(unknown)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone());

@@ -16,7 +16,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// What a body is. The numbers are those on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
 #[repr(u8)]
-pub enum Kind {
+pub enum FrameKind {
     /// A message of the store's Raft group.
     Raft = 1,
     /// An agent's report.
@@ -45,11 +45,11 @@ pub enum Kind {
     Presence = 13,
 }
 
-impl Kind {
+impl FrameKind {
     /// Whether an answer is owed to it.
     #[must_use]
-    pub fn is_question(self) -> bool {
-        matches!(self, Kind::Request | Kind::Wal | Kind::Verifier | Kind::Call)
+    pub fn is_request(self) -> bool {
+        matches!(self, FrameKind::Request | FrameKind::Wal | FrameKind::Verifier | FrameKind::Call)
     }
 }
 
@@ -57,7 +57,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// What it is.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// Its body.
     pub body: Bytes,
 }
@@ -115,7 +115,7 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, 
             let read = from.read_exact(&mut body[at..]).await;
             read.map_err(|_| PeersError::BadFrame("it ended midway"))?;
         }
-        if let Some(kind) = Kind::from_repr(kind) {
+        if let Some(kind) = FrameKind::from_repr(kind) {
             return Ok(Some(Frame { kind, body: body.into() }));
         }
     }
@@ -138,7 +138,7 @@ mod tests {
 
         #[test]
         fn what_is_written_is_read(body in proptest::collection::vec(any::<u8>(), 0..200_000)) {
-            let frame = Frame { kind: Kind::Raft, body: body.into() };
+            let frame = Frame { kind: FrameKind::Raft, body: body.into() };
             let mut wire = Vec::new();
             block_on(write(&mut wire, &frame)).unwrap();
             prop_assert_eq!(block_on(read(&mut wire.as_slice())).unwrap(), Some(frame));
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_kind_of_a_newer_build_is_passed_over() {
-        let frame = Frame { kind: Kind::Report, body: Bytes::from_static(b"well") };
+        let frame = Frame { kind: FrameKind::Report, body: Bytes::from_static(b"well") };
         let mut wire = vec![0, 0, 0, 2, VERSION, 250, 1, 2];
         append(&mut wire, &frame).unwrap();
         assert_eq!(block_on(read(&mut wire.as_slice())).unwrap(), Some(frame));

@@ -10,18 +10,18 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::authorities::{self, milliseconds};
 use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
 use crate::error::{PeersError, file_error, material_error};
-use crate::resolver::{CertResolver, Material, WithAuthorities};
-use crate::server_ca::{Either, ServerCa};
+use crate::resolver::{CertResolver, ChainResolver, TlsMaterial};
+use crate::server_ca::{EitherCaVerifier, ServerCa};
+use crate::trust_store::{self, milliseconds};
 
 /// The protocol that a host without a certificate asks for (ALPN).
 pub(crate) const WELCOME: &[u8] = b"tanist-welcome/1";
 
 /// Whose a certificate is, and so what its bearer may say.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
-pub enum Bearer {
+pub enum Principal {
     /// A node: it is trusted as an agent.
     #[display("node '{_0}'")]
     Node(NodeId),
@@ -41,13 +41,13 @@ pub struct Identity {
     server_ca: Option<Arc<ServerCa>>,
     /// For those who have no certificate yet.
     pub(crate) welcome: Arc<ServerConfig>,
-    files: Arc<Files>,
+    files: Arc<IdentityFiles>,
     newest: CertResolver,
-    bearer: Bearer,
+    bearer: Principal,
 }
 
 #[derive(Debug)]
-struct Files {
+struct IdentityFiles {
     ca: PathBuf,
     certificate: PathBuf,
     key: PathBuf,
@@ -57,9 +57,9 @@ impl Identity {
     /// Reads certificates and key.
     ///
     /// # Errors
-    /// `File` or `Material`, in one sentence.
+    /// `File` or `TlsMaterial`, in one sentence.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Identity, PeersError> {
-        let files = Files { ca: ca.into(), certificate: certificate.into(), key: key.into() };
+        let files = IdentityFiles { ca: ca.into(), certificate: certificate.into(), key: key.into() };
         let material = files.read()?;
         let bearer = bearer_in(&material, certificate)?;
         let newest = CertResolver::new(material);
@@ -75,7 +75,7 @@ impl Identity {
         // A session that is taken up again would be believed by a certificate of before.
         believers.session_storage = Arc::new(NoServerSessionStorage {});
         let mut welcome =
-            server()?.with_no_client_auth().with_cert_resolver(Arc::new(WithAuthorities(newest.clone())));
+            server()?.with_no_client_auth().with_cert_resolver(Arc::new(ChainResolver(newest.clone())));
         welcome.alpn_protocols = vec![WELCOME.to_vec()];
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -99,10 +99,10 @@ impl Identity {
     /// Also trusts PostgreSQL servers whose certificate the CA in this file has signed.
     ///
     /// # Errors
-    /// `File` or `Material`. `refresh` then tries the file again.
+    /// `File` or `TlsMaterial`. `refresh` then tries the file again.
     pub fn trust_servers_of(&mut self, file: &Path) -> Result<(), PeersError> {
         let ca = Arc::new(ServerCa::new(file));
-        let either = Either(self.newest.clone(), ca.clone());
+        let either = EitherCaVerifier(self.newest.clone(), ca.clone());
         Arc::make_mut(&mut self.database).dangerous().set_certificate_verifier(Arc::new(either));
         load(self.server_ca.insert(ca))
     }
@@ -137,20 +137,20 @@ impl Identity {
 
     /// Whom our certificate names.
     #[must_use]
-    pub fn bearer(&self) -> &Bearer {
+    pub fn bearer(&self) -> &Principal {
         &self.bearer
     }
 }
 
-impl Files {
-    fn read(&self) -> Result<Material, PeersError> {
-        let with = |own| Material::new(chain(&self.ca)?, own, || read_key(&self.key));
+impl IdentityFiles {
+    fn read(&self) -> Result<TlsMaterial, PeersError> {
+        let with = |own| TlsMaterial::new(chain(&self.ca)?, own, || read_key(&self.key));
         let read = chain(&self.certificate).and_then(with);
         // `certs::save_pair` may have been broken off in the middle.
         match (read, chain(&self.key)) {
             (Err(why), Ok(beside)) => {
                 let material = with(beside).map_err(|_| why)?;
-                let pem = authorities::sections(&certs::read(&self.key)?, "CERTIFICATE").concat();
+                let pem = trust_store::sections(&certs::read(&self.key)?, "CERTIFICATE").concat();
                 certs::write(&self.certificate, &pem, 0o644)?;
                 Ok(material)
             }
@@ -159,7 +159,7 @@ impl Files {
     }
 }
 
-fn bearer_in(material: &Material, path: &Path) -> Result<Bearer, PeersError> {
+fn bearer_in(material: &TlsMaterial, path: &Path) -> Result<Principal, PeersError> {
     let why = "it names no node and no proxy of a Tanist cluster";
     bearer_of(material.certificate()).ok_or_else(|| file_error(path, why))
 }
@@ -167,7 +167,7 @@ fn bearer_in(material: &Material, path: &Path) -> Result<Bearer, PeersError> {
 /// From when and until when the first certificate in the file `path` is good, Unix milliseconds.
 ///
 /// # Errors
-/// `File` or `Material`.
+/// `File` or `TlsMaterial`.
 pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
     validity_of(&chain(path)?[0])
 }
@@ -181,7 +181,7 @@ fn validity_of(certificate: &CertificateDer<'_>) -> Result<(u64, u64), PeersErro
 /// When the first of the certificates in the file `path` ends, Unix milliseconds.
 ///
 /// # Errors
-/// `File` or `Material`.
+/// `File` or `TlsMaterial`.
 pub fn ends_ms(path: &Path) -> Result<u64, PeersError> {
     let all: Vec<_> = chain(path)?.iter().map(validity_of).collect::<Result<_, _>>()?;
     Ok(all.into_iter().map(|(_, until)| until).min().unwrap_or(0))
@@ -201,7 +201,7 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
 /// Reads a certificate chain and its key.
 ///
 /// # Errors
-/// `File`, or `Material` if the two do not belong together.
+/// `File`, or `TlsMaterial` if the two do not belong together.
 pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, PeersError> {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain(certificate)?, read_key(key)?, &provider).map_err(material_error)
@@ -211,7 +211,7 @@ pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, Pee
 /// and is signed by that CA.
 ///
 /// # Errors
-/// `File` or `Material`.
+/// `File` or `TlsMaterial`.
 pub fn check_server_ca(file: &Path, pair: Option<(&PathBuf, &PathBuf)>) -> Result<(), PeersError> {
     let ca = ServerCa::new(file);
     load(&ca)?;
@@ -232,7 +232,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {
 }
 
 /// Whom a certificate names. One that named both would be a proxy's: that may less.
-pub(crate) fn bearer_of(certificate: &CertificateDer<'_>) -> Option<Bearer> {
+pub(crate) fn bearer_of(certificate: &CertificateDer<'_>) -> Option<Principal> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok()??;
     let named = |suffix: &str| {
@@ -241,26 +241,26 @@ pub(crate) fn bearer_of(certificate: &CertificateDer<'_>) -> Option<Bearer> {
             _ => None,
         })
     };
-    named(PROXY_SUFFIX).map(Bearer::Proxy).or_else(|| named(NODE_SUFFIX).map(Bearer::Node))
+    named(PROXY_SUFFIX).map(Principal::Proxy).or_else(|| named(NODE_SUFFIX).map(Principal::Node))
 }
 
 /// The node that a certificate names; none where it is a proxy's.
 pub(crate) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     match bearer_of(certificate)? {
-        Bearer::Node(node) => Some(node),
-        Bearer::Proxy(_) => None,
+        Principal::Node(node) => Some(node),
+        Principal::Proxy(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certs::Authority;
+    use crate::certs::CertificateAuthority;
 
     #[test]
     fn a_certificate_tells_when_it_ends() {
         let dir = tempfile::tempdir().unwrap();
-        Authority::create("x").unwrap().save(dir.path()).unwrap();
+        CertificateAuthority::create("x").unwrap().save(dir.path()).unwrap();
         let ends = ends_ms(&dir.path().join("ca.crt")).unwrap();
         let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
         assert!(u128::from(ends) > now, "{ends}");

@@ -13,17 +13,17 @@
 //! Who speaks is read from the certificate, never from what is said.
 //!
 //! [`Peers`] owns the listeners and the outgoing connections: it sends [`Frame`]s and delivers each received one
-//! as an [`Incoming`]. It hands watchers to [`Subscribers`] (whose client is [`subscribe`]) and joining hosts to
-//! [`welcome`]. All of them take their TLS settings from an [`Identity`], which is built from [`certs`] and the
-//! trusted [`Authorities`].
+//! as an [`IncomingMessage`]. It hands watchers to [`Subscribers`] (whose client is [`subscribe`]) and joining hosts to
+//! [`enrollment`]. All of them take their TLS settings from an [`Identity`], which is built from [`certs`] and the
+//! trusted [`TrustStore`].
 #![forbid(unsafe_code)]
 
 mod admission;
-mod authorities;
 pub mod certs;
 pub mod clock;
 mod connection;
 mod dial;
+pub mod enrollment;
 mod error;
 pub mod frame;
 pub mod identity;
@@ -35,16 +35,16 @@ pub mod subscribers;
 pub mod subscription;
 mod throttled_log;
 mod transport;
-pub mod welcome;
+mod trust_store;
 
-pub use admission::{Admission, Slot};
-pub use authorities::{Authorities, Known, Print};
+pub use admission::{Admission, ConnectionPermit};
 pub use dial::TlsStream;
+pub use enrollment::PendingJoin;
 pub use error::PeersError;
-pub use frame::{Frame, Kind};
-pub use identity::{Bearer, Identity};
+pub use frame::{Frame, FrameKind};
+pub use identity::{Identity, Principal};
 pub use signatures::signature_algorithms;
 pub use subscribers::{Subscriber, Subscribers};
 pub use subscription::subscribe;
-pub use transport::{Config, Incoming, Peers, ask_verifier};
-pub use welcome::Guest;
+pub use transport::{IncomingMessage, Peers, PeersConfig, ask_verifier};
+pub use trust_store::{CaFingerprint, TrustStore, TrustStoreEntry};

@@ -14,12 +14,12 @@ use tokio_rustls::server::TlsStream;
 const HANDSHAKE_BYTES_MAX: u64 = 12 << 10;
 
 /// A socket whose input stalls at a limit.
-pub type Metered<S> = Join<Stalling<ReadHalf<S>>, WriteHalf<S>>;
+pub type MeteredStream<S> = Join<StallingStream<ReadHalf<S>>, WriteHalf<S>>;
 
 /// Stalls at its limit instead of ending: rustls may read on after a handshake, and would remember an end.
-pub struct Stalling<R>(Take<R>);
+pub struct StallingStream<R>(Take<R>);
 
-impl<R: AsyncRead + Unpin> AsyncRead for Stalling<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for StallingStream<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -30,13 +30,15 @@ impl<R: AsyncRead + Unpin> AsyncRead for Stalling<R> {
 }
 
 /// Prepares an accepted socket for the handshake. One that is too large never ends, so it needs a deadline.
-pub fn limit_handshake<S: AsyncRead + AsyncWrite>(socket: S) -> Metered<S> {
+pub fn limit_handshake<S: AsyncRead + AsyncWrite>(socket: S) -> MeteredStream<S> {
     let (reader, writer) = tokio::io::split(socket);
-    tokio::io::join(Stalling(reader.take(HANDSHAKE_BYTES_MAX)), writer)
+    tokio::io::join(StallingStream(reader.take(HANDSHAKE_BYTES_MAX)), writer)
 }
 
 /// Lifts the limit once the handshake is complete.
-pub fn established<S: AsyncRead + AsyncWrite>(mut stream: TlsStream<Metered<S>>) -> TlsStream<Metered<S>> {
+pub fn established<S: AsyncRead + AsyncWrite>(
+    mut stream: TlsStream<MeteredStream<S>>,
+) -> TlsStream<MeteredStream<S>> {
     stream.get_mut().0.reader_mut().0.set_limit(u64::MAX);
     stream
 }

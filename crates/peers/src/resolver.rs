@@ -19,7 +19,7 @@ use crate::error::{PeersError, material_error};
 
 /// Certificates that belong together.
 #[derive(Debug)]
-pub(crate) struct Material {
+pub(crate) struct TlsMaterial {
     own: Arc<CertifiedKey>,
     with_authorities: Arc<CertifiedKey>,
     authorities: Vec<CertificateDer<'static>>,
@@ -27,12 +27,12 @@ pub(crate) struct Material {
     servers: Arc<WebPkiServerVerifier>,
 }
 
-impl Material {
+impl TlsMaterial {
     pub fn new(
         authorities: Vec<CertificateDer<'static>>,
         own: Vec<CertificateDer<'static>>,
         key: impl Fn() -> Result<PrivateKeyDer<'static>, PeersError>,
-    ) -> Result<Material, PeersError> {
+    ) -> Result<TlsMaterial, PeersError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
         for root in &authorities {
@@ -43,7 +43,7 @@ impl Material {
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
         let certified = |chain| CertifiedKey::from_der(chain, key()?, &provider).map_err(material_error);
         let long = own.iter().chain(&authorities).cloned().collect();
-        Ok(Material {
+        Ok(TlsMaterial {
             own: Arc::new(certified(own)?),
             with_authorities: Arc::new(certified(long)?),
             authorities,
@@ -60,14 +60,14 @@ impl Material {
 
 /// Supplies the newest certificate material to each handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct CertResolver(Arc<RwLock<Arc<Material>>>);
+pub(crate) struct CertResolver(Arc<RwLock<Arc<TlsMaterial>>>);
 
 impl CertResolver {
-    pub fn new(material: Material) -> CertResolver {
+    pub fn new(material: TlsMaterial) -> CertResolver {
         CertResolver(Arc::new(RwLock::new(Arc::new(material))))
     }
 
-    fn now(&self) -> Arc<Material> {
+    fn now(&self) -> Arc<TlsMaterial> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -76,7 +76,7 @@ impl CertResolver {
     }
 
     /// Whether it is another one.
-    pub fn replace(&self, material: Material) -> bool {
+    pub fn replace(&self, material: TlsMaterial) -> bool {
         let old = self.now();
         if old.own.cert == material.own.cert && old.authorities == material.authorities {
             return false;
@@ -104,9 +104,9 @@ impl ResolvesServerCert for CertResolver {
 
 /// Shows the authorities as well, to somebody who knows one of them by its print only.
 #[derive(Debug)]
-pub(crate) struct WithAuthorities(pub CertResolver);
+pub(crate) struct ChainResolver(pub CertResolver);
 
-impl ResolvesServerCert for WithAuthorities {
+impl ResolvesServerCert for ChainResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.now().with_authorities.clone())
     }

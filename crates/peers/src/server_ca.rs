@@ -59,9 +59,9 @@ impl ServerCa {
 
 /// Accepts what the cluster's verifier accepts, and what the operator's CA has signed.
 #[derive(Debug)]
-pub(crate) struct Either(pub CertResolver, pub Arc<ServerCa>);
+pub(crate) struct EitherCaVerifier(pub CertResolver, pub Arc<ServerCa>);
 
-impl ServerCertVerifier for Either {
+impl ServerCertVerifier for EitherCaVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -20,35 +20,35 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::dial::USER_TIMEOUT;
 use crate::error::{PeersError, unreachable_at};
-use crate::frame::{self, Frame, Kind};
-use crate::identity::Bearer;
+use crate::frame::{self, Frame, FrameKind};
+use crate::identity::Principal;
 
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
 /// A subscriber is told the newest picture at least this often, changed or not.
 pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// A picture that nobody has confirmed for so long is not told again.
-const PICTURE_AGE_MAX: Duration = Duration::from_secs(1);
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(1);
 /// Questions for leases that may wait for this agent to look at them; more are lost, and asked again.
-const LEASE_ASKS_MAX: usize = 256;
+const LEASE_REQUESTS_MAX: usize = 256;
 /// Answers to them that may wait for one subscriber; more are lost.
 const LEASES_MAX: usize = 16;
 /// Longest word of a subscriber.
-pub const WORD_BYTES_MAX: usize = 4096;
+pub const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// One subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscriber {
     /// Who it is, by certificate.
-    pub who: Bearer,
-    /// The body of its last `Drained` since `forget_words`.
+    pub who: Principal,
+    /// The body of its last `Drained` since `clear_drained`.
     pub drained: Option<Bytes>,
     /// The body of its last `Presence`, and when it came.
     pub presence: Option<(Bytes, Instant)>,
 }
 
 /// Those who are connected now, by a number that none gets twice.
-pub type Present = BTreeMap<u64, Subscriber>;
+pub type SubscriberMap = BTreeMap<u64, Subscriber>;
 
 /// The subscribers of one agent.
 #[derive(Clone, Debug)]
@@ -56,16 +56,16 @@ pub struct Subscribers(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    newest: watch::Sender<Option<Snapshot>>,
-    present: watch::Sender<Present>,
+    newest: watch::Sender<Option<RoutesSnapshot>>,
+    present: watch::Sender<SubscriberMap>,
     next: AtomicU64,
-    asks: mpsc::Sender<LeaseAsk>,
+    asks: mpsc::Sender<SubscriberLeaseRequest>,
     answers: Mutex<BTreeMap<u64, mpsc::Sender<Bytes>>>,
 }
 
 /// A subscriber's question for a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseAsk {
+pub struct SubscriberLeaseRequest {
     /// Whose, by number.
     pub from: u64,
     /// What it says.
@@ -73,7 +73,7 @@ pub struct LeaseAsk {
 }
 
 #[derive(Clone, Debug)]
-struct Snapshot {
+struct RoutesSnapshot {
     body: Bytes,
     at: Instant,
     /// When subscribers were last woken for one.
@@ -88,12 +88,12 @@ impl Default for Subscribers {
 }
 
 /// A subscriber's place, free again when its connection ends.
-struct Registration<'a> {
+struct SubscriberGuard<'a> {
     of: &'a Subscribers,
     number: u64,
 }
 
-impl Drop for Registration<'_> {
+impl Drop for SubscriberGuard<'_> {
     fn drop(&mut self) {
         self.of.0.answers.lock().remove(&self.number);
         self.of.0.present.send_modify(|present| {
@@ -105,9 +105,9 @@ impl Drop for Registration<'_> {
 impl Subscribers {
     /// Nobody yet, and where their questions for leases will be.
     #[must_use]
-    pub fn open() -> (Subscribers, mpsc::Receiver<LeaseAsk>) {
-        let (newest, present) = (watch::Sender::new(None), watch::Sender::new(Present::new()));
-        let (asks, asked) = mpsc::channel(LEASE_ASKS_MAX);
+    pub fn open() -> (Subscribers, mpsc::Receiver<SubscriberLeaseRequest>) {
+        let (newest, present) = (watch::Sender::new(None), watch::Sender::new(SubscriberMap::new()));
+        let (asks, asked) = mpsc::channel(LEASE_REQUESTS_MAX);
         let (next, answers) = (AtomicU64::new(0), Mutex::default());
         (Subscribers(Arc::new(Inner { newest, present, next, asks, answers })), asked)
     }
@@ -119,14 +119,14 @@ impl Subscribers {
             let at = Instant::now();
             let lately =
                 newest.as_ref().map(|old| old.told).filter(|told| !urgent && at - *told < KEEP_ALIVE / 2);
-            *newest = Some(Snapshot { body, at, told: lately.unwrap_or(at) });
+            *newest = Some(RoutesSnapshot { body, at, told: lately.unwrap_or(at) });
             lately.is_none()
         });
     }
 
     /// Who is connected, and what they said.
     #[must_use]
-    pub fn present(&self) -> watch::Receiver<Present> {
+    pub fn present(&self) -> watch::Receiver<SubscriberMap> {
         self.0.present.subscribe()
     }
 
@@ -139,7 +139,7 @@ impl Subscribers {
     }
 
     /// What they said until now was about something else.
-    pub fn forget_words(&self) {
+    pub fn clear_drained(&self) {
         self.0.present.send_modify(|present| {
             for subscriber in present.values_mut() {
                 subscriber.drained = None;
@@ -151,19 +151,19 @@ impl Subscribers {
     pub(crate) async fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite,
-        who: Bearer,
+        who: Principal,
     ) -> Result<(), PeersError> {
         let registration = self.enter(who)?;
         let (answer, answers) = mpsc::channel(LEASES_MAX);
         self.0.answers.lock().insert(registration.number, answer);
         let (mut from, mut to) = tokio::io::split(stream);
         tokio::select! {
-            ended = self.tell(&mut to, answers) => ended,
-            ended = self.hear(&mut from, registration.number) => ended,
+            ended = self.send_updates(&mut to, answers) => ended,
+            ended = self.receive_messages(&mut from, registration.number) => ended,
         }
     }
 
-    fn enter(&self, who: Bearer) -> Result<Registration<'_>, PeersError> {
+    fn enter(&self, who: Principal) -> Result<SubscriberGuard<'_>, PeersError> {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
         let entered = self.0.present.send_if_modified(|present| {
             let room = present.len() < SUBSCRIBERS_MAX;
@@ -173,10 +173,10 @@ impl Subscribers {
             room
         });
         let full = PeersError::BadFrame("too many subscribe already");
-        if entered { Ok(Registration { of: self, number }) } else { Err(full) }
+        if entered { Ok(SubscriberGuard { of: self, number }) } else { Err(full) }
     }
 
-    async fn tell(
+    async fn send_updates(
         &self,
         to: &mut (impl AsyncWrite + Unpin),
         mut leases: mpsc::Receiver<Bytes>,
@@ -191,33 +191,37 @@ impl Subscribers {
                 () = sleep_until(due) => {}
                 lease = leases.recv() => {
                     let Some(body) = lease else { return Ok(()) };
-                    write(to, Frame { kind: Kind::Lease, body }).await?;
+                    write(to, Frame { kind: FrameKind::Lease, body }).await?;
                     continue;
                 }
             }
             due = Instant::now() + KEEP_ALIVE;
             let snapshot = newest.borrow_and_update().clone();
-            if let Some(snapshot) = snapshot.filter(|p| p.at.elapsed() < PICTURE_AGE_MAX) {
-                write(to, Frame { kind: Kind::Routes, body: snapshot.body }).await?;
+            if let Some(snapshot) = snapshot.filter(|p| p.at.elapsed() < SNAPSHOT_AGE_MAX) {
+                write(to, Frame { kind: FrameKind::Routes, body: snapshot.body }).await?;
             }
         }
     }
 
-    async fn hear(&self, from: &mut (impl AsyncRead + Unpin), number: u64) -> Result<(), PeersError> {
+    async fn receive_messages(
+        &self,
+        from: &mut (impl AsyncRead + Unpin),
+        number: u64,
+    ) -> Result<(), PeersError> {
         while let Some(frame) = frame::read(from).await? {
-            let may = matches!(frame.kind, Kind::Drained | Kind::LeaseAsk | Kind::Presence);
-            if !may || frame.body.len() > WORD_BYTES_MAX {
+            let may = matches!(frame.kind, FrameKind::Drained | FrameKind::LeaseAsk | FrameKind::Presence);
+            if !may || frame.body.len() > MESSAGE_BYTES_MAX {
                 return Err(PeersError::BadFrame(
                     "a subscriber says when it is drained and how its clients fare, asks for leases, and no more",
                 ));
             }
-            if frame.kind == Kind::LeaseAsk {
-                let _ = self.0.asks.try_send(LeaseAsk { from: number, body: frame.body });
+            if frame.kind == FrameKind::LeaseAsk {
+                let _ = self.0.asks.try_send(SubscriberLeaseRequest { from: number, body: frame.body });
                 continue;
             }
             self.0.present.send_modify(|present| {
                 let Some(subscriber) = present.get_mut(&number) else { return };
-                if frame.kind == Kind::Presence {
+                if frame.kind == FrameKind::Presence {
                     subscriber.presence = Some((frame.body, Instant::now()));
                 } else {
                     subscriber.drained = Some(frame.body);

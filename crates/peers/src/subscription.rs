@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::dial::{CONNECT_LIMIT, TlsStream, USER_TIMEOUT, connect};
 use crate::error::{PeersError, unreachable_at};
-use crate::frame::{self, Frame, Kind};
+use crate::frame::{self, Frame, FrameKind};
 use crate::identity::Identity;
 
 /// An agent that told nothing for so long is lost: four keep-alives.
@@ -19,7 +19,7 @@ pub const SILENCE: Duration = Duration::from_secs(1);
 
 /// What an agent says to a subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Update {
+pub enum SubscriptionUpdate {
     /// Where clients may go.
     Routes(Bytes),
     /// A lease, to one who asked.
@@ -48,7 +48,7 @@ pub async fn subscribe(
 ) -> Result<(NodeId, SubscriptionReader, SubscriptionWriter), PeersError> {
     let asking = async {
         let (mut stream, who) = connect(identity, address).await?;
-        let watch = Frame { kind: Kind::Watch, body: Bytes::new() };
+        let watch = Frame { kind: FrameKind::Watch, body: Bytes::new() };
         frame::write(&mut stream, &watch).await.map_err(|e| unreachable_at(address, e))?;
         Ok((who, stream))
     };
@@ -65,13 +65,13 @@ impl SubscriptionReader {
     ///
     /// # Errors
     /// `Timeout` after `SILENCE`, `Unreachable` when it hung up, `BadFrame`.
-    pub async fn next(&mut self) -> Result<Update, PeersError> {
+    pub async fn next(&mut self) -> Result<SubscriptionUpdate, PeersError> {
         let read = timeout(SILENCE, frame::read(&mut self.from)).await;
         let read = read.map_err(|_| PeersError::Timeout(self.address.clone()))??;
         let frame = read.ok_or_else(|| unreachable_at(&self.address, "it hung up"))?;
         match frame.kind {
-            Kind::Routes => Ok(Update::Routes(frame.body)),
-            Kind::Lease => Ok(Update::Lease(frame.body)),
+            FrameKind::Routes => Ok(SubscriptionUpdate::Routes(frame.body)),
+            FrameKind::Lease => Ok(SubscriptionUpdate::Lease(frame.body)),
             _ => Err(PeersError::BadFrame(
                 "an agent tells a subscriber where clients may go and for how long, and no more",
             )),
@@ -85,7 +85,7 @@ impl SubscriptionWriter {
     /// # Errors
     /// `Timeout`, `Unreachable`.
     pub async fn drained(&mut self, body: Bytes) -> Result<(), PeersError> {
-        self.say(Frame { kind: Kind::Drained, body }).await
+        self.send_frame(Frame { kind: FrameKind::Drained, body }).await
     }
 
     /// Says how its clients fare.
@@ -93,18 +93,18 @@ impl SubscriptionWriter {
     /// # Errors
     /// `Timeout`, `Unreachable`.
     pub async fn presence(&mut self, body: Bytes) -> Result<(), PeersError> {
-        self.say(Frame { kind: Kind::Presence, body }).await
+        self.send_frame(Frame { kind: FrameKind::Presence, body }).await
     }
 
     /// Asks for a lease.
     ///
     /// # Errors
     /// `Timeout`, `Unreachable`.
-    pub async fn ask_lease(&mut self, body: Bytes) -> Result<(), PeersError> {
-        self.say(Frame { kind: Kind::LeaseAsk, body }).await
+    pub async fn request_lease(&mut self, body: Bytes) -> Result<(), PeersError> {
+        self.send_frame(Frame { kind: FrameKind::LeaseAsk, body }).await
     }
 
-    async fn say(&mut self, frame: Frame) -> Result<(), PeersError> {
+    async fn send_frame(&mut self, frame: Frame) -> Result<(), PeersError> {
         let written = timeout(USER_TIMEOUT, frame::write(&mut self.to, &frame)).await;
         let written = written.map_err(|_| PeersError::Timeout(self.address.clone()))?;
         written.map_err(|e| unreachable_at(&self.address, e))

@@ -8,7 +8,7 @@ use os::sync::Mutex;
 use crate::error::PeersError;
 
 /// Between two warnings about the same peer.
-const AGAIN: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// Peers that are remembered; with more, all are told again.
 const PEERS_MAX: usize = 256;
 
@@ -17,7 +17,7 @@ static LAST_WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new(
 /// Logs that `peer` is not believed, unless that was said lately.
 pub(crate) fn warn_untrusted(peer: &str, why: &PeersError) {
     let mut last_warned = LAST_WARNED.lock();
-    if last_warned.get(peer).is_some_and(|at| at.elapsed() < AGAIN) {
+    if last_warned.get(peer).is_some_and(|at| at.elapsed() < WARN_INTERVAL) {
         return;
     }
     if last_warned.len() >= PEERS_MAX {

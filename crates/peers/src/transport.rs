@@ -15,16 +15,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::admission::{Admission, Slot};
+use crate::admission::{Admission, ConnectionPermit};
 use crate::connection::{PeerConnection, QUEUE_MAX, RECONNECT};
 use crate::dial::{CONNECT_LIMIT, connect, tune};
+use crate::enrollment::{JoinQueue, PendingJoin};
 use crate::error::{PeersError, of_handshake, unreachable_at};
-use crate::frame::{self, Frame, Kind};
-use crate::identity::{Bearer, Identity, WELCOME, bearer_of};
-use crate::metered::{Metered, established, limit_handshake};
+use crate::frame::{self, Frame, FrameKind};
+use crate::identity::{Identity, Principal, WELCOME, bearer_of};
+use crate::metered::{MeteredStream, established, limit_handshake};
 use crate::subscribers::Subscribers;
 use crate::throttled_log;
-use crate::welcome::{Guest, GuestQueue};
 
 /// Connections that may be coming in at a time.
 const INCOMING_MAX: usize = 256;
@@ -35,7 +35,7 @@ pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// How an agent listens.
-pub struct Config {
+pub struct PeersConfig {
     /// Our certificate and whom we believe.
     pub identity: Identity,
     /// `host:port` to listen on; several with commas between.
@@ -46,11 +46,11 @@ pub struct Config {
 
 /// A message that came in.
 #[derive(Debug)]
-pub struct Incoming {
+pub struct IncomingMessage {
     /// Who sent it, by certificate.
     pub from: NodeId,
     /// What it is.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// Its body.
     pub body: Bytes,
     /// For a request: where the answer goes.
@@ -63,7 +63,7 @@ pub struct Peers {
     identity: Identity,
     connections: Arc<Mutex<BTreeMap<NodeId, PeerConnection>>>,
     listens_on: SocketAddr,
-    guests: Arc<Mutex<Option<mpsc::Receiver<Guest>>>>,
+    guests: Arc<Mutex<Option<mpsc::Receiver<PendingJoin>>>>,
 }
 
 impl Peers {
@@ -71,7 +71,7 @@ impl Peers {
     ///
     /// # Errors
     /// `Listen`.
-    pub async fn start(config: Config) -> Result<(Peers, mpsc::Receiver<Incoming>), PeersError> {
+    pub async fn start(config: PeersConfig) -> Result<(Peers, mpsc::Receiver<IncomingMessage>), PeersError> {
         let mut listeners = Vec::new();
         for address in config.listen.split(',').map(str::trim) {
             let failed =
@@ -82,9 +82,13 @@ impl Peers {
         // `split` gives one piece at least.
         let listens_on = listeners[0].0;
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
-        let (guest_queue, guests) = GuestQueue::open();
-        let inward =
-            Inward { tx, subscribers: config.subscribers, identity: config.identity.clone(), guest_queue };
+        let (guest_queue, guests) = JoinQueue::open();
+        let inward = InboundChannels {
+            tx,
+            subscribers: config.subscribers,
+            identity: config.identity.clone(),
+            guest_queue,
+        };
         for (_, listener) in listeners {
             tokio::spawn(accept(listener, inward.clone()));
         }
@@ -94,7 +98,7 @@ impl Peers {
 
     /// Hosts without a certificate that ask something. Once; until then they wait.
     #[must_use]
-    pub fn guests(&self) -> Option<mpsc::Receiver<Guest>> {
+    pub fn take_join_requests(&self) -> Option<mpsc::Receiver<PendingJoin>> {
         self.guests.lock().take()
     }
 
@@ -122,7 +126,7 @@ impl Peers {
     }
 
     /// Sends, or drops the message when too many wait.
-    pub fn send(&self, to: &NodeId, kind: Kind, body: Bytes) {
+    pub fn send(&self, to: &NodeId, kind: FrameKind, body: Bytes) {
         if let Some(connection) = self.connections.lock().get(to) {
             connection.send(Frame { kind, body });
         }
@@ -130,14 +134,14 @@ impl Peers {
 
     /// Sends with the next message to the same node, or at once where there has been none lately:
     /// each write costs both sides a wake-up.
-    pub fn send_along(&self, to: &NodeId, kind: Kind, body: Bytes) {
+    pub fn piggyback(&self, to: &NodeId, kind: FrameKind, body: Bytes) {
         if let Some(connection) = self.connections.lock().get(to) {
-            connection.send_along(Frame { kind, body });
+            connection.piggyback(Frame { kind, body });
         }
     }
 
     /// Sends to everybody.
-    pub fn broadcast(&self, kind: Kind, body: &Bytes) {
+    pub fn broadcast(&self, kind: FrameKind, body: &Bytes) {
         for connection in self.connections.lock().values() {
             connection.send(Frame { kind, body: body.clone() });
         }
@@ -148,7 +152,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, Kind::Request, address, body).await
+        ask(&self.identity, FrameKind::Request, address, body).await
     }
 
     /// Asks for WAL, over a connection of its own, so that it delays no heartbeat.
@@ -156,7 +160,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask_for_wal(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, Kind::Wal, address, body).await
+        ask(&self.identity, FrameKind::Wal, address, body).await
     }
 
     /// Asks the agent at `address` about its host, over a connection of its own.
@@ -164,7 +168,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn call(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, Kind::Call, address, body).await
+        ask(&self.identity, FrameKind::Call, address, body).await
     }
 }
 
@@ -173,12 +177,12 @@ impl Peers {
 /// # Errors
 /// `Unreachable`, `Timeout`, `BadFrame`.
 pub async fn ask_verifier(identity: &Identity, address: &str, body: Bytes) -> Result<Bytes, PeersError> {
-    ask(identity, Kind::Verifier, address, body).await.map(|(_, answer)| answer)
+    ask(identity, FrameKind::Verifier, address, body).await.map(|(_, answer)| answer)
 }
 
 async fn ask(
     identity: &Identity,
-    kind: Kind,
+    kind: FrameKind,
     address: &str,
     body: Bytes,
 ) -> Result<(NodeId, Bytes), PeersError> {
@@ -194,14 +198,14 @@ async fn ask(
 
 /// Where what comes in goes.
 #[derive(Clone)]
-struct Inward {
-    tx: mpsc::Sender<Incoming>,
+struct InboundChannels {
+    tx: mpsc::Sender<IncomingMessage>,
     subscribers: Subscribers,
     identity: Identity,
-    guest_queue: GuestQueue,
+    guest_queue: JoinQueue,
 }
 
-async fn accept(listener: TcpListener, inward: Inward) {
+async fn accept(listener: TcpListener, inward: InboundChannels) {
     let admission = Admission::new(INCOMING_MAX);
     loop {
         let Ok((socket, from)) = listener.accept().await else {
@@ -225,8 +229,8 @@ async fn accept(listener: TcpListener, inward: Inward) {
 /// The handshake: as a member or a proxy, or as a guest without a certificate, who is served here.
 async fn receive(
     socket: TcpStream,
-    inward: &Inward,
-) -> std::io::Result<Option<tokio_rustls::server::TlsStream<Metered<TcpStream>>>> {
+    inward: &InboundChannels,
+) -> std::io::Result<Option<tokio_rustls::server::TlsStream<MeteredStream<TcpStream>>>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), limit_handshake(socket)).await?;
     let is_guest = begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == WELCOME));
     if !is_guest {
@@ -242,7 +246,11 @@ async fn receive(
     Ok(None)
 }
 
-async fn serve(socket: TcpStream, inward: Inward, slot: &Slot) -> Result<(), PeersError> {
+async fn serve(
+    socket: TcpStream,
+    inward: InboundChannels,
+    slot: &ConnectionPermit,
+) -> Result<(), PeersError> {
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
     let accepted = timeout(CONNECT_LIMIT, receive(socket, &inward)).await;
@@ -257,26 +265,35 @@ async fn serve(socket: TcpStream, inward: Inward, slot: &Slot) -> Result<(), Pee
     let silent = |_| PeersError::Timeout(peer.clone());
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {
-            (_, Kind::Watch) => return inward.subscribers.serve(stream, who).await,
+            (_, FrameKind::Watch) => return inward.subscribers.serve(stream, who).await,
             (
                 _,
-                Kind::Routes | Kind::Drained | Kind::LeaseAsk | Kind::Lease | Kind::Presence | Kind::Answer,
+                FrameKind::Routes
+                | FrameKind::Drained
+                | FrameKind::LeaseAsk
+                | FrameKind::Lease
+                | FrameKind::Presence
+                | FrameKind::Answer,
             ) => {
                 return Err(PeersError::BadFrame("nobody has asked for that"));
             }
-            (Bearer::Proxy(_), Kind::Raft | Kind::Report | Kind::Request | Kind::Wal | Kind::Call) => {
+            (
+                Principal::Proxy(_),
+                FrameKind::Raft | FrameKind::Report | FrameKind::Request | FrameKind::Wal | FrameKind::Call,
+            ) => {
                 return Err(PeersError::BadFrame("a proxy may subscribe and ask for verifiers, and no more"));
             }
-            (Bearer::Proxy(name) | Bearer::Node(name), Kind::Verifier) => name.clone(),
-            (Bearer::Node(node), Kind::Raft | Kind::Report | Kind::Request | Kind::Wal | Kind::Call) => {
-                node.clone()
-            }
+            (Principal::Proxy(name) | Principal::Node(name), FrameKind::Verifier) => name.clone(),
+            (
+                Principal::Node(node),
+                FrameKind::Raft | FrameKind::Report | FrameKind::Request | FrameKind::Wal | FrameKind::Call,
+            ) => node.clone(),
         };
-        if frame.kind.is_question() {
+        if frame.kind.is_request() {
             answer(&mut stream, &from, frame, &inward.tx).await?;
             continue;
         }
-        let incoming = Incoming { from, kind: frame.kind, body: frame.body, answer: None };
+        let incoming = IncomingMessage { from, kind: frame.kind, body: frame.body, answer: None };
         if inward.tx.send(incoming).await.is_err() {
             return Ok(());
         }
@@ -288,14 +305,15 @@ async fn answer(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     from: &NodeId,
     frame: Frame,
-    tx: &mpsc::Sender<Incoming>,
+    tx: &mpsc::Sender<IncomingMessage>,
 ) -> Result<(), PeersError> {
     let (reply, wait) = oneshot::channel();
-    let incoming = Incoming { from: from.clone(), kind: frame.kind, body: frame.body, answer: Some(reply) };
+    let incoming =
+        IncomingMessage { from: from.clone(), kind: frame.kind, body: frame.body, answer: Some(reply) };
     let hung_up = || unreachable_at(from.as_str(), "nobody answers requests here");
     tx.send(incoming).await.map_err(|_| hung_up())?;
     let body = timeout(ANSWER_LIMIT, wait).await.map_err(|_| hung_up())?.map_err(|_| hung_up())?;
-    frame::write(stream, &Frame { kind: Kind::Answer, body })
+    frame::write(stream, &Frame { kind: FrameKind::Answer, body })
         .await
         .map_err(|e| unreachable_at(from.as_str(), e))
 }

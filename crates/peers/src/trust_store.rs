@@ -12,15 +12,15 @@ use rustls::pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
 
-use crate::certs::{Authority, read, write};
+use crate::certs::{CertificateAuthority, read, write};
 use crate::error::{PeersError, material_error};
 
 /// SHA-256 of a certificate, lower-case hexadecimal: its name among people and members.
-pub type Print = String;
+pub type CaFingerprint = String;
 
 /// One authority.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct TrustStoreEntry {
     /// Its certificate, PEM.
     pub certificate: String,
     /// Its key, PEM, where it can sign.
@@ -33,11 +33,11 @@ pub struct Known {
 
 /// Some of them, by print.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Authorities(BTreeMap<Print, Known>);
+pub struct TrustStore(BTreeMap<CaFingerprint, TrustStoreEntry>);
 
 /// The print of a certificate.
 #[must_use]
-pub fn print(certificate: &CertificateDer<'_>) -> Print {
+pub fn ca_fingerprint(certificate: &CertificateDer<'_>) -> CaFingerprint {
     hex::encode(Sha256::digest(certificate))
 }
 
@@ -58,12 +58,12 @@ pub(crate) fn milliseconds(at: i64) -> u64 {
     u64::try_from(at).unwrap_or(0).saturating_mul(1000)
 }
 
-impl Authorities {
+impl TrustStore {
     /// Reads certificates and keys. Keys of none of them are left out.
     ///
     /// # Errors
     /// `Material`.
-    pub fn parse(certificates: &str, keys: &str) -> Result<Authorities, PeersError> {
+    pub fn parse(certificates: &str, keys: &str) -> Result<TrustStore, PeersError> {
         let keys: Vec<(Vec<u8>, String)> = sections(keys, "PRIVATE KEY")
             .into_iter()
             .map(|pem| {
@@ -75,26 +75,26 @@ impl Authorities {
             let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(material_error)?;
             let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(material_error)?;
             let key = keys.iter().find(|(public, _)| parsed.public_key().raw == public.as_slice());
-            let known = Known {
+            let known = TrustStoreEntry {
                 key: key.map(|(_, pem)| pem.clone()),
                 until_ms: milliseconds(parsed.validity().not_after.timestamp()),
                 subject: parsed.subject().as_raw().to_vec(),
                 name: common_name(&parsed),
                 certificate,
             };
-            all.insert(print(&der), known);
+            all.insert(ca_fingerprint(&der), known);
         }
-        Ok(Authorities(all))
+        Ok(TrustStore(all))
     }
 
     /// Reads the file `ca` and the keys beside it, if there are any.
     ///
     /// # Errors
     /// `File`, `Material`.
-    pub fn load(ca: &Path) -> Result<Authorities, PeersError> {
+    pub fn load(ca: &Path) -> Result<TrustStore, PeersError> {
         let keys = keys_beside(ca);
         let keys = if keys.exists() { read(&keys)? } else { String::new() };
-        Authorities::parse(&read(ca)?, &keys)
+        TrustStore::parse(&read(ca)?, &keys)
     }
 
     /// Writes both. A host that has no key gets no file for them.
@@ -125,7 +125,7 @@ impl Authorities {
 
     /// Those here and those there.
     #[must_use]
-    pub fn with(mut self, others: Authorities) -> Authorities {
+    pub fn with(mut self, others: TrustStore) -> TrustStore {
         for (print, other) in others.0 {
             let known = self.0.entry(print).or_insert_with(|| other.clone());
             known.key = known.key.take().or(other.key);
@@ -135,33 +135,33 @@ impl Authorities {
 
     /// Only the one with this print.
     #[must_use]
-    pub fn only(mut self, print: &str) -> Authorities {
+    pub fn only(mut self, print: &str) -> TrustStore {
         self.0.retain(|p, _| p == print);
         self
     }
 
     /// Each with its print.
-    pub fn all(&self) -> impl Iterator<Item = (&Print, &Known)> {
+    pub fn all(&self) -> impl Iterator<Item = (&CaFingerprint, &TrustStoreEntry)> {
         self.0.iter()
     }
 
     /// The one with this print, if it can sign here.
     #[must_use]
-    pub fn signer(&self, print: &str) -> Option<Authority> {
+    pub fn signer(&self, print: &str) -> Option<CertificateAuthority> {
         let known = self.0.get(print)?;
-        Some(Authority::new(known.certificate.clone(), known.key.clone()?))
+        Some(CertificateAuthority::new(known.certificate.clone(), known.key.clone()?))
     }
 
     /// Which of them signed `certificate`.
     #[must_use]
-    pub fn signer_of(&self, certificate: &CertificateDer<'_>) -> Option<Print> {
+    pub fn signer_of(&self, certificate: &CertificateDer<'_>) -> Option<CaFingerprint> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-        let signed = |known: &Known| known.subject == parsed.issuer().as_raw();
+        let signed = |known: &TrustStoreEntry| known.subject == parsed.issuer().as_raw();
         self.0.iter().find(|(_, known)| signed(known)).map(|(print, _)| print.clone())
     }
 }
 
-impl Known {
+impl TrustStoreEntry {
     /// Its name, in which younger ones come later.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -182,15 +182,16 @@ mod tests {
     #[test]
     fn two_authorities_lie_in_one_file_and_each_knows_its_own() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, two) = (Authority::create("shop").unwrap(), Authority::create("shop").unwrap());
-        let of = |a: &Authority, key: &str| Authorities::parse(a.certificate(), key).unwrap();
+        let (one, two) =
+            (CertificateAuthority::create("shop").unwrap(), CertificateAuthority::create("shop").unwrap());
+        let of = |a: &CertificateAuthority, key: &str| TrustStore::parse(a.certificate(), key).unwrap();
         let both = of(&one, one.key()).with(of(&two, ""));
         let ca = dir.path().join("ca.crt");
         both.save(&ca).unwrap();
-        let read = Authorities::load(&ca).unwrap();
+        let read = TrustStore::load(&ca).unwrap();
         assert_eq!(read, both);
         let node = NodeId::new("n1").unwrap();
-        let certificate = |a: &Authority| {
+        let certificate = |a: &CertificateAuthority| {
             let issued = a.issue(&node, &[]).unwrap().certificate;
             CertificateDer::from_pem_slice(issued.as_bytes()).unwrap()
         };

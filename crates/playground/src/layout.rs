@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
-use host_config::store::{self, Store};
+use host_config::store::{self, StoreSection};
 use serde::{Deserialize, Serialize};
 
 use crate::error::PlaygroundError;
@@ -22,7 +22,7 @@ pub const NODES: u16 = 3;
 
 /// How a local cluster is asked for.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct ClusterOptions {
     /// Its folder.
     pub dir: PathBuf,
     /// Data nodes, `NODES` without it; two get a witness besides.
@@ -40,7 +40,7 @@ pub struct Options {
     /// Each node in a network namespace of its own; needs root.
     pub isolate: bool,
     /// Where the cluster state is kept, unless in the agents.
-    pub store: Option<Store>,
+    pub store: Option<StoreSection>,
 }
 
 /// What a local cluster is made of; kept in its folder as `stage.json`.
@@ -64,7 +64,7 @@ pub struct Plan {
     pub network: Option<Network>,
     /// The etcd that keeps its state, if one does.
     #[serde(default)]
-    pub store: Option<Store>,
+    pub store: Option<StoreSection>,
 }
 
 /// The proxy of a local cluster, on loopback.
@@ -139,7 +139,7 @@ impl Plan {
     }
 
     /// What was asked for and is otherwise here, in words.
-    pub(crate) fn differs(&self, asked: &Options) -> Option<String> {
+    pub(crate) fn differs(&self, asked: &ClusterOptions) -> Option<String> {
         let nodes = self.data_nodes().count();
         if let Some(n) = asked.nodes.filter(|n| usize::from(*n) != nodes) {
             return Some(format!("it has {nodes} data nodes, not {n}"));
@@ -153,7 +153,8 @@ impl Plan {
         if let Some(bin) = asked.pg_bin.as_ref().filter(|b| !same(b, &self.pg_bin)) {
             return Some(format!("its programs are in {}, not {}", self.pg_bin.display(), bin.display()));
         }
-        let endpoints = |s: &Option<Store>| s.as_ref().map(|s| s.endpoints.clone()).unwrap_or_default();
+        let endpoints =
+            |s: &Option<StoreSection>| s.as_ref().map(|s| s.endpoints.clone()).unwrap_or_default();
         if asked.store.is_some() && endpoints(&asked.store) != endpoints(&self.store) {
             let there = self.store.as_ref().map_or("its agents".into(), |s| s.endpoints.join(", "));
             return Some(format!("its state is kept in {there}"));
@@ -205,11 +206,11 @@ impl Plan {
 }
 
 /// The etcd of a new local cluster, under a prefix of its own: all of them have one name.
-pub(crate) fn own_prefix(store: &Store, dir: &Path) -> Option<Store> {
+pub(crate) fn own_prefix(store: &StoreSection, dir: &Path) -> Option<StoreSection> {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let prefix = format!("{}/{name}-{:x}", store.prefix, since.as_micros());
-    (store.kind == store::Kind::Etcd).then(|| Store { prefix, ..store.clone() })
+    (store.kind == store::StoreKind::Etcd).then(|| StoreSection { prefix, ..store.clone() })
 }
 
 /// Whether two paths are one folder.

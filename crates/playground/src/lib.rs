@@ -1,6 +1,6 @@
 //! A whole cluster on one machine, for `tanist playground`, `tanist demo` and the tests.
 //!
-//! [`layout::Options`] become a [`layout::Plan`] of ports and directories. A [`LocalCluster`] creates the files of that
+//! [`layout::ClusterOptions`] become a [`layout::Plan`] of ports and directories. A [`LocalCluster`] creates the files of that
 //! plan, and starts and stops its processes, optionally in network namespaces ([`netns`]). [`fault`] breaks a
 //! running cluster through process IDs, links and files.
 //!

@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 
 use cluster::NodeId;
 use cluster::command::Kind;
-use host_config::{Hooks, HostConfig, Listed, Listen, Postgres, Tls};
-use peers::certs::Authority;
+use host_config::{Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, TlsFiles};
+use peers::certs::CertificateAuthority;
 use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
 use crate::error::{PlaygroundError, dir_error, material};
-use crate::layout::{Options, PROXY, Plan, PlannedNode};
+use crate::layout::{ClusterOptions, PROXY, Plan, PlannedNode};
 
 impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
     pub(crate) fn provision(&self, owner: RunAs) -> Result<(), PlaygroundError> {
-        let ca = Authority::create("playground").map_err(material)?;
+        let ca = CertificateAuthority::create("playground").map_err(material)?;
         ca.save(&self.dir).map_err(material)?;
         let proxy = NodeId::new(PROXY).map_err(material)?;
         let issued = ca.issue_to_proxy(&proxy).map_err(material)?;
@@ -45,7 +45,7 @@ impl Plan {
     fn provision_node(
         &self,
         node: &PlannedNode,
-        ca: &Authority,
+        ca: &CertificateAuthority,
         secrets: &Secrets,
         owner: RunAs,
     ) -> Result<(), PlaygroundError> {
@@ -72,7 +72,7 @@ impl Plan {
     fn host_config(&self, node: &PlannedNode, first: bool) -> HostConfig {
         let dir = self.node_dir(node);
         let at = |n: &PlannedNode, port: u16| format!("{}:{port}", n.address);
-        let listed = |n: &PlannedNode| Listed {
+        let listed = |n: &PlannedNode| InitialMember {
             name: n.name.clone(),
             kind: n.kind,
             peers: at(n, n.peers),
@@ -80,7 +80,7 @@ impl Plan {
             postgres: if n.kind == Kind::Data { at(n, n.postgres) } else { String::new() },
         };
         let others = || self.nodes.iter().filter(|n| n.name != node.name);
-        let server = Postgres {
+        let server = PostgresSection {
             bin_dir: self.pg_bin.clone(),
             port: node.postgres,
             listen: vec![node.address.clone()],
@@ -101,13 +101,13 @@ impl Plan {
             priority: 0,
             traces: None,
             hooks: Hooks::default(),
-            replica: host_config::replica::Replica::default(),
+            replica: host_config::replica::ReplicaSection::default(),
             virtual_ip: None,
             wal_max_mb: host_config::wal_max_mb(),
-            listen: Listen { api: at(node, node.api), peers: at(node, node.peers) },
+            listen: ListenAddresses { api: at(node, node.api), peers: at(node, node.peers) },
             api: host_config::ApiAccess::default(),
             postgres_tls: None,
-            tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
+            tls: TlsFiles { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
             proxy: None,
             store: self.store.clone(),
@@ -173,7 +173,7 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, PlaygroundError> {
 
 /// The program to run, copied to where the cluster is, so that a rebuild does
 /// not change what runs.
-pub(crate) fn program(options: &Options, dir: &Path) -> Result<PathBuf, PlaygroundError> {
+pub(crate) fn program(options: &ClusterOptions, dir: &Path) -> Result<PathBuf, PlaygroundError> {
     let own = || std::env::current_exe().map_err(dir_error(dir));
     let from = options.binary.clone().map_or_else(own, Ok)?;
     let to = dir.join("tanist");

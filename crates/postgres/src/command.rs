@@ -44,7 +44,7 @@ pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
     command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = tokio::process::Command::from(command).spawn().map_err(failed)?;
     let group = child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
-    let mut unfinished = Unfinished(group);
+    let mut unfinished = ProcessGroupGuard(group);
     let output = child.wait_with_output().await.map_err(failed)?;
     unfinished.0 = None;
     if output.status.success() {
@@ -54,9 +54,9 @@ pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
 }
 
 /// The process group of a program that nobody has seen end.
-pub(crate) struct Unfinished(pub(crate) Option<Pid>);
+pub(crate) struct ProcessGroupGuard(pub(crate) Option<Pid>);
 
-impl Drop for Unfinished {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             // One that has just ended is not there to be killed.
@@ -67,7 +67,7 @@ impl Drop for Unfinished {
 
 /// What a server said before it failed, without moments, pids and what was no trouble.
 #[must_use]
-pub fn plain_words(output: &Output) -> String {
+pub fn output_text(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let said = |line: &str| {
         ["FATAL:  ", "HINT:  "].iter().find_map(|w| line.split_once(w)).map(|(_, s)| s.trim().to_string())

@@ -26,16 +26,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cluster::{MemberId, Promotion, SyncRule};
-use host::Host;
+use host::HostCapabilities;
 use os::{RunAs, durable};
 
 use crate::error::{Error, Result};
 use crate::layout::{MAIN_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
 use crate::quote::setting_line;
-use crate::version::Differences;
+use crate::version::VersionFeatures;
 
 pub use upstream::{Transport, Upstream};
-pub use wal::Floor;
+pub use wal::StandbyMinimums;
 
 /// A name that no standby has: with it in force, no commit is acknowledged,
 /// and `sync_standbys_defined` is true before the server is promoted (C-9).
@@ -43,7 +43,7 @@ pub const NOBODY: &str = "ANY 1 (\"tanist_nobody\")";
 
 /// Certificates for connections from beyond this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tls {
+pub struct ServerTlsFiles {
     /// The server's certificate.
     pub cert: PathBuf,
     /// Its key: mode 0600 and the server's user's own.
@@ -64,7 +64,7 @@ pub struct ServerConfig {
     /// Port to listen on.
     pub port: u16,
     /// Needed as soon as an address of `listen` is not a loopback one.
-    pub tls: Option<Tls>,
+    pub tls: Option<ServerTlsFiles>,
     /// So many seconds after they were made it replays commits; 0: at once.
     pub delay_s: u32,
     /// How it is told to leave recovery.
@@ -79,7 +79,7 @@ pub struct ServerConfig {
     pub ident: Vec<String>,
     /// Least values of the settings that a standby must not have below the
     /// primary's, as its control file has them.
-    pub floor: Floor,
+    pub floor: StandbyMinimums,
 }
 
 impl ServerConfig {
@@ -92,7 +92,7 @@ impl ServerConfig {
     /// Whether PostgreSQL itself keeps copies of the leader's logical slots on standbys, once
     /// the server has started with this.
     #[must_use]
-    pub fn has_copied_slots(&self, differences: &Differences) -> bool {
+    pub fn has_copied_slots(&self, differences: &VersionFeatures) -> bool {
         differences.failover_slots && self.is_logical()
     }
 
@@ -114,13 +114,19 @@ impl ServerConfig {
             });
         }
         self.parameters.iter().try_for_each(|(name, value)| parameters::check(name, value))?;
-        hba::File::Hba.check(&self.hba)?;
-        hba::File::Ident.check(&self.ident)
+        hba::AuthFileKind::Hba.check(&self.hba)?;
+        hba::AuthFileKind::Ident.check(&self.ident)
     }
 
     /// The text of `tanist.conf` for a standby, or for a server that has been promoted.
     #[must_use]
-    pub fn render(&self, dir: &NodeDir, differences: &Differences, host: Host, standby: bool) -> String {
+    pub fn render(
+        &self,
+        dir: &NodeDir,
+        differences: &VersionFeatures,
+        host: HostCapabilities,
+        standby: bool,
+    ) -> String {
         let mut text =
             String::from("# Written by Tanist before every start and on every change: edits are lost.\n");
         for (title, lines) in self.sections(dir, differences, host) {
@@ -144,7 +150,12 @@ impl ServerConfig {
 
     /// The settings of `tanist.conf` that hold in every role, by who says so; of two with one name the later counts.
     #[must_use]
-    pub fn sections(&self, dir: &NodeDir, differences: &Differences, host: Host) -> [Section; 3] {
+    pub fn sections(
+        &self,
+        dir: &NodeDir,
+        differences: &VersionFeatures,
+        host: HostCapabilities,
+    ) -> [Section; 3] {
         let mut owned = parameters::owned(self, dir, differences);
         owned.extend(self.notice.clone().map(|notice| (parameters::NOTICE.to_string(), notice)));
         let clusters = self.parameters.clone().into_iter().collect();
@@ -157,18 +168,21 @@ impl ServerConfig {
 
     /// What a server runs with, by name in lower case; as far as Tanist says it.
     #[must_use]
-    pub fn in_force(&self, dir: &NodeDir, differences: &Differences) -> BTreeMap<String, String> {
-        let all = self.sections(dir, differences, Host::default()).into_iter().flat_map(|(_, lines)| lines);
+    pub fn in_force(&self, dir: &NodeDir, differences: &VersionFeatures) -> BTreeMap<String, String> {
+        let all = self
+            .sections(dir, differences, HostCapabilities::default())
+            .into_iter()
+            .flat_map(|(_, lines)| lines);
         all.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
     }
 
     /// The texts of `pg_hba.conf` and `pg_ident.conf`.
     #[must_use]
-    pub fn access(&self, differences: &Differences, owner: RunAs) -> [(hba::File, String); 2] {
+    pub fn access(&self, differences: &VersionFeatures, owner: RunAs) -> [(hba::AuthFileKind, String); 2] {
         let users = hba::local_users(owner);
         let rules = hba::rules(self.listens_beyond_loopback(), users.is_empty(), &self.hba);
         let rules = if differences.settings_of_12 { rules } else { hba::for_version_11(&rules) };
-        [(hba::File::Hba, rules), (hba::File::Ident, hba::map(&users, &self.ident))]
+        [(hba::AuthFileKind::Hba, rules), (hba::AuthFileKind::Ident, hba::map(&users, &self.ident))]
     }
 
     /// Writes everything but sync rule and upstream. Returns whether anything
@@ -176,10 +190,10 @@ impl ServerConfig {
     ///
     /// # Errors
     /// `BadParameter`, `Os`.
-    pub fn install(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
+    pub fn install(&self, dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<bool> {
         self.check()?;
         let standby = !upstream::is_promoted(dir, differences);
-        let text = self.render(dir, differences, Host::of(&dir.pgdata()), standby);
+        let text = self.render(dir, differences, HostCapabilities::of(&dir.pgdata()), standby);
         let mut changed = durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
         changed |= self.install_access(dir, differences, owner)?;
         // Last, so that postgresql.conf never includes a file that is not there yet.
@@ -192,7 +206,7 @@ impl ServerConfig {
     ///
     /// # Errors
     /// `Os`.
-    pub fn install_access(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
+    pub fn install_access(&self, dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<bool> {
         let mut changed = false;
         for (file, text) in self.access(differences, owner) {
             changed |= durable::replace_if_other(&dir.conf(file.name()), text.as_bytes(), owner)?;
@@ -219,7 +233,12 @@ pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
 ///
 /// # Errors
 /// `Os`.
-pub fn write_rule(dir: &NodeDir, rule: &SyncRule, differences: &Differences, owner: RunAs) -> Result<bool> {
+pub fn write_rule(
+    dir: &NodeDir,
+    rule: &SyncRule,
+    differences: &VersionFeatures,
+    owner: RunAs,
+) -> Result<bool> {
     let mut text = setting_line("synchronous_standby_names", &rule.to_setting());
     if differences.failover_slots {
         let slots: Vec<String> = rule.standbys().iter().map(MemberId::slot_name).collect();
@@ -252,7 +271,8 @@ pub(crate) mod tests {
         config.parameters.insert("application_name".to_string(), r"it's \ here".to_string());
         let dir = NodeDir::new("/n1").unwrap();
         for row in &TABLE {
-            let text = config.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true }, true);
+            let text =
+                config.render(&dir, row, HostCapabilities { copy_on_write: false, syncfs_tells: true }, true);
             let user = text.find(r"application_name = 'it''s \\ here'").unwrap();
             assert!(user < text.find("restart_after_crash = 'off'").unwrap());
             assert!(text.ends_with("include 'tanist.sync.conf'\n"));
@@ -261,10 +281,15 @@ pub(crate) mod tests {
             assert_eq!(text.contains("wal_keep_segments"), row.major < 13, "{}", row.major);
             let syncfs = "recovery_init_sync_method = 'syncfs'";
             assert_eq!(text.contains(syncfs), row.major >= 14, "{}", row.major);
-            assert!(!config.render(&dir, row, Host::default(), true).contains("recovery_init_sync_method"));
+            assert!(
+                !config
+                    .render(&dir, row, HostCapabilities::default(), true)
+                    .contains("recovery_init_sync_method")
+            );
             let mut asked = config.clone();
             asked.parameters.insert("recovery_init_sync_method".to_string(), "fsync".to_string());
-            let text = asked.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true }, true);
+            let text =
+                asked.render(&dir, row, HostCapabilities { copy_on_write: false, syncfs_tells: true }, true);
             let users = text.find("recovery_init_sync_method = 'fsync'").unwrap();
             assert!(text.find(syncfs).is_none_or(|ours| ours < users), "the user's wins");
         }
@@ -274,7 +299,7 @@ pub(crate) mod tests {
     fn timeouts_are_forced_only_where_they_govern_a_members_own_stream() {
         let dir = NodeDir::new("/n1").unwrap();
         let last = |config: &ServerConfig, row, standby, name: &str| {
-            let text = config.render(&dir, row, Host::default(), standby);
+            let text = config.render(&dir, row, HostCapabilities::default(), standby);
             text.lines()
                 .rev()
                 .find_map(|l| Some(l.strip_prefix(name)?.trim_matches([' ', '=', '\'']).to_string()))

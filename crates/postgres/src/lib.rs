@@ -1,7 +1,7 @@
 //! Runs a PostgreSQL server on this host: starts, promotes, re-clones, configures and probes it.
 //!
 //! This crate acts and reports; it does not decide. The agent calls a part of [`LocalServer`] for each
-//! action that the failover logic chooses, and feeds each [`Probe`] back to that logic. A [`Site`] says where
+//! action that the failover logic chooses, and feeds each [`ProbeResult`] back to that logic. A [`ServerEnvironment`] says where
 //! the server's files ([`NodeDir`]), [`Programs`], passwords ([`Keyring`]) and guard are.
 //!
 //! Each part owns its state and locks. A layer uses only those below it:
@@ -41,25 +41,25 @@ pub mod sql;
 pub mod version;
 pub mod witness;
 
-pub use archive::{Archived, Archiver, PausedArchiver};
-pub use config::replica::{Method, ReplicaMethods};
+pub use archive::{ArchivePosition, Archiver, PausedArchiver};
+pub use config::replica::{CloneMethod, ReplicaMethods};
 pub use error::{Error, Result};
-pub use instance::{Failures, Instance, Site, WalScanner};
+pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
 pub use layout::NodeDir;
-pub use lifecycle::{Follower, Lifecycle, PromoteOrder, Promoter};
-pub use observe::probe::{Probe, Prober};
+pub use lifecycle::{Follower, Lifecycle, PromoteParams, Promoter};
+pub use observe::probe::{ProbeResult, Prober};
 pub use observe::{diagnostics, stats, unlogged};
 pub use os::RunAs;
 pub use programs::Programs;
-pub use rebuild::{CopyOrder, Rebuilder};
+pub use rebuild::{CloneParams, Rebuilder};
 pub use replication::failover_slots::FailoverSlots;
 pub use replication::pacing::Pacer;
 pub use replication::slot_copies::{LogicalSlot, SlotCopies};
 pub use replication::slots::SlotNeed;
-pub use replication::source::{Access, Sources, split_address};
+pub use replication::source::{SourceConnector, SourceCredentials, split_address};
 pub use replication::sync_standbys::SyncStandbys;
 pub use secrets::{Keyring, Secrets};
 pub use server::LocalServer;
-pub use settings::Settings;
-pub use settings::roles::{Roles, Superuser};
-pub use settings::validate::{Validation, Waits};
+pub use settings::ConfigManager;
+pub use settings::roles::{Roles, SuperuserStatus};
+pub use settings::validate::{PendingParameter, Validation};

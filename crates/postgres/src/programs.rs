@@ -13,7 +13,7 @@ use os::RunAs;
 use crate::blocking::off_loop;
 use crate::command;
 use crate::error::{Error, Result};
-use crate::version::{Differences, Version};
+use crate::version::{Version, VersionFeatures};
 
 /// PostgreSQL's programs, of one version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Programs {
     /// What they say they are.
     pub version: Version,
     /// That version's row of the table.
-    pub differences: &'static Differences,
+    pub differences: &'static VersionFeatures,
 }
 
 impl Programs {
@@ -94,6 +94,6 @@ impl Programs {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_string());
         }
-        Err(Error::BadParameter { name: name.to_string(), why: command::plain_words(&output) })
+        Err(Error::BadParameter { name: name.to_string(), why: command::output_text(&output) })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::archive::Archiver;
 use crate::config::ServerConfig;
 use crate::error::Result;
-use crate::instance::{Failures, Instance, LastSeen, Site, WalScanner};
+use crate::instance::{FailureTracker, Instance, LastSeen, ServerEnvironment, WalScanner};
 use crate::lifecycle::{Follower, Lifecycle, Promoter};
 use crate::observe::probe::{ProbedParts, Prober};
 use crate::rebuild::Rebuilder;
@@ -13,9 +13,9 @@ use crate::replication::failover_slots::FailoverSlots;
 use crate::replication::pacing::Pacer;
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::slots::{self, SlotNeed};
-use crate::replication::source::Sources;
+use crate::replication::source::SourceConnector;
 use crate::replication::sync_standbys::SyncStandbys;
-use crate::settings::Settings;
+use crate::settings::ConfigManager;
 use crate::settings::pending::PendingRestart;
 use crate::settings::roles::Roles;
 
@@ -27,11 +27,11 @@ pub struct LocalServer {
     /// The server's files, processes and configuration.
     pub pg: Arc<Instance>,
     /// Why the server or an action last failed.
-    pub failures: Arc<Failures>,
+    pub failures: Arc<FailureTracker>,
     /// Finds the end of the WAL.
     pub scanner: Arc<WalScanner>,
     /// Writes, reloads and validates the configuration.
-    pub settings: Arc<Settings>,
+    pub settings: Arc<ConfigManager>,
     /// Maintains Tanist's roles.
     pub roles: Roles,
     /// Keeps the WAL archive complete across failovers.
@@ -45,7 +45,7 @@ pub struct LocalServer {
     /// Limits the rate of base backups.
     pub pacer: Arc<Pacer>,
     /// Connects to the servers that this one copies.
-    pub sources: Arc<Sources>,
+    pub sources: Arc<SourceConnector>,
     /// Starts and stops the server.
     pub lifecycle: Arc<Lifecycle>,
     /// Points the standby at a leader, or cuts it off.
@@ -61,20 +61,20 @@ pub struct LocalServer {
 impl LocalServer {
     /// Takes charge of the server at `site`, without touching it yet.
     #[must_use]
-    pub fn new(site: Site, config: ServerConfig) -> LocalServer {
+    pub fn new(site: ServerEnvironment, config: ServerConfig) -> LocalServer {
         let pg = Arc::new(Instance::new(site, config));
-        let failures = Arc::new(Failures::new(pg.clone()));
+        let failures = Arc::new(FailureTracker::new(pg.clone()));
         let last_seen = Arc::new(LastSeen::default());
         let scanner = Arc::new(WalScanner::new(pg.clone(), last_seen.clone()));
         let pending = Arc::new(PendingRestart::new(pg.clone()));
-        let settings = Arc::new(Settings::new(pg.clone(), pending.clone()));
+        let settings = Arc::new(ConfigManager::new(pg.clone(), pending.clone()));
         let roles = Roles::new(pg.clone());
         let archiver = Arc::new(Archiver::load(pg.clone()));
         let slot_copies = Arc::new(SlotCopies::new(pg.clone(), settings.clone()));
         let failover_slots = Arc::new(FailoverSlots::new(pg.clone()));
         let sync = Arc::new(SyncStandbys::new(pg.clone(), settings.clone()));
         let pacer = Arc::new(Pacer::default());
-        let sources = Arc::new(Sources::new(pg.clone()));
+        let sources = Arc::new(SourceConnector::new(pg.clone()));
         let lifecycle = Arc::new(Lifecycle::new(
             pg.clone(),
             failures.clone(),
@@ -121,7 +121,7 @@ impl LocalServer {
 
     /// The server's directories, programs, user and guard.
     #[must_use]
-    pub fn site(&self) -> &Site {
+    pub fn site(&self) -> &ServerEnvironment {
         &self.pg.site
     }
 

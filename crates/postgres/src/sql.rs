@@ -44,35 +44,35 @@ const ROLE_UNUSABLE: [&str; 2] = ["28000", "42501"];
 /// Logins that have missed `CONNECT_LIMIT`, by socket directory, port and database. A backend that
 /// waits for a catalog lock does not notice that its client has left, so trying again and again
 /// would fill the server's connection table.
-static BLOCKED_LOGINS: Mutex<Vec<(Target, AbortHandle)>> = Mutex::new(Vec::new());
-type Target = (PathBuf, u16, String);
+static BLOCKED_LOGINS: Mutex<Vec<(SqlTarget, AbortHandle)>> = Mutex::new(Vec::new());
+type SqlTarget = (PathBuf, u16, String);
 
 /// A connection; closed when dropped.
-pub struct Sql {
+pub struct SqlConnection {
     client: Client,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Sql {
+impl Drop for SqlConnection {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Sql {
+impl SqlConnection {
     /// Connects to the server of `dir` on `port`.
     ///
     /// # Errors
     /// `Unreachable`, `NotReady`, `Hung`.
-    pub async fn connect(dir: &NodeDir, port: u16) -> Result<Sql> {
-        Sql::connect_to(dir, port, DATABASE).await
+    pub async fn connect(dir: &NodeDir, port: u16) -> Result<SqlConnection> {
+        SqlConnection::connect_to(dir, port, DATABASE).await
     }
 
     /// The same, to another of its databases.
     ///
     /// # Errors
     /// As `connect`.
-    pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<Sql> {
+    pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<SqlConnection> {
         let hung = || Error::Hung { what: "connect", limit: CONNECT_LIMIT };
         let blocked = || BLOCKED_LOGINS.lock();
         let key = (dir.sockets().to_path_buf(), port, database.to_string());
@@ -83,7 +83,7 @@ impl Sql {
         let mut config = tokio_postgres::Config::new();
         config.host_path(dir.sockets()).port(port).dbname(database).application_name("tanist");
         config.options(options(dir));
-        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, Sql::log_in(config)));
+        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, SqlConnection::log_in(config)));
         let Ok(ended) = timeout(CONNECT_LIMIT, &mut login).await else {
             blocked().push((key, login.abort_handle()));
             return Err(hung());
@@ -91,7 +91,7 @@ impl Sql {
         ended.ok().and_then(std::result::Result::ok).ok_or_else(hung)?
     }
 
-    async fn log_in(config: tokio_postgres::Config) -> Result<Sql> {
+    async fn log_in(config: tokio_postgres::Config) -> Result<SqlConnection> {
         let as_role = async |role| config.clone().user(role).connect(NoTls).await;
         let unusable =
             |e: &tokio_postgres::Error| e.code().is_some_and(|c| ROLE_UNUSABLE.contains(&c.code()));
@@ -106,7 +106,7 @@ impl Sql {
             // Its error is the one that the question at hand gets too.
             let _ = connection.await;
         });
-        Ok(Sql { client, task })
+        Ok(SqlConnection { client, task })
     }
 
     /// Whether the server has ended it: it is of no more use.
@@ -126,7 +126,7 @@ impl Sql {
     /// Runs statements and gives the rows of the last.
     ///
     /// # Errors
-    /// `Sql`, `NotReady`, `Hung`, `Unreachable`.
+    /// `SqlConnection`, `NotReady`, `Hung`, `Unreachable`.
     pub async fn rows(&self, what: &'static str, query: &str) -> Result<Vec<SimpleQueryRow>> {
         self.rows_within(what, query, ANSWER_LIMIT).await
     }
@@ -150,7 +150,7 @@ impl Sql {
     /// Runs a statement with no time limit; the caller decides how long to wait.
     ///
     /// # Errors
-    /// `Sql`, `NotReady`, `Unreachable`.
+    /// `SqlConnection`, `NotReady`, `Unreachable`.
     pub async fn run(&self, what: &'static str, statement: &str) -> Result<()> {
         self.client.batch_execute(statement).await.map_err(|e| refused(what, &e))
     }

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 
 /// What a major version has, or lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Differences {
+pub struct VersionFeatures {
     /// `11` to `18`.
     pub major: u32,
     /// `standby.signal` and recovery settings in `postgresql.conf` (12); before, `recovery.conf`.
@@ -50,7 +50,7 @@ pub struct Differences {
     pub failover_slots: bool,
 }
 
-const V11: Differences = Differences {
+const V11: VersionFeatures = VersionFeatures {
     major: 11,
     standby_signal: false,
     pg_promote: false,
@@ -69,7 +69,7 @@ const V11: Differences = Differences {
     allow_alter_system: false,
     failover_slots: false,
 };
-const V12: Differences = Differences {
+const V12: VersionFeatures = VersionFeatures {
     major: 12,
     standby_signal: true,
     pg_promote: true,
@@ -78,7 +78,7 @@ const V12: Differences = Differences {
     settings_of_12: true,
     ..V11
 };
-const V13: Differences = Differences {
+const V13: VersionFeatures = VersionFeatures {
     major: 13,
     rewind_from_minor: 2,
     upstream_reloads: true,
@@ -87,15 +87,16 @@ const V13: Differences = Differences {
     rewind_recovers: true,
     ..V12
 };
-const V14: Differences =
-    Differences { major: 14, rewind_from_minor: 0, init_sync_method: true, initdb_quiet: true, ..V13 };
-const V15: Differences = Differences { major: 15, database_collation: true, ident_view: true, ..V14 };
-const V16: Differences = Differences { major: 16, trigger_file: false, ..V15 };
-const V17: Differences = Differences { major: 17, allow_alter_system: true, failover_slots: true, ..V16 };
-const V18: Differences = Differences { major: 18, ..V17 };
+const V14: VersionFeatures =
+    VersionFeatures { major: 14, rewind_from_minor: 0, init_sync_method: true, initdb_quiet: true, ..V13 };
+const V15: VersionFeatures = VersionFeatures { major: 15, database_collation: true, ident_view: true, ..V14 };
+const V16: VersionFeatures = VersionFeatures { major: 16, trigger_file: false, ..V15 };
+const V17: VersionFeatures =
+    VersionFeatures { major: 17, allow_alter_system: true, failover_slots: true, ..V16 };
+const V18: VersionFeatures = VersionFeatures { major: 18, ..V17 };
 
 /// Every version we run, oldest first.
-pub const TABLE: [Differences; 8] = [V11, V12, V13, V14, V15, V16, V17, V18];
+pub const TABLE: [VersionFeatures; 8] = [V11, V12, V13, V14, V15, V16, V17, V18];
 
 /// A version as `server_version_num` has it: 150018 is 15.18.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,7 +119,7 @@ impl Version {
     ///
     /// # Errors
     /// `UnsupportedVersion`.
-    pub fn differences(self) -> Result<&'static Differences> {
+    pub fn differences(self) -> Result<&'static VersionFeatures> {
         let major = self.major();
         TABLE.iter().find(|row| row.major == major).ok_or(Error::UnsupportedVersion(major))
     }

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use cluster::report::ServerState;
 use cluster::{Lsn, MemberId, SyncRule, Timeline};
 use guard::tree;
-use postgres::PromoteOrder;
+use postgres::PromoteParams;
 use postgres::RunAs;
 use real::local_server::attach;
-use real::{Server, bin15, scratch, wait_until};
+use real::{TestServer, bin15, scratch, wait_until};
 use wal::history;
 
-fn ours(server: &Server) -> Vec<String> {
+fn ours(server: &TestServer) -> Vec<String> {
     let pids = server.sql(
         "select pid || ' ' || state || ' ' || coalesce(backend_xmin::text, 'no snapshot') \
          from pg_stat_activity where application_name = 'tanist' order by pid",
@@ -24,14 +24,14 @@ fn ours(server: &Server) -> Vec<String> {
     pids.lines().map(ToString::to_string).collect()
 }
 
-fn slots(server: &Server) -> String {
+fn slots(server: &TestServer) -> String {
     server.sql("select string_agg(slot_name, ' ' order by slot_name) from pg_replication_slots")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
     let local = attach(dir.path(), &server).await;
     let mut wanted: BTreeMap<MemberId, Lsn> = BTreeMap::new();
@@ -78,7 +78,7 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_is_broken_off_is_closed() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
     let local = attach(dir.path(), &server).await;
     let mut wanted: BTreeMap<MemberId, Lsn> = BTreeMap::new();
@@ -97,7 +97,7 @@ async fn one_that_is_broken_off_is_closed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_signal_about_overrides_is_sent_again() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
     let local = attach(dir.path(), &server).await;
     // An agent before this one may have died between the file and the signal.
@@ -116,9 +116,9 @@ async fn a_lost_signal_about_overrides_is_sent_again() {
 }
 
 /// Ends what a guard has started.
-struct Ended(std::path::PathBuf);
+struct ServerCleanup(std::path::PathBuf);
 
-impl Drop for Ended {
+impl Drop for ServerCleanup {
     fn drop(&mut self) {
         tree::kill_all(&self.0);
     }
@@ -129,13 +129,13 @@ impl Drop for Ended {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
     server.sql("create table t(v text)");
     server.stop_fast();
     server.start_standby(None);
     let local = attach(dir.path(), &server).await;
-    let _ended = Ended(server.pgdata.clone());
+    let _ended = ServerCleanup(server.pgdata.clone());
     let (owner, pg_wal) = (RunAs::for_server().unwrap(), server.pgdata.join("pg_wal"));
     for (parent, timeline) in [(1, 2), (2, 3)] {
         let parent = Timeline(parent);
@@ -148,7 +148,7 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
         history::install(&pg_wal, Timeline(timeline), &grown, owner).unwrap();
     }
     wait_until("it to follow them", || server.log().contains("new target timeline is 3"));
-    let order = PromoteOrder { timeline: Timeline(6), rule: SyncRule::leader_only() };
+    let order = PromoteParams { timeline: Timeline(6), rule: SyncRule::leader_only() };
     local.promoter.promote(order, |_| async { Ok(()) }).await.unwrap();
     let pasts = history::lineage(&pg_wal, Timeline(6)).unwrap();
     assert!(!pasts.contains(Timeline(2)) && !pasts.contains(Timeline(3)), "{pasts:?}");
@@ -156,7 +156,7 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     assert_eq!((probe.state, probe.lineage.timeline), (ServerState::Primary, Timeline(6)));
 }
 
-async fn wait_until_a_session_is_blocked(server: &Server) {
+async fn wait_until_a_session_is_blocked(server: &TestServer) {
     while server.sql("select count(*) from pg_locks where not granted") == "0" {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
@@ -165,7 +165,7 @@ async fn wait_until_a_session_is_blocked(server: &Server) {
 #[tokio::test(flavor = "multi_thread")]
 async fn password_verifiers_reach_neither_the_server_log_nor_the_statistics() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     let verbose = "log_statement = all\nlog_min_duration_statement = 0\nshared_preload_libraries = pg_stat_statements\n";
     std::fs::write(server.pgdata.join("postgresql.auto.conf"), verbose).unwrap();
     server.start();
@@ -174,7 +174,7 @@ async fn password_verifiers_reach_neither_the_server_log_nor_the_statistics() {
     local.roles.ensure_roles().await.unwrap();
 
     // The same statements again, waiting for a lock until they time out.
-    let holder = postgres::sql::Sql::connect(&local.pg.site.dir, server.port).await.unwrap();
+    let holder = postgres::sql::SqlConnection::connect(&local.pg.site.dir, server.port).await.unwrap();
     holder.run("lock", "BEGIN; ALTER ROLE tanist_monitor CONNECTION LIMIT 5").await.unwrap();
     let watch = async {
         wait_until_a_session_is_blocked(&server).await;

@@ -14,9 +14,9 @@ use std::process::Command;
 use cluster::{Lsn, Term, Timeline};
 use postgres::LocalServer;
 use real::local_server::{attach, attach_stopped};
-use real::{Server, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
+use real::{TestServer, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
 use wal::control_file::ControlFile;
-use wal::record::End;
+use wal::record::EndReason;
 use wal::segment::Segment;
 use wal::unfinished::{KEPT_BYTES_MAX, KEPT_FILES_MAX, cut_off};
 use wal::{ScanStart, WalEnd, scan_end};
@@ -48,8 +48,8 @@ fn header(total: u32, previous: Lsn) -> Vec<u8> {
 
 /// A server that has crashed with a message of 3 MB as its last record but one.
 /// Gives the message's start.
-fn crashed_with_a_long_record(dir: &Path) -> (Server, Lsn) {
-    let mut server = Server::initdb(&bin15(), dir, "n1", SEGMENT_MB as u32);
+fn crashed_with_a_long_record(dir: &Path) -> (TestServer, Lsn) {
+    let mut server = TestServer::initdb(&bin15(), dir, "n1", SEGMENT_MB as u32);
     server.start();
     server.load(1);
     server.sql("select pg_logical_emit_message(true, 'x', repeat('y', 3000000))");
@@ -72,7 +72,7 @@ fn forget_from(pgdata: &Path, number: u64) {
 /// and that no record follows.
 fn check_cut(what: &str, pgdata: &Path, keep: &Path) -> Vec<u8> {
     let (before, redo) = (end_of(pgdata), ControlFile::read(pgdata).unwrap().redo);
-    assert!(matches!(before.after, End::Torn(_)), "{what}");
+    assert!(matches!(before.after, EndReason::Torn(_)), "{what}");
     let number = before.end.0 / SEGMENT;
     let own = before.files.iter().find(|p| p.to_str().unwrap().ends_with(&format!("{number:08X}"))).unwrap();
     let wal = |p: &PathBuf| fs::read(p).unwrap();
@@ -100,7 +100,7 @@ fn check_cut(what: &str, pgdata: &Path, keep: &Path) -> Vec<u8> {
         (before.end, before.record, &before.lineage),
         "{what}"
     );
-    assert!(matches!(after.after, End::Length(0) | End::Page(_)), "{what}: {:?}", after.after);
+    assert!(matches!(after.after, EndReason::Length(0) | EndReason::Page(_)), "{what}: {:?}", after.after);
     assert!(!cut_off(pgdata, keep).unwrap(), "{what}: once is enough");
     if offset == 0 {
         // pg_waldump takes the size of all segments from the first file it meets, also from a blank one.
@@ -137,8 +137,8 @@ async fn a_follower_that_holds_half_a_record_comes_to_the_next_leader() {
     }
 }
 
-async fn it_comes_to(leader: &Server, name: &str, dir: &Path, message: Lsn) {
-    let mut follower = Server::at(&bin15(), dir, name);
+async fn it_comes_to(leader: &TestServer, name: &str, dir: &Path, message: Lsn) {
+    let mut follower = TestServer::at(&bin15(), dir, name);
     follower.configure();
     let upstream = format!("{} passfile={}/repl-t7.pass", leader.conninfo(), dir.display());
     follower.start_standby(Some(&upstream));
@@ -163,7 +163,7 @@ async fn it_comes_to(leader: &Server, name: &str, dir: &Path, message: Lsn) {
 
 /// The walreceiver is refused, or waits for its upstream to come that far (15.20 and its
 /// like), which never happens: either way it does not stream, whatever its status says.
-async fn gets_nothing(follower: &Server, local: &LocalServer, whole: Lsn) {
+async fn gets_nothing(follower: &TestServer, local: &LocalServer, whole: Lsn) {
     let refused = || follower.log().contains("ahead of the WAL flush position");
     let waits = || follower.log().contains("ahead of the upstream server's flush position");
     wait_until("what this is about", || refused() || waits());
@@ -189,7 +189,7 @@ async fn a_record_that_goes_on_in_a_later_segment_is_cut_off_before_another_lead
     let pgdata = &server.pgdata;
     let (first, own) = (message.0 / SEGMENT, file(pgdata, 1, message.0 / SEGMENT));
     forget_from(pgdata, first + 1);
-    let torn = End::Torn(Lsn((first + 1) * SEGMENT));
+    let torn = EndReason::Torn(Lsn((first + 1) * SEGMENT));
     let whole = fs::read(&own).unwrap();
     let local = attach_stopped(dir.path(), &server).await;
     // The log is looked at first, and then the address is none.
@@ -205,14 +205,14 @@ async fn a_record_that_goes_on_in_a_later_segment_is_cut_off_before_another_lead
     let page = message.0 / 8192 * 8192 + 8192;
     write_at(&own, &vec![0; (SEGMENT - page % SEGMENT) as usize], page % SEGMENT);
     follow(8).await;
-    assert_eq!(end_of(pgdata).after, End::Torn(Lsn(page)));
+    assert_eq!(end_of(pgdata).after, EndReason::Torn(Lsn(page)));
 
     for settings in [of_term_7, ""] {
         fs::write(&upstream, settings).unwrap();
         write_at(&own, &whole, 0);
         assert_eq!(end_of(pgdata).after, torn);
         follow(8).await;
-        assert_eq!((end_of(pgdata).end, end_of(pgdata).after), (message, End::Length(0)));
+        assert_eq!((end_of(pgdata).end, end_of(pgdata).after), (message, EndReason::Length(0)));
     }
 }
 
@@ -224,23 +224,23 @@ fn other_ends_are_left_alone() {
     let (mut server, message) = crashed_with_a_long_record(dir.path());
     let whole = end_of(&server.pgdata);
     let at = |lsn: Lsn| (file(&server.pgdata, 1, lsn.0 / SEGMENT), lsn.0 % SEGMENT);
-    let check = |what: &str, expected: &dyn Fn(End) -> bool| {
+    let check = |what: &str, expected: &dyn Fn(EndReason) -> bool| {
         let before = end_of(&server.pgdata);
         assert!(expected(before.after), "{what}: {:?}", before.after);
         assert!(!cut_off(&server.pgdata, &dir.path().join("kept")).unwrap(), "{what}");
         assert_eq!(end_of(&server.pgdata), before, "{what}");
     };
-    check("zeros", &|e| e == End::Length(0));
+    check("zeros", &|e| e == EndReason::Length(0));
     let (path, offset) = at(whole.end);
     write_at(&path, &header(100_000, Lsn(whole.record.start.0 - 8)), offset);
-    check("the header of a leftover", &|e| matches!(e, End::Previous(_)));
+    check("the header of a leftover", &|e| matches!(e, EndReason::Previous(_)));
     // A segment that was recycled: whole pages of another place behind half a record.
     forget_from(&server.pgdata, message.0 / SEGMENT + 1);
     let (path, offset) = at(message);
     write_at(&path, &vec![0; (SEGMENT - offset) as usize], offset);
     let recycled = file(&server.pgdata, 1, message.0 / SEGMENT + 1);
     fs::copy(file(&server.pgdata, 1, message.0 / SEGMENT - 1), &recycled).unwrap();
-    check("zeros before a recycled segment", &|e| e == End::Length(0));
+    check("zeros before a recycled segment", &|e| e == EndReason::Length(0));
     assert!(!dir.path().join("kept").exists());
     server.start_standby(None);
     assert_eq!(server.replayed(), message);
@@ -266,7 +266,7 @@ fn it_is_cut_off_before_a_recycled_segment_and_at_a_segments_start() {
 }
 
 fn switched_then_torn(dir: &Path, keep: &Path) {
-    let mut server = Server::initdb(&bin15(), dir, "n2", SEGMENT_MB as u32);
+    let mut server = TestServer::initdb(&bin15(), dir, "n2", SEGMENT_MB as u32);
     server.start();
     let both = "select pg_switch_wal(); select pg_logical_emit_message(true, 'x', repeat('y', 3000000))";
     let switch: Lsn = server.sql(both).lines().next().unwrap().parse().unwrap();
@@ -282,7 +282,7 @@ fn switched_then_torn(dir: &Path, keep: &Path) {
 #[test]
 fn it_is_cut_off_in_the_file_in_which_it_stands() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", SEGMENT_MB as u32);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", SEGMENT_MB as u32);
     server.start();
     server.load(1);
     server.crash();

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster::{Lsn, Timeline};
-use real::{Server, all_bins, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
+use real::{TestServer, all_bins, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
 use wal::control_file::{ControlFile, DbState};
 use wal::segment::Segment;
 use wal::{ScanStart, WalEnd, clean_shutdown, half_streamed, scan_end};
@@ -76,7 +76,7 @@ fn the_end_is_where_recovery_ends() {
 
 fn follow_recovery(bin: &Path, segment_mb: u32) {
     let dir = scratch();
-    let mut server = Server::initdb(bin, dir.path(), "n1", segment_mb);
+    let mut server = TestServer::initdb(bin, dir.path(), "n1", segment_mb);
     server.start();
     server.load(6);
     let control = ControlFile::read(&server.pgdata).unwrap();
@@ -128,7 +128,7 @@ fn check_waldump(bin: &Path, pgdata: &Path, end: &WalEnd, start: Lsn) {
 #[test]
 fn a_damaged_tail_ends_where_pg_waldump_ends() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
     server.load(5);
     server.crash();
@@ -170,7 +170,7 @@ fn damage(pgdata: &Path, at: u64, round: u32) {
 #[test]
 fn a_clean_shutdown_ends_with_its_checkpoint() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 4);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 4);
     server.start();
     server.load(1);
     server.stop_fast();
@@ -192,7 +192,7 @@ fn a_clean_shutdown_ends_with_its_checkpoint() {
 #[test]
 fn c1_a_half_streamed_new_timeline_hides_nothing() {
     let dir = scratch();
-    let mut leader = Server::initdb(&bin15(), dir.path(), "n1", 4);
+    let mut leader = TestServer::initdb(&bin15(), dir.path(), "n1", 4);
     leader.start();
     leader.load(2);
     leader.crash();
@@ -203,7 +203,7 @@ fn c1_a_half_streamed_new_timeline_hides_nothing() {
     leader.sql("insert into t(v) values ('on timeline 2')");
     leader.crash();
 
-    let mut follower = Server::at(&bin15(), dir.path(), "n2");
+    let mut follower = TestServer::at(&bin15(), dir.path(), "n2");
     follower.configure();
     let (ours, theirs) = (follower.pgdata.join("pg_wal"), leader.pgdata.join("pg_wal"));
     run_ok(Command::new("cp").arg("-p").arg(theirs.join("00000002.history")).arg(&ours));
@@ -239,7 +239,7 @@ fn c1_a_half_streamed_new_timeline_hides_nothing() {
 #[test]
 fn c1_what_follows_the_switch_in_the_old_timelines_file_is_not_the_new_ones() {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
     server.load(1);
     server.sql("select pg_switch_wal()");

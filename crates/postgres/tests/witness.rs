@@ -9,21 +9,21 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
 use postgres::{Error, RunAs};
-use real::{Server, bin15, copy_wal, scratch, wait_until};
+use real::{TestServer, bin15, copy_wal, scratch, wait_until};
 use tempfile::TempDir;
 use wal::control_file::ControlFile;
-use wal::fetch::{Piece, StagedWal, WalSource};
+use wal::fetch::{StagedWal, WalChunk, WalSource};
 use wal::history;
-use wal::witness::{Origin, Store};
+use wal::witness::{WalOrigin, WitnessStore};
 use wal::{ScanStart, WalEnd, scan_end};
 
 /// Bytes that come in at once: no divisor of anything.
 const CHUNK: u64 = 70_001;
 
 /// A log at three moments: on timeline 1, further on it, and on timeline 2.
-struct Logs {
+struct WalFixture {
     _dir: TempDir,
-    server: Server,
+    server: TestServer,
     early: PathBuf,
     later: PathBuf,
 }
@@ -32,10 +32,10 @@ fn end_of(pgdata: &Path) -> WalEnd {
     scan_end(pgdata, ScanStart::Redo).unwrap()
 }
 
-fn logs() -> Logs {
+fn logs() -> WalFixture {
     let dir = scratch();
-    let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
-    let grow = |server: &mut Server, name: &str| {
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
+    let grow = |server: &mut TestServer, name: &str| {
         server.start();
         server.load(2);
         server.crash();
@@ -52,11 +52,17 @@ fn logs() -> Logs {
     server.promote();
     server.load(2);
     server.crash();
-    Logs { _dir: dir, server, early, later }
+    WalFixture { _dir: dir, server, early, later }
 }
 
 /// Everything that `pgdata` has up to `to`, as a leader would send it.
-fn feed(store: &mut Store, pgdata: &Path, from: Lsn, to: &WalEnd, seen: &mut dyn FnMut(&Store, Lsn)) {
+fn feed(
+    store: &mut WitnessStore,
+    pgdata: &Path,
+    from: Lsn,
+    to: &WalEnd,
+    seen: &mut dyn FnMut(&WitnessStore, Lsn),
+) {
     let source = WalSource::of_server(pgdata).unwrap();
     for (timeline, text) in source.histories().unwrap() {
         store.keep_history(timeline, &text).unwrap();
@@ -75,7 +81,7 @@ fn feed(store: &mut Store, pgdata: &Path, from: Lsn, to: &WalEnd, seen: &mut dyn
     }
 }
 
-fn step(store: &mut Store, source: &WalSource, timeline: Timeline, at: Lsn, end: Lsn) -> Lsn {
+fn step(store: &mut WitnessStore, source: &WalSource, timeline: Timeline, at: Lsn, end: Lsn) -> Lsn {
     let piece = source.read(timeline, at, CHUNK.min(end.bytes_past(at)) as u32).unwrap();
     store.write(piece.timeline, at, &piece.bytes).unwrap();
     store.sync().unwrap();
@@ -83,14 +89,14 @@ fn step(store: &mut Store, source: &WalSource, timeline: Timeline, at: Lsn, end:
 }
 
 /// An empty store that begins with the oldest segment of `pgdata`.
-fn empty(dir: &Path, pgdata: &Path) -> Store {
+fn empty(dir: &Path, pgdata: &Path) -> WitnessStore {
     let control = ControlFile::read(pgdata).unwrap();
     let form = control.form().unwrap();
     let begin = Lsn(form.segment_start(form.segment_of(control.redo.0.min(end_of(pgdata).end.0))));
     let (page_bytes, segment_bytes) = (form.page_bytes, form.segment_bytes);
     let (major, timeline) = (control.major(), 1);
-    let origin = Origin { sysid: control.sysid, major, page_bytes, segment_bytes, begin, timeline };
-    Store::create(&dir.join("kept"), RunAs::current(), origin).unwrap()
+    let origin = WalOrigin { sysid: control.sysid, major, page_bytes, segment_bytes, begin, timeline };
+    WitnessStore::create(&dir.join("kept"), RunAs::current(), origin).unwrap()
 }
 
 #[test]
@@ -112,7 +118,7 @@ fn what_a_witness_keeps_ends_where_the_servers_log_does() {
         last = now;
     });
     assert!(last.1 > early.end);
-    let again = Store::open(store.dir(), RunAs::current()).unwrap().unwrap();
+    let again = WitnessStore::open(store.dir(), RunAs::current()).unwrap().unwrap();
     for store in [&store, &again] {
         let end = store.end().unwrap().unwrap();
         assert_eq!((end.end, end.last_start, &end.lineage), (whole.end, whole.record.start, &whole.lineage));
@@ -121,12 +127,12 @@ fn what_a_witness_keeps_ends_where_the_servers_log_does() {
     assert!(store.prune(whole.end, Timeline(2)).unwrap());
     assert!(!store.prune(Lsn::ZERO, Timeline(2)).unwrap(), "nothing lies before the beginning");
     assert!(store.bytes().unwrap() < before);
-    let end = Store::open(store.dir(), RunAs::current()).unwrap().unwrap().end().unwrap().unwrap();
+    let end = WitnessStore::open(store.dir(), RunAs::current()).unwrap().unwrap().end().unwrap().unwrap();
     assert_eq!((end.end, end.lineage), (whole.end, whole.lineage));
 }
 
 /// As an agent does it: whole segments from the one of our end on, and what it checks.
-fn take(source: &WalSource, pgdata: &Path, to: &WalEnd, spoil: impl Fn(&mut Piece)) -> Result<(), Error> {
+fn take(source: &WalSource, pgdata: &Path, to: &WalEnd, spoil: impl Fn(&mut WalChunk)) -> Result<(), Error> {
     let ours = end_of(pgdata);
     let mut stage = StagedWal::begin(pgdata, ours.timeline, ours.end, RunAs::for_server().unwrap())?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: to.timeline };
@@ -157,7 +163,7 @@ fn a_standby_that_is_given_wal_has_all_of_it_and_nothing_that_is_damaged() {
     let (early, later) = (end_of(&logs.early), end_of(&logs.later));
     assert!(early.end < later.end && later.end < whole.end);
     // A byte that fell over, on the last piece of all.
-    let flip = |piece: &mut Piece| {
+    let flip = |piece: &mut WalChunk| {
         if piece.at.0 + piece.bytes.len() as u64 == whole.end.0 {
             *piece.bytes.last_mut().unwrap() ^= 1;
             let middle = piece.bytes.len().saturating_sub(200);
@@ -167,7 +173,7 @@ fn a_standby_that_is_given_wal_has_all_of_it_and_nothing_that_is_damaged() {
     assert!(take(&source, &logs.early, &whole, flip).is_err());
     assert_eq!(end_of(&logs.early), early, "what was damaged was taken");
     // Another log, before the place where ours ends.
-    let foreign = |piece: &mut Piece| {
+    let foreign = |piece: &mut WalChunk| {
         if piece.at < early.end {
             piece.bytes[0] ^= 1;
         }

@@ -28,14 +28,14 @@ use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 use wire::start::Startup;
 
-use crate::auth::{self, AuthRequest, Denied, cluster_hba};
+use crate::auth::{self, AuthRequest, LoginError, cluster_hba};
 use crate::client::info::ClientInfo;
 use crate::client::login::{self, Login};
 use crate::config::CONSOLE_NAMES;
 use crate::net::buffered::BufferedSocket;
 use crate::net::cancel_key::Owner;
 use crate::net::origin::Origin;
-use crate::reactor::{Console, Interrupt, Reactor};
+use crate::reactor::{ConsoleEntry, Interrupt, Reactor};
 
 /// Consoles that may be open at a time.
 pub(crate) const CONSOLES_MAX: usize = 100;
@@ -46,9 +46,9 @@ pub(crate) const VERSION: &str =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsoleRole {
     /// Everything.
-    All,
+    Admin,
     /// Look.
-    Look,
+    ReadOnly,
 }
 
 /// Serves one administrator to the end.
@@ -63,14 +63,14 @@ pub(crate) async fn serve(
     let result = timeout(limit, enter(reactor, login, &mut socket, startup, origin)).await;
     match login.outcome(result, startup, origin) {
         Ok((may, _open, interrupt)) => session::run(reactor, &mut socket, may, &interrupt).await,
-        Err(error) => drop(timeout(crate::client::LAST_WORDS_LIMIT, socket.write_all(&error)).await),
+        Err(error) => drop(timeout(crate::client::CLOSE_TIMEOUT, socket.write_all(&error)).await),
     }
 }
 
 /// Lists a console until it is dropped.
-struct Open(Rc<Reactor>, u32);
+struct ConsoleGuard(Rc<Reactor>, u32);
 
-impl Drop for Open {
+impl Drop for ConsoleGuard {
     fn drop(&mut self) {
         self.0.consoles.borrow_mut().remove(&self.1);
     }
@@ -89,20 +89,21 @@ fn list(
     user: &str,
     origin: &Origin,
     application: String,
-) -> Result<(Open, [u8; 4], Interrupt), Denied> {
+) -> Result<(ConsoleGuard, [u8; 4], Interrupt), LoginError> {
     let mut secret = [0; 4];
     getrandom::fill(&mut secret)?;
     let owner = Owner::at(reactor.config.peer_id, reactor.pooler.index);
     let is_free = |pid: u32| {
         !reactor.consoles.borrow().contains_key(&pid) && !reactor.frontend.clients.borrow().contains_key(&pid)
     };
-    let pid =
-        owner.free_pid(is_free)?.ok_or_else(|| Denied::new("53300", "sorry, too many clients already"))?;
+    let pid = owner
+        .free_pid(is_free)?
+        .ok_or_else(|| LoginError::new("53300", "sorry, too many clients already"))?;
     let interrupt = Interrupt::default();
     let info = ClientInfo::new(pid, origin, application, reactor.pooler.now.get());
-    let console = Console { user: user.to_string(), info, secret, interrupt: interrupt.clone() };
+    let console = ConsoleEntry { user: user.to_string(), info, secret, interrupt: interrupt.clone() };
     reactor.consoles.borrow_mut().insert(pid, console);
-    Ok((Open(reactor.clone(), pid), secret, interrupt))
+    Ok((ConsoleGuard(reactor.clone(), pid), secret, interrupt))
 }
 
 async fn enter(
@@ -111,18 +112,18 @@ async fn enter(
     socket: &mut BufferedSocket,
     startup: &Startup,
     origin: &Origin,
-) -> Result<(ConsoleRole, Open, Interrupt), Denied> {
+) -> Result<(ConsoleRole, ConsoleGuard, Interrupt), LoginError> {
     login.begin(socket, startup).await?;
     let user = String::from_utf8(startup.user().to_vec())
-        .map_err(|_| Denied::new("22021", "the user must be named in UTF-8"))?;
+        .map_err(|_| LoginError::new("22021", "the user must be named in UTF-8"))?;
     if reactor.consoles.borrow().len() >= CONSOLES_MAX {
-        return Err(Denied::new("53300", "too many consoles are open"));
+        return Err(LoginError::new("53300", "too many consoles are open"));
     }
     // First who it is, then whether it may: nobody learns the names of administrators without a password.
     let request = AuthRequest { origin, user: &user, database: CONSOLE_NAMES[1], target: login.target };
     // The proxy's own operating system user can signal it and rewrite its configuration anyway.
     let may = if user == LOCAL_ADMINISTRATOR && origin.uid == Some(nix::unistd::geteuid().as_raw()) {
-        ConsoleRole::All
+        ConsoleRole::Admin
     } else {
         // On its own host the console stays reachable whatever the rules say, and without agents.
         if !cluster_hba::is_local(origin) {
@@ -132,7 +133,7 @@ async fn enter(
         may(reactor, &user)?
     };
     tracing::info!(user, ?may, "an administrator is at the console");
-    let told = TOLD.map(|(name, value)| (name.to_string(), value.to_string()));
+    let told = STARTUP_PARAMETERS.map(|(name, value)| (name.to_string(), value.to_string()));
     let (open, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
     login.end_login();
     let mut out = Vec::new();
@@ -145,7 +146,7 @@ async fn enter(
 const LOCAL_ADMINISTRATOR: &str = "pgbouncer";
 
 /// What drivers want to know of a server before they say anything.
-const TOLD: [(&str, &str); 8] = [
+const STARTUP_PARAMETERS: [(&str, &str); 8] = [
     ("server_version", concat!(env!("CARGO_PKG_VERSION"), "/tanist")),
     ("client_encoding", "UTF8"),
     ("server_encoding", "UTF8"),
@@ -156,13 +157,13 @@ const TOLD: [(&str, &str); 8] = [
     ("standard_conforming_strings", "on"),
 ];
 
-fn may(reactor: &Reactor, user: &str) -> Result<ConsoleRole, Denied> {
+fn may(reactor: &Reactor, user: &str) -> Result<ConsoleRole, LoginError> {
     let admin = &reactor.config.admin;
     let named = |list: &[String]| list.iter().any(|u| u == user);
     match (named(&admin.users), named(&admin.stats_users)) {
-        (true, _) => Ok(ConsoleRole::All),
-        (false, true) => Ok(ConsoleRole::Look),
-        (false, false) => Err(Denied::Rejected(
+        (true, _) => Ok(ConsoleRole::Admin),
+        (false, true) => Ok(ConsoleRole::ReadOnly),
+        (false, false) => Err(LoginError::Rejected(
             "28000",
             format!(
                 "user \"{user}\" may not use the console: name it in admin.users or admin.stats_users of the proxy's configuration"

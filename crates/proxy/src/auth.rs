@@ -19,17 +19,17 @@ use std::sync::Arc;
 
 use wire::back::{self, Authentication};
 use wire::front;
-use wire::scram::server::{Offer, Server};
+use wire::scram::server::{MechanismOffer, Server};
 use wire::scram::{Keys, Mechanism, Verifier};
 
-use self::auth_query::Found;
+use self::auth_query::LookupResult;
 use self::password::Secret;
 use self::secrets::{SecretSource, Secrets, SharedSecrets};
 use crate::config::Config;
-use crate::config::hba::Rule;
+use crate::config::hba::HbaRule;
 use crate::config::live::LiveConfig;
 use crate::config::target::Target;
-use crate::config::types::Method;
+use crate::config::types::AuthMethod;
 use crate::net::buffered::BufferedSocket;
 use crate::net::origin::Origin;
 use crate::pool::context::PoolContext;
@@ -69,38 +69,39 @@ impl Authenticator {
             .password
             .as_ref()
             .map(|password| ServerCredential::Password(password.0.clone().into_bytes()));
-        let listed = || self.secrets.borrow().common.list.get(forced).and_then(|secret| secret.proof());
+        let listed =
+            || self.secrets.borrow().common.list.get(forced).and_then(|secret| secret.server_credential());
         (forced.clone(), own.or_else(listed))
     }
 }
 
 /// Why a client does not come in; the words are for it, and for our log.
 #[derive(Debug)]
-pub enum Denied {
+pub enum LoginError {
     /// The socket went.
     Gone,
     /// SQLSTATE and words.
     Rejected(&'static str, String),
 }
 
-impl From<getrandom::Error> for Denied {
-    fn from(e: getrandom::Error) -> Denied {
-        Denied::new("58000", format!("no random bytes: {e}"))
+impl From<getrandom::Error> for LoginError {
+    fn from(e: getrandom::Error) -> LoginError {
+        LoginError::new("58000", format!("no random bytes: {e}"))
     }
 }
 
-impl From<io::Error> for Denied {
-    fn from(e: io::Error) -> Denied {
+impl From<io::Error> for LoginError {
+    fn from(e: io::Error) -> LoginError {
         if e.kind() == io::ErrorKind::InvalidData {
-            return Denied::new("08P01", "invalid message length during authentication");
+            return LoginError::new("08P01", "invalid message length during authentication");
         }
-        Denied::Gone
+        LoginError::Gone
     }
 }
 
-impl Denied {
-    pub fn new(code: &'static str, message: impl Into<String>) -> Denied {
-        Denied::Rejected(code, message.into())
+impl LoginError {
+    pub fn new(code: &'static str, message: impl Into<String>) -> LoginError {
+        LoginError::Rejected(code, message.into())
     }
 }
 
@@ -123,7 +124,7 @@ pub async fn check_cluster_hba(
     origin: &Origin,
     database: &str,
     user: &str,
-) -> Result<(), Denied> {
+) -> Result<(), LoginError> {
     let config: &Config = &auth.config;
     let applies = !config.auth.ignore_cluster_hba && config.rds.is_none();
     let Some(source) = auth.cluster_hba.as_ref().filter(|_| applies) else { return Ok(()) };
@@ -132,7 +133,7 @@ pub async fn check_cluster_hba(
     let server_tls = config.cluster.as_ref().is_some_and(|cluster| cluster.server_tls);
     // Boxed, because every connection that has yet to log in holds this future.
     let checked = Box::pin(cluster_hba::check(source, deadline, server_tls, origin, (database, user))).await;
-    checked.map_err(|(code, message)| Denied::Rejected(code, message))
+    checked.map_err(|(code, message)| LoginError::Rejected(code, message))
 }
 
 /// Lets a client prove who it is. Gives what the proxy needs to be that user at a server.
@@ -140,48 +141,48 @@ pub async fn authenticate(
     auth: &Authenticator,
     socket: &mut BufferedSocket,
     request: AuthRequest<'_>,
-) -> Result<Option<ServerCredential>, Denied> {
+) -> Result<Option<ServerCredential>, LoginError> {
     let secrets = auth.secrets.borrow().clone();
     let rule = match &secrets.common.hba {
         Some(hba) => Some(
             hba.find(request.origin, request.database, request.user)
-                .map_err(|why| Denied::Rejected("28000", why))?,
+                .map_err(|why| LoginError::Rejected("28000", why))?,
         ),
         None => None,
     };
     let method = rule.map_or(secrets.common.method, |rule| rule.method);
     match method {
-        Method::Trust => {}
+        AuthMethod::Trust => {}
         // `find` has said so already.
-        Method::Reject => return Err(failed(request.user)),
-        Method::Cert => certificate(&secrets, rule, request)?,
-        Method::Peer => peer(&secrets, rule, request).await?,
+        AuthMethod::Reject => return Err(failed(request.user)),
+        AuthMethod::Cert => certificate(&secrets, rule, request)?,
+        AuthMethod::Peer => peer(&secrets, rule, request).await?,
         method => return by_secret(auth, &secrets, socket, request, method).await,
     }
     if auth.config.auth.known_users_only && !secrets.common.names.contains(request.user) {
         let Some(secret) = find(auth, &secrets, request).await? else {
             return Err(unknown(request.user, method));
         };
-        return Ok(secret.as_ref().and_then(Secret::proof));
+        return Ok(secret.as_ref().and_then(Secret::server_credential));
     }
-    Ok(secrets.common.list.get(request.user).and_then(Secret::proof))
+    Ok(secrets.common.list.get(request.user).and_then(Secret::server_credential))
 }
 
-fn unknown(user: &str, method: Method) -> Denied {
+fn unknown(user: &str, method: AuthMethod) -> LoginError {
     tracing::info!(user, "no such user: add it to the authentication file");
     let method = match method {
-        Method::Cert => "certificate",
-        Method::Peer => "Peer",
+        AuthMethod::Cert => "certificate",
+        AuthMethod::Peer => "Peer",
         _ => "\"trust\"",
     };
-    Denied::Rejected("28000", format!("{method} authentication failed for user \"{user}\""))
+    LoginError::Rejected("28000", format!("{method} authentication failed for user \"{user}\""))
 }
 
-fn failed(user: &str) -> Denied {
-    Denied::Rejected("28P01", format!("password authentication failed for user \"{user}\""))
+fn failed(user: &str) -> LoginError {
+    LoginError::Rejected("28P01", format!("password authentication failed for user \"{user}\""))
 }
 
-fn is_mapped(secrets: &Secrets, rule: Option<&Rule>, system: &str, user: &str) -> bool {
+fn is_mapped(secrets: &Secrets, rule: Option<&HbaRule>, system: &str, user: &str) -> bool {
     let map = rule.and_then(|rule| rule.map.as_deref());
     match &secrets.common.hba {
         Some(hba) => hba.maps.allow(map, system, user),
@@ -189,7 +190,11 @@ fn is_mapped(secrets: &Secrets, rule: Option<&Rule>, system: &str, user: &str) -
     }
 }
 
-fn certificate(secrets: &Secrets, rule: Option<&Rule>, request: AuthRequest<'_>) -> Result<(), Denied> {
+fn certificate(
+    secrets: &Secrets,
+    rule: Option<&HbaRule>,
+    request: AuthRequest<'_>,
+) -> Result<(), LoginError> {
     let name = request.origin.certificate.as_deref();
     if name.is_some_and(|name| is_mapped(secrets, rule, name, request.user)) {
         return Ok(());
@@ -199,10 +204,10 @@ fn certificate(secrets: &Secrets, rule: Option<&Rule>, request: AuthRequest<'_>)
         Some(_) => format!("certificate authentication failed for user \"{}\"", request.user),
         None => "connection requires a valid client certificate".to_string(),
     };
-    Err(Denied::Rejected("28000", words))
+    Err(LoginError::Rejected("28000", words))
 }
 
-async fn peer(secrets: &Secrets, rule: Option<&Rule>, request: AuthRequest<'_>) -> Result<(), Denied> {
+async fn peer(secrets: &Secrets, rule: Option<&HbaRule>, request: AuthRequest<'_>) -> Result<(), LoginError> {
     let name = match request.origin.uid {
         // Where users are is the system's own affair, and may take it a while.
         Some(uid) => tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into())).await,
@@ -213,7 +218,7 @@ async fn peer(secrets: &Secrets, rule: Option<&Rule>, request: AuthRequest<'_>) 
         return Ok(());
     }
     tracing::info!(user = request.user, process = ?name, "the process is not this user's");
-    Err(Denied::Rejected("28000", format!("Peer authentication failed for user \"{}\"", request.user)))
+    Err(LoginError::Rejected("28000", format!("Peer authentication failed for user \"{}\"", request.user)))
 }
 
 async fn by_secret(
@@ -221,37 +226,41 @@ async fn by_secret(
     secrets: &Secrets,
     socket: &mut BufferedSocket,
     request: AuthRequest<'_>,
-    method: Method,
-) -> Result<Option<ServerCredential>, Denied> {
+    method: AuthMethod,
+) -> Result<Option<ServerCredential>, LoginError> {
     let secret = find(auth, secrets, request).await?.flatten();
     let proven = match method {
-        Method::Password => password(socket, secret.as_ref(), request.user).await,
-        Method::Md5 => match secret.as_ref().and_then(|s| s.md5(request.user)) {
+        AuthMethod::Password => password(socket, secret.as_ref(), request.user).await,
+        AuthMethod::Md5 => match secret.as_ref().and_then(|s| s.md5(request.user)) {
             Some(stored) => md5(socket, &stored, request.user).await.map(|()| None),
             None => by_scram(secrets, socket, secret.as_ref(), request).await,
         },
         _ => by_scram(secrets, socket, secret.as_ref(), request).await,
     };
-    if let (Err(Denied::Rejected("28P01", _)), SecretSource::Query) = (&proven, &secrets.asks) {
+    if let (Err(LoginError::Rejected("28P01", _)), SecretSource::Query) = (&proven, &secrets.asks) {
         // It may have been changed since it was asked for.
         secrets.common.answers.forget(request.user);
     }
     let shown = proven?;
-    Ok(secret.as_ref().and_then(Secret::proof).or(shown))
+    Ok(secret.as_ref().and_then(Secret::server_credential).or(shown))
 }
 
-async fn find(auth: &Authenticator, secrets: &Secrets, request: AuthRequest<'_>) -> Result<Found, Denied> {
+async fn find(
+    auth: &Authenticator,
+    secrets: &Secrets,
+    request: AuthRequest<'_>,
+) -> Result<LookupResult, LoginError> {
     if let Some(secret) = secrets.common.list.get(request.user) {
         return Ok(Some(Some(secret.clone())));
     }
     match &secrets.asks {
-        SecretSource::Nobody => Ok(None),
+        SecretSource::FileOnly => Ok(None),
         SecretSource::Cluster(verifiers) => {
             // The client is told why, before its login is ended for taking too long.
             let limit = auth.config.hold.timeout.min(auth.config.timeouts.client_login.mul_f32(0.95));
             verifiers.wait_for(request.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
                 tracing::warn!(%why, "no agent says what this user's secret is");
-                Denied::new("57P03", "the users of the cluster can't be looked up now")
+                LoginError::new("57P03", "the users of the cluster can't be looked up now")
             })
         }
         SecretSource::Query => {
@@ -266,7 +275,7 @@ async fn password(
     socket: &mut BufferedSocket,
     secret: Option<&Secret>,
     user: &str,
-) -> Result<Option<ServerCredential>, Denied> {
+) -> Result<Option<ServerCredential>, LoginError> {
     send(socket, Authentication::Cleartext).await?;
     let body = expect(socket, "password", PASSWORD_BYTES_MAX).await?;
     let said = body.strip_suffix(b"\0").filter(|p| !p.is_empty() && !p.contains(&0));
@@ -277,12 +286,12 @@ async fn password(
 }
 
 /// By the MD5 of what is stored of it.
-async fn md5(socket: &mut BufferedSocket, stored: &str, user: &str) -> Result<(), Denied> {
+async fn md5(socket: &mut BufferedSocket, stored: &str, user: &str) -> Result<(), LoginError> {
     let mut salt = [0; wire::md5::SALT_BYTES];
     getrandom::fill(&mut salt)?;
     send(socket, Authentication::Md5(salt)).await?;
     let body = expect(socket, "password", PASSWORD_BYTES_MAX).await?;
-    let is_right = body.strip_suffix(b"\0").is_some_and(|said| wire::md5::is_right(stored, salt, said));
+    let is_right = body.strip_suffix(b"\0").is_some_and(|said| wire::md5::verify(stored, salt, said));
     if is_right { Ok(()) } else { Err(failed(user)) }
 }
 
@@ -291,7 +300,7 @@ async fn by_scram(
     socket: &mut BufferedSocket,
     secret: Option<&Secret>,
     request: AuthRequest<'_>,
-) -> Result<Option<ServerCredential>, Denied> {
+) -> Result<Option<ServerCredential>, LoginError> {
     let known = secret.and_then(Secret::verifier).cloned();
     let verifier = known.unwrap_or_else(|| Verifier::mock(request.user.as_bytes(), &secrets.mock));
     scram(socket, &verifier, request).await.map(|keys| Some(ServerCredential::Keys(keys)))
@@ -303,23 +312,23 @@ async fn scram(
     socket: &mut BufferedSocket,
     verifier: &Verifier,
     request: AuthRequest<'_>,
-) -> Result<Keys, Denied> {
+) -> Result<Keys, LoginError> {
     let end_point = request.origin.end_point.as_deref();
     let denied = |e| match e {
         wire::scram::Error::Proof => failed(request.user),
-        e => Denied::Rejected(e.sqlstate(), e.to_string()),
+        e => LoginError::Rejected(e.sqlstate(), e.to_string()),
     };
     send(socket, Authentication::Sasl(if end_point.is_some() { OFFER_PLUS } else { OFFER_PLAIN })).await?;
     let body = expect(socket, "SASL", SASL_BYTES_MAX).await?;
-    let malformed = || Denied::new("08P01", "malformed SASL message");
+    let malformed = || LoginError::new("08P01", "malformed SASL message");
     let (name, rest) = wire::frame::cstr(&body).ok_or_else(malformed)?;
     let offered = |m: &Mechanism| *m == Mechanism::Plain || end_point.is_some();
-    let chosen = Mechanism::from_name(name)
-        .filter(offered)
-        .ok_or_else(|| Denied::new("08P01", "client selected an invalid SASL authentication mechanism"))?;
+    let chosen = Mechanism::from_name(name).filter(offered).ok_or_else(|| {
+        LoginError::new("08P01", "client selected an invalid SASL authentication mechanism")
+    })?;
     let (_, client_first) = wire::frame::int32(rest).ok_or_else(malformed)?;
-    let nonce = nonce().map_err(|r| Denied::Rejected("58000", r.message))?;
-    let offer = Offer { chosen, end_point };
+    let nonce = nonce().map_err(|r| LoginError::Rejected("58000", r.message))?;
+    let offer = MechanismOffer { chosen, end_point };
     let (server, first) = Server::begin(verifier, offer, &nonce, client_first).map_err(denied)?;
     send(socket, Authentication::SaslContinue(first.as_bytes())).await?;
     let body = expect(socket, "SASL", SASL_BYTES_MAX).await?;
@@ -334,10 +343,13 @@ async fn send(socket: &mut BufferedSocket, message: Authentication<'_>) -> io::R
     socket.write_all(&out).await
 }
 
-async fn expect(socket: &mut BufferedSocket, what: &str, bytes_max: u64) -> Result<Vec<u8>, Denied> {
+async fn expect(socket: &mut BufferedSocket, what: &str, bytes_max: u64) -> Result<Vec<u8>, LoginError> {
     let (tag, body) = socket.message(bytes_max).await?;
     if tag != front::PASSWORD {
-        return Err(Denied::Rejected("08P01", format!("expected {what} response, got message type {tag}")));
+        return Err(LoginError::Rejected(
+            "08P01",
+            format!("expected {what} response, got message type {tag}"),
+        ));
     }
     Ok(body)
 }
@@ -354,5 +366,5 @@ pub fn greeting<'a>(
         back::parameter_status(out, name.as_bytes(), value.as_bytes());
     }
     back::backend_key(out, pid, secret);
-    back::ready(out, back::Transaction::Idle);
+    back::ready(out, back::TransactionStatus::Idle);
 }

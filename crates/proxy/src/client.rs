@@ -30,24 +30,24 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use route::session::{Fate, Loss, ServerStep, Step};
-use route::{Mode, Session};
+use route::session::{ClientStep, CommitOutcome, ConnectionLoss, ServerStep};
+use route::{PoolingMode, Session};
 use wire::back::Diagnostic;
 use wire::frame::HEADER_BYTES;
 
 use self::context::ClientContext;
 use self::info::ClientInfo;
-use crate::base::control::{Control, Order};
-use crate::base::stats::Count;
+use crate::base::control::{ClientControl, ClientSignal};
+use crate::base::stats::PoolStat;
 use crate::net::buffered::BufferedSocket;
 use crate::pool::Pool;
 use crate::pool::pooled::PooledServer;
 use crate::pool::waiter::{HeldBytes, Waiter};
 
 /// Longest that last words may take to be sent.
-pub(crate) const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// PostgreSQL's own words (`ProcessInterrupts` in tcop/postgres.c).
-const TOLD_TO_END: &str = "terminating connection due to administrator command";
+const ADMIN_SHUTDOWN_MESSAGE: &str = "terminating connection due to administrator command";
 
 pub struct Client {
     ctx: Rc<ClientContext>,
@@ -56,8 +56,8 @@ pub struct Client {
     session: Session,
     server: Option<Box<PooledServer>>,
     waiting: Option<Rc<Waiter>>,
-    settling: Option<Rc<RefCell<Option<Fate>>>>,
-    control: Rc<Control>,
+    settling: Option<Rc<RefCell<Option<CommitOutcome>>>>,
+    control: Rc<ClientControl>,
     info: Rc<ClientInfo>,
     /// What has come in was not looked at since something changed.
     unread: bool,
@@ -93,7 +93,7 @@ impl Drop for Client {
 }
 
 /// It is over.
-struct End;
+struct SessionEnd;
 
 impl Client {
     /// One that has logged in; it may have sent more already.
@@ -103,7 +103,7 @@ impl Client {
         pool: Rc<Pool>,
         socket: BufferedSocket,
         session: Session,
-        (control, info): (Rc<Control>, Rc<ClientInfo>),
+        (control, info): (Rc<ClientControl>, Rc<ClientInfo>),
     ) -> Client {
         Client {
             ctx,
@@ -134,7 +134,7 @@ impl Client {
         let Some(server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
         if self.session.is_between() && self.session.pins().is_empty() && server.cancels.get() == 0 {
             let pool = Rc::clone(&server.slot.pool);
-            if self.session.mode() == Mode::Session {
+            if self.session.mode() == PoolingMode::Session {
                 tokio::task::spawn_local(pool.reset(server));
             } else {
                 pool.give_back(server);
@@ -153,7 +153,7 @@ impl Client {
             match self.turn(cx) {
                 Ok(true) => {}
                 Ok(false) => break Poll::Pending,
-                Err(End) => break Poll::Ready(()),
+                Err(SessionEnd) => break Poll::Ready(()),
             }
         };
         self.account();
@@ -161,10 +161,10 @@ impl Client {
     }
 
     /// Does what can be done now; whether anything was.
-    fn turn(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn turn(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let mut moved = !self.control.is_quiet() && self.obey(cx)?;
         if let Poll::Ready(Err(_)) = self.socket.poll_drain(cx) {
-            return Err(End);
+            return Err(SessionEnd);
         }
         moved |= self.termination.is_some() && self.poll_termination(cx)?;
         moved |= self.settled(cx)?;
@@ -176,8 +176,8 @@ impl Client {
         }
         moved |= heard;
         if self.leaving && !moved && self.rests() {
-            self.last_words(cx, &Diagnostic::fatal("57P01", TOLD_TO_END));
-            return Err(End);
+            self.send_diagnostic(cx, &Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
+            return Err(SessionEnd);
         }
         Ok(moved)
     }
@@ -208,35 +208,35 @@ impl Client {
 
     /// Says something of ours, mostly the last.
     #[cold]
-    fn last_words(&mut self, cx: &mut Context<'_>, words: &Diagnostic<'_>) {
+    fn send_diagnostic(&mut self, cx: &mut Context<'_>, words: &Diagnostic<'_>) {
         let _ = self.socket.send_bytes(cx, &words.to_bytes());
     }
 
-    fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), End> {
+    fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), SessionEnd> {
         let ctx = self.ctx.clone();
         let mut out = ctx.out.borrow_mut();
         out.clear();
         self.session.attach(&mut server.backend, &mut out);
-        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| SessionEnd)?;
         let sent = server.socket.send(cx, &out.to_server, &[]);
         drop(out);
-        self.pool.totals.add(Count::Assignments, 1);
+        self.pool.totals.add(PoolStat::Assignments, 1);
         self.server = Some(server);
         self.fresh = true;
         if sent.is_err() {
-            self.lose(cx, Loss::Silent, None)?;
+            self.lose(cx, ConnectionLoss::Silent, None)?;
         }
         Ok(())
     }
 
-    fn poll_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn poll_server(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let Some(server) = self.server.as_mut().filter(|_| self.termination.is_none()) else {
             return Ok(false);
         };
         if let Poll::Ready(Err(_)) = server.socket.poll_drain(cx) {
             // It may have said why before it went.
             let heard = self.read_server(cx)?;
-            return if heard { Ok(true) } else { self.lose(cx, Loss::Silent, None).map(|()| true) };
+            return if heard { Ok(true) } else { self.lose(cx, ConnectionLoss::Silent, None).map(|()| true) };
         }
         if !self.socket.is_drained() {
             return Ok(false);
@@ -244,24 +244,24 @@ impl Client {
         self.read_server(cx)
     }
 
-    fn read_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn read_server(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let Some(server) = self.server.as_mut() else { return Ok(false) };
         let alone = self.ctx.turns.get() == self.turn + 1;
         self.turn = self.ctx.turns.get();
         match server.socket.poll_gather(cx, alone) {
             Poll::Pending => Ok(false),
-            Poll::Ready(Ok(0)) => self.lose(cx, Loss::Ended, None).map(|()| true),
+            Poll::Ready(Ok(0)) => self.lose(cx, ConnectionLoss::Ended, None).map(|()| true),
             Poll::Ready(Err(why)) => {
                 // On the same host nothing is lost on the way: what came before a reset was read.
                 let all_read = server.is_local && why.kind() == io::ErrorKind::ConnectionReset;
-                let loss = if all_read { Loss::Ended } else { Loss::Silent };
+                let loss = if all_read { ConnectionLoss::Ended } else { ConnectionLoss::Silent };
                 self.lose(cx, loss, None).map(|()| true)
             }
             Poll::Ready(Ok(_)) => self.take_from_server(cx).map(|()| true),
         }
     }
 
-    fn take_from_server(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn take_from_server(&mut self, cx: &mut Context<'_>) -> Result<(), SessionEnd> {
         let ctx = self.ctx.clone();
         let Some(server) = self.server.as_mut() else { return Ok(()) };
         let mut out = ctx.out.borrow_mut();
@@ -274,10 +274,10 @@ impl Client {
             _ => None,
         };
         server.socket.input.consume(bytes);
-        self.pool.totals.add(Count::Sent, bytes as u64);
+        self.pool.totals.add(PoolStat::Sent, bytes as u64);
         let to_server = server.socket.send(cx, &out.to_server, &[]);
         drop(out);
-        to_client.map_err(|_| End)?;
+        to_client.map_err(|_| SessionEnd)?;
         server.socket.whole = if let ServerStep::Whole(n) = heard { n } else { 0 };
         // A client that waited for the server's word may go on.
         self.unread |= !self.socket.input.filled().is_empty();
@@ -285,15 +285,15 @@ impl Client {
             ServerStep::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
             ServerStep::Broken => {
                 self.server = None;
-                self.last_words(
+                self.send_diagnostic(
                     cx,
                     &Diagnostic::fatal("08P01", "the server says what it can't: the connection was closed"),
                 );
-                Err(End)
+                Err(SessionEnd)
             }
             ServerStep::End => {
                 self.server = None;
-                Err(End)
+                Err(SessionEnd)
             }
             ServerStep::Unfit => {
                 self.server = None;
@@ -301,7 +301,7 @@ impl Client {
                 Ok(())
             }
             ServerStep::More | ServerStep::Whole(_) if to_server.is_err() => {
-                self.lose(cx, Loss::Silent, None)
+                self.lose(cx, ConnectionLoss::Silent, None)
             }
             ServerStep::More | ServerStep::Whole(_) => {
                 self.release();
@@ -334,7 +334,7 @@ impl Client {
             && (routing.holds(self.pool.wants.get()) || self.pool.paused.get())
     }
 
-    fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let awaits = self.settling.is_some() || self.waiting.is_some() || self.termination.is_some();
         if awaits || self.session.is_inspecting() || !self.socket.is_drained() {
             return Ok(false);
@@ -351,7 +351,7 @@ impl Client {
             return if self.session.is_busy() {
                 Ok(false)
             } else {
-                self.lose(cx, Loss::Silent, None).map(|()| true)
+                self.lose(cx, ConnectionLoss::Silent, None).map(|()| true)
             };
         }
         // A cancel that comes too late must not meet its next request either.
@@ -364,7 +364,7 @@ impl Client {
         if !moved {
             match self.socket.poll_news(cx, &mut self.listening) {
                 Poll::Pending => return Ok(false),
-                Poll::Ready(Ok(0) | Err(_)) => return Err(End),
+                Poll::Ready(Ok(0) | Err(_)) => return Err(SessionEnd),
                 Poll::Ready(Ok(_)) => moved = true,
             }
         }
@@ -376,7 +376,7 @@ impl Client {
         Ok(moved && self.unsure.is_none())
     }
 
-    fn take_from_client(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn take_from_client(&mut self, cx: &mut Context<'_>) -> Result<(), SessionEnd> {
         // Whoever comes with a whole statement gets a server at once.
         let asks = self.server.is_none() && self.session.asks_for_server(self.socket.input.filled());
         if asks && !self.is_linked(cx)? {
@@ -387,27 +387,27 @@ impl Client {
             if sent.is_err() {
                 // What it has said before it went is read on the next turn.
                 if !self.read_server(cx)? && self.server.is_some() {
-                    self.lose(cx, Loss::Silent, None)?;
+                    self.lose(cx, ConnectionLoss::Silent, None)?;
                 }
                 return Ok(());
             }
             self.socket.whole = 0;
-            if step != Step::Link {
+            if step != ClientStep::Link {
                 self.unsure = None;
             }
             match step {
-                Step::More => return Ok(()),
-                Step::Whole(n) => {
+                ClientStep::More => return Ok(()),
+                ClientStep::Whole(n) => {
                     self.socket.whole = n;
                     return Ok(());
                 }
                 // Looked at again when the server has spoken.
-                Step::Wait => return Ok(()),
-                Step::End => {
+                ClientStep::Wait => return Ok(()),
+                ClientStep::End => {
                     self.goodbye = true;
-                    return Err(End);
+                    return Err(SessionEnd);
                 }
-                Step::Link => {}
+                ClientStep::Link => {}
             }
             if !self.is_linked(cx)? {
                 return Ok(());
@@ -416,7 +416,7 @@ impl Client {
     }
 
     /// Gives it a server, if there is one for it now.
-    fn is_linked(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn is_linked(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         if !self.is_sure(cx)? {
             return Ok(false);
         }
@@ -430,7 +430,7 @@ impl Client {
         Ok(self.waiting.is_none())
     }
 
-    fn wait(&mut self) -> Result<(), End> {
+    fn wait(&mut self) -> Result<(), SessionEnd> {
         let hold = &self.ctx.config.hold;
         if self.pool.counts().2 >= hold.clients_max {
             self.refuse("53300", "too many clients wait for a connection to a server");
@@ -455,10 +455,10 @@ impl Client {
     fn refuse(&mut self, code: &str, message: &str) {
         self.session.refuse(Diagnostic::error(code, message));
         self.unread = true;
-        self.control.give(Order::Look);
+        self.control.give(ClientSignal::Wake);
     }
 
-    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(Step, io::Result<()>), End> {
+    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(ClientStep, io::Result<()>), SessionEnd> {
         let ctx = self.ctx.clone();
         let mut out = ctx.out.borrow_mut();
         out.clear();
@@ -477,8 +477,8 @@ impl Client {
             None => Ok(()),
         };
         self.socket.input.consume(taken.bytes);
-        self.pool.totals.add(Count::Received, taken.bytes as u64);
-        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        self.pool.totals.add(PoolStat::Received, taken.bytes as u64);
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| SessionEnd)?;
         Ok((taken.step, sent))
     }
 }

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use host_config::ConfigError as FileError;
 
 use self::settings::ClientTls;
-use self::types::Verify;
+use self::types::ClientCertMode;
 use crate::base::mailbox::THREADS_MAX;
 use crate::net::stream;
 use crate::net::tls_policy::TlsPolicy;
@@ -98,7 +98,7 @@ impl Config {
                 key: key.clone(),
                 required: false,
                 client_ca: None,
-                verify: Verify::default(),
+                verify: ClientCertMode::default(),
                 policy: TlsPolicy::default(),
             }),
             (None, None) => None,
@@ -178,8 +178,8 @@ impl Config {
 
     /// Where its rules stand.
     #[must_use]
-    pub fn hba_sources(&self) -> hba::Sources<'_> {
-        hba::Sources {
+    pub fn hba_sources(&self) -> hba::HbaSources<'_> {
+        hba::HbaSources {
             lines: &self.hba,
             idents: &self.idents,
             file: self.auth.hba_file.as_ref(),

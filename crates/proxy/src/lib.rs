@@ -9,11 +9,11 @@
 //!
 //! | layer | job | main types |
 //! |---|---|---|
-//! | `base` | job queues, counters, orders to a client's task | `Mailboxes`, `Totals`, `Control` |
+//! | `base` | job queues, counters, orders to a client's task | `Mailboxes`, `Totals`, `ClientControl` |
 //! | `net` | sockets, buffers, certificates, cancel keys | `Stream`, `BufferedSocket`, `Origin` |
 //! | `config` | the table of settings, HBA rules, the PgBouncer import | [`Config`], `LiveConfig` |
-//! | `topology` | where the servers are | `Follower`, `Routing` |
-//! | `server` | connecting and logging in to a server | `Dialer`, `Connection` |
+//! | `topology` | where the servers are | `TopologySubscriber`, `Routing` |
+//! | `server` | connecting and logging in to a server | `Dialer`, `ServerConnection` |
 //! | `pool` | pools, their queues and limits | `PoolContext`, `Pool`, `PooledServer` |
 //! | `auth` | authenticating clients | `Authenticator` |
 //! | `client` | a client from its login to its end | `ClientContext`, `Login`, `Client` |
@@ -29,11 +29,11 @@
 //! `Acceptor` reads the startup message, a `Login` authenticates the client and selects its `Pool`, and a `Client` task
 //! takes over. For each transaction the task borrows a `PooledServer`, relays bytes in both directions and returns it.
 //!
-//! The `Follower` merges the agents' reports. Each `Reactor` derives its `Routing` from them, and on a change tells
+//! The `TopologySubscriber` merges the agents' reports. Each `Reactor` derives its `Routing` from them, and on a change tells
 //! its pools to drop connections and its clients to leave servers that are no longer eligible.
 //!
 //! Clients, pools and server connections belong to one thread; other threads reach them by jobs in `Mailboxes`. Threads
-//! share `GlobalPools` (limits, pauses, a `SharedPool` per pool), `GlobalClients`, the `Follower` (reports, leases, the
+//! share `GlobalPools` (limits, pauses, a `SharedPool` per pool), `GlobalClients`, the `TopologySubscriber` (reports, leases, the
 //! cluster's HBA rules), `SharedSecrets` (with the `auth_query` cache), reloaded configurations, TLS state and the stop
 //! signal. The AWS client, the state of `reload::member` and the count of loaded configurations are statics.
 #![forbid(unsafe_code)]
@@ -60,4 +60,4 @@ pub use reload::member;
 pub use route::merge;
 pub use runtime::run;
 pub use runtime::signals::DRAIN_LIMIT;
-pub use topology::subscription::Follower;
+pub use topology::subscription::TopologySubscriber;

@@ -13,10 +13,10 @@ use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 use wire::back::Diagnostic;
-use wire::start::{self, Encryption, First, Look, Startup};
+use wire::start::{self, Encryption, InitialMessage, PacketStatus, Startup};
 
 use crate::admin;
-use crate::base::control::Order;
+use crate::base::control::ClientSignal;
 use crate::base::stats::count;
 use crate::client::login::Login;
 use crate::client::tls::TlsTerminator;
@@ -25,7 +25,7 @@ use crate::config::is_console;
 use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::cancel_key::{self, Owner};
-use crate::net::cidr::Network;
+use crate::net::cidr::Cidr;
 use crate::net::origin::Origin;
 use crate::net::stream::{self, DetachedStream, Stream};
 use crate::pool::gates::ShutdownMode;
@@ -49,7 +49,7 @@ pub struct Acceptor {
 pub struct ListenerOptions {
     pub target: Target,
     /// Who connects from there is a balancer: it says first who its client is.
-    pub balancers: Arc<[Network]>,
+    pub balancers: Arc<[Cidr]>,
 }
 
 impl Acceptor {
@@ -96,8 +96,8 @@ impl Acceptor {
         let mut asked = [false; 2];
         loop {
             let there = socket.input.filled();
-            let (what, bytes) = match First::look(there) {
-                Ok(Look::NeedMore { at_least }) => {
+            let (what, bytes) = match InitialMessage::decode(there) {
+                Ok(PacketStatus::NeedMore { at_least }) => {
                     socket.whole = at_least;
                     if poll_fn(|cx| socket.poll_fill(cx)).await? == 0 {
                         return Ok(None);
@@ -105,31 +105,31 @@ impl Acceptor {
                     socket.whole = 0;
                     continue;
                 }
-                Ok(Look::Found { what, bytes_consumed }) => (what, bytes_consumed),
+                Ok(PacketStatus::Found { what, bytes_consumed }) => (what, bytes_consumed),
                 Err(e) => return refuse(&mut socket, e.sqlstate(), &e.to_string()).await,
             };
             match what {
-                First::SslRequest if !asked[0] && !socket.stream().is_tls() => {
+                InitialMessage::SslRequest if !asked[0] && !socket.stream().is_tls() => {
                     socket.input.consume(bytes);
                     asked[0] = true;
                     nothing_behind(&mut socket, Encryption::Ssl).await?;
                     socket = self.answer_ssl(socket).await?;
                 }
-                First::GssEncRequest if !asked[1] && !socket.stream().is_tls() => {
+                InitialMessage::GssEncRequest if !asked[1] && !socket.stream().is_tls() => {
                     socket.input.consume(bytes);
                     asked[1] = true;
                     nothing_behind(&mut socket, Encryption::Gss).await?;
                     socket.write_all(b"N").await?;
                 }
-                First::SslRequest | First::GssEncRequest | First::DirectTls => {
+                InitialMessage::SslRequest | InitialMessage::GssEncRequest | InitialMessage::DirectTls => {
                     return refuse(&mut socket, "08P01", "invalid length of startup packet").await;
                 }
-                First::Cancel(cancel) => {
+                InitialMessage::Cancel(cancel) => {
                     self.cancel(cancel.pid, cancel.secret).await;
                     poll_fn(|cx| socket.poll_close(cx)).await?;
                     return Ok(None);
                 }
-                First::Startup(startup) => {
+                InitialMessage::Startup(startup) => {
                     socket.input.consume(bytes);
                     return Ok(Some((socket, startup)));
                 }
@@ -185,7 +185,7 @@ impl Acceptor {
             return;
         }
         let secret = secret.to_vec();
-        self.reactor.threads.ask_one(to, move |reactor| cancel(reactor, pid, &secret)).await;
+        self.reactor.threads.call_one(to, move |reactor| cancel(reactor, pid, &secret)).await;
     }
 
     async fn dispatch(
@@ -214,7 +214,7 @@ fn cancel(reactor: &Reactor, pid: u32, secret: &[u8]) -> bool {
     let client = {
         let clients = reactor.frontend.clients.borrow();
         let listed = clients.get(&pid).filter(|c| bool::from(c.secret.as_slice().ct_eq(secret)));
-        listed.map(|listed| listed.control.give(Order::Cancel)).is_some()
+        listed.map(|listed| listed.control.give(ClientSignal::Cancel)).is_some()
     };
     let found = client || admin::cancel(reactor, pid, secret);
     if found {
@@ -232,7 +232,7 @@ async fn refuse<T>(socket: &mut BufferedSocket, code: &'static str, message: &st
 /// What came behind a request for encryption was said in clear, and must not be read as if it had been encrypted.
 /// PostgreSQL refuses it also where its answer is no.
 async fn nothing_behind(socket: &mut BufferedSocket, request: Encryption) -> io::Result<()> {
-    match First::nothing_behind(request, socket.input.filled()) {
+    match InitialMessage::nothing_behind(request, socket.input.filled()) {
         Ok(()) => Ok(()),
         Err(e) => refuse(socket, e.sqlstate(), &e.to_string()).await,
     }
@@ -258,7 +258,7 @@ pub(crate) async fn accept(next: impl AsyncFn() -> io::Result<Stream>, acceptor:
 /// Gives a fresh client to the thread with the fewest.
 fn deal(acceptor: &Acceptor, stream: Stream) {
     let threads = &acceptor.reactor.threads;
-    let to = acceptor.reactor.frontend.global.idlest();
+    let to = acceptor.reactor.frontend.global.least_loaded_thread();
     if to == acceptor.reactor.pooler.index {
         drop(tokio::task::spawn_local(acceptor.clone().serve(stream)));
         return;

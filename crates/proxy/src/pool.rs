@@ -41,20 +41,20 @@ use route::Session;
 use self::backoff::Backoff;
 use self::context::PoolContext;
 use self::database_locks::LockWatch;
-use self::idle::Idle;
+use self::idle::IdleServers;
 use self::load::LoadGuard;
 use self::pooled::{PoolSlot, PooledServer};
 use self::shared::SharedPool;
 use self::waiter::{WaitGuard, Waiter};
-use self::warm::Warm;
-use crate::base::control::{Control, Order};
-use crate::base::stats::{Totals, micros};
+use self::warm::WarmServers;
+use crate::base::control::{ClientControl, ClientSignal};
+use crate::base::stats::{PoolTotals, micros};
 use crate::config::Config;
-use crate::config::database::{Reserve, Retention};
+use crate::config::database::{ReservePool, Retention};
 use crate::config::target::Target;
 use crate::config::timeouts::Timeouts;
 use crate::server::credential::ServerCredential;
-use crate::server::{Refusal, connect_query};
+use crate::server::{ConnectError, connect_query};
 use crate::topology::routing::{RouteRequest, is_same};
 
 /// Longest that DISCARD ALL may take.
@@ -77,9 +77,9 @@ pub struct Pool {
     /// What it has in common with the same pool on other threads.
     pub share: Arc<SharedPool>,
     /// What was done here.
-    pub totals: Totals,
+    pub totals: PoolTotals,
     ctx: Weak<PoolContext>,
-    pub(crate) idle: Idle,
+    pub(crate) idle: IdleServers,
     pub(crate) waiters: RefCell<VecDeque<Rc<Waiter>>>,
     /// Connections that exist or are being opened.
     total: Cell<usize>,
@@ -87,7 +87,7 @@ pub struct Pool {
     /// A server that has more than its share: the next connection to it that comes back is not kept.
     pub(crate) shed: RefCell<Option<Rc<str>>>,
     /// Connections to standbys, for when one of them leads.
-    pub(crate) warm: Warm,
+    pub(crate) warm: WarmServers,
     lock_watch: LockWatch,
     /// Stands still on request (PAUSE).
     pub paused: Cell<bool>,
@@ -98,7 +98,7 @@ pub struct Pool {
     /// How old its connections may become, and how few they may be.
     pub age: Cell<Retention>,
     /// Connections on top of its size, for those who have waited for long.
-    pub reserve: Cell<Reserve>,
+    pub reserve: Cell<ReservePool>,
     /// What its clients may take.
     pub timeouts: Cell<Timeouts>,
     /// Addresses that have just refused it.
@@ -114,20 +114,20 @@ impl Pool {
         let entry = config.database(&key.database);
         let dbname = entry.dbname(&key.database).to_string();
         let share = ctx.global.share(&key, config.pool_size(&key.database, &key.user));
-        let idle = Idle::new(share.clone(), ctx.index);
+        let idle = IdleServers::new(share.clone(), ctx.index);
         Rc::new(Pool {
             strict: Cell::new(entry.is_strict(config)),
             wants: Cell::new(RouteRequest::of(config, &key.database, key.target)),
             dbname: RefCell::new(dbname),
             share,
-            totals: Totals::default(),
+            totals: PoolTotals::default(),
             ctx: Rc::downgrade(ctx),
             idle,
             waiters: RefCell::default(),
             total: Cell::new(0),
             opening: Cell::new(0),
             shed: RefCell::default(),
-            warm: Warm::default(),
+            warm: WarmServers::default(),
             lock_watch: LockWatch::new(),
             paused: Cell::new(ctx.global.gates.is_paused(&key.database)),
             yielded: Cell::new(Instant::now()),
@@ -197,7 +197,7 @@ impl Pool {
     }
 
     /// Stands in the queue; `control` is told when something came of it.
-    pub fn wait(self: &Rc<Pool>, control: &Rc<Control>) -> Rc<Waiter> {
+    pub fn wait(self: &Rc<Pool>, control: &Rc<ClientControl>) -> Rc<Waiter> {
         let waiter = Waiter::new(control);
         self.waiters.borrow_mut().push_back(waiter.clone());
         self.pump();
@@ -205,17 +205,17 @@ impl Pool {
     }
 
     /// A connection, as soon as there is one, in the order of the queue.
-    pub async fn get(self: &Rc<Pool>) -> Result<Box<PooledServer>, Refusal> {
+    pub async fn get(self: &Rc<Pool>) -> Result<Box<PooledServer>, ConnectError> {
         if let Some(server) = self.try_get(None) {
             return Ok(server);
         }
-        let control = Rc::new(Control::default());
+        let control = Rc::new(ClientControl::default());
         let waiter = self.wait(&control);
         // Whoever stops waiting must not be given a connection that nobody takes.
         let _leaves = WaitGuard(&waiter);
         std::future::poll_fn(|cx| {
             control.wakes(cx.waker());
-            let _ = control.take(Order::Look);
+            let _ = control.take(ClientSignal::Wake);
             waiter.got.borrow_mut().take().map_or(std::task::Poll::Pending, std::task::Poll::Ready)
         })
         .await
@@ -228,7 +228,7 @@ impl Pool {
         server.in_use = None;
         let old = self.age.get().is_old(server.opened, ctx.now.get());
         server.info.client.set(0);
-        let too_many = self.share.taken() > self.most();
+        let too_many = self.share.taken() > self.max_size();
         let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
         if !server.backend.clean || !admitted || old || unwanted {
             drop(server);
@@ -297,7 +297,7 @@ impl Pool {
         loop {
             self.drop_gone();
             if self.waiters.borrow().is_empty() {
-                return self.tell_others(&ctx, false);
+                return self.publish_waiters(&ctx, false);
             }
             let Some(server) = self.take_idle(None) else { break };
             let first = self.waiters.borrow_mut().pop_front();
@@ -311,7 +311,7 @@ impl Pool {
         if !asks {
             self.open_missing(&ctx);
         }
-        self.tell_others(&ctx, asks);
+        self.publish_waiters(&ctx, asks);
     }
 
     /// Those who have left go from the head of the queue; the rest of it, which may be long, is swept on the tick.
@@ -327,7 +327,7 @@ impl Pool {
 
     fn open_missing(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
         loop {
-            let full = self.share.taken() >= self.most();
+            let full = self.share.taken() >= self.max_size();
             let missing = !full && self.wanting() > self.opening.get();
             if !missing || !self.open_one(ctx) {
                 return;
@@ -420,7 +420,7 @@ impl Pool {
         if self.share.taken() >= self.share.size() && !self.close_oldest() {
             let key = self.key.clone();
             ctx.threads.post_others(ctx.index, move |ctx| {
-                let _ = ctx.pool_there(&key).map(|pool| pool.close_oldest());
+                let _ = ctx.existing_pool(&key).map(|pool| pool.close_oldest());
             });
         }
         ctx.take_slot(self).map(|slot| PoolSlot::of(self, address, slot))

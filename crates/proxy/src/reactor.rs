@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use route::lease::Lease;
-use route::merge::Merged;
+use route::merge::MergedRoutes;
 use tokio::sync::{Notify, watch};
 
 use self::shutdown::Lifecycle;
@@ -33,21 +33,21 @@ use crate::server::dialer::Dialer;
 use crate::server::tls::Connector;
 use crate::topology::reachability::Reachability;
 use crate::topology::staleness::Staleness;
-use crate::topology::subscription::Follower;
+use crate::topology::subscription::TopologySubscriber;
 
 /// Jobs of other threads that are done in one go, before clients are looked at again.
 const JOBS_AT_ONCE: usize = 64;
 /// Ticks between two looks at idle connections.
-const TIDY_TICKS: u32 = 10;
+const IDLE_CHECK_TICKS: u32 = 10;
 
 /// The job queues of all reactors.
-pub type Threads = Mailboxes<Reactor>;
+pub type ReactorMailboxes = Mailboxes<Reactor>;
 
 /// What stops a command that waits: a cancel of its administrator, or that this one left.
 pub type Interrupt = Rc<Notify>;
 
 /// A console that is open, for whoever cancels what it waits for, and for SHOW CLIENTS.
-pub struct Console {
+pub struct ConsoleEntry {
     /// Its administrator.
     pub user: String,
     pub info: Rc<ClientInfo>,
@@ -57,7 +57,7 @@ pub struct Console {
 
 /// The parts of one thread.
 pub struct Reactor {
-    pub threads: Arc<Threads>,
+    pub threads: Arc<ReactorMailboxes>,
     pub config: Rc<LiveConfig>,
     /// Pools and server connections.
     pub pooler: Rc<PoolContext>,
@@ -67,9 +67,9 @@ pub struct Reactor {
     /// TLS towards clients, as it was last loaded.
     pub client_tls: RefCell<Option<TlsTerminator>>,
     /// Open consoles, by the process ID in their cancel keys.
-    pub consoles: RefCell<BTreeMap<u32, Console>>,
+    pub consoles: RefCell<BTreeMap<u32, ConsoleEntry>>,
     /// The subscription to the agents; `None` without a cluster.
-    pub follower: Option<Arc<Follower>>,
+    pub follower: Option<Arc<TopologySubscriber>>,
     pub started: SystemTime,
     pub lifecycle: Lifecycle,
     reachability: Reachability,
@@ -78,19 +78,19 @@ pub struct Reactor {
 
 /// What every reactor is built from.
 #[derive(Clone)]
-pub struct Shared {
-    pub threads: Arc<Threads>,
+pub struct SharedState {
+    pub threads: Arc<ReactorMailboxes>,
     pub pool_threads: Arc<Mailboxes<PoolContext>>,
     pub pools: Arc<GlobalPools>,
     pub clients: Arc<GlobalClients>,
-    pub follower: Option<Arc<Follower>>,
+    pub follower: Option<Arc<TopologySubscriber>>,
     /// Notified when the process is to exit.
     pub stops: Arc<Notify>,
 }
 
 /// The TLS settings that were loaded at startup.
 #[derive(Clone)]
-pub struct Tls {
+pub struct TlsContexts {
     pub clients: Option<TlsTerminator>,
     pub cluster: Option<tokio_rustls::TlsConnector>,
     pub fixed: Option<Connector>,
@@ -98,8 +98,14 @@ pub struct Tls {
 
 impl Reactor {
     /// The reactor of thread `index`, without clients.
-    pub fn new(index: usize, shared: Shared, config: Config, secrets: Secrets, tls: Tls) -> Rc<Reactor> {
-        let Shared { threads, pool_threads, pools, clients, follower, stops } = shared;
+    pub fn new(
+        index: usize,
+        shared: SharedState,
+        config: Config,
+        secrets: Secrets,
+        tls: TlsContexts,
+    ) -> Rc<Reactor> {
+        let SharedState { threads, pool_threads, pools, clients, follower, stops } = shared;
         let config = Rc::new(LiveConfig::new(config));
         let dialer = Dialer {
             config: config.clone(),
@@ -160,7 +166,7 @@ impl Reactor {
         let (mut jobs, mut pool_jobs) = (Vec::new(), Vec::new());
         let mut ticks = tokio::time::interval(TICK);
         let mut count = 0_u32;
-        let mut followed = Arc::<Merged>::default();
+        let mut followed = Arc::<MergedRoutes>::default();
         loop {
             let changed = async {
                 match routes.as_mut() {
@@ -203,7 +209,7 @@ impl Reactor {
                         }
                     }
                     count = count.wrapping_add(1);
-                    self.tick(count.is_multiple_of(TIDY_TICKS));
+                    self.tick(count.is_multiple_of(IDLE_CHECK_TICKS));
                 }
             }
         }

@@ -14,22 +14,22 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use self::signals::Signals;
 use crate::admin::metrics;
 use crate::auth::secrets::{SecretSource, Secrets, SharedSecrets};
-use crate::auth::verifiers::Verifiers;
+use crate::auth::verifiers::VerifierCache;
 use crate::base::RunError;
 use crate::base::mailbox::{Inbox, Mailboxes, THREADS_MAX};
 use crate::client::global::GlobalClients;
 use crate::client::tls::TlsTerminator;
-use crate::config::types::Sigterm;
+use crate::config::types::SigtermMode;
 use crate::config::{Cluster, Config};
 use crate::listener::{Acceptor, ListenerOptions, accept, tcp, unix};
 use crate::net::stream::Stream;
 use crate::pool::context::PoolContext;
 use crate::pool::global::GlobalPools;
-use crate::reactor::{Reactor, Shared, Threads, Tls};
+use crate::reactor::{Reactor, ReactorMailboxes, SharedState, TlsContexts};
 use crate::reload::reload;
 use crate::server::rds_iam;
 use crate::server::tls::Connector;
-use crate::topology::subscription::Follower;
+use crate::topology::subscription::TopologySubscriber;
 
 /// Between two looks whether there are new certificates.
 const CERTIFICATES_EVERY: Duration = Duration::from_secs(5);
@@ -49,19 +49,20 @@ fn runtime() -> Result<LocalRuntime, RunError> {
 }
 
 async fn serve(config: Arc<Config>) -> Result<(), RunError> {
-    let parts = Parts::of(config.clone())?;
+    let parts = ReactorBuilder::of(config.clone())?;
     rds_iam::prepare(&config).await?;
     let signals =
         Signals::install().map_err(|e| RunError::File(format!("could not install signal handlers: {e}")))?;
     let listeners = tcp::listen_all(&config).await?;
     let unix = unix::open_all(&config)?;
-    let follower = parts.agents().map(|(identity, agents)| Arc::new(Follower::start(identity, agents)));
+    let follower =
+        parts.agents().map(|(identity, agents)| Arc::new(TopologySubscriber::start(identity, agents)));
     let count = if config.threads == 0 { default_threads() } else { config.threads };
-    let (threads, inboxes) = Threads::new(count);
+    let (threads, inboxes) = ReactorMailboxes::new(count);
     let (pool_threads, pool_inboxes) = Mailboxes::new(count);
     let (threads, pool_threads, pools) = (Arc::new(threads), Arc::new(pool_threads), GlobalPools::new(count));
     let clients = Arc::new(GlobalClients::new(count, follower.clone()));
-    let shared = Shared { threads, pool_threads, pools, clients, follower, stops: Arc::default() };
+    let shared = SharedState { threads, pool_threads, pools, clients, follower, stops: Arc::default() };
     let mut inboxes = inboxes.into_iter().zip(pool_inboxes).enumerate();
     let (_, (inbox, pool_inbox)) =
         inboxes.next().ok_or_else(|| RunError::File("there is no thread".to_string()))?;
@@ -80,13 +81,13 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
         let acceptor = Acceptor::new(reactor.clone(), ListenerOptions { target, balancers: Arc::default() });
         let task = tokio::task::spawn_local(accept(async move || socket.accept().await, acceptor));
         // A shutdown in PgBouncer's manner has no time limit, so the console stays reachable until the end.
-        if config.sigterm == Sigterm::Drain {
+        if config.sigterm == SigtermMode::Drain {
             reactor.lifecycle.add_listener(task.abort_handle());
         }
     }
     metrics::serve(&config, &reactor).await?;
-    tokio::task::spawn_local(presence::tell(reactor.clone()));
-    tokio::task::spawn_local(signals.obey(reactor.clone()));
+    tokio::task::spawn_local(presence::report_status(reactor.clone()));
+    tokio::task::spawn_local(signals.handle_signals(reactor.clone()));
     if let Some(identity) = parts.identity.clone() {
         tokio::task::spawn_local(follow_files(identity, reactor.clone()));
     }
@@ -114,17 +115,17 @@ async fn follow_files(identity: peers::Identity, reactor: Rc<Reactor>) {
 
 /// What every thread begins with.
 #[derive(Clone)]
-struct Parts {
+struct ReactorBuilder {
     config: Arc<Config>,
     identity: Option<peers::Identity>,
     common: SharedSecrets,
     /// The same for all threads: who asked twice could tell by it that there is no such user.
     mock: [u8; 32],
-    tls: Tls,
+    tls: TlsContexts,
 }
 
-impl Parts {
-    fn of(config: Arc<Config>) -> Result<Parts, RunError> {
+impl ReactorBuilder {
+    fn of(config: Arc<Config>) -> Result<ReactorBuilder, RunError> {
         let identity = config.cluster.as_ref().map(identity).transpose()?;
         let common = SharedSecrets::load(&config).map_err(RunError::File)?;
         let server_tls = match (&config.rds, &identity, &config.cluster) {
@@ -136,7 +137,13 @@ impl Parts {
         getrandom::fill(&mut mock).map_err(|e| RunError::File(format!("no random bytes: {e}")))?;
         let tls = config.tls.as_ref().map(TlsTerminator::load).transpose()?;
         let fixed = Connector::load(&config.server_tls).map_err(RunError::File)?;
-        Ok(Parts { identity, common, mock, tls: Tls { clients: tls, cluster: server_tls, fixed }, config })
+        Ok(ReactorBuilder {
+            identity,
+            common,
+            mock,
+            tls: TlsContexts { clients: tls, cluster: server_tls, fixed },
+            config,
+        })
     }
 
     /// The proxy's identity and the agents' addresses; `None` without a cluster.
@@ -144,8 +151,8 @@ impl Parts {
         Some((self.identity.clone()?, &self.config.cluster.as_ref()?.agents))
     }
 
-    fn reactor(&self, index: usize, shared: &Shared) -> Result<Rc<Reactor>, RunError> {
-        let verifiers = self.agents().map(|(identity, agents)| Verifiers::new(identity, agents.to_vec()));
+    fn reactor(&self, index: usize, shared: &SharedState) -> Result<Rc<Reactor>, RunError> {
+        let verifiers = self.agents().map(|(identity, agents)| VerifierCache::new(identity, agents.to_vec()));
         let asks = SecretSource::of(self.config.auth.kind, verifiers).map_err(RunError::File)?;
         let secrets = Secrets { common: self.common.clone(), asks, mock: self.mock };
         Ok(Reactor::new(index, shared.clone(), (*self.config).clone(), secrets, self.tls.clone()))
@@ -155,7 +162,7 @@ impl Parts {
     fn begin(
         self,
         index: usize,
-        shared: Shared,
+        shared: SharedState,
         (inbox, pool_inbox): (Inbox<Reactor>, Inbox<PoolContext>),
     ) -> Result<JoinHandle<()>, RunError> {
         let failed = |e: io::Error| RunError::File(format!("no thread could be made: {e}"));

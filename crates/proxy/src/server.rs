@@ -49,16 +49,16 @@ impl QueryError {
     }
 
     /// The refusal of a connection on which this error occurred.
-    fn refusal(self) -> Refusal {
+    fn refusal(self) -> ConnectError {
         // Starting up, shutting down, no place free, no memory: these pass by themselves.
         let passes = self.code.starts_with("57P0") || self.code.starts_with("53");
-        Refusal { code: self.code, message: self.message, ends: !passes }
+        ConnectError { code: self.code, message: self.message, ends: !passes }
     }
 }
 
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ConnectError {
     /// SQLSTATE.
     pub code: String,
     /// One sentence.
@@ -67,7 +67,7 @@ pub struct Refusal {
     pub ends: bool,
 }
 
-impl Refusal {
+impl ConnectError {
     /// Whether the network or TLS failed, as opposed to the server rejecting the login.
     #[must_use]
     pub fn is_connection_failure(&self) -> bool {
@@ -76,19 +76,19 @@ impl Refusal {
 
     /// One that ends the client's connection.
     #[must_use]
-    pub fn fatal(code: &str, message: impl Into<String>) -> Refusal {
-        Refusal { ends: true, ..Refusal::for_now(code, message) }
+    pub fn fatal(code: &str, message: impl Into<String>) -> ConnectError {
+        ConnectError { ends: true, ..ConnectError::for_now(code, message) }
     }
 
     /// One after which the client may try again.
     #[must_use]
-    pub fn for_now(code: &str, message: impl Into<String>) -> Refusal {
-        Refusal { code: code.to_string(), message: message.into(), ends: false }
+    pub fn for_now(code: &str, message: impl Into<String>) -> ConnectError {
+        ConnectError { code: code.to_string(), message: message.into(), ends: false }
     }
 }
 
 /// A connection that has logged in.
-pub struct Connection {
+pub struct ServerConnection {
     pub socket: BufferedSocket,
     pub backend: Backend,
     /// Where it leads, `host:port`.
@@ -100,7 +100,7 @@ pub struct Connection {
     pub opened: Instant,
 }
 
-impl Connection {
+impl ServerConnection {
     /// Wraps a socket whose login ended at `opened`.
     #[must_use]
     pub fn new(
@@ -109,8 +109,8 @@ impl Connection {
         address: Rc<str>,
         key: (u32, Vec<u8>),
         opened: Instant,
-    ) -> Connection {
-        Connection { is_local: socket.stream().is_local(), socket, backend, address, key, opened }
+    ) -> ServerConnection {
+        ServerConnection { is_local: socket.stream().is_local(), socket, backend, address, key, opened }
     }
 
     /// Whether an idle one is still good: nothing has come but notices and settings, and it has not ended.
@@ -124,7 +124,7 @@ impl Connection {
             match self.socket.poll_fill(&mut cx) {
                 Poll::Pending => return self.socket.input.filled().is_empty(),
                 Poll::Ready(Ok(0) | Err(_)) => return false,
-                Poll::Ready(Ok(_)) if self.takes_idle_words() => {}
+                Poll::Ready(Ok(_)) if self.consume_idle_messages() => {}
                 Poll::Ready(Ok(_)) => return false,
             }
         }
@@ -132,7 +132,7 @@ impl Connection {
 
     /// What may come while nobody uses it. An error then always ends the connection.
     #[cold]
-    fn takes_idle_words(&mut self) -> bool {
+    fn consume_idle_messages(&mut self) -> bool {
         loop {
             let there = self.socket.input.filled();
             let Ok(header) = Header::read(there) else { return false };
@@ -152,7 +152,7 @@ impl Connection {
     /// # Errors
     /// As `query`.
     pub async fn set_up(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
-        if self.backend.settings != *settings || self.backend.has_residue() {
+        if self.backend.settings != *settings || self.backend.has_untracked_state() {
             let base = self.backend.base.as_deref();
             let first = route::settings::before_encoding(settings, base, false);
             for query in first.into_iter().chain([route::settings::replace(settings, base, false)]) {

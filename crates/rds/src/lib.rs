@@ -15,8 +15,8 @@ pub mod probe;
 #[cfg_attr(not(feature = "aws"), path = "without_sdk.rs")]
 mod sdk;
 pub mod tls;
-mod words;
+mod types;
 
 pub use error::{Error, answer_within};
 pub use sdk::Aws;
-pub use words::{Datum, DbCluster, Event, Point};
+pub use types::{CustomMetric, DbCluster, MetricPoint, RdsEvent};

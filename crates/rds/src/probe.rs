@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use cluster::rds::observation::SqlStatus;
-use cluster::rds::{Instance, Policy};
+use cluster::rds::{Policy, RdsInstance};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
@@ -28,7 +28,7 @@ const QUESTION: &str = "SELECT standby, \
 
 /// Why there is no answer, in words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum ProbeError {
     /// Nothing came, or the server is ending.
     #[error("{0}")]
     Silent(String),
@@ -41,7 +41,7 @@ pub enum Failure {
 }
 
 /// A server's response to a probe.
-pub struct Reply {
+pub struct ProbeReply {
     /// What is reported to the other observers.
     pub answer: SqlStatus,
     /// Whether its transactions are read-only. PostgreSQL commits a logical message even then.
@@ -62,13 +62,13 @@ impl Drop for Probe {
 }
 
 /// All that a login needs of this host: getting it takes time that is not the server's.
-pub struct Login {
+pub struct ProbeLogin {
     config: Config,
     tls: MakeRustlsConnect,
     limit: Duration,
 }
 
-impl Login {
+impl ProbeLogin {
     /// For `observer`. Files are read each time, so a password may be changed while we run.
     ///
     /// # Errors
@@ -76,9 +76,9 @@ impl Login {
     pub async fn prepare(
         aws: &Aws,
         policy: &Policy,
-        instance: &Instance,
+        instance: &RdsInstance,
         observer: &str,
-    ) -> Result<Login, Failure> {
+    ) -> Result<ProbeLogin, ProbeError> {
         let password = match &policy.password_file {
             Some(file) => {
                 password(file).map_err(|why| format!("the password in '{file}' can't be used: {why}"))
@@ -94,17 +94,17 @@ impl Login {
             .port(port)
             .ssl_mode(SslMode::Require)
             .application_name(format!("tanist observer {observer}"));
-        config.user(&policy.user).dbname(&policy.database).password(password.map_err(Failure::Trouble)?);
+        config.user(&policy.user).dbname(&policy.database).password(password.map_err(ProbeError::Trouble)?);
         config.options("-c search_path=pg_catalog -c synchronous_commit=on");
-        let tls = MakeRustlsConnect::new(trusting(policy.ca_file.as_ref()).map_err(Failure::Trouble)?);
-        Ok(Login { config, tls, limit: Duration::from_millis(policy.gone_after_ms) })
+        let tls = MakeRustlsConnect::new(trusting(policy.ca_file.as_ref()).map_err(ProbeError::Trouble)?);
+        Ok(ProbeLogin { config, tls, limit: Duration::from_millis(policy.gone_after_ms) })
     }
 
     /// Looks the endpoint up anew, and logs in.
     ///
     /// # Errors
-    /// Any `Failure`.
-    pub async fn connect(self) -> Result<Probe, Failure> {
+    /// Any `ProbeError`.
+    pub async fn connect(self) -> Result<Probe, ProbeError> {
         let (client, connection) = within(self.limit, "login", self.config.connect(self.tls)).await?;
         // Its error is what the next question gets.
         let connection = tokio::spawn(async move { drop(connection.await) });
@@ -115,17 +115,17 @@ impl Login {
 
 impl Probe {
     /// # Errors
-    /// Any `Failure`; the probe is of no more use then.
-    pub async fn ask(&self) -> Result<Reply, Failure> {
+    /// Any `ProbeError`; the probe is of no more use then.
+    pub async fn query_status(&self) -> Result<ProbeReply, ProbeError> {
         let messages = within(self.limit, "answer", self.client.simple_query(QUESTION)).await?;
         let answer = messages.iter().find_map(|message| {
             let SimpleQueryMessage::Row(row) = message else { return None };
             let column = |n: usize| row.try_get(n).ok().flatten();
             let lag_ms = column(2).and_then(|ms| ms.parse::<i64>().ok()).map(|ms| ms.max(0).unsigned_abs());
             let answer = SqlStatus { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms };
-            Some(Reply { answer, is_read_only: column(3)? == "on" })
+            Some(ProbeReply { answer, is_read_only: column(3)? == "on" })
         });
-        answer.ok_or_else(|| Failure::Trouble("its answer can't be read".into()))
+        answer.ok_or_else(|| ProbeError::Trouble("its answer can't be read".into()))
     }
 }
 
@@ -133,18 +133,18 @@ async fn within<T>(
     limit: Duration,
     what: &str,
     work: impl Future<Output = Result<T, tokio_postgres::Error>>,
-) -> Result<T, Failure> {
-    let late = |_| Failure::Silent(format!("no {what} within {} ms", limit.as_millis()));
+) -> Result<T, ProbeError> {
+    let late = |_| ProbeError::Silent(format!("no {what} within {} ms", limit.as_millis()));
     timeout(limit, work).await.map_err(late)?.map_err(|e| {
         let is_silent = match (e.code(), e.source().and_then(|cause| cause.downcast_ref::<io::Error>())) {
-            (Some(code), _) if code.code() == "57P03" => return Failure::Recovering(causes(&e)),
+            (Some(code), _) if code.code() == "57P03" => return ProbeError::Recovering(causes(&e)),
             // Shut down, crashed.
             (Some(code), _) => ["57P01", "57P02"].contains(&code.code()),
             // A certificate that we don't believe was shown by somebody who lives.
             (None, Some(cause)) => cause.kind() != ErrorKind::InvalidData,
             (None, None) => e.is_closed(),
         };
-        if is_silent { Failure::Silent(causes(&e)) } else { Failure::Trouble(causes(&e)) }
+        if is_silent { ProbeError::Silent(causes(&e)) } else { ProbeError::Trouble(causes(&e)) }
     })
 }
 

@@ -17,7 +17,7 @@ pub struct DbCluster {
 
 /// One of `DescribeEvents`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Event {
+pub struct RdsEvent {
     /// Unix milliseconds, by Amazon's clock.
     pub at_ms: u64,
     /// Whom it concerns.
@@ -28,7 +28,7 @@ pub struct Event {
     pub categories: Vec<String>,
 }
 
-impl Event {
+impl RdsEvent {
     /// RDS-EVENT-0004, with which a reboot begins.
     #[must_use]
     pub fn is_shutdown(&self) -> bool {
@@ -38,7 +38,7 @@ impl Event {
 
 /// A metric's greatest value in one period; of free storage the least.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Point {
+pub struct MetricPoint {
     /// When the period began, Unix milliseconds.
     pub at_ms: u64,
     /// In the metric's unit.
@@ -47,7 +47,7 @@ pub struct Point {
 
 /// One value of a custom metric.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Datum {
+pub struct CustomMetric {
     /// The metric.
     pub name: &'static str,
     /// Each set of them is a metric of its own on the bill.

@@ -5,10 +5,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster::rds::InstanceId;
-use cluster::rds::observation::Description;
+use cluster::rds::observation::InstanceDescription;
 use cluster::rds::step::RdsRequest;
 
-use crate::{Datum, DbCluster, Error, Event, Point};
+use crate::{CustomMetric, DbCluster, Error, MetricPoint, RdsEvent};
 
 #[derive(Clone)]
 pub struct Aws(Box<Infallible>);
@@ -26,11 +26,11 @@ impl Aws {
         match *self.0 {}
     }
 
-    pub async fn instances(&self, _: &str) -> Result<Vec<Description>, Error> {
+    pub async fn instances(&self, _: &str) -> Result<Vec<InstanceDescription>, Error> {
         match *self.0 {}
     }
 
-    pub async fn instance(&self, _: &InstanceId) -> Result<Description, Error> {
+    pub async fn instance(&self, _: &InstanceId) -> Result<InstanceDescription, Error> {
         match *self.0 {}
     }
 
@@ -38,7 +38,7 @@ impl Aws {
         match *self.0 {}
     }
 
-    pub async fn events(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Vec<Event>, Error> {
+    pub async fn events(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Vec<RdsEvent>, Error> {
         match *self.0 {}
     }
 
@@ -52,11 +52,11 @@ impl Aws {
         _: &str,
         _: Duration,
         _: Duration,
-    ) -> Result<Vec<Point>, Error> {
+    ) -> Result<Vec<MetricPoint>, Error> {
         match *self.0 {}
     }
 
-    pub async fn publish(&self, _: &str, _: &[Datum]) -> Result<(), Error> {
+    pub async fn publish(&self, _: &str, _: &[CustomMetric]) -> Result<(), Error> {
         match *self.0 {}
     }
 }

@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::prepared::Statement;
-use crate::routes::RanIn;
+use crate::routes::TransactionOrigin;
 use crate::settings::Settings;
 
 /// Statements that a server keeps prepared unless its pool says otherwise.
@@ -17,7 +17,7 @@ pub const PREPARED_MAX: usize = 200;
 
 /// A server's copy of a statement.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedCopy {
     /// When it was last used, by the connection's own clock.
     used: u64,
     /// When it was prepared, by `StatementCache::tick`.
@@ -31,7 +31,7 @@ pub(crate) struct Prepared {
 
 /// What clients may have left in a connection that the proxy does not track.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Residue {
+pub(crate) struct UntrackedState {
     /// Identifies the client that last ran code here, and that run; 0 if nothing was run since the last reset.
     pub mark: u64,
     /// The results of `lastval` and `currval` may be those of another client.
@@ -61,14 +61,14 @@ pub struct Backend {
     pub clean: bool,
     /// Its `connect_query` has made temporary objects, which belong to no client.
     pub has_own_temporary: bool,
-    pub(crate) residue: Residue,
+    pub(crate) residue: UntrackedState,
     /// The role that `ALTER ROLE` or `ALTER DATABASE` selects at login, if any.
     pub default_role: Option<String>,
     /// Its `search_path` when nothing is set, once that is known.
     pub(crate) default_search_path: Option<Vec<u8>>,
     /// The unnamed statement that it holds: the address of the client's, as no two live ones share it.
     pub(crate) unnamed: usize,
-    prepared: BTreeMap<u64, Prepared>,
+    prepared: BTreeMap<u64, PreparedCopy>,
     prepared_max: usize,
     /// Prepared there and unknown here: to be closed before the next is prepared.
     stale: Vec<u64>,
@@ -82,13 +82,13 @@ impl Backend {
         Backend {
             term,
             timeline: 0,
-            on_standby: says_standby(&reported),
+            on_standby: reports_standby(&reported),
             reported: Arc::new(reported),
             settings: Arc::default(),
             base: None,
             clean: true,
             has_own_temporary: false,
-            residue: Residue::default(),
+            residue: UntrackedState::default(),
             default_role: None,
             default_search_path: None,
             unnamed: 0,
@@ -101,18 +101,18 @@ impl Backend {
 
     /// Where what it runs now is run.
     #[must_use]
-    pub fn ran_in(&self) -> RanIn {
-        RanIn { term: self.term, timeline: self.timeline }
+    pub fn transaction_origin(&self) -> TransactionOrigin {
+        TransactionOrigin { term: self.term, timeline: self.timeline }
     }
 
     /// Its copy of statement `id`.
-    pub(crate) fn copy_of(&mut self, id: u64) -> Option<&mut Prepared> {
+    pub(crate) fn copy_of(&mut self, id: u64) -> Option<&mut PreparedCopy> {
         self.prepared.get_mut(&id)
     }
 
     /// Its copy of a statement, if that means what the statement does; marks it as just used. That is the copy
     /// made by the statement's own Parse, or a later one of the same shape.
-    pub(crate) fn usable(&mut self, statement: &Statement) -> Option<&mut Prepared> {
+    pub(crate) fn usable(&mut self, statement: &Statement) -> Option<&mut PreparedCopy> {
         self.clock += 1;
         let copy = self.prepared.get_mut(&statement.id)?;
         copy.used = self.clock;
@@ -136,13 +136,13 @@ impl Backend {
             self.prepared.remove(&oldest);
             close.push(oldest);
         }
-        self.prepared.insert(id, Prepared { used: self.clock, parsed, shape: None, only_for: None });
+        self.prepared.insert(id, PreparedCopy { used: self.clock, parsed, shape: None, only_for: None });
         close
     }
 
     /// Whether a client may have changed settings in it that are not tracked.
     #[must_use]
-    pub fn has_residue(&self) -> bool {
+    pub fn has_untracked_state(&self) -> bool {
         self.residue.mark != 0
     }
 
@@ -150,11 +150,11 @@ impl Backend {
     pub fn discarded(&mut self) {
         self.forget_prepared();
         self.settings = Arc::default();
-        self.residue = Residue { mark: 0, foreign_sequences: false, ..self.residue };
+        self.residue = UntrackedState { mark: 0, foreign_sequences: false, ..self.residue };
     }
 
     /// Statement `id` is there, and can't be used any more.
-    pub fn spoil(&mut self, id: u64) {
+    pub fn invalidate(&mut self, id: u64) {
         self.prepared.remove(&id);
         if id != 0 && !self.stale.contains(&id) {
             self.stale.push(id);
@@ -199,7 +199,7 @@ impl Backend {
         if self.reported.get(&name) != Some(&value) {
             let reported = Arc::make_mut(&mut self.reported);
             reported.insert(name, value);
-            self.on_standby = says_standby(reported);
+            self.on_standby = reports_standby(reported);
         }
     }
 
@@ -210,6 +210,6 @@ impl Backend {
     }
 }
 
-fn says_standby(reported: &BTreeMap<String, String>) -> bool {
+fn reports_standby(reported: &BTreeMap<String, String>) -> bool {
     reported.get("in_hot_standby").is_some_and(|value| value == "on")
 }

@@ -9,15 +9,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::prepared::Statement;
-use crate::sql::{Traits, Verb};
+use crate::sql::{StatementKind, StatementTraits};
 
 /// Most answers that may be owed at a time. A client that has so many outstanding is not read until
 /// some have come.
-pub const OWED_MAX: usize = 65_536;
+pub const PENDING_REPLIES_MAX: usize = 65_536;
 
 /// What a request does to the transaction block that it runs in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ends {
+pub enum TransactionEnd {
     /// The block goes on, or fails.
     #[default]
     No,
@@ -29,23 +29,23 @@ pub enum Ends {
     Maybe,
 }
 
-impl Ends {
+impl TransactionEnd {
     /// Of a text.
     #[must_use]
-    pub fn of(traits: &Traits) -> Ends {
+    pub fn of(traits: &StatementTraits) -> TransactionEnd {
         let alone = !traits.many && !traits.chains;
         match traits.verb {
-            Verb::Commit if alone => Ends::Commit,
-            Verb::Rollback if alone => Ends::Rollback,
-            _ if traits.ends => Ends::Maybe,
-            _ => Ends::No,
+            StatementKind::Commit if alone => TransactionEnd::Commit,
+            StatementKind::Rollback if alone => TransactionEnd::Rollback,
+            _ if traits.ends => TransactionEnd::Maybe,
+            _ => TransactionEnd::No,
         }
     }
 
     /// Of this and what comes after it together.
     #[must_use]
-    pub fn then(self, next: Ends) -> Ends {
-        if self == Ends::No { next } else { Ends::Maybe }
+    pub fn then(self, next: TransactionEnd) -> TransactionEnd {
+        if self == TransactionEnd::No { next } else { TransactionEnd::Maybe }
     }
 }
 
@@ -53,7 +53,7 @@ impl Ends {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
     /// The client, with something that may end its transaction or not.
-    Client(Ends),
+    Client(TransactionEnd),
     /// We: BEGIN around a single statement.
     Begin,
     /// We: the number of the transaction.
@@ -63,7 +63,7 @@ pub enum Requester {
     /// We: the settings of this client on this server.
     Apply,
     /// We: what the client has set.
-    Ask,
+    ReadSettings,
     /// We: whether a function has changed the role or `search_path`, or made something temporary.
     Probe,
     /// We: which reasons for a pin still hold.
@@ -86,7 +86,7 @@ impl Requester {
 
 /// What is taken back when a batch fails before this was done.
 #[derive(Clone, Debug)]
-pub enum Undo {
+pub enum UndoAction {
     /// The client's name stands for this again, or for nothing.
     Name(Box<[u8]>, Option<Arc<Statement>>),
     /// The server has not prepared it.
@@ -95,19 +95,19 @@ pub enum Undo {
     Unnamed,
 }
 
-impl Undo {
+impl UndoAction {
     /// What the unnamed statement was, if that is what is taken back.
     pub(crate) fn of_unnamed(&mut self) -> Option<&mut Option<Arc<Statement>>> {
         match self {
-            Undo::Name(name, old) if name.is_empty() => Some(old),
-            Undo::Name(..) | Undo::Prepared(_) | Undo::Unnamed => None,
+            UndoAction::Name(name, old) if name.is_empty() => Some(old),
+            UndoAction::Name(..) | UndoAction::Prepared(_) | UndoAction::Unnamed => None,
         }
     }
 }
 
 /// A Describe of the proxy's own, sent behind a Parse.
 #[derive(Clone, Debug)]
-pub struct Describing {
+pub struct PendingDescribe {
     /// The statement, with its shape if that is to be checked and not learned.
     pub(crate) statement: Arc<Statement>,
     /// The client's name for it, where it is known.
@@ -120,14 +120,14 @@ pub struct Describing {
 
 /// One answer that is owed.
 #[derive(Clone, Debug)]
-pub enum Expect {
+pub enum ExpectedReply {
     /// To a simple query, or a function call: everything up to ReadyForQuery.
     Query(Requester),
     /// To Parse; `shown` if the client sent it.
     Parse {
         shown: bool,
         /// What is taken back if it fails.
-        undo: Vec<Undo>,
+        undo: Vec<UndoAction>,
     },
     /// To Bind.
     Bind {
@@ -142,13 +142,13 @@ pub enum Expect {
         id: u64,
     },
     /// To a Describe of ours.
-    Shape(Box<Describing>),
+    Shape(Box<PendingDescribe>),
     /// To Execute.
     Execute {
         /// What it does to the transaction.
-        ends: Ends,
+        ends: TransactionEnd,
         /// What is taken back if it fails.
-        undo: Option<Undo>,
+        undo: Option<UndoAction>,
     },
     /// To Close; `shown` if the client sent it.
     Close {
@@ -161,36 +161,39 @@ pub enum Expect {
     /// Nothing, but a COPY of the client's ends here if there is one.
     CopyEnd,
     /// Nothing from the server: this message without a body is ours to say when its turn has come.
-    Said {
+    LocalReply {
         /// Its type.
         tag: u8,
         /// What is taken back if the batch has failed before.
-        undo: Option<Undo>,
+        undo: Option<UndoAction>,
     },
     /// An error that we caused on purpose, for which the client gets these bytes.
     Refused(Box<[u8]>),
 }
 
 /// The queue.
-pub type Owed = VecDeque<Expect>;
+pub type ReplyQueue = VecDeque<ExpectedReply>;
 
-impl Expect {
+impl ExpectedReply {
     /// Whether it is (a part of) a request of the client's.
     #[must_use]
     pub fn is_clients(&self) -> bool {
         match self {
-            Expect::Query(asker) => asker.is_client(),
-            Expect::Parse { shown, .. } | Expect::Close { shown, .. } | Expect::Sync { shown } => *shown,
-            Expect::Bind { .. } | Expect::Describe { .. } | Expect::Execute { .. } | Expect::Refused(_) => {
-                true
-            }
-            Expect::CopyEnd | Expect::Said { .. } | Expect::Shape(_) => false,
+            ExpectedReply::Query(asker) => asker.is_client(),
+            ExpectedReply::Parse { shown, .. }
+            | ExpectedReply::Close { shown, .. }
+            | ExpectedReply::Sync { shown } => *shown,
+            ExpectedReply::Bind { .. }
+            | ExpectedReply::Describe { .. }
+            | ExpectedReply::Execute { .. }
+            | ExpectedReply::Refused(_) => true,
+            ExpectedReply::CopyEnd | ExpectedReply::LocalReply { .. } | ExpectedReply::Shape(_) => false,
         }
     }
 
     /// Whether ReadyForQuery is what ends it.
     #[must_use]
     pub fn ends_ready(&self) -> bool {
-        matches!(self, Expect::Query(_) | Expect::Sync { .. })
+        matches!(self, ExpectedReply::Query(_) | ExpectedReply::Sync { .. })
     }
 }

@@ -15,20 +15,20 @@ use serde::{Deserialize, Serialize};
 use crate::routes::json_message;
 
 /// Questions without an answer that are remembered; the oldest is given up.
-pub const ASKED_MAX: usize = 16;
+pub const PENDING_REQUESTS_MAX: usize = 16;
 /// How often whoever needs a lease asks for the next.
 pub const RENEW: Duration = Duration::from_millis(75);
 
 /// "How long may I give reads of your server?", of a proxy to the leader's agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct LeaseRequest {
     /// Counts the proxy's questions.
     pub seq: u64,
 }
 
 /// "For so long, from when you asked."
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Given {
+pub struct LeaseGrant {
     /// Which question.
     pub seq: u64,
     /// The term that the sender leads.
@@ -57,25 +57,25 @@ impl Lease {
 
 /// Who asks, and what it was given.
 #[derive(Clone, Debug, Default)]
-pub struct Holder {
+pub struct LeaseHolder {
     asked: VecDeque<(u64, Time)>,
     seq: u64,
     lease: Lease,
 }
 
-impl Holder {
+impl LeaseHolder {
     /// A question that is sent now, or later.
-    pub fn ask(&mut self, now: Time) -> Ask {
-        if self.asked.len() >= ASKED_MAX {
+    pub fn request(&mut self, now: Time) -> LeaseRequest {
+        if self.asked.len() >= PENDING_REQUESTS_MAX {
             self.asked.pop_front();
         }
         self.seq += 1;
         self.asked.push_back((self.seq, now));
-        Ask { seq: self.seq }
+        LeaseRequest { seq: self.seq }
     }
 
     /// An answer. One to a question that was not asked, or long ago, says nothing.
-    pub fn given(&mut self, said: Given) {
+    pub fn record_grant(&mut self, said: LeaseGrant) {
         let Some(found) = self.asked.iter().position(|(seq, _)| *seq == said.seq) else { return };
         let Some((_, sent)) = self.asked.remove(found) else { return };
         let until = sent + Duration::from_millis(said.valid_ms);
@@ -92,7 +92,7 @@ impl Holder {
     }
 }
 
-json_message!(Ask, Given);
+json_message!(LeaseRequest, LeaseGrant);
 
 #[cfg(test)]
 mod tests {
@@ -104,32 +104,32 @@ mod tests {
 
     #[test]
     fn c19_it_counts_from_the_question() {
-        let mut holder = Holder::default();
+        let mut holder = LeaseHolder::default();
         assert!(!holder.lease().covers(0, at(0)));
-        let ask = holder.ask(at(1_000));
-        assert_eq!(Ask::from_bytes(&ask.to_bytes()), Some(ask));
-        let given = |seq, term| Given { seq, term, valid_ms: 300 };
-        holder.given(given(ask.seq + 1, 4));
+        let ask = holder.request(at(1_000));
+        assert_eq!(LeaseRequest::from_bytes(&ask.to_bytes()), Some(ask));
+        let given = |seq, term| LeaseGrant { seq, term, valid_ms: 300 };
+        holder.record_grant(given(ask.seq + 1, 4));
         assert_eq!(holder.lease(), Lease::default(), "nobody asked that");
-        holder.given(given(ask.seq, 4));
+        holder.record_grant(given(ask.seq, 4));
         assert!(holder.lease().covers(4, at(1_299)) && !holder.lease().covers(4, at(1_300)));
         assert!(!holder.lease().covers(3, at(1_100)) && !holder.lease().covers(5, at(1_100)));
-        holder.given(given(ask.seq, 5));
+        holder.record_grant(given(ask.seq, 5));
         assert_eq!(holder.lease().term, 4, "that was answered");
     }
 
     #[test]
     fn an_older_answer_takes_nothing_away() {
-        let mut holder = Holder::default();
-        let (one, two, three) = (holder.ask(at(0)), holder.ask(at(75)), holder.ask(at(150)));
-        holder.given(Given { seq: two.seq, term: 4, valid_ms: 300 });
-        holder.given(Given { seq: one.seq, term: 4, valid_ms: 300 });
+        let mut holder = LeaseHolder::default();
+        let (one, two, three) = (holder.request(at(0)), holder.request(at(75)), holder.request(at(150)));
+        holder.record_grant(LeaseGrant { seq: two.seq, term: 4, valid_ms: 300 });
+        holder.record_grant(LeaseGrant { seq: one.seq, term: 4, valid_ms: 300 });
         assert_eq!(holder.lease(), Lease { term: 4, until: at(375) });
-        holder.given(Given { seq: three.seq, term: 3, valid_ms: 300 });
+        holder.record_grant(LeaseGrant { seq: three.seq, term: 3, valid_ms: 300 });
         assert_eq!(holder.lease().term, 4);
-        let many = (0..100).map(|_| holder.ask(at(200))).collect::<alloc::vec::Vec<_>>();
-        assert_eq!(holder.asked.len(), ASKED_MAX);
-        holder.given(Given { seq: many[0].seq, term: 9, valid_ms: 300 });
+        let many = (0..100).map(|_| holder.request(at(200))).collect::<alloc::vec::Vec<_>>();
+        assert_eq!(holder.asked.len(), PENDING_REQUESTS_MAX);
+        holder.record_grant(LeaseGrant { seq: many[0].seq, term: 9, valid_ms: 300 });
         assert_eq!(holder.lease().term, 4, "it was given up");
     }
 }

@@ -2,7 +2,7 @@
 //! server is lost. The crate reads no clock or socket, and does not look into a client's rows.
 //!
 //! A [`Session`] is the state machine of one client. The caller passes bytes from the client to [`Session::front`]
-//! and bytes from the server to [`Session::back`]. Both fill an [`Out`], whose two [`Plan`]s list what to send each
+//! and bytes from the server to [`Session::back`]. Both fill an [`SendPlans`], whose two [`SendPlan`]s list what to send each
 //! way without copying it. The session says when it needs a server and when that can return to its pool. After
 //! [`Session::lost`] it retries the request, reports an error, or asks the caller for the outcome of a commit.
 //!
@@ -11,7 +11,7 @@
 //! | Client state machine | [`session`] |
 //! | State of a server connection | [`backend`] ([`Backend`]), `expect` (the answers that it owes) |
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
-//! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`Plan`] |
+//! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads) |
 #![no_std]
 #![forbid(unsafe_code)]
@@ -32,7 +32,7 @@ pub mod sql;
 
 pub use backend::Backend;
 pub use pin::{Pin, Pins};
-pub use plan::{Out, Plan};
+pub use plan::{SendPlan, SendPlans};
 pub use prepared::StatementCache;
-pub use session::{Mode, Rules, Session};
+pub use session::{PoolingMode, Session, SessionOptions};
 pub use settings::Settings;

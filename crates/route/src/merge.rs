@@ -18,14 +18,14 @@ use core::time::Duration;
 use cluster::NodeId;
 use cluster::state::Phase;
 
-use crate::routes::{Opening, RouteMember, Routes};
+use crate::routes::{RouteMember, Routes, TermOpening};
 
 /// A word that is older says nothing about now: its agent has missed four keep-alives.
 pub const ROUTES_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The newest word of one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Word {
+pub struct AgentRoutes {
     /// What it said.
     pub routes: Routes,
     /// How long ago.
@@ -43,7 +43,7 @@ pub struct Leader {
 
 /// What is known of the cluster's routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Merged {
+pub struct MergedRoutes {
     /// Name of the cluster; empty before anybody spoke.
     pub cluster: String,
     /// The highest term ever heard of.
@@ -59,16 +59,17 @@ pub struct Merged {
     /// Everybody, as the one who knows best says.
     pub members: Vec<RouteMember>,
     /// For the fate of a COMMIT; empty while no fate can be settled.
-    pub openings: Vec<Opening>,
+    pub openings: Vec<TermOpening>,
     /// How old the newest word of each agent was when this was made.
     pub heard: BTreeMap<NodeId, Duration>,
 }
 
-impl Merged {
+impl MergedRoutes {
     /// Whether `other` would route anybody otherwise: ages and lags move all the time.
     #[must_use]
-    pub fn routes_as(&self, other: &Merged) -> bool {
-        let Merged { cluster, term, phase, leader, handing_over, paused, members, openings, heard: _ } = self;
+    pub fn routes_as(&self, other: &MergedRoutes) -> bool {
+        let MergedRoutes { cluster, term, phase, leader, handing_over, paused, members, openings, heard: _ } =
+            self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
             && (*term, *phase, *handing_over, *paused)
                 == (other.term, other.phase, other.handing_over, other.paused)
@@ -86,28 +87,28 @@ fn place(term: u64, phase: Phase) -> (u64, u8) {
     (term, phase)
 }
 
-fn place_of(word: &Word) -> (u64, u8) {
+fn place_of(word: &AgentRoutes) -> (u64, u8) {
     place(word.routes.term, word.routes.phase)
 }
 
 /// What follows from the newest word of each agent, and from what was known `before`.
 #[must_use]
-pub fn merge(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Merged {
+pub fn merge(words: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> MergedRoutes {
     let heard = words.iter().map(|(name, word)| (name.clone(), word.age)).collect();
     let floor = place(before.term, before.phase);
     // Also an old word shows that the term has begun.
     let top = words.values().map(place_of).max().filter(|top| *top >= floor);
-    let current = |word: &&Word| Some(place_of(word)) == top;
-    let fresh = |word: &&Word| word.age <= ROUTES_AGE_MAX;
+    let current = |word: &&AgentRoutes| Some(place_of(word)) == top;
+    let fresh = |word: &&AgentRoutes| word.age <= ROUTES_AGE_MAX;
     let newest = words.values().filter(current).min_by_key(|word| word.age);
     let Some(newest) = newest else {
-        return Merged { leader: None, handing_over: false, heard, ..before.clone() };
+        return MergedRoutes { leader: None, handing_over: false, heard, ..before.clone() };
     };
     let elected = newest.routes.elected();
     let own = elected.and_then(|leader| words.get(leader)).filter(current);
     let best = own.filter(fresh).unwrap_or(newest);
     let leader = leader(words, own, top);
-    Merged {
+    MergedRoutes {
         cluster: best.routes.cluster.clone(),
         term: best.routes.term,
         phase: best.routes.phase,
@@ -124,7 +125,7 @@ pub fn merge(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Merged {
 /// knows the term that was: as where a whole cluster was put back to an older copy. No proof, as
 /// agents that have just started may not have read yet what they agreed to.
 #[must_use]
-pub fn went_back(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Option<u64> {
+pub fn has_regressed(words: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> Option<u64> {
     let fresh: Vec<u64> = words.values().filter(|w| w.age <= ROUTES_AGE_MAX).map(|w| w.routes.term).collect();
     let newest = fresh.iter().copied().max().filter(|term| *term < before.term)?;
     (fresh.len() * 2 > before.members.len()).then_some(newest)
@@ -133,7 +134,11 @@ pub fn went_back(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Option<u64>
 /// Who takes writes: the leader's own word where it can be heard, else anybody's. A
 /// leader that has said that it resigned the term does not come back in it, however
 /// long ago that was.
-fn leader(words: &BTreeMap<NodeId, Word>, own: Option<&Word>, top: Option<(u64, u8)>) -> Option<Leader> {
+fn leader(
+    words: &BTreeMap<NodeId, AgentRoutes>,
+    own: Option<&AgentRoutes>,
+    top: Option<(u64, u8)>,
+) -> Option<Leader> {
     let resigned = own.is_some_and(|w| w.routes.phase == Phase::Open && w.routes.leader.is_none());
     if resigned {
         return None;
@@ -150,7 +155,7 @@ fn leader(words: &BTreeMap<NodeId, Word>, own: Option<&Word>, top: Option<(u64, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routes::Role;
+    use crate::routes::RouteRole;
     use alloc::format;
     use alloc::string::ToString;
     use alloc::vec;
@@ -159,14 +164,14 @@ mod tests {
         NodeId::new(name).expect("a good name")
     }
 
-    fn member(name: &str, role: Role) -> RouteMember {
+    fn member(name: &str, role: RouteRole) -> RouteMember {
         RouteMember {
             name: node(name),
             postgres: format!("{name}:5432"),
             agent: format!("{name}:8009"),
             zone: String::new(),
             role,
-            streaming: role == Role::Standby,
+            streaming: role == RouteRole::Standby,
             replay_lag_ms: None,
             lag_bytes: None,
             maintenance: false,
@@ -175,9 +180,10 @@ mod tests {
     }
 
     /// `from` says, so many milliseconds ago, that `leader` was elected in `term`.
-    fn says(from: &str, term: u64, phase: Phase, leader: &str, age_ms: u64) -> (NodeId, Word) {
-        let role =
-            |n: &str| if n == leader && phase != Phase::Revoking { Role::Leader } else { Role::Standby };
+    fn agent_routes(from: &str, term: u64, phase: Phase, leader: &str, age_ms: u64) -> (NodeId, AgentRoutes) {
+        let role = |n: &str| {
+            if n == leader && phase != Phase::Revoking { RouteRole::Leader } else { RouteRole::Standby }
+        };
         let routes = Routes {
             cluster: "shop".to_string(),
             from: node(from),
@@ -188,22 +194,22 @@ mod tests {
             handing_over: false,
             paused: false,
             members: ["n1", "n2", "n3"].map(|n| member(n, role(n))).into(),
-            openings: vec![Opening { term, timeline: 2, next_xid: Some(term * 100), survives: true }],
+            openings: vec![TermOpening { term, timeline: 2, next_xid: Some(term * 100), survives: true }],
         };
-        (node(from), Word { routes, age: Duration::from_millis(age_ms) })
+        (node(from), AgentRoutes { routes, age: Duration::from_millis(age_ms) })
     }
 
-    fn open(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, Word) {
-        says(from, term, Phase::Open, leader, age_ms)
+    fn open(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, AgentRoutes) {
+        agent_routes(from, term, Phase::Open, leader, age_ms)
     }
 
-    fn resigned(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, Word) {
+    fn resigned(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, AgentRoutes) {
         let (name, mut word) = open(from, term, leader, age_ms);
         word.routes.leader = None;
         (name, word)
     }
 
-    fn merged(words: &[(NodeId, Word)], before: &Merged) -> (u64, Option<String>) {
+    fn merged(words: &[(NodeId, AgentRoutes)], before: &MergedRoutes) -> (u64, Option<String>) {
         let merged = merge(&words.iter().cloned().collect(), before);
         (merged.term, merged.leader.map(|l| l.name.to_string()))
     }
@@ -214,8 +220,8 @@ mod tests {
 
     #[test]
     fn a_cluster_that_went_back_is_told_from_a_few_that_lag() {
-        let before = merge(&[open("n2", 7, "n2", 0)].into(), &Merged::default());
-        let back = |words: &[(NodeId, Word)]| went_back(&words.iter().cloned().collect(), &before);
+        let before = merge(&[open("n2", 7, "n2", 0)].into(), &MergedRoutes::default());
+        let back = |words: &[(NodeId, AgentRoutes)]| has_regressed(&words.iter().cloned().collect(), &before);
         let (one, two) = (open("n1", 2, "n1", 0), open("n2", 3, "n1", 0));
         assert_eq!(back(&[one.clone(), two]), Some(3));
         assert_eq!(back(&[one.clone(), open("n2", 7, "n2", 0)]), None, "one knows it");
@@ -224,10 +230,10 @@ mod tests {
 
     #[test]
     fn the_highest_term_wins() {
-        let start = Merged::default();
+        let start = MergedRoutes::default();
         assert_eq!(merged(&[], &start), (0, None));
         assert_eq!(merged(&[open("n1", 4, "n1", 0), open("n3", 5, "n2", 900)], &start), led(5, "n2"));
-        let elected = says("n3", 5, Phase::Elected, "n2", 0);
+        let elected = agent_routes("n3", 5, Phase::Elected, "n2", 0);
         assert_eq!(merged(&[open("n1", 4, "n1", 0), elected], &start), (5, None));
         let merged = merge(&[open("n3", 5, "n2", 0)].into(), &start);
         assert_eq!(merged.leader.expect("it is open").postgres, "n2:5432");
@@ -235,7 +241,7 @@ mod tests {
 
     #[test]
     fn words_of_lower_terms_never_come_back() {
-        let known = merge(&[open("n2", 5, "n2", 0)].into(), &Merged::default());
+        let known = merge(&[open("n2", 5, "n2", 0)].into(), &MergedRoutes::default());
         // All who knew of term 5 are gone: nobody leads, rather than n1.
         assert_eq!(merged(&[open("n1", 4, "n1", 0)], &known), (5, None));
         assert_eq!(merged(&[open("n1", 4, "n1", 0), open("n2", 5, "n2", 5_000)], &known), (5, None));
@@ -243,7 +249,7 @@ mod tests {
         // n2's agent was restarted with an older state; n3 knows.
         assert_eq!(merged(&[open("n2", 4, "n1", 0), open("n3", 5, "n2", 200)], &known), led(5, "n2"));
         // Nor does a phase: n3 has not heard of the opening yet.
-        let behind = says("n3", 5, Phase::Elected, "n2", 0);
+        let behind = agent_routes("n3", 5, Phase::Elected, "n2", 0);
         assert_eq!(merged(core::slice::from_ref(&behind), &known), (5, None));
         assert_eq!(merged(&[behind, open("n2", 5, "n2", 300)], &known), led(5, "n2"));
         let lost = merge(&[open("n1", 4, "n1", 0)].into(), &known);
@@ -252,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_leader_is_kept_while_anybody_says_so() {
-        let start = Merged::default();
+        let start = MergedRoutes::default();
         let (own, other) = (open("n1", 4, "n1", 5_000), open("n3", 4, "n1", 800));
         assert_eq!(merged(&[own.clone(), other], &start), led(4, "n1"));
         assert_eq!(merged(&[own, open("n3", 4, "n1", 1_001)], &start), (4, None));
@@ -260,7 +266,7 @@ mod tests {
 
     #[test]
     fn the_leaders_own_agent_is_believed_first() {
-        let start = Merged::default();
+        let start = MergedRoutes::default();
         for age in [0, 60_000] {
             let words = [resigned("n1", 4, "n1", age), open("n2", 4, "n1", 0), open("n3", 4, "n1", 0)];
             assert_eq!(merged(&words, &start), (4, None), "it resigned {age} ms ago");
@@ -268,18 +274,18 @@ mod tests {
         // n2 has heard something else, n1 is there and knows better.
         assert_eq!(merged(&[open("n1", 4, "n1", 200), resigned("n2", 4, "n1", 0)], &start), led(4, "n1"));
         // Its own agent has not learnt yet that the term is open.
-        let own = says("n1", 4, Phase::Elected, "n1", 0);
+        let own = agent_routes("n1", 4, Phase::Elected, "n1", 0);
         assert_eq!(merged(&[own, open("n3", 4, "n1", 0)], &start), led(4, "n1"));
     }
 
     #[test]
     fn a_hand_over_is_the_leaders_to_tell() {
-        let start = Merged::default();
+        let start = MergedRoutes::default();
         let (name, mut own) = open("n1", 4, "n1", 100);
         own.routes.handing_over = true;
         let other = open("n2", 4, "n1", 0);
         let told = |age_ms| {
-            let own = Word { age: Duration::from_millis(age_ms), ..own.clone() };
+            let own = AgentRoutes { age: Duration::from_millis(age_ms), ..own.clone() };
             merge(&[(name.clone(), own), other.clone()].into(), &start).handing_over
         };
         assert!(told(100));
@@ -289,7 +295,7 @@ mod tests {
 
     #[test]
     fn ages_and_lags_route_nobody_otherwise() {
-        let a = merge(&[open("n1", 4, "n1", 100)].into(), &Merged::default());
+        let a = merge(&[open("n1", 4, "n1", 100)].into(), &MergedRoutes::default());
         let mut b = merge(&[open("n1", 4, "n1", 300)].into(), &a);
         assert_eq!(b.heard[&node("n1")], Duration::from_millis(300));
         b.members[1].lag_bytes = Some(7);

@@ -5,7 +5,7 @@ use core::ops::Range;
 
 /// One stretch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum OutputChunk {
     /// Of the buffer that came in.
     Pass(Range<usize>),
     /// Of our own bytes.
@@ -14,12 +14,12 @@ pub enum Piece {
 
 /// What goes one way, in its order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
-    pieces: Vec<Piece>,
+pub struct SendPlan {
+    pieces: Vec<OutputChunk>,
     own: Vec<u8>,
 }
 
-impl Plan {
+impl SendPlan {
     /// Whether nothing is to be sent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -39,8 +39,8 @@ impl Plan {
             return;
         }
         match self.pieces.last_mut() {
-            Some(Piece::Pass(last)) if last.end == range.start => last.end = range.end,
-            _ => self.pieces.push(Piece::Pass(range)),
+            Some(OutputChunk::Pass(last)) if last.end == range.start => last.end = range.end,
+            _ => self.pieces.push(OutputChunk::Pass(range)),
         }
     }
 
@@ -51,16 +51,16 @@ impl Plan {
         let range = start..self.own.len();
         match self.pieces.last_mut() {
             _ if range.is_empty() => {}
-            Some(Piece::Made(last)) if last.end == range.start => last.end = range.end,
-            _ => self.pieces.push(Piece::Made(range)),
+            Some(OutputChunk::Made(last)) if last.end == range.start => last.end = range.end,
+            _ => self.pieces.push(OutputChunk::Made(range)),
         }
     }
 
     /// The stretches as bytes, given the buffer that the plan was made from.
     pub fn slices<'a>(&'a self, came_in: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         self.pieces.iter().map(move |piece| match piece {
-            Piece::Pass(range) => &came_in[range.clone()],
-            Piece::Made(range) => &self.own[range.clone()],
+            OutputChunk::Pass(range) => &came_in[range.clone()],
+            OutputChunk::Made(range) => &self.own[range.clone()],
         })
     }
 
@@ -68,8 +68,8 @@ impl Plan {
     #[must_use]
     pub fn single<'a>(&'a self, came_in: &'a [u8]) -> Option<&'a [u8]> {
         match self.pieces.as_slice() {
-            [Piece::Pass(range)] => Some(&came_in[range.clone()]),
-            [Piece::Made(range)] => Some(&self.own[range.clone()]),
+            [OutputChunk::Pass(range)] => Some(&came_in[range.clone()]),
+            [OutputChunk::Made(range)] => Some(&self.own[range.clone()]),
             _ => None,
         }
     }
@@ -77,14 +77,14 @@ impl Plan {
 
 /// What goes to either side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Out {
+pub struct SendPlans {
     /// To the client.
-    pub to_client: Plan,
+    pub to_client: SendPlan,
     /// To the server.
-    pub to_server: Plan,
+    pub to_server: SendPlan,
 }
 
-impl Out {
+impl SendPlans {
     /// Forgets everything and keeps the memory.
     pub fn clear(&mut self) {
         self.to_client.clear();

@@ -8,14 +8,14 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
-use crate::sql::{self, Dependence, Traits, Verb};
+use crate::sql::{self, Dependence, StatementKind, StatementTraits};
 
 /// Longest Parse that is kept to be said again, in bytes; a client with a longer one keeps its server.
 pub const PARSE_BYTES_MAX: usize = 1 << 20;
 /// Statements that one client may have prepared at a time.
 pub const NAMES_MAX: usize = 10_000;
 /// Statements on the shelf above which those that nobody has any more are put away.
-const SHELF_MIN: usize = 1_000;
+const CACHE_SIZE_MIN: usize = 1_000;
 /// What names of ours begin with.
 pub const NAME_PREFIX: &[u8] = b"tanist_";
 /// The prefix and the digits of any `u64`.
@@ -31,7 +31,7 @@ pub struct Statement {
     /// The length of the text in `tail`.
     pub(crate) text_bytes: usize,
     /// What is known of the text.
-    pub traits: Traits,
+    pub traits: StatementTraits,
     /// When the client prepared it, by [`StatementCache::tick`].
     pub(crate) parsed: u64,
     /// The hash of the settings under which it was prepared, if it is shared and depends on them.
@@ -39,12 +39,12 @@ pub struct Statement {
     /// The hash of the settings that decided how its text was read, if any did.
     pub(crate) syntax: Option<u64>,
     /// How the server described it when the client prepared it.
-    pub(crate) shape: Option<Shape>,
+    pub(crate) shape: Option<StatementShape>,
 }
 
 /// The parameter and result types of a statement, which stay fixed for as long as it is prepared.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct StatementShape {
     /// The body of ParameterDescription, which is also how Parse gives types.
     pub(crate) parameters: Box<[u8]>,
     /// The hash of the names and types of the result columns; `None` if it returns no rows.
@@ -53,9 +53,9 @@ pub struct Shape {
     pub(crate) hash: u64,
 }
 
-impl Shape {
+impl StatementShape {
     /// From the bodies of ParameterDescription and RowDescription.
-    pub(crate) fn new(parameters: Box<[u8]>, rows: Option<&[u8]>) -> Shape {
+    pub(crate) fn new(parameters: Box<[u8]>, rows: Option<&[u8]>) -> StatementShape {
         let columns = rows.map(|rows| {
             let mut rest = rows.get(2..).unwrap_or_default();
             let columns = core::iter::from_fn(|| {
@@ -68,7 +68,7 @@ impl Shape {
             hash(columns.flatten())
         });
         let hash = hash([&*parameters, &columns.unwrap_or(0).to_be_bytes()]);
-        Shape { parameters, columns, hash }
+        StatementShape { parameters, columns, hash }
     }
 }
 
@@ -86,10 +86,10 @@ impl Statement {
     /// One that has no name on any server.
     #[must_use]
     pub fn unnamed(tail: &[u8], text: &[u8]) -> Arc<Statement> {
-        Arc::new(Statement::new(tail.into(), sql::look(text)))
+        Arc::new(Statement::new(tail.into(), sql::classify(text)))
     }
 
-    pub(crate) fn new(tail: Arc<[u8]>, traits: Traits) -> Statement {
+    pub(crate) fn new(tail: Arc<[u8]>, traits: StatementTraits) -> Statement {
         let text_bytes = wire::frame::cstr(&tail).map_or(0, |(text, _)| text.len());
         Statement { tail, text_bytes, traits, ..Statement::default() }
     }
@@ -97,18 +97,24 @@ impl Statement {
     /// Whether PostgreSQL analyzes it at Parse. Utility statements are analyzed when they are executed.
     pub(crate) fn is_analyzed(&self) -> bool {
         match self.traits.verb {
-            Verb::Select | Verb::With | Verb::Write => true,
+            StatementKind::Select | StatementKind::With | StatementKind::Write => true,
             // CALL, EXPLAIN, CREATE TABLE AS or a query in parentheses may have parameters.
-            Verb::Other => self.text().contains(&b'$') || self.text().trim_ascii_start().starts_with(b"("),
-            Verb::Empty | Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Copy => false,
-            Verb::Deallocate | Verb::Discard => false,
+            StatementKind::Other => {
+                self.text().contains(&b'$') || self.text().trim_ascii_start().starts_with(b"(")
+            }
+            StatementKind::Empty
+            | StatementKind::Begin
+            | StatementKind::Commit
+            | StatementKind::Rollback
+            | StatementKind::Copy => false,
+            StatementKind::Deallocate | StatementKind::Discard => false,
         }
     }
 
     /// Its name on servers.
     #[must_use]
-    pub fn name(&self) -> Name {
-        Name::of(self.id)
+    pub fn name(&self) -> StatementName {
+        StatementName::of(self.id)
     }
 
     /// Its text.
@@ -119,16 +125,16 @@ impl Statement {
 }
 
 /// The name of a statement on servers. Every Bind needs one, so it is kept on the stack.
-pub struct Name {
+pub struct StatementName {
     /// Filled from the end.
     bytes: [u8; NAME_BYTES_MAX],
     start: usize,
 }
 
-impl Name {
+impl StatementName {
     /// The name of statement `id`; empty for 0, the unnamed statement.
     #[must_use]
-    pub fn of(id: u64) -> Name {
+    pub fn of(id: u64) -> StatementName {
         let mut bytes = [0; NAME_BYTES_MAX];
         let (mut start, mut left) = (bytes.len(), id);
         while left > 0 {
@@ -140,11 +146,11 @@ impl Name {
             start -= NAME_PREFIX.len();
             bytes[start..][..NAME_PREFIX.len()].copy_from_slice(NAME_PREFIX);
         }
-        Name { bytes, start }
+        StatementName { bytes, start }
     }
 }
 
-impl core::ops::Deref for Name {
+impl core::ops::Deref for StatementName {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -154,13 +160,13 @@ impl core::ops::Deref for Name {
 
 /// A name that clients share.
 #[derive(Debug)]
-pub struct Shared {
+pub struct SharedStatement {
     /// What each Parse of it starts from.
     pub statement: Statement,
     dependence: Dependence,
 }
 
-impl Shared {
+impl SharedStatement {
     /// How many statements of clients use it.
     #[must_use]
     pub fn users(&self) -> usize {
@@ -173,7 +179,7 @@ impl Shared {
 #[derive(Debug)]
 pub struct StatementCache {
     /// By the hash of the settings, and text with types.
-    statements: BTreeMap<(u64, Arc<[u8]>), Shared>,
+    statements: BTreeMap<(u64, Arc<[u8]>), SharedStatement>,
     next: u64,
     /// Between the numbers given out here: several shelves that share servers begin at different ones.
     step: u64,
@@ -184,7 +190,12 @@ impl StatementCache {
     /// An empty one, number `index` (from 0) of `of` that share servers.
     #[must_use]
     pub fn new(index: u64, of: u64) -> StatementCache {
-        StatementCache { statements: BTreeMap::new(), next: index + 1, step: of.max(1), tidy_at: SHELF_MIN }
+        StatementCache {
+            statements: BTreeMap::new(),
+            next: index + 1,
+            step: of.max(1),
+            tidy_at: CACHE_SIZE_MIN,
+        }
     }
 
     /// A number above all earlier ones of this shelf, which no other shelf gives out. Never 0. Such numbers
@@ -202,10 +213,10 @@ impl StatementCache {
     /// The statement for a Parse under the settings `context`. If those may have changed since they were last
     /// read (`certain` is false), a statement that depends on them gets a name of its own.
     pub(crate) fn parse(&mut self, tail: &[u8], text: &[u8], context: u64, certain: bool) -> Statement {
-        self.tidy();
+        self.evict_unused();
         let (parsed, tail) = (self.tick(), Arc::<[u8]>::from(tail));
-        let shared = self.statements.entry((context, tail.clone())).or_insert_with(|| Shared {
-            statement: Statement { id: parsed, ..Statement::new(tail, sql::look(text)) },
+        let shared = self.statements.entry((context, tail.clone())).or_insert_with(|| SharedStatement {
+            statement: Statement { id: parsed, ..Statement::new(tail, sql::classify(text)) },
             dependence: sql::dependence(text),
         });
         let statement = Statement { parsed, ..shared.statement.clone() };
@@ -217,7 +228,7 @@ impl StatementCache {
     }
 
     /// All that are kept.
-    pub fn iter(&self) -> impl Iterator<Item = &Shared> {
+    pub fn iter(&self) -> impl Iterator<Item = &SharedStatement> {
         self.statements.values()
     }
 
@@ -234,11 +245,11 @@ impl StatementCache {
     }
 
     /// Puts away what no client has any more, each time that twice as many are there.
-    fn tidy(&mut self) {
+    fn evict_unused(&mut self) {
         if self.statements.len() < self.tidy_at {
             return;
         }
         self.statements.retain(|_, shared| shared.users() > 0);
-        self.tidy_at = (2 * self.statements.len()).max(SHELF_MIN);
+        self.tidy_at = (2 * self.statements.len()).max(CACHE_SIZE_MIN);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Never an opinion: what is agreed, and what members said of themselves.
 
-mod over_rds;
+mod rds;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 use cluster::command::{Kind, Member, MemberState};
 use cluster::rds::Observers;
-use cluster::report::{Leading, Report, ServerState};
+use cluster::report::{LeaderReport, Report, ServerState};
 use cluster::state::{Election, Phase};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub struct Routes {
     /// Who takes writes: the leader, while the term is open and the leader has not resigned it.
     pub leader: Option<NodeId>,
     /// The leader is about to shut down for a planned switchover: new transactions
-    /// had better be held, and whoever has none running says `Drained`.
+    /// had better be held, and whoever has none running says `DrainAck`.
     pub handing_over: bool,
     /// Automatic failover is off.
     pub paused: bool,
@@ -48,13 +48,13 @@ pub struct Routes {
     pub members: Vec<RouteMember>,
     /// The newest terms, oldest first. Empty while the present one is not open:
     /// until then no fate is settled.
-    pub openings: Vec<Opening>,
+    pub openings: Vec<TermOpening>,
 }
 
 /// What a member is to a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Role {
+pub enum RouteRole {
     /// Elected in the present term, whether or not it takes writes yet or still.
     Leader,
     /// Any other with a database.
@@ -78,7 +78,7 @@ pub struct RouteMember {
     /// Where it stands.
     pub zone: String,
     /// What it is.
-    pub role: Role,
+    pub role: RouteRole,
     /// It gets WAL from the leader of the present term.
     pub streaming: bool,
     /// How old what it shows is; `None` while that can't be told.
@@ -93,7 +93,7 @@ pub struct RouteMember {
 
 /// One term, as far as it matters for what became of a transaction (C-17).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Opening {
+pub struct TermOpening {
     /// Which term.
     pub term: u64,
     /// The timeline that its leader writes on; no other term's does (I7).
@@ -106,14 +106,14 @@ pub struct Opening {
 
 /// "No transaction of mine runs in this term": a subscriber's answer to `handing_over`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drained {
+pub struct DrainAck {
     /// The term that is handed over.
     pub term: u64,
 }
 
 /// What can be said of a COMMIT whose answer was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum CommitResolution {
     /// It did not survive.
     NotCommitted,
     /// The present leader's `pg_xact_status` knows.
@@ -122,29 +122,29 @@ pub enum Fate {
     Unknown,
 }
 
-/// What became of transaction `xid` that ran in term `ran_in` (C-17).
+/// What became of transaction `xid` that ran in term `transaction_origin` (C-17).
 ///
 /// Say n1 led term 5 and gave out number 7; n2 leads term 6, whose first own number
 /// is 7: what n1 called 7 is lost, and n2 calls something else so. Had n2 begun
 /// with 8, it would have n1's WAL up to that transaction, and know its end.
 #[must_use]
-pub fn fate(openings: &[Opening], ran_in: u64, xid: u64) -> Fate {
-    let Some(own) = openings.iter().find(|o| o.term == ran_in) else { return Fate::Unknown };
+pub fn commit_resolution(openings: &[TermOpening], ran_in: u64, xid: u64) -> CommitResolution {
+    let Some(own) = openings.iter().find(|o| o.term == ran_in) else { return CommitResolution::Unknown };
     if !own.survives {
-        return Fate::NotCommitted;
+        return CommitResolution::NotCommitted;
     }
     let later = openings.iter().filter(|o| o.term > ran_in && o.survives);
     match later.min_by_key(|o| o.term).map(|next| next.next_xid) {
-        None => Fate::AskXactStatus,
-        Some(None) => Fate::Unknown,
-        Some(Some(first)) if xid >= first => Fate::NotCommitted,
-        Some(Some(_)) => Fate::AskXactStatus,
+        None => CommitResolution::AskXactStatus,
+        Some(None) => CommitResolution::Unknown,
+        Some(Some(first)) if xid >= first => CommitResolution::NotCommitted,
+        Some(Some(_)) => CommitResolution::AskXactStatus,
     }
 }
 
 /// Where a transaction ran.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RanIn {
+pub struct TransactionOrigin {
     /// The term that was believed in then.
     pub term: u64,
     /// The timeline that its server wrote on, as it said itself; 0 where it was not asked.
@@ -157,19 +157,24 @@ pub struct RanIn {
 /// Say n1 led term 1, and leads term 2 from number 7 on, and a proxy that has heard no agent meanwhile goes on
 /// with it. The transaction that it calls 'number 7 of term 1' is of term 2, and committed.
 #[must_use]
-pub fn fate_of(openings: &[Opening], ran_in: RanIn, xid: u64, asks: u32) -> Option<Fate> {
+pub fn commit_resolution_of(
+    openings: &[TermOpening],
+    ran_in: TransactionOrigin,
+    xid: u64,
+    asks: u32,
+) -> Option<CommitResolution> {
     let present = openings.last()?;
     if asks != 0 && asks != present.timeline {
         return None;
     }
     let own = openings.iter().find(|o| o.timeline == ran_in.timeline).map(|o| o.term);
     let term = if ran_in.timeline == 0 { Some(ran_in.term) } else { own };
-    Some(term.map_or(Fate::Unknown, |term| fate(openings, term, xid)))
+    Some(term.map_or(CommitResolution::Unknown, |term| commit_resolution(openings, term, xid)))
 }
 
 /// What an agent knows of itself before its own report says it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Own {
+pub struct LocalStatus {
     /// The newest term in which its server acknowledges nothing any more.
     pub resigned: Term,
     /// It waits for its subscribers, or has begun to shut its server down.
@@ -182,7 +187,7 @@ pub fn routes(
     state: &ClusterState,
     reports: &BTreeMap<NodeId, (Report, u64)>,
     me: &NodeId,
-    own: Own,
+    own: LocalStatus,
 ) -> Routes {
     let ctl = &state.ctl;
     let elected = ctl.leader.as_ref().filter(|_| ctl.phase != Phase::Revoking);
@@ -199,7 +204,7 @@ pub fn routes(
         Some(_) => leading.is_none_or(|l| l.handing_over),
         None => false,
     };
-    let seated = state.members.iter().filter(|(_, m)| m.has_seat());
+    let seated = state.members.iter().filter(|(_, m)| m.has_membership());
     let mut routes = Routes {
         cluster: state.cluster.clone(),
         from: me.clone(),
@@ -213,7 +218,7 @@ pub fn routes(
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
     };
     if let Some(panel) = Observers::of(state, reports) {
-        over_rds::complete(&mut routes, &panel);
+        rds::complete(&mut routes, &panel);
     }
     routes
 }
@@ -223,7 +228,7 @@ fn member(
     node: &NodeId,
     m: &Member,
     report: Option<&(Report, u64)>,
-    leading: Option<&Leading>,
+    leading: Option<&LeaderReport>,
 ) -> RouteMember {
     let id = MemberId::new(node.clone(), m.incarnation);
     let leads = state.ctl.phase != Phase::Revoking && state.ctl.leader.as_ref() == Some(&id);
@@ -237,10 +242,10 @@ fn member(
         agent: m.addresses.peers.clone(),
         zone: m.tags.zone.clone(),
         role: match m.kind {
-            Kind::Data if leads => Role::Leader,
-            Kind::Data => Role::Standby,
-            Kind::Witness => Role::Witness,
-            Kind::WalWitness => Role::WalWitness,
+            Kind::Data if leads => RouteRole::Leader,
+            Kind::Data => RouteRole::Standby,
+            Kind::Witness => RouteRole::Witness,
+            Kind::WalWitness => RouteRole::WalWitness,
         },
         streaming: readable.is_some_and(|s| s.streaming == Some(state.ctl.term)),
         replay_lag_ms: readable.map(|s| s.replay_lag_ms),
@@ -250,10 +255,10 @@ fn member(
     }
 }
 
-fn openings(elections: &[Election]) -> Vec<Opening> {
+fn openings(elections: &[Election]) -> Vec<TermOpening> {
     let past = past(elections);
     let newest = elections.iter().skip(elections.len().saturating_sub(OPENINGS_MAX));
-    let told = newest.map(|e| Opening {
+    let told = newest.map(|e| TermOpening {
         term: e.term.0,
         timeline: e.tli.0,
         next_xid: e.opened.map(|o| o.next_xid).filter(|xid| *xid != 0),
@@ -295,13 +300,13 @@ macro_rules! json_message {
 }
 pub(crate) use json_message;
 
-json_message!(Routes, Drained);
+json_message!(Routes, DrainAck);
 
 impl Routes {
     /// Who was elected in its term, as far as it says: open or not.
     #[must_use]
     pub fn elected(&self) -> Option<&NodeId> {
-        self.members.iter().find(|m| m.role == Role::Leader).map(|m| &m.name)
+        self.members.iter().find(|m| m.role == RouteRole::Leader).map(|m| &m.name)
     }
 
     /// Whether `other` would route anybody otherwise: lags, which move all the time, don't count.
@@ -346,7 +351,7 @@ mod tests {
             let mut m = Member { raft_id: 2, state: MemberState::Voter, ..Member::default() };
             change(&mut m);
             let state = ClusterState { members: [(name.clone(), m)].into(), ..ClusterState::default() };
-            routes(&state, &BTreeMap::new(), &name, Own::default()).members[0].maintenance
+            routes(&state, &BTreeMap::new(), &name, LocalStatus::default()).members[0].maintenance
         };
         assert!(!told(|_| ()));
         assert!(told(|m| m.maintenance = true) && told(|m| m.leaving = true));

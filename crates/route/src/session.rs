@@ -24,6 +24,7 @@ mod effects;
 mod error;
 mod extended;
 mod loss;
+mod loss_reply;
 mod message;
 mod prepare;
 mod ready;
@@ -33,35 +34,34 @@ mod server;
 mod settings_sync;
 mod sql_prepared;
 mod state;
-mod verdict;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use wire::back::{Diagnostic, Transaction};
+use wire::back::{Diagnostic, TransactionStatus};
 
 use crate::backend::Backend;
-use crate::expect::{Ends, Expect, Owed, Requester};
+use crate::expect::{ExpectedReply, ReplyQueue, Requester, TransactionEnd};
 use crate::pin::Pins;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::settings::Settings;
 
-use reset::Reset;
+use reset::ResetState;
 use state::{
-    AbortedTransaction, Commit, Effects, HeldAnswers, Inspection, Pipeline, Progress, Replay,
-    ReportedParameters, RetryBuffer, Scanner, Statements, Stream, TrackedSettings,
+    AbortedTransaction, CommitState, Effects, HeldAnswers, Inspection, Pipeline, Replay, ReportedParameters,
+    RequestProgress, RetryBuffer, Scanner, Statements, StreamPosition, TrackedSettings,
 };
 
-pub use loss::{Fate, Loss, Outcome};
-pub use message::{ServerStep, Step, Taken};
+pub use loss::{CommitOutcome, ConnectionLoss, LossAction};
+pub use message::{ClientStep, ReadProgress, ServerStep};
 pub use server::WHOLE_BYTES;
 pub use state::{BARRIER, RETRY_BYTES_MAX, XID_FUNCTION, is_spent};
 
 /// How long a client keeps its server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
+pub enum PoolingMode {
     /// Until it leaves.
     Session,
     /// Until its transaction ends.
@@ -73,9 +73,9 @@ pub enum Mode {
 
 /// What a pool asks of its sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rules {
+pub struct SessionOptions {
     /// How long a client keeps its server.
-    pub mode: Mode,
+    pub mode: PoolingMode,
     /// A server that is lost is replaced by another, and clients stay.
     pub rides: bool,
     /// Ask for the transaction's number before a COMMIT, so that its fate can be settled.
@@ -86,7 +86,7 @@ pub struct Rules {
 
 /// How much a session has done so far; wraps around, so only differences say something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct SessionCounters {
     /// Transactions that ended, and statements outside of any.
     pub transactions: u32,
     /// Queries, and batches up to Sync.
@@ -104,41 +104,45 @@ pub struct Counts {
 /// The protocol state of one client. It coordinates parts that each own their state.
 #[derive(Debug, Default)]
 pub struct Session {
-    rules: Rules,
+    rules: SessionOptions,
     /// The status in the server's last ReadyForQuery.
-    transaction: Transaction,
-    owed: Owed,
-    from_client: Stream,
-    from_server: Stream,
+    transaction: TransactionStatus,
+    owed: ReplyQueue,
+    from_client: StreamPosition,
+    from_server: StreamPosition,
     scanner: Scanner,
     pipeline: Pipeline,
-    progress: Progress,
+    progress: RequestProgress,
     retry: RetryBuffer,
     statements: Statements,
     settings: TrackedSettings,
     reported: ReportedParameters,
     effects: Effects,
     inspection: Inspection,
-    commit: Commit,
+    commit: CommitState,
     held: HeldAnswers,
     aborted: Option<AbortedTransaction>,
     pins: Pins,
-    reset: Reset,
-    /// `Residue::mark` of the server on which the client last ran code.
+    reset: ResetState,
+    /// `UntrackedState::mark` of the server on which the client last ran code.
     last_run: u64,
     /// An administrative statement that was sent and that the caller has not taken yet.
-    administration: Option<crate::sql::Administration>,
+    administration: Option<crate::sql::AdminStatement>,
     /// When the server was lost, it had begun nothing after the first request.
     only_first: bool,
     /// The error with which the next request is answered instead of being sent.
     refusal: Vec<u8>,
-    counts: Counts,
+    counts: SessionCounters,
 }
 
 impl Session {
     /// One that has just logged in, with the settings of its startup message, and that was told `reported`.
     #[must_use]
-    pub fn new(rules: Rules, settings: Arc<Settings>, reported: Arc<BTreeMap<String, String>>) -> Session {
+    pub fn new(
+        rules: SessionOptions,
+        settings: Arc<Settings>,
+        reported: Arc<BTreeMap<String, String>>,
+    ) -> Session {
         Session {
             rules,
             settings: TrackedSettings::new(settings),
@@ -148,10 +152,10 @@ impl Session {
     }
 
     /// Sends a simple query of ours, which destroys the server's unnamed statement.
-    fn send_own(&mut self, asker: Requester, query: &[u8], backend: &mut Backend, out: &mut Out) {
+    fn send_own(&mut self, asker: Requester, query: &[u8], backend: &mut Backend, out: &mut SendPlans) {
         backend.unnamed = 0;
         out.to_server.make(|to| wire::front::query(to, query));
-        self.owed.push_back(Expect::Query(asker));
+        self.owed.push_back(ExpectedReply::Query(asker));
     }
 
     fn replay(&self) -> Replay<'_> {
@@ -160,14 +164,14 @@ impl Session {
 
     /// How long it keeps its server.
     #[must_use]
-    pub fn mode(&self) -> Mode {
+    pub fn mode(&self) -> PoolingMode {
         self.rules.mode
     }
 
     /// Whether the server can be given back: nothing is owed, and nothing is left behind in it.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        self.rules.mode != Mode::Session
+        self.rules.mode != PoolingMode::Session
             && self.is_between()
             && self.pins.is_empty()
             && !self.settings.is_stale()
@@ -178,7 +182,7 @@ impl Session {
     pub fn is_between(&self) -> bool {
         let whole = !self.from_client.is_mid_message()
             && !self.from_server.is_mid_message()
-            && self.reset != Reset::Sent;
+            && self.reset != ResetState::Sent;
         self.is_idle() && whole
     }
 
@@ -194,24 +198,26 @@ impl Session {
     pub fn is_inspecting(&self) -> bool {
         matches!(
             self.owed.front(),
-            Some(Expect::Query(Requester::Ask | Requester::Probe | Requester::Pins | Requester::Restore))
+            Some(ExpectedReply::Query(
+                Requester::ReadSettings | Requester::Probe | Requester::Pins | Requester::Restore
+            ))
         )
     }
 
-    /// Whether the server is answering a query that `asker` sent.
+    /// Whether the server is answering a query that `current_requester` sent.
     fn is_answering(&self, asker: Requester) -> bool {
-        matches!(self.owed.front(), Some(Expect::Query(first)) if *first == asker)
+        matches!(self.owed.front(), Some(ExpectedReply::Query(first)) if *first == asker)
     }
 
     /// Whether no transaction is open and no answer is outstanding.
     fn is_idle(&self) -> bool {
-        self.transaction == Transaction::Idle && !self.is_busy()
+        self.transaction == TransactionStatus::Idle && !self.is_busy()
     }
 
     /// State of the transaction as the client should see it.
     #[must_use]
-    pub fn transaction(&self) -> Transaction {
-        if self.aborted.is_some() { Transaction::Failed } else { self.transaction }
+    pub fn transaction(&self) -> TransactionStatus {
+        if self.aborted.is_some() { TransactionStatus::Failed } else { self.transaction }
     }
 
     /// Why it keeps its server.
@@ -222,7 +228,7 @@ impl Session {
 
     /// What it has done so far.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> SessionCounters {
         self.counts
     }
 
@@ -251,7 +257,8 @@ impl Session {
         match first {
             // Whoever cancels a commit's wait for its standbys gets a success that may be lost again.
             Some(
-                Expect::Query(Requester::Client(Ends::Commit)) | Expect::Execute { ends: Ends::Commit, .. },
+                ExpectedReply::Query(Requester::Client(TransactionEnd::Commit))
+                | ExpectedReply::Execute { ends: TransactionEnd::Commit, .. },
             ) => false,
             Some(_) => !self.held_commit(),
             None => false,
@@ -261,6 +268,6 @@ impl Session {
     /// Whether nothing but our own COMMIT is under way.
     fn held_commit(&self) -> bool {
         self.commit.is_wrapped()
-            && matches!(self.owed.front(), Some(Expect::Query(Requester::Xid | Requester::Commit)))
+            && matches!(self.owed.front(), Some(ExpectedReply::Query(Requester::Xid | Requester::Commit)))
     }
 }

@@ -1,7 +1,7 @@
 //! The settings of a session, which follow its client from server to server.
 //!
 //! What a client has SET is asked of PostgreSQL itself after the transaction that
-//! did it (`ASK`): savepoints, functions and rollbacks are then right without
+//! did it (`READ_QUERY`): savepoints, functions and rollbacks are then right without
 //! being understood here. `set_config` sets them on another server: unlike SET it
 //! takes lists such as search_path as pg_settings shows them.
 //!
@@ -159,9 +159,9 @@ pub fn without_base(all: &mut Settings, base: &Settings) -> Vec<String> {
 /// Names and values come in two columns; [`decode`] reads a value. `NO_ROLE` is left out, unless `lists_no_role` says
 /// that it differs from the session's default.
 #[must_use]
-pub fn question<'a>(own: impl Iterator<Item = &'a String>, lists_no_role: bool) -> Vec<u8> {
+pub fn read_query<'a>(own: impl Iterator<Item = &'a String>, lists_no_role: bool) -> Vec<u8> {
     let filter = if lists_no_role { "" } else { " WHERE pg_catalog.current_setting('role') <> 'none'" };
-    let mut out = [OWN_TRANSACTION, ASK, filter].concat().into_bytes();
+    let mut out = [OWN_TRANSACTION, READ_QUERY, filter].concat().into_bytes();
     for name in own {
         out.extend_from_slice(b" UNION ALL SELECT ");
         literal(&mut out, name);
@@ -180,13 +180,13 @@ pub fn question<'a>(own: impl Iterator<Item = &'a String>, lists_no_role: bool) 
 
 /// Settings with the source 'session' are those of SET and `set_config`; the role is in no list. The
 /// characteristics of a transaction keep that source after it has ended, although they no longer apply.
-const ASK: &str = "WITH listed AS (SELECT name, setting, source FROM pg_catalog.pg_settings) SELECT name, \
+const READ_QUERY: &str = "WITH listed AS (SELECT name, setting, source FROM pg_catalog.pg_settings) SELECT name, \
     pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'escape') \
     FROM (SELECT name, setting FROM listed WHERE source = 'session' \
     AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable') \
     UNION ALL SELECT 'role', pg_catalog.current_setting('role')";
 
-/// A value in the answer to [`question`]; `None` if it is not UTF-8.
+/// A value in the answer to [`read_query`]; `None` if it is not UTF-8.
 #[must_use]
 pub fn decode(mut escaped: &[u8]) -> Option<String> {
     let mut bytes = Vec::with_capacity(escaped.len());

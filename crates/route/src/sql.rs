@@ -5,26 +5,28 @@
 //! statement is sent (is it a COMMIT?), or what no tag tells (a temporary
 //! table, a session lock). A lexer is enough for that, and it costs nanoseconds.
 
+mod assignment;
 mod database;
 mod dependence;
-mod follow;
 mod on_commit;
-mod ours;
 mod plain;
+mod proxy_settings;
 mod reads;
 mod tokens;
 
-pub use database::{Administration, administration};
+pub use assignment::{
+    Assignment, assignments, can_track, custom_settings, is_input_setting, may_change_input,
+};
+pub use database::{AdminStatement, administration};
 pub use dependence::{Dependence, dependence, depends_on_syntax};
-pub use follow::{Assignment, assignments, can_follow, is_input_setting, may_change_input, own_settings};
-use on_commit::OnCommit;
-pub use ours::{LSN_QUESTION, asks_lsn, sets_read_after};
+use on_commit::OnCommitParser;
+pub use proxy_settings::{LSN_QUERY, is_lsn_query, sets_read_after};
 pub use reads::only_reads;
 use tokens::{Token, Tokens};
 
 /// What kind of statement it is, by its first word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Verb {
+pub enum StatementKind {
     /// Nothing but blanks, comments and semicolons.
     #[default]
     Empty,
@@ -52,9 +54,9 @@ pub enum Verb {
 
 /// What is known of a text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traits {
+pub struct StatementTraits {
     /// Its first statement.
-    pub verb: Verb,
+    pub verb: StatementKind,
     /// There is more than one.
     pub many: bool,
     /// It changes a setting beyond the transaction, or may (SET, `set_config`).
@@ -87,11 +89,11 @@ pub struct Traits {
     pub backslash: bool,
 }
 
-impl Traits {
+impl StatementTraits {
     /// What must be assumed of a text that was not read completely or reliably.
     #[must_use]
-    pub fn unread(self) -> Traits {
-        Traits { opaque: true, calls: true, block: true, reads_sequence: true, ..self }
+    pub fn unread(self) -> StatementTraits {
+        StatementTraits { opaque: true, calls: true, block: true, reads_sequence: true, ..self }
     }
 }
 
@@ -100,21 +102,28 @@ const WORD_BYTES_MAX: usize = 32;
 
 /// Reads a text. One that is cut off is read as far as it goes.
 #[must_use]
-pub fn look(text: &[u8]) -> Traits {
-    if plain::is_plain_select(text) { Traits { verb: Verb::Select, ..Traits::default() } } else { read(text) }
+pub fn classify(text: &[u8]) -> StatementTraits {
+    if plain::is_plain_select(text) {
+        StatementTraits { verb: StatementKind::Select, ..StatementTraits::default() }
+    } else {
+        read(text)
+    }
 }
 
-fn read(text: &[u8]) -> Traits {
-    let mut traits = Traits::default();
-    let mut sentence = Sentence::default();
-    let mut calls = reads::Calls::default();
+fn read(text: &[u8]) -> StatementTraits {
+    let mut traits = StatementTraits::default();
+    let mut sentence = StatementParser::default();
+    let mut calls = reads::CallFinder::default();
     for token in Tokens::of(text) {
         if sentence.queries && calls.is_unknown_call(&token) {
             (traits.calls, traits.opaque) = (true, true);
         }
         match token {
             Token::Symbol(b';') => {
-                sentence = Sentence { ended: sentence.ended || sentence.words > 0, ..Sentence::default() };
+                sentence = StatementParser {
+                    ended: sentence.ended || sentence.words > 0,
+                    ..StatementParser::default()
+                };
             }
             Token::Word(word) if sentence.passes_over(word) => sentence.words += 1,
             Token::Word(word) => {
@@ -140,7 +149,7 @@ fn read(text: &[u8]) -> Traits {
     traits
 }
 
-impl Traits {
+impl StatementTraits {
     /// Notes a name of a function or schema, which may have been in double quotes.
     fn name(&mut self, name: &[u8]) {
         match name {
@@ -161,7 +170,7 @@ impl Traits {
 
 /// Where in a statement we are.
 #[derive(Default)]
-struct Sentence {
+struct StatementParser {
     /// One came before it.
     ended: bool,
     words: u32,
@@ -175,15 +184,15 @@ struct Sentence {
     /// It begins with SET; and whether a statement before it has set something.
     sets_first: bool,
     set_before: bool,
-    /// `Traits::calls` before this statement.
+    /// `StatementTraits::calls` before this statement.
     called_before: bool,
     /// The text could end a block before this statement.
     could_end: bool,
-    on_commit: OnCommit,
+    on_commit: OnCommitParser,
 }
 
-impl Sentence {
-    fn begin(&mut self, traits: &mut Traits) -> bool {
+impl StatementParser {
+    fn begin(&mut self, traits: &mut StatementTraits) -> bool {
         if self.words > 0 {
             return false;
         }
@@ -191,11 +200,11 @@ impl Sentence {
         true
     }
 
-    fn other(&mut self, traits: &mut Traits) {
+    fn other(&mut self, traits: &mut StatementTraits) {
         if self.begin(traits) {
             (traits.loose, traits.opaque, self.queries) = (true, true, true);
-            if !self.ended && traits.verb == Verb::Empty {
-                traits.verb = Verb::Other;
+            if !self.ended && traits.verb == StatementKind::Empty {
+                traits.verb = StatementKind::Other;
             }
         }
         self.words += 1;
@@ -206,7 +215,7 @@ impl Sentence {
         self.words > 0 && !self.into && self.on_commit.is_nowhere() && !may_mean(word)
     }
 
-    fn word(&mut self, word: &[u8], traits: &mut Traits) {
+    fn word(&mut self, word: &[u8], traits: &mut StatementTraits) {
         if self.begin(traits) {
             let verb = verb(word);
             if !self.ended {
@@ -222,9 +231,10 @@ impl Sentence {
             traits.opaque |= !runs_no_code(verb, word);
             self.called_before = traits.calls;
             // EXPLAIN, COPY, CREATE TABLE AS and others can hold a query, or create a temporary object unannounced.
-            traits.calls |= matches!(verb, Verb::Other | Verb::Copy) && !runs_no_code(verb, word);
+            traits.calls |=
+                matches!(verb, StatementKind::Other | StatementKind::Copy) && !runs_no_code(verb, word);
             traits.block |= word == b"do";
-            self.queries = matches!(verb, Verb::Select | Verb::With);
+            self.queries = matches!(verb, StatementKind::Select | StatementKind::With);
             self.prepares = word == b"prepare";
             self.rolls = word == b"rollback" || word == b"abort" || word == b"commit";
             self.creates = word == b"create";
@@ -232,14 +242,14 @@ impl Sentence {
         }
         self.words += 1;
         self.on_commit.word(word, traits);
-        let ends = matches!(traits.verb, Verb::Commit | Verb::Rollback) && !self.ended;
+        let ends = matches!(traits.verb, StatementKind::Commit | StatementKind::Rollback) && !self.ended;
         if self.rolls && self.words <= 3 && matches!(word, b"prepared" | b"to") {
             traits.ends = self.could_end;
         }
         match word {
             b"transaction" if self.prepares && self.words == 2 => traits.ends = true,
             // Of a prepared transaction or to a savepoint: the transaction goes on, or is another one.
-            b"prepared" | b"to" if ends && self.words <= 3 => traits.verb = Verb::Other,
+            b"prepared" | b"to" if ends && self.words <= 3 => traits.verb = StatementKind::Other,
             b"no" if ends => self.into = true,
             b"chain" if ends => traits.chains = !self.into,
             b"into" => self.into = true,
@@ -251,7 +261,7 @@ impl Sentence {
             b"temp" | b"temporary" => traits.temporary |= self.creates && self.words <= 5 || self.into,
             b"hold" => traits.holds |= self.declares,
             // An UPDATE of this view is a SET.
-            b"pg_settings" => traits.sets |= traits.verb == Verb::Write,
+            b"pg_settings" => traits.sets |= traits.verb == StatementKind::Write,
             // For the transaction only.
             b"local" | b"transaction" | b"constraints" if self.sets_first && self.words == 2 => {
                 traits.sets = self.set_before;
@@ -315,40 +325,48 @@ fn may_mean(word: &[u8]) -> bool {
 }
 
 /// Whether a statement with this first word is all or nothing, whatever happens to its server.
-fn is_atomic(verb: Verb, word: &[u8]) -> bool {
+fn is_atomic(verb: StatementKind, word: &[u8]) -> bool {
     match verb {
-        Verb::Begin | Verb::Commit | Verb::Rollback => true,
-        Verb::Write | Verb::Select | Verb::With | Verb::Copy => true,
-        Verb::Other => matches!(word, b"fetch" | b"show"),
-        Verb::Empty | Verb::Deallocate | Verb::Discard => false,
+        StatementKind::Begin | StatementKind::Commit | StatementKind::Rollback => true,
+        StatementKind::Write | StatementKind::Select | StatementKind::With | StatementKind::Copy => true,
+        StatementKind::Other => matches!(word, b"fetch" | b"show"),
+        StatementKind::Empty | StatementKind::Deallocate | StatementKind::Discard => false,
     }
 }
 
 /// Whether a statement with this first word runs no code other than the functions that it names.
-fn runs_no_code(verb: Verb, word: &[u8]) -> bool {
+fn runs_no_code(verb: StatementKind, word: &[u8]) -> bool {
     match verb {
-        Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Select | Verb::Deallocate => true,
-        Verb::Other => {
+        StatementKind::Begin
+        | StatementKind::Commit
+        | StatementKind::Rollback
+        | StatementKind::Select
+        | StatementKind::Deallocate => true,
+        StatementKind::Other => {
             matches!(word, b"set" | b"reset" | b"show" | b"savepoint" | b"release" | b"lock" | b"close")
                 || matches!(word, b"listen" | b"unlisten" | b"notify")
         }
         // DISCARD changes the result of `lastval`, as code can.
-        Verb::Empty | Verb::Write | Verb::With | Verb::Copy | Verb::Discard => false,
+        StatementKind::Empty
+        | StatementKind::Write
+        | StatementKind::With
+        | StatementKind::Copy
+        | StatementKind::Discard => false,
     }
 }
 
-fn verb(word: &[u8]) -> Verb {
+fn verb(word: &[u8]) -> StatementKind {
     match word {
-        b"begin" | b"start" => Verb::Begin,
-        b"commit" | b"end" => Verb::Commit,
-        b"rollback" | b"abort" => Verb::Rollback,
-        b"insert" | b"update" | b"delete" | b"merge" => Verb::Write,
-        b"select" | b"values" | b"table" => Verb::Select,
-        b"with" => Verb::With,
-        b"copy" => Verb::Copy,
-        b"deallocate" => Verb::Deallocate,
-        b"discard" => Verb::Discard,
-        _ => Verb::Other,
+        b"begin" | b"start" => StatementKind::Begin,
+        b"commit" | b"end" => StatementKind::Commit,
+        b"rollback" | b"abort" => StatementKind::Rollback,
+        b"insert" | b"update" | b"delete" | b"merge" => StatementKind::Write,
+        b"select" | b"values" | b"table" => StatementKind::Select,
+        b"with" => StatementKind::With,
+        b"copy" => StatementKind::Copy,
+        b"deallocate" => StatementKind::Deallocate,
+        b"discard" => StatementKind::Discard,
+        _ => StatementKind::Other,
     }
 }
 

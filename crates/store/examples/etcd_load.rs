@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use cluster::command::Change;
 use cluster::state::{HISTORY_MAX, LEVEL};
 use cluster::{ClusterState, NodeId};
-use servers::{Etcd, get};
+use servers::{EtcdCluster, get};
 use store::Store;
 use store::conformance::{by, claim, settle, until};
-use store::etcd::{Config, Start, open};
+use store::etcd::{EtcdOptions, EtcdStartMode, open};
 use tokio::task::JoinSet;
 
 /// How long each part is watched.
@@ -31,7 +31,7 @@ const IN_TURN: usize = 20;
 /// Between two reads of a leader in durability async (`agent::monitor::probes::READ`).
 const READ: Duration = Duration::from_millis(400);
 
-type Cluster = Vec<Store>;
+type LoadCluster = Vec<Store>;
 
 /// A state as after months: its history is full.
 fn old_state() -> ClusterState {
@@ -46,14 +46,19 @@ fn old_state() -> ClusterState {
     state
 }
 
-async fn begin(config: Config, dir: std::path::PathBuf, name: String, state: ClusterState) -> Cluster {
+async fn begin(
+    config: EtcdOptions,
+    dir: std::path::PathBuf,
+    name: String,
+    state: ClusterState,
+) -> LoadCluster {
     let mut cluster = Vec::new();
     for (number, member) in ["n1", "n2", "n3"].into_iter().enumerate() {
         let me = NodeId::new(member).unwrap();
-        let start = Start::Join(number as u64 + 1, Box::new(state.clone()));
+        let start = EtcdStartMode::Join(number as u64 + 1, Box::new(state.clone()));
         let store = open(&config, &dir.join(&name).join(member), (&name, &me), &start, LEVEL).unwrap();
         if number == 0 {
-            store.found(state.clone()).await.unwrap();
+            store.force_new_store(state.clone()).await.unwrap();
         }
         cluster.push(store);
     }
@@ -61,7 +66,7 @@ async fn begin(config: Config, dir: std::path::PathBuf, name: String, state: Clu
 }
 
 /// The changes of a failover, and how long until all members knew the last of them.
-async fn fail_over(cluster: Cluster, changes: usize) -> Duration {
+async fn fail_over(cluster: LoadCluster, changes: usize) -> Duration {
     let began = Instant::now();
     for _ in 0..changes {
         let change = if cluster[1].state().ctl.paused { Change::Resume } else { Change::Pause };
@@ -70,14 +75,14 @@ async fn fail_over(cluster: Cluster, changes: usize) -> Duration {
     }
     let revision = cluster[1].state().revision;
     for other in &cluster {
-        other.hear(revision);
+        other.note_revision(revision);
         until(other, "the failover", |s| s.revision >= revision).await;
     }
     began.elapsed()
 }
 
 /// What all members of etcd have done until now.
-fn counted(etcd: &Etcd) -> BTreeMap<&'static str, f64> {
+fn counted(etcd: &EtcdCluster) -> BTreeMap<&'static str, f64> {
     let of = [
         ("transactions", "grpc_server_handled_total{", "grpc_method=\"Txn\""),
         ("writes", "etcd_server_proposals_committed_total", ""),
@@ -100,7 +105,7 @@ fn counted(etcd: &Etcd) -> BTreeMap<&'static str, f64> {
     all
 }
 
-async fn during(etcd: &Etcd, what: &str, part: impl Future<Output = String>) {
+async fn during(etcd: &EtcdCluster, what: &str, part: impl Future<Output = String>) {
     let (before, began) = (counted(etcd), Instant::now());
     let said = part.await;
     let (after, s) = (counted(etcd), began.elapsed().as_secs_f64());
@@ -126,8 +131,8 @@ fn spread(mut all: Vec<Duration>) -> String {
 async fn main() {
     let count: usize = std::env::args().nth(1).map_or(100, |n| n.parse().unwrap());
     // Each member's copy would be on a disk of its own: here they must not hold up each other, or etcd.
-    let (etcd, root) = (Etcd::start(3, None), tempfile::tempdir_in("/dev/shm").unwrap());
-    let config = Config { endpoints: etcd.urls(), prefix: "/tanist".into(), ..Config::default() };
+    let (etcd, root) = (EtcdCluster::start(3, None), tempfile::tempdir_in("/dev/shm").unwrap());
+    let config = EtcdOptions { endpoints: etcd.urls(), prefix: "/tanist".into(), ..EtcdOptions::default() };
     let state = old_state();
     get(&etcd.urls()[0], "/health");
     let before = counted(&etcd);

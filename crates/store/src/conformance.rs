@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Change, Registration};
-use cluster::{ClusterState, Command, NodeId, Refused};
+use cluster::{ClusterState, Command, CommandRefusal, NodeId};
 
 use crate::handle::{Store, SubmitError};
 
 /// Longest that any condition is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The claim of a cluster by its first node, with these members.
 #[must_use]
@@ -39,7 +39,7 @@ pub fn by(node: &str, change: Change) -> Command {
 ///
 /// # Errors
 /// The refusal.
-pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState>, Refused> {
+pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState>, CommandRefusal> {
     loop {
         match store.submit(command.clone()).await {
             Ok(state) => return Ok(state),
@@ -52,7 +52,7 @@ pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState
 /// Waits until `store` knows a state for which `holds`.
 pub async fn until(store: &Store, what: &str, holds: impl Fn(&ClusterState) -> bool) {
     let mut watch = store.watch();
-    let seen = tokio::time::timeout(PATIENCE, watch.wait_for(|s| holds(s))).await;
+    let seen = tokio::time::timeout(TIMEOUT, watch.wait_for(|s| holds(s))).await;
     assert!(matches!(seen, Ok(Ok(_))), "waited in vain for {what}");
 }
 
@@ -63,7 +63,7 @@ pub async fn agrees(stores: &[Store]) {
     let state = settle(first, &claim(&["n1", "n2", "n3"])).await.expect("an empty store takes a claim");
     assert_eq!(state.cluster, "conformance");
     let again = settle(first, &claim(&["n1"])).await;
-    assert_eq!(again, Err(Refused::ClusterExists("conformance".into())));
+    assert_eq!(again, Err(CommandRefusal::ClusterExists("conformance".into())));
     for store in stores {
         let read = store.read().await.expect("a healthy store can be read");
         assert!(read.revision >= state.revision, "a read is no older than its asking");

@@ -6,12 +6,12 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use consensus::{Entry, HardState, Log, Snapshot, Voters};
+use consensus::{Entry, HardState, MemoryLog, Snapshot, Voters};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::record::Unfit;
+use crate::record::CompatibilityError;
 
 /// The form of the file. What the log and its snapshots say has a form of its own (`record`).
 pub const FORMAT: u32 = 2;
@@ -21,7 +21,7 @@ const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 
 /// Whose log this is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct LogIdentity {
     /// Name of the cluster.
     pub cluster: String,
     /// Our number in its Raft group.
@@ -65,17 +65,17 @@ pub enum DiskError {
     },
     /// This build may not take part.
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] CompatibilityError),
 }
 
 /// The open file.
-pub struct Disk {
-    /// Closed after a failed write, until the next one has `mended` the file.
+pub struct RaftStorage {
+    /// Closed after a failed write, until the next one has `rewrite_database` the file.
     db: Option<Database>,
     path: PathBuf,
 }
 
-impl Disk {
+impl RaftStorage {
     /// Whether `dir` holds a store.
     #[must_use]
     pub fn exists(dir: &Path) -> bool {
@@ -86,7 +86,7 @@ impl Disk {
     ///
     /// # Errors
     /// `Unusable`, `OtherFormat`.
-    pub fn open(dir: &Path) -> Result<Disk, DiskError> {
+    pub fn open(dir: &Path) -> Result<RaftStorage, DiskError> {
         let path = dir.join("raft.redb");
         let bad = |why: String| DiskError::Unusable { path: path.clone(), why };
         std::fs::create_dir_all(dir).map_err(|e| bad(e.to_string()))?;
@@ -95,7 +95,7 @@ impl Disk {
         open_private(&path).map_err(|e| bad(e.to_string()))?;
         let db = Database::create(&path).map_err(|e| bad(e.to_string()))?;
         File::open(dir).and_then(|d| d.sync_all()).map_err(|e| bad(e.to_string()))?;
-        let disk = Disk { db: Some(db), path: path.clone() };
+        let disk = RaftStorage { db: Some(db), path: path.clone() };
         match disk.get("format").map_err(|e| disk.bad(e))? {
             Some(FORMAT) => {}
             Some(found) => return Err(DiskError::OtherFormat { path, found }),
@@ -113,7 +113,7 @@ impl Disk {
     }
 
     /// Whose log this is; `None` for an empty one.
-    pub fn identity(&self) -> Result<Option<Identity>, DiskError> {
+    pub fn identity(&self) -> Result<Option<LogIdentity>, DiskError> {
         self.get("identity").map_err(|e| self.bad(e))
     }
 
@@ -121,7 +121,7 @@ impl Disk {
     ///
     /// # Errors
     /// `OtherCluster`.
-    pub fn check(&self, identity: &Identity, cluster: &str) -> Result<(), DiskError> {
+    pub fn check(&self, identity: &LogIdentity, cluster: &str) -> Result<(), DiskError> {
         if identity.cluster == cluster {
             return Ok(());
         }
@@ -130,23 +130,27 @@ impl Disk {
     }
 
     /// Makes this the log of `identity`, with a first snapshot where it makes the group.
-    pub fn begin(&mut self, identity: &Identity, first: Option<&Snapshot>) -> Result<(), DiskError> {
+    pub fn begin(&mut self, identity: &LogIdentity, first: Option<&Snapshot>) -> Result<(), DiskError> {
         if let Some(s) = first {
             let hard = HardState { term: s.term, vote: 0, commit: s.index };
-            let step =
-                Step { snapshot: first, hard: Some(&hard), voters: Some(&s.voters), ..Step::default() };
+            let step = WriteBatch {
+                snapshot: first,
+                hard: Some(&hard),
+                voters: Some(&s.voters),
+                ..WriteBatch::default()
+            };
             self.write(&step).map_err(|e| self.bad(e))?;
         }
         self.put("identity", identity).map_err(|e| self.bad(e))
     }
 
     /// Everything, as it was promised.
-    pub fn load(&self) -> Result<Log, DiskError> {
+    pub fn load(&self) -> Result<MemoryLog, DiskError> {
         self.read_log().map_err(|e| self.bad(e))
     }
 
-    fn read_log(&self) -> Result<Log, Box<dyn Error>> {
-        let mut log = Log {
+    fn read_log(&self) -> Result<MemoryLog, Box<dyn Error>> {
+        let mut log = MemoryLog {
             snapshot: self.get("snapshot")?.unwrap_or_default(),
             entries: Vec::new(),
             hard: self.get("hard")?.unwrap_or_default(),
@@ -167,9 +171,10 @@ impl Disk {
     ///
     /// # Errors
     /// What the disk said, in words; nothing of it then counts, and it may be tried again.
-    pub fn write(&mut self, step: &Step<'_>) -> Result<(), String> {
+    pub fn write(&mut self, step: &WriteBatch<'_>) -> Result<(), String> {
         if self.db.is_none() {
-            self.db = Some(mended(&self.path).map_err(|e| format!("it could not be written anew: {e}"))?);
+            self.db =
+                Some(rewrite_database(&self.path).map_err(|e| format!("it could not be written anew: {e}"))?);
         }
         let written = self.write_all(step);
         if written.is_err() {
@@ -178,7 +183,7 @@ impl Disk {
         written.map_err(|e| e.to_string())
     }
 
-    fn write_all(&self, step: &Step<'_>) -> Result<(), Box<dyn Error>> {
+    fn write_all(&self, step: &WriteBatch<'_>) -> Result<(), Box<dyn Error>> {
         let write = self.db()?.begin_write()?;
         {
             let mut meta = write.open_table(META)?;
@@ -218,7 +223,7 @@ impl Disk {
 
 /// What one write holds.
 #[derive(Default)]
-pub struct Step<'a> {
+pub struct WriteBatch<'a> {
     /// Replaces everything before it.
     pub snapshot: Option<&'a Snapshot>,
     /// Replace what they overlap.
@@ -229,7 +234,7 @@ pub struct Step<'a> {
     pub voters: Option<&'a Voters>,
 }
 
-impl Step<'_> {
+impl WriteBatch<'_> {
     /// Whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -240,7 +245,7 @@ impl Step<'_> {
 /// The file after a failed write, copied and opened. The library takes no more writes until the
 /// file is opened again; and what the kernel could not write it may call clean and never write
 /// (PostgreSQL's wiki, "Fsync Errors"), so every page goes into a new file, which is then synced.
-fn mended(path: &Path) -> Result<Database, Box<dyn Error>> {
+fn rewrite_database(path: &Path) -> Result<Database, Box<dyn Error>> {
     let copy = path.with_extension("redb.new");
     // Read and written, not cloned: a clone would share what is on disk, not what should be.
     let written = std::fs::read(path).and_then(|bytes| {
@@ -278,23 +283,23 @@ mod tests {
     #[test]
     fn a_file_that_could_not_be_written_is_mended_by_the_next_write_and_keeps_everything() {
         let dir = tempfile::tempdir().unwrap();
-        let mut disk = Disk::open(dir.path()).unwrap();
-        let identity = Identity { cluster: "demo".into(), raft_id: 7 };
+        let mut disk = RaftStorage::open(dir.path()).unwrap();
+        let identity = LogIdentity { cluster: "demo".into(), raft_id: 7 };
         disk.begin(&identity, None).unwrap();
         let hard = |term| HardState { term, vote: 7, commit: 0 };
-        disk.write(&Step { hard: Some(&hard(3)), ..Step::default() }).unwrap();
+        disk.write(&WriteBatch { hard: Some(&hard(3)), ..WriteBatch::default() }).unwrap();
 
         // What a failed write leaves behind; no room for a copy, then room.
         disk.db = None;
         std::fs::create_dir(dir.path().join("raft.redb.new")).unwrap();
         let voters = Voters { voters: vec![7], learners: Vec::new() };
-        let step = Step { voters: Some(&voters), ..Step::default() };
+        let step = WriteBatch { voters: Some(&voters), ..WriteBatch::default() };
         assert!(disk.write(&step).is_err());
         std::fs::remove_dir(dir.path().join("raft.redb.new")).unwrap();
         disk.write(&step).unwrap();
 
         drop(disk);
-        let disk = Disk::open(dir.path()).unwrap();
+        let disk = RaftStorage::open(dir.path()).unwrap();
         let log = disk.load().unwrap();
         assert_eq!((log.hard.term, log.voters, disk.identity().unwrap()), (3, voters, Some(identity)));
     }

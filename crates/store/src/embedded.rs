@@ -12,24 +12,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::{ClusterState, NodeId};
-use consensus::{Machine, Snapshot, Tuning, Voters};
+use consensus::{RaftMachine, RaftTiming, Snapshot, Voters};
 use tokio::sync::{mpsc, watch};
 
-use crate::disk::{Disk, Identity};
-use crate::handle::{Health, Store};
+use crate::disk::{LogIdentity, RaftStorage};
+use crate::handle::{Store, StoreStatus};
 use crate::record::RecordCodec;
 
 pub use crate::disk::DiskError;
-pub use member::Wire;
+pub use member::RaftInbox;
 
 /// Between two ticks of the group: its heartbeat is as often as that of the agents, which takes it along.
 pub const TICK: Duration = Duration::from_millis(75);
 /// Entries after which the log is folded into a snapshot.
-pub const FOLD_ENTRIES: usize = 1000;
+pub const COMPACT_ENTRIES: usize = 1000;
 
 /// How a node comes into its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum RaftStartMode {
     /// It was in it before: everything is on disk.
     Again,
     /// The same, but its directory was replaced, so the log may be an older copy.
@@ -42,7 +42,7 @@ pub enum Start {
 
 /// A message to another node's store.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     /// To whom.
     pub to: NodeId,
     /// Opaque to everybody between.
@@ -54,22 +54,23 @@ pub struct Outgoing {
 /// Whether this directory has been in a group before. What can't be read is not nothing.
 #[must_use]
 pub fn exists(dir: &Path) -> bool {
-    Disk::exists(dir) && Disk::open(dir).and_then(|d| d.identity()).map_or(true, |i| i.is_some())
+    RaftStorage::exists(dir)
+        && RaftStorage::open(dir).and_then(|d| d.identity()).map_or(true, |i| i.is_some())
 }
 
 /// Makes a store in the empty `dir` that begins with `state`, and whose only voter is `raft_id`.
 ///
 /// # Errors
 /// `Unusable`.
-pub fn found(
+pub fn force_new_store(
     dir: &Path,
     cluster: &str,
     raft_id: u64,
     state: &ClusterState,
     level: u32,
 ) -> Result<(), DiskError> {
-    let mut disk = Disk::open(dir)?;
-    let first = first_snapshot(raft_id, RecordCodec { level }.fold(state));
+    let mut disk = RaftStorage::open(dir)?;
+    let first = first_snapshot(raft_id, RecordCodec { level }.encode_snapshot(state));
     begin(&mut disk, cluster, raft_id, Some(first)).map(drop)
 }
 
@@ -78,8 +79,8 @@ pub fn found(
 ///
 /// # Errors
 /// `Unusable`.
-pub fn agreed_up_to(dir: &Path) -> Result<u64, DiskError> {
-    Ok(Disk::open(dir)?.load()?.committed())
+pub fn committed_up_to(dir: &Path) -> Result<u64, DiskError> {
+    Ok(RaftStorage::open(dir)?.load()?.committed())
 }
 
 /// Opens the store of `cluster` in `dir` for a build of `level`. Messages of other
@@ -90,32 +91,32 @@ pub fn agreed_up_to(dir: &Path) -> Result<u64, DiskError> {
 pub fn open(
     dir: &Path,
     cluster: &str,
-    start: &Start,
-    say: impl Fn(Outgoing) + Send + 'static,
+    start: &RaftStartMode,
+    say: impl Fn(OutgoingMessage) + Send + 'static,
     level: u32,
-) -> Result<(Store, Wire), DiskError> {
+) -> Result<(Store, RaftInbox), DiskError> {
     let codec = RecordCodec { level };
-    let mut disk = Disk::open(dir)?;
+    let mut disk = RaftStorage::open(dir)?;
     let identity = match (disk.identity()?, start) {
         (Some(identity), _) => identity,
-        (None, Start::Join(raft_id)) => begin(&mut disk, cluster, *raft_id, None)?,
-        (None, Start::Bootstrap | Start::Again | Start::Restored) => {
+        (None, RaftStartMode::Join(raft_id)) => begin(&mut disk, cluster, *raft_id, None)?,
+        (None, RaftStartMode::Bootstrap | RaftStartMode::Again | RaftStartMode::Restored) => {
             begin(&mut disk, cluster, 1, Some(first_snapshot(1, Vec::new())))?
         }
     };
     disk.check(&identity, cluster)?;
     let log = disk.load()?;
     // As of the snapshot; entries after it are applied again.
-    let state = Arc::new(codec.unfold(&log.snapshot.data)?);
-    let machine = Machine::new(identity.raft_id, log, Tuning::default());
+    let state = Arc::new(codec.decode_snapshot(&log.snapshot.data)?);
+    let machine = RaftMachine::new(identity.raft_id, log, RaftTiming::default());
     let mut machine = machine.map_err(|e| DiskError::Unusable { path: dir.to_owned(), why: e.0 })?;
-    if *start == Start::Restored {
+    if *start == RaftStartMode::Restored {
         machine.abstain();
     }
     let (asks, asks_rx) = mpsc::unbounded_channel();
     let (state_tx, state_rx) = watch::channel(state);
-    let (health_tx, health) = watch::channel(Health { id: identity.raft_id, ..Health::default() });
-    let wire = member::spawn(member::Parts {
+    let (health_tx, health) = watch::channel(StoreStatus { id: identity.raft_id, ..StoreStatus::default() });
+    let wire = member::spawn(member::RaftNodeParts {
         identity,
         codec,
         machine,
@@ -129,12 +130,12 @@ pub fn open(
 }
 
 fn begin(
-    disk: &mut Disk,
+    disk: &mut RaftStorage,
     cluster: &str,
     raft_id: u64,
     first: Option<Snapshot>,
-) -> Result<Identity, DiskError> {
-    let identity = Identity { cluster: cluster.to_string(), raft_id };
+) -> Result<LogIdentity, DiskError> {
+    let identity = LogIdentity { cluster: cluster.to_string(), raft_id };
     disk.begin(&identity, first.as_ref())?;
     Ok(identity)
 }

@@ -6,7 +6,7 @@
 //!        └─────────────────────────────────────────────────────────────────────┘
 //! ```
 //! So a command is judged on exactly the state that it replaces, as by a Raft group. News comes by a watch,
-//! which we open again ourselves; who hears from another agent that there is news asks for it (`Store::hear`).
+//! which we open again ourselves; who hears from another agent that there is news asks for it (`Store::note_revision`).
 //!
 //! Never believes an etcd that has forgotten what was agreed: after the restore of an old snapshot nothing is
 //! read or written until an operator founds the store anew.
@@ -29,22 +29,22 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::disk::DiskError;
-use crate::handle::{Health, Store};
+use crate::handle::{Store, StoreStatus};
 use crate::record::RecordCodec;
 
-pub use client::Lost;
-pub use config::Config;
+pub use client::EtcdUnavailable;
+pub use config::EtcdOptions;
 pub use local::exists;
-pub use verify::Broken;
+pub use verify::IntegrityError;
 
-use client::{Answer, EtcdClient};
-use local::Membership;
+use client::{EtcdClient, TxnOutcome};
+use local::LocalMembership;
 use sync::EtcdSync;
-use value::Value;
+use value::StateRecord;
 
 /// How a node comes to its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum EtcdStartMode {
     /// It was a member before: its seat is on disk.
     Again,
     /// It makes the cluster, and claims it under this random number.
@@ -59,10 +59,10 @@ pub enum Start {
 /// # Errors
 /// `Unusable`, `OtherCluster` or `Unfit`; nothing is changed then.
 pub fn open(
-    config: &Config,
+    config: &EtcdOptions,
     dir: &Path,
     (cluster, me): (&str, &NodeId),
-    start: &Start,
+    start: &EtcdStartMode,
     level: u32,
 ) -> Result<Store, DiskError> {
     let codec = RecordCodec { level };
@@ -70,17 +70,17 @@ pub fn open(
         let bad = |e: std::io::Error| DiskError::Unusable { path: dir.to_owned(), why: e.to_string() };
         std::fs::create_dir_all(dir).map_err(bad)?;
         let (number, claim, state) = match start {
-            Start::Join(number, state) => (*number, 0, (**state).clone()),
-            Start::Claim(claim) => (1, *claim, ClusterState::default()),
-            Start::Again => (1, 0, ClusterState::default()),
+            EtcdStartMode::Join(number, state) => (*number, 0, (**state).clone()),
+            EtcdStartMode::Claim(claim) => (1, *claim, ClusterState::default()),
+            EtcdStartMode::Again => (1, 0, ClusterState::default()),
         };
-        let value = Value { state, ..Value::default() };
-        local::write(dir, &Membership::new(cluster, number, claim), &value, codec)?;
+        let value = StateRecord { state, ..StateRecord::default() };
+        local::write(dir, &LocalMembership::new(cluster, number, claim), &value, codec)?;
     }
     let (membership, value) = local::read(dir, cluster, codec)?;
     let (asks, asks_rx) = mpsc::unbounded_channel();
     let (state_tx, state) = watch::channel(Arc::new(value.state.clone()));
-    let (health_tx, health) = watch::channel(Health { id: membership.number, ..Health::default() });
+    let (health_tx, health) = watch::channel(StoreStatus { id: membership.number, ..StoreStatus::default() });
     let client = EtcdClient::new(config, cluster);
     let sync = Arc::new(EtcdSync::new(client, codec, me.clone(), (membership, value), (state_tx, health_tx)));
     let copying = tokio::spawn(persist::run(sync.clone(), dir.to_owned()));
@@ -92,8 +92,12 @@ pub fn open(
 ///
 /// # Errors
 /// Why etcd can't be used.
-pub async fn look(config: &Config, cluster: &str, limit: Duration) -> Result<Option<String>, Lost> {
+pub async fn find_cluster(
+    config: &EtcdOptions,
+    cluster: &str,
+    limit: Duration,
+) -> Result<Option<String>, EtcdUnavailable> {
     let client = EtcdClient::new(config, cluster);
     let found = client.read(None, Instant::now() + limit).await?;
-    Ok(matches!(found, Answer::Other(Some(_))).then(|| client.key.clone()))
+    Ok(matches!(found, TxnOutcome::Other(Some(_))).then(|| client.key.clone()))
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{ClusterState, Command, Refused};
+use cluster::{ClusterState, Command, CommandRefusal};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::record::Unfit;
+use crate::record::CompatibilityError;
 
 /// Longest that a submission may wait for a majority before its fate is unknown.
 pub const SUBMIT_LIMIT: Duration = Duration::from_millis(1800);
@@ -21,7 +21,7 @@ pub const REPEAT: Duration = Duration::from_millis(150);
 pub enum SubmitError {
     /// Judged and refused; nothing changed.
     #[error("{code}: {0}", code = .0.code())]
-    Refused(Refused),
+    Refused(CommandRefusal),
     /// No answer in time: it may or may not have been applied. Read before acting on either.
     #[error(
         "TAN0201: the store did not answer in time; whether the change was made is not known. Look again with 'tanist status'"
@@ -35,12 +35,12 @@ pub enum SubmitError {
     Distrusted(String),
 }
 
-/// Stands for the leader in `Health` where the state is kept outside of the agents, and answers.
+/// Stands for the leader in `StoreStatus` where the state is kept outside of the agents, and answers.
 pub const ELSEWHERE: u64 = u64::MAX;
 
 /// How the store is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Health {
+pub struct StoreStatus {
     /// Our number in the group.
     pub id: u64,
     /// Who leads the group, or `ELSEWHERE`; 0 when nobody is known to.
@@ -58,7 +58,7 @@ pub struct Health {
     /// The versions that etcd's endpoints report; empty for the embedded store.
     pub etcd_versions: Vec<String>,
     /// Why this build may not take part (any more): the store has stopped.
-    pub unfit: Option<Unfit>,
+    pub unfit: Option<CompatibilityError>,
 }
 
 pub(crate) enum StoreRequest {
@@ -82,7 +82,7 @@ pub(crate) fn process_number() -> u64 {
 pub struct Store {
     pub(crate) asks: mpsc::UnboundedSender<StoreRequest>,
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
-    pub(crate) health: watch::Receiver<Health>,
+    pub(crate) health: watch::Receiver<StoreStatus>,
     pub(crate) elsewhere: bool,
 }
 
@@ -90,7 +90,7 @@ impl Store {
     /// Asks for a change.
     ///
     /// # Errors
-    /// `Refused`, `Unknown` or `Down`.
+    /// `CommandRefusal`, `Unknown` or `Down`.
     pub async fn submit(&self, command: Command) -> Result<Arc<ClusterState>, SubmitError> {
         let (tx, rx) = oneshot::channel();
         self.asks.send(StoreRequest::Submit(Box::new(command), tx)).map_err(|_| SubmitError::Down)?;
@@ -118,7 +118,7 @@ impl Store {
     ///
     /// # Errors
     /// Why not, in words.
-    pub async fn found(&self, state: ClusterState) -> Result<(), String> {
+    pub async fn force_new_store(&self, state: ClusterState) -> Result<(), String> {
         let (tx, rx) = oneshot::channel();
         let down = || SubmitError::Down.to_string();
         self.asks.send(StoreRequest::Found(Box::new(state), tx)).map_err(|_| down())?;
@@ -127,13 +127,13 @@ impl Store {
 
     /// Whether the state is kept outside of the agents.
     #[must_use]
-    pub fn is_elsewhere(&self) -> bool {
+    pub fn is_external(&self) -> bool {
         self.elsewhere
     }
 
     /// Another agent knows of `revision`. A store outside of the agents is asked for it, should its own word
     /// be late; members of a group hear of it by themselves.
-    pub fn hear(&self, revision: u64) {
+    pub fn note_revision(&self, revision: u64) {
         if self.elsewhere && self.state.borrow().revision < revision {
             let _ = self.asks.send(StoreRequest::Hear(revision));
         }
@@ -153,13 +153,13 @@ impl Store {
 
     /// How the store is, and every change of it.
     #[must_use]
-    pub fn watch_health(&self) -> watch::Receiver<Health> {
+    pub fn watch_health(&self) -> watch::Receiver<StoreStatus> {
         self.health.clone()
     }
 
     /// How the store is.
     #[must_use]
-    pub fn health(&self) -> Health {
+    pub fn health(&self) -> StoreStatus {
         self.health.borrow().clone()
     }
 }

@@ -20,4 +20,4 @@ mod handle;
 pub mod memory;
 pub mod record;
 
-pub use handle::{ELSEWHERE, Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, Store, SubmitError};
+pub use handle::{ELSEWHERE, READ_LIMIT, REPEAT, SUBMIT_LIMIT, Store, StoreStatus, SubmitError};

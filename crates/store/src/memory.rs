@@ -5,14 +5,15 @@ use std::sync::Arc;
 use cluster::ClusterState;
 use tokio::sync::{mpsc, watch};
 
-use crate::handle::{Health, Store, StoreRequest, SubmitError};
+use crate::handle::{Store, StoreRequest, StoreStatus, SubmitError};
 
 /// A store that lives as long as its handles.
 #[must_use]
 pub fn open() -> Store {
     let (asks, mut rx) = mpsc::unbounded_channel();
     let (state_tx, state) = watch::channel(Arc::new(ClusterState::default()));
-    let (_, health) = watch::channel(Health { id: 1, leader: 1, voters: vec![1], ..Health::default() });
+    let (_, health) =
+        watch::channel(StoreStatus { id: 1, leader: 1, voters: vec![1], ..StoreStatus::default() });
     tokio::spawn(async move {
         while let Some(ask) = rx.recv().await {
             let now = state_tx.borrow().clone();

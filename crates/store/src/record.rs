@@ -11,12 +11,12 @@
 
 use cluster::command::{Change, Trigger};
 use cluster::state::{FIRST_LEVEL, LEVEL};
-use cluster::{ClusterState, Command, Refused};
+use cluster::{ClusterState, Command, CommandRefusal};
 use serde::{Deserialize, Serialize};
 
 /// Why this build may not take part.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum CompatibilityError {
     /// It is older than what is agreed.
     #[error(
         "TAN0207: the cluster is on level {agreed}, and the Tanist of this host knows {own}: install the version that the other members run. Until then this node neither votes nor serves"
@@ -46,7 +46,7 @@ pub enum Unfit {
 
 /// What every build can read of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct ProposalHeader {
     /// The process that asked.
     pub boot: u64,
     /// Its number for it.
@@ -58,7 +58,7 @@ pub(crate) struct Head {
 #[derive(Serialize, Deserialize)]
 struct Proposal<C> {
     #[serde(flatten)]
-    head: Head,
+    head: ProposalHeader,
     command: C,
 }
 
@@ -70,19 +70,19 @@ pub(crate) struct RecordCodec {
 }
 
 /// What became of an entry: whose it was, and the state after it or why it was refused.
-pub(crate) type Applied = (Head, Result<ClusterState, Refused>);
+pub(crate) type AppliedEntry = (ProposalHeader, Result<ClusterState, CommandRefusal>);
 
 impl RecordCodec {
     /// A command for the log.
     #[must_use]
     pub fn propose(self, boot: u64, number: u64, command: &Command) -> Vec<u8> {
-        let head = Head { boot, number, level: command.change.level() };
+        let head = ProposalHeader { boot, number, level: command.change.level() };
         self.write(&Proposal { head, command })
     }
 
     /// The state for a snapshot.
     #[must_use]
-    pub fn fold(self, state: &ClusterState) -> Vec<u8> {
+    pub fn encode_snapshot(self, state: &ClusterState) -> Vec<u8> {
         self.write(state)
     }
 
@@ -101,9 +101,9 @@ impl RecordCodec {
     }
 
     /// What a snapshot says; the first of a group says nothing yet.
-    pub fn unfold(self, bytes: &[u8]) -> Result<ClusterState, Unfit> {
+    pub fn decode_snapshot(self, bytes: &[u8]) -> Result<ClusterState, CompatibilityError> {
         #[derive(Deserialize)]
-        struct Level {
+        struct LevelHeader {
             level: u32,
         }
         if bytes.is_empty() {
@@ -111,31 +111,35 @@ impl RecordCodec {
         }
         let state = serde_json::from_slice::<ClusterState>(bytes);
         let level = state.as_ref().map(|s| s.level).ok();
-        let level = level.or_else(|| serde_json::from_slice::<Level>(bytes).ok().map(|l| l.level));
-        self.take_part(level.unwrap_or_default())?;
-        state.map_err(|e| Unfit::Unreadable { what: "the cluster state", why: e.to_string() })
+        let level = level.or_else(|| serde_json::from_slice::<LevelHeader>(bytes).ok().map(|l| l.level));
+        self.check_level(level.unwrap_or_default())?;
+        state.map_err(|e| CompatibilityError::Unreadable { what: "the cluster state", why: e.to_string() })
     }
 
     /// Judges an entry of the log; `None` for one that says nothing.
     ///
     /// # Errors
-    /// `Unfit`: this build can't tell what the others make of it.
-    pub fn judge(self, state: &ClusterState, entry: &[u8]) -> Result<Option<Applied>, Unfit> {
-        let unreadable = |e: serde_json::Error| Unfit::Unreadable {
+    /// `CompatibilityError`: this build can't tell what the others make of it.
+    pub fn apply_entry(
+        self,
+        state: &ClusterState,
+        entry: &[u8],
+    ) -> Result<Option<AppliedEntry>, CompatibilityError> {
+        let unreadable = |e: serde_json::Error| CompatibilityError::Unreadable {
             what: "an entry of the store's log",
             why: e.to_string(),
         };
         if entry.is_empty() {
             return Ok(None);
         }
-        let head: Head = serde_json::from_slice(entry).map_err(unreadable)?;
+        let head: ProposalHeader = serde_json::from_slice(entry).map_err(unreadable)?;
         let agreed = state.level.max(FIRST_LEVEL);
         if head.level > agreed {
-            return Ok(Some((head, Err(Refused::TooNew { level: head.level, agreed }))));
+            return Ok(Some((head, Err(CommandRefusal::TooNew { level: head.level, agreed }))));
         }
         let proposal: Proposal<Command> = serde_json::from_slice(entry).map_err(unreadable)?;
         let judged = state.apply(&proposal.command);
-        self.take_part(judged.as_ref().map_or(0, |next| next.level))?;
+        self.check_level(judged.as_ref().map_or(0, |next| next.level))?;
         Ok(Some((head, judged)))
     }
 
@@ -149,8 +153,12 @@ impl RecordCodec {
         )
     }
 
-    fn take_part(self, agreed: u32) -> Result<(), Unfit> {
-        if agreed > self.level { Err(Unfit::Outdated { agreed, own: self.level }) } else { Ok(()) }
+    fn check_level(self, agreed: u32) -> Result<(), CompatibilityError> {
+        if agreed > self.level {
+            Err(CompatibilityError::Outdated { agreed, own: self.level })
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -162,8 +170,8 @@ mod tests {
     const NOW: RecordCodec = RecordCodec { level: LEVEL };
     const NEXT: RecordCodec = RecordCodec { level: LEVEL + 1 };
 
-    fn after(codec: RecordCodec, state: &ClusterState, entry: &[u8]) -> Result<ClusterState, Refused> {
-        codec.judge(state, entry).unwrap().unwrap().1
+    fn after(codec: RecordCodec, state: &ClusterState, entry: &[u8]) -> Result<ClusterState, CommandRefusal> {
+        codec.apply_entry(state, entry).unwrap().unwrap().1
     }
 
     fn claimed() -> ClusterState {
@@ -175,7 +183,7 @@ mod tests {
     fn two_builds_read_each_other_below_the_next_level() {
         let state = claimed();
         for (writer, reader) in [(NOW, NEXT), (NEXT, NOW)] {
-            assert_eq!(reader.unfold(&writer.fold(&state)), Ok(state.clone()));
+            assert_eq!(reader.decode_snapshot(&writer.encode_snapshot(&state)), Ok(state.clone()));
             let entry = writer.propose(1, 2, &by("n1", Change::Pause));
             assert!(after(reader, &state, &entry).unwrap().ctl.paused);
         }
@@ -192,7 +200,7 @@ mod tests {
     fn what_needs_a_higher_level_is_refused_by_all_and_stops_nobody() {
         for codec in [NOW, NEXT] {
             let refused = after(codec, &claimed(), &unknown(LEVEL + 1)).unwrap_err();
-            assert_eq!(refused, Refused::TooNew { level: LEVEL + 1, agreed: LEVEL });
+            assert_eq!(refused, CommandRefusal::TooNew { level: LEVEL + 1, agreed: LEVEL });
         }
     }
 
@@ -200,20 +208,26 @@ mod tests {
     fn an_older_build_stops_once_the_level_is_raised() {
         let raise = NEXT.propose(1, 2, &by("n1", Change::Raise { level: LEVEL + 1 }));
         let raised = after(NEXT, &claimed(), &raise).unwrap();
-        let outdated = Unfit::Outdated { agreed: LEVEL + 1, own: LEVEL };
-        assert_eq!(NOW.judge(&claimed(), &raise), Err(outdated.clone()));
+        let outdated = CompatibilityError::Outdated { agreed: LEVEL + 1, own: LEVEL };
+        assert_eq!(NOW.apply_entry(&claimed(), &raise), Err(outdated.clone()));
         // A snapshot that it could not even read otherwise.
         let mut foreign = serde_json::to_value(&raised).unwrap();
         foreign["history"] = "kept elsewhere".into();
-        assert_eq!(NOW.unfold(&serde_json::to_vec(&foreign).unwrap()), Err(outdated));
+        assert_eq!(NOW.decode_snapshot(&serde_json::to_vec(&foreign).unwrap()), Err(outdated));
     }
 
     #[test]
     fn what_should_be_known_and_is_not_is_never_taken_for_nothing() {
-        assert!(matches!(NOW.judge(&claimed(), &unknown(LEVEL)), Err(Unfit::Unreadable { .. })));
-        assert!(matches!(NOW.judge(&claimed(), b"\x03junk"), Err(Unfit::Unreadable { .. })));
-        assert!(matches!(NOW.unfold(b"\x03junk"), Err(Unfit::Unreadable { .. })));
-        assert_eq!(NOW.unfold(b""), Ok(ClusterState::default()));
-        assert_eq!(NOW.judge(&claimed(), b""), Ok(None));
+        assert!(matches!(
+            NOW.apply_entry(&claimed(), &unknown(LEVEL)),
+            Err(CompatibilityError::Unreadable { .. })
+        ));
+        assert!(matches!(
+            NOW.apply_entry(&claimed(), b"\x03junk"),
+            Err(CompatibilityError::Unreadable { .. })
+        ));
+        assert!(matches!(NOW.decode_snapshot(b"\x03junk"), Err(CompatibilityError::Unreadable { .. })));
+        assert_eq!(NOW.decode_snapshot(b""), Ok(ClusterState::default()));
+        assert_eq!(NOW.apply_entry(&claimed(), b""), Ok(None));
     }
 }

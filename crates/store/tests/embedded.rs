@@ -11,24 +11,24 @@ use cluster::NodeId;
 use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
 use store::conformance::{agrees, by, claim, serialises, settle, until};
-use store::embedded::{DiskError, Outgoing, Start, Wire, open};
+use store::embedded::{DiskError, OutgoingMessage, RaftInbox, RaftStartMode, open};
 use store::{Store, SubmitError};
 
 /// Nodes whose words go from queue to queue; a node that is cut hears and says nothing.
 #[derive(Clone, Default)]
-struct Net {
-    wires: Arc<Mutex<BTreeMap<NodeId, Wire>>>,
+struct TestNetwork {
+    wires: Arc<Mutex<BTreeMap<NodeId, RaftInbox>>>,
 }
 
-impl Net {
-    fn plug(&self, name: &str, dir: &Path, start: &Start) -> Store {
+impl TestNetwork {
+    fn plug(&self, name: &str, dir: &Path, start: &RaftStartMode) -> Store {
         self.try_plug(name, dir, start).unwrap()
     }
 
-    fn try_plug(&self, name: &str, dir: &Path, start: &Start) -> Result<Store, DiskError> {
+    fn try_plug(&self, name: &str, dir: &Path, start: &RaftStartMode) -> Result<Store, DiskError> {
         let me = NodeId::new(name).unwrap();
         let (wires, from) = (self.wires.clone(), me.clone());
-        let say = move |m: Outgoing| {
+        let say = move |m: OutgoingMessage| {
             let wires = wires.lock().unwrap();
             let wire = wires.get(&m.to).filter(|_| wires.contains_key(&from));
             if let Some(wire) = wire {
@@ -49,13 +49,13 @@ fn dir(root: &Path, name: &str) -> PathBuf {
     root.join(name)
 }
 
-async fn three(net: &Net, root: &Path) -> Vec<Store> {
-    let first = net.plug("n1", &dir(root, "n1"), &Start::Bootstrap);
+async fn three(net: &TestNetwork, root: &Path) -> Vec<Store> {
+    let first = net.plug("n1", &dir(root, "n1"), &RaftStartMode::Bootstrap);
     settle(&first, &claim(&["n1", "n2", "n3"])).await.unwrap();
     let mut stores = vec![first];
     for name in ["n2", "n3"] {
         let id = join(&stores[0], name, 7).await;
-        stores.push(net.plug(name, &dir(root, name), &Start::Join(id)));
+        stores.push(net.plug(name, &dir(root, name), &RaftStartMode::Join(id)));
     }
     for store in &stores {
         wait_until_voters(store, 3).await;
@@ -72,11 +72,7 @@ async fn join(store: &Store, name: &str, nonce: u64) -> u64 {
 async fn wait_until_voters(store: &Store, n: usize) {
     let began = Instant::now();
     while store.health().voters.len() != n || store.health().leader == 0 {
-        assert!(
-            began.elapsed() < store::conformance::PATIENCE,
-            "waited for {n} voters: {:?}",
-            store.health()
-        );
+        assert!(began.elapsed() < store::conformance::TIMEOUT, "waited for {n} voters: {:?}", store.health());
         tokio::task::yield_now().await;
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
@@ -92,7 +88,7 @@ async fn a_memory_store_conforms() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_becomes_three_and_they_agree() {
     let root = tempfile::tempdir().unwrap();
-    let net = Net::default();
+    let net = TestNetwork::default();
     let stores = three(&net, root.path()).await;
     serialises(&stores).await;
     let began = Instant::now();
@@ -110,7 +106,7 @@ async fn one_becomes_three_and_they_agree() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_agrees_to_nothing_and_catches_up() {
     let root = tempfile::tempdir().unwrap();
-    let net = Net::default();
+    let net = TestNetwork::default();
     let mut stores = three(&net, root.path()).await;
     net.cut("n3");
     let alone = stores[2].submit(by("n3", Change::Pause)).await;
@@ -123,12 +119,12 @@ async fn a_minority_agrees_to_nothing_and_catches_up() {
 }
 
 /// The file is released when the old thread has noticed that nobody is left.
-async fn wait_until_reopened(net: &Net, name: &str, root: &Path) -> Store {
+async fn wait_until_reopened(net: &TestNetwork, name: &str, root: &Path) -> Store {
     let began = Instant::now();
     loop {
-        match net.try_plug(name, &dir(root, name), &Start::Again) {
+        match net.try_plug(name, &dir(root, name), &RaftStartMode::Again) {
             Ok(store) => return store,
-            Err(why) => assert!(began.elapsed() < store::conformance::PATIENCE, "{why}"),
+            Err(why) => assert!(began.elapsed() < store::conformance::TIMEOUT, "{why}"),
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
@@ -137,7 +133,7 @@ async fn wait_until_reopened(net: &Net, name: &str, root: &Path) -> Store {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_stopped_at_once_starts_again() {
     let root = tempfile::tempdir().unwrap();
-    let net = Net::default();
+    let net = TestNetwork::default();
     let stores = three(&net, root.path()).await;
     settle(&stores[0], &by("n1", Change::Pause)).await.unwrap();
     drop(stores);
@@ -155,7 +151,7 @@ async fn everything_stopped_at_once_starts_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c10_a_wiped_disk_comes_back_as_a_new_voter() {
     let root = tempfile::tempdir().unwrap();
-    let net = Net::default();
+    let net = TestNetwork::default();
     let mut stores = three(&net, root.path()).await;
     let node = NodeId::new("n3").unwrap();
     let old = stores[0].read().await.unwrap().members[&node].raft_id;
@@ -163,7 +159,7 @@ async fn c10_a_wiped_disk_comes_back_as_a_new_voter() {
     drop(stores.pop());
     let id = join(&stores[0], "n3", 8).await;
     assert_ne!(id, old, "a forgotten vote is never used again");
-    let back = net.plug("n3", &dir(root.path(), "n3-wiped"), &Start::Join(id));
+    let back = net.plug("n3", &dir(root.path(), "n3-wiped"), &RaftStartMode::Join(id));
     wait_until_voters(&back, 3).await;
     assert!(!back.health().voters.contains(&old));
 }
@@ -173,11 +169,12 @@ fn a_store_of_another_cluster_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _inside = runtime.enter();
-    drop(open(root.path(), "conformance", &Start::Bootstrap, drop, LEVEL).unwrap());
+    drop(open(root.path(), "conformance", &RaftStartMode::Bootstrap, drop, LEVEL).unwrap());
     let began = Instant::now();
     let why = loop {
-        let refused = open(root.path(), "another", &Start::Again, drop, LEVEL).err().unwrap().to_string();
-        if refused.contains("TAN0204") || began.elapsed() > store::conformance::PATIENCE {
+        let refused =
+            open(root.path(), "another", &RaftStartMode::Again, drop, LEVEL).err().unwrap().to_string();
+        if refused.contains("TAN0204") || began.elapsed() > store::conformance::TIMEOUT {
             break refused;
         }
     };

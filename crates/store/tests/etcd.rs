@@ -13,39 +13,40 @@ use base64::Engine;
 use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
 use cluster::{ClusterState, Command, NodeId};
-use servers::{Etcd, Tls, ask, is_there, with_slow_logins};
-use store::conformance::{PATIENCE, agrees, by, claim, serialises, settle, until};
-use store::etcd::{Config, Start, open};
-use store::record::Unfit;
-use store::{ELSEWHERE, Health, Store, SubmitError};
+use servers::{EtcdCluster, EtcdTlsFiles, ask, is_there, with_slow_logins};
+use store::conformance::{TIMEOUT, agrees, by, claim, serialises, settle, until};
+use store::etcd::{EtcdOptions, EtcdStartMode, open};
+use store::record::CompatibilityError;
+use store::{ELSEWHERE, Store, StoreStatus, SubmitError};
 use tempfile::TempDir;
 
 /// The members of a cluster, each with a folder of its own.
-struct Members {
-    config: Config,
+struct EtcdStores {
+    config: EtcdOptions,
     root: TempDir,
 }
 
-impl Members {
-    fn new(urls: &[String]) -> Members {
-        let config = Config { endpoints: urls.to_vec(), prefix: "/tanist".into(), ..Config::default() };
-        Members { config, root: tempfile::tempdir().unwrap() }
+impl EtcdStores {
+    fn new(urls: &[String]) -> EtcdStores {
+        let config =
+            EtcdOptions { endpoints: urls.to_vec(), prefix: "/tanist".into(), ..EtcdOptions::default() };
+        EtcdStores { config, root: tempfile::tempdir().unwrap() }
     }
 
-    fn open(&self, name: &str, start: &Start) -> Store {
+    fn open(&self, name: &str, start: &EtcdStartMode) -> Store {
         let (dir, me) = (self.root.path().join(name), NodeId::new(name).unwrap());
         open(&self.config, &dir, ("conformance", &me), start, LEVEL).unwrap()
     }
 
     async fn three(&self) -> Vec<Store> {
-        let first = self.open("n1", &Start::Claim(77));
+        let first = self.open("n1", &EtcdStartMode::Claim(77));
         made(&first, &claim(&["n1", "n2", "n3"])).await;
         let mut stores = vec![first];
         for name in ["n2", "n3"] {
             let node = NodeId::new(name).unwrap();
             let change = Change::Join { node: node.clone(), addresses: Addresses::default(), nonce: 7 };
             let state = made(&stores[0], &by(name, change)).await;
-            let start = Start::Join(state.members[&node].raft_id, Box::new((*state).clone()));
+            let start = EtcdStartMode::Join(state.members[&node].raft_id, Box::new((*state).clone()));
             stores.push(self.open(name, &start));
         }
         stores
@@ -62,14 +63,14 @@ async fn made(store: &Store, command: &Command) -> Arc<ClusterState> {
     loop {
         match store.read().await {
             Ok(state) => return state,
-            Err(why) => assert!(began.elapsed() < PATIENCE, "{why}"),
+            Err(why) => assert!(began.elapsed() < TIMEOUT, "{why}"),
         }
     }
 }
 
-async fn wait_until_health(store: &Store, what: &str, holds: impl FnMut(&Health) -> bool) {
+async fn wait_until_health(store: &Store, what: &str, holds: impl FnMut(&StoreStatus) -> bool) {
     let mut health = store.watch_health();
-    let seen = tokio::time::timeout(PATIENCE, health.wait_for(holds)).await;
+    let seen = tokio::time::timeout(TIMEOUT, health.wait_for(holds)).await;
     assert!(matches!(seen, Ok(Ok(_))), "waited in vain for {what}: {:?}", store.health());
 }
 
@@ -89,8 +90,8 @@ async fn all_go_on(stores: &[Store]) {
 async fn wait_until_heard(store: &Store, revision: u64) {
     let began = Instant::now();
     while store.state().revision < revision {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for the last change");
-        store.hear(revision);
+        assert!(began.elapsed() < TIMEOUT, "waited in vain for the last change");
+        store.note_revision(revision);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -100,10 +101,10 @@ async fn it_conforms() {
     if !is_there("it_conforms") {
         return;
     }
-    let etcd = Etcd::start(1, None);
-    let members = Members::new(&etcd.urls());
+    let etcd = EtcdCluster::start(1, None);
+    let members = EtcdStores::new(&etcd.urls());
     // Before anybody has claimed it, all may open it: the suite claims it itself.
-    let stores = ["n1", "n2", "n3"].map(|name| members.open(name, &Start::Claim(77)));
+    let stores = ["n1", "n2", "n3"].map(|name| members.open(name, &EtcdStartMode::Claim(77)));
     agrees(&stores).await;
     serialises(&stores).await;
     let began = Instant::now();
@@ -119,8 +120,8 @@ async fn endpoints_die_and_hang_and_nobody_notices() {
     if !is_there("endpoints_die_and_hang_and_nobody_notices") {
         return;
     }
-    let mut etcd = Etcd::start(3, None);
-    let stores = Members::new(&etcd.urls()).three().await;
+    let mut etcd = EtcdCluster::start(3, None);
+    let stores = EtcdStores::new(&etcd.urls()).three().await;
     for i in 0..3 {
         etcd.pause(i);
         all_go_on(&stores).await;
@@ -137,8 +138,8 @@ async fn without_a_quorum_nothing_is_agreed_and_all_heals() {
     if !is_there("without_a_quorum_nothing_is_agreed_and_all_heals") {
         return;
     }
-    let mut etcd = Etcd::start(3, None);
-    let members = Members::new(&etcd.urls());
+    let mut etcd = EtcdCluster::start(3, None);
+    let members = EtcdStores::new(&etcd.urls());
     let mut stores = members.three().await;
     let known = stores[2].read().await.unwrap();
     (0..2).for_each(|i| etcd.kill(i));
@@ -147,7 +148,7 @@ async fn without_a_quorum_nothing_is_agreed_and_all_heals() {
     wait_until_health(&stores[1], "the outage", |h| h.leader == 0 && h.trouble.is_some()).await;
     // An agent that is restarted meanwhile knows what was agreed.
     drop(stores.pop());
-    stores.push(members.open("n3", &Start::Again));
+    stores.push(members.open("n3", &EtcdStartMode::Again));
     assert_eq!(stores[2].state().revision, known.revision);
     (0..2).for_each(|i| etcd.run(i));
     // What was asked for without a quorum may have been agreed: whoever goes on must look.
@@ -163,8 +164,8 @@ async fn history_may_be_compacted_at_any_time() {
     if !is_there("history_may_be_compacted_at_any_time") {
         return;
     }
-    let etcd = Etcd::start(1, None);
-    let stores = Members::new(&etcd.urls()).three().await;
+    let etcd = EtcdCluster::start(1, None);
+    let stores = EtcdStores::new(&etcd.urls()).three().await;
     for _ in 0..10 {
         all_go_on(&stores).await;
         let now = stores[0].health().applied;
@@ -178,8 +179,8 @@ async fn a_restored_snapshot_is_refused_until_the_store_is_founded_anew() {
     if !is_there("a_restored_snapshot_is_refused_until_the_store_is_founded_anew") {
         return;
     }
-    let mut etcd = Etcd::start(1, None);
-    let stores = Members::new(&etcd.urls()).three().await;
+    let mut etcd = EtcdCluster::start(1, None);
+    let stores = EtcdStores::new(&etcd.urls()).three().await;
     etcd.kill(0);
     etcd.copy(0, "e0", "snapshot");
     etcd.run(0);
@@ -200,20 +201,21 @@ async fn a_restored_snapshot_is_refused_until_the_store_is_founded_anew() {
     }
     let refused = stores[1].submit(by("n2", Change::Resume)).await.unwrap_err().to_string();
     assert!(refused.starts_with("TAN0215"), "{refused}");
-    let founded = stores[0].state().refounded(&NodeId::new("n1").unwrap(), &BTreeSet::new(), 1, 5).unwrap();
-    stores[0].found(founded.clone()).await.unwrap();
+    let founded =
+        stores[0].state().with_new_store(&NodeId::new("n1").unwrap(), &BTreeSet::new(), 1, 5).unwrap();
+    stores[0].force_new_store(founded.clone()).await.unwrap();
     for (store, name) in stores.iter().zip(["n1", "n2", "n3"]) {
         until(store, "the new store", |s| s.store.generation == 2).await;
         let seat = founded.members[&NodeId::new(name).unwrap()].raft_id;
         wait_until_health(store, "its new seat", |h| h.id == seat && h.trouble.is_none()).await;
     }
-    let again = stores[1].found(founded).await.unwrap_err();
+    let again = stores[1].force_new_store(founded).await.unwrap_err();
     assert!(again.contains("all that was agreed"), "{again}");
     made(&stores[2], &by("n3", Change::Resume)).await;
 }
 
 /// As somebody with `etcdctl` does: `put KEY VALUE`, or `del KEY` without a value.
-fn write(etcd: &Etcd, key: &str, value: Option<&str>) {
+fn write(etcd: &EtcdCluster, key: &str, value: Option<&str>) {
     let (path, value) = match value {
         Some(value) => ("/v3/kv/put", format!(r#","value":"{}""#, encoded(value))),
         None => ("/v3/kv/deleterange", String::new()),
@@ -222,11 +224,11 @@ fn write(etcd: &Etcd, key: &str, value: Option<&str>) {
 }
 
 /// Until what etcd has in `key` is as `holds` wants it.
-async fn wait_until_key(etcd: &Etcd, key: &str, what: &str, holds: impl Fn(&[u8]) -> bool) {
+async fn wait_until_key(etcd: &EtcdCluster, key: &str, what: &str, holds: impl Fn(&[u8]) -> bool) {
     let asked = format!(r#"{{"key":"{}"}}"#, encoded(key));
     let began = Instant::now();
     while !holds(&decoded(&ask(&etcd.urls()[0], "/v3/kv/range", &asked, ""))) {
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(began.elapsed() < TIMEOUT, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -241,8 +243,8 @@ async fn what_somebody_else_writes_there_stops_nobody() {
     if !is_there("what_somebody_else_writes_there_stops_nobody") {
         return;
     }
-    let etcd = Etcd::start(1, None);
-    let stores = Members::new(&etcd.urls()).three().await;
+    let etcd = EtcdCluster::start(1, None);
+    let stores = EtcdStores::new(&etcd.urls()).three().await;
     let (state, mark) = ("/tanist/conformance/state", "/tanist/conformance/mark");
     all_go_on(&stores).await;
     write(&etcd, state, Some("x"));
@@ -260,8 +262,9 @@ async fn what_somebody_else_writes_there_stops_nobody() {
     }
     let refused = stores[1].submit(by("n2", Change::Pause)).await.unwrap_err().to_string();
     assert!(refused.starts_with("TAN0215"), "{refused}");
-    let founded = stores[0].state().refounded(&NodeId::new("n1").unwrap(), &BTreeSet::new(), 1, 5).unwrap();
-    stores[0].found(founded).await.unwrap();
+    let founded =
+        stores[0].state().with_new_store(&NodeId::new("n1").unwrap(), &BTreeSet::new(), 1, 5).unwrap();
+    stores[0].force_new_store(founded).await.unwrap();
     for store in &stores {
         until(store, "the new store", |s| s.store.generation == 2).await;
     }
@@ -274,8 +277,8 @@ async fn a_member_whose_disk_was_put_back_takes_no_part() {
     if !is_there("a_member_whose_disk_was_put_back_takes_no_part") {
         return;
     }
-    let etcd = Etcd::start(1, None);
-    let members = Members::new(&etcd.urls());
+    let etcd = EtcdCluster::start(1, None);
+    let members = EtcdStores::new(&etcd.urls());
     let mut stores = members.three().await;
     let file = members.root.path().join("n3/etcd.copy");
     let old = std::fs::read(&file).unwrap();
@@ -284,13 +287,13 @@ async fn a_member_whose_disk_was_put_back_takes_no_part() {
     let (key, what) = ("/tanist/conformance/member/n3", "word of how far the disk of n3 has come");
     wait_until_key(&etcd, key, what, |there| there.ends_with(told.as_bytes())).await;
     drop(stores.pop());
-    stores.push(members.open("n3", &Start::Again));
+    stores.push(members.open("n3", &EtcdStartMode::Again));
     wait_until_health(&stores[2], "its return", |h| h.leader == ELSEWHERE).await;
     assert_eq!(stores[2].health().unfit, None);
     drop(stores.pop());
     std::fs::write(&file, old).unwrap();
-    let restored = members.open("n3", &Start::Again);
-    wait_until_health(&restored, "its refusal", |h| h.unfit == Some(Unfit::Restored)).await;
+    let restored = members.open("n3", &EtcdStartMode::Again);
+    wait_until_health(&restored, "its refusal", |h| h.unfit == Some(CompatibilityError::Restored)).await;
     // Down, or Unknown for what was taken on in the moment in which the store ended.
     restored.submit(by("n3", Change::Resume)).await.unwrap_err();
 }
@@ -306,21 +309,21 @@ async fn a_name_that_is_taken_is_not_taken_over() {
     if !is_there("a_name_that_is_taken_is_not_taken_over") {
         return;
     }
-    let etcd = Etcd::start(1, None);
-    let theirs = Members::new(&etcd.urls());
+    let etcd = EtcdCluster::start(1, None);
+    let theirs = EtcdStores::new(&etcd.urls());
     let stores = theirs.three().await;
-    let ours = Members::new(&etcd.urls());
-    let intruder = ours.open("n1", &Start::Claim(78));
+    let ours = EtcdStores::new(&etcd.urls());
+    let intruder = ours.open("n1", &EtcdStartMode::Claim(78));
     let refused = intruder.submit(claim(&["n1"])).await.unwrap_err().to_string();
     assert!(refused.starts_with("TAN0216"), "{refused}");
     assert!(!intruder.state().exists(), "nothing of another cluster is acted on");
     let limit = Duration::from_secs(5);
-    let found = store::etcd::look(&theirs.config, "conformance", limit).await.unwrap();
+    let found = store::etcd::find_cluster(&theirs.config, "conformance", limit).await.unwrap();
     assert_eq!(found.as_deref(), Some("/tanist/conformance/state"));
     // Under another prefix there is room.
-    let config = Config { prefix: "/elsewhere".into(), ..ours.config.clone() };
-    let there = Members { config, root: tempfile::tempdir().unwrap() };
-    assert_eq!(store::etcd::look(&there.config, "conformance", limit).await.unwrap(), None);
+    let config = EtcdOptions { prefix: "/elsewhere".into(), ..ours.config.clone() };
+    let there = EtcdStores { config, root: tempfile::tempdir().unwrap() };
+    assert_eq!(store::etcd::find_cluster(&there.config, "conformance", limit).await.unwrap(), None);
     // An earlier cluster of that name had come far.
     write(&etcd, "/elsewhere/conformance/member/n1", Some(r#"{"seat":1,"store":7,"revision":812}"#));
     all_go_on(&there.three().await).await;
@@ -345,14 +348,14 @@ fn with_users(url: &str) {
 }
 
 /// A wrong password is named as the trouble, and the right one in its file ends it.
-async fn refused_and_let_in(url: &str) -> (Members, Vec<Store>) {
+async fn refused_and_let_in(url: &str) -> (EtcdStores, Vec<Store>) {
     // Beside an endpoint that is down.
-    let mut members = Members::new(&[url.to_string(), "http://127.0.0.1:1".to_string()]);
+    let mut members = EtcdStores::new(&[url.to_string(), "http://127.0.0.1:1".to_string()]);
     let file = members.root.path().join("password");
     std::fs::write(&file, "wrong\n").unwrap();
     members.config.user = Some(("tanist".into(), file.clone()));
-    let store = members.open("n1", &Start::Claim(77));
-    let trouble = |h: &Health| {
+    let store = members.open("n1", &EtcdStartMode::Claim(77));
+    let trouble = |h: &StoreStatus| {
         h.trouble.as_ref().is_some_and(|t| t.contains("TAN0217") && t.contains("authentication"))
     };
     wait_until_health(&store, "the refusal", trouble).await;
@@ -368,7 +371,7 @@ async fn a_login_may_take_longer_than_a_question() {
     if !is_there("a_login_may_take_longer_than_a_question") {
         return;
     }
-    let etcd = Etcd::start(1, None);
+    let etcd = EtcdCluster::start(1, None);
     with_users(&etcd.urls()[0]);
     refused_and_let_in(&with_slow_logins(&etcd.urls()[0])).await;
 }
@@ -378,7 +381,7 @@ async fn logins_run_out_and_passwords_change() {
     if !is_there("logins_run_out_and_passwords_change") {
         return;
     }
-    let mut etcd = Etcd::start(1, None);
+    let mut etcd = EtcdCluster::start(1, None);
     let url = etcd.urls()[0].clone();
     with_users(&url);
     let (members, stores) = refused_and_let_in(&url).await;
@@ -418,13 +421,13 @@ async fn wait_until_idle(url: &str, token: &str, revision: u64) {
             serde_json::from_slice::<serde_json::Value>(&value).ok()?["revision"].as_u64()
         };
         while recorded() != Some(revision) {
-            assert!(began.elapsed() < PATIENCE, "{name} has not recorded revision {revision}");
+            assert!(began.elapsed() < TIMEOUT, "{name} has not recorded revision {revision}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 }
 
-fn issued(ca: &peers::certs::Authority, name: &str, dir: &Path) {
+fn issued(ca: &peers::certs::CertificateAuthority, name: &str, dir: &Path) {
     let node = NodeId::new(name).unwrap();
     ca.issue(&node, &["127.0.0.1".to_string()]).unwrap().save_as(dir, name).unwrap();
 }
@@ -436,15 +439,15 @@ async fn certificates_are_checked_on_both_sides() {
     }
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
-    let ca = peers::certs::Authority::create("etcd").unwrap();
+    let ca = peers::certs::CertificateAuthority::create("etcd").unwrap();
     std::fs::write(at("ca.crt"), ca.certificate()).unwrap();
     issued(&ca, "server", dir.path());
     issued(&ca, "client", dir.path());
-    let tls = Tls { ca: &at("ca.crt"), cert: &at("server.crt"), key: &at("server.key") };
-    let etcd = Etcd::start(1, Some(&tls));
-    let mut members = Members::new(&etcd.urls());
+    let tls = EtcdTlsFiles { ca: &at("ca.crt"), cert: &at("server.crt"), key: &at("server.key") };
+    let etcd = EtcdCluster::start(1, Some(&tls));
+    let mut members = EtcdStores::new(&etcd.urls());
     members.config.ca = Some(at("ca.crt"));
-    let stranger = members.open("n1", &Start::Claim(77));
+    let stranger = members.open("n1", &EtcdStartMode::Claim(77));
     wait_until_health(&stranger, "the refusal", |h| h.trouble.is_some()).await;
     assert_eq!(stranger.submit(claim(&["n1"])).await.unwrap_err(), SubmitError::Unknown);
     drop(stranger);
@@ -452,13 +455,13 @@ async fn certificates_are_checked_on_both_sides() {
     all_go_on(&members.three().await).await;
 
     // With authentication enabled, the gateway refuses the same certificate for its common name.
-    let mut etcd = Etcd::start(1, None);
+    let mut etcd = EtcdCluster::start(1, None);
     with_users(&etcd.urls()[0]);
     etcd.restart_with(0, &tls);
     std::fs::write(at("password"), "secret").unwrap();
     members.config.endpoints = etcd.urls();
     members.config.user = Some(("tanist".into(), at("password")));
-    let named = members.open("n4", &Start::Claim(78));
+    let named = members.open("n4", &EtcdStartMode::Claim(78));
     wait_until_health(&named, "the reason", |h| {
         h.trouble.as_ref().is_some_and(|t| t.contains("common name"))
     })

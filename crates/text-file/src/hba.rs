@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// How a comma that follows a space is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commas {
+pub enum CommaStyle {
     /// It is ignored, so `a ,b` is two fields.
     PostgreSql,
     /// It continues the list.
@@ -13,7 +13,7 @@ pub enum Commas {
 
 /// One word.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Word {
+pub struct HbaToken {
     /// Without its quotes.
     pub text: String,
     /// It began with a quote, so it is not a keyword.
@@ -24,8 +24,8 @@ pub struct Word {
 ///
 /// # Errors
 /// A quote that does not end.
-pub fn fields(line: &str, commas: Commas) -> Result<Vec<Vec<Word>>, String> {
-    let mut fields: Vec<Vec<Word>> = Vec::new();
+pub fn fields(line: &str, commas: CommaStyle) -> Result<Vec<Vec<HbaToken>>, String> {
+    let mut fields: Vec<Vec<HbaToken>> = Vec::new();
     let mut joined = false;
     let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.chars().next() {
@@ -33,11 +33,11 @@ pub fn fields(line: &str, commas: Commas) -> Result<Vec<Vec<Word>>, String> {
             break;
         }
         if first == ',' {
-            joined |= commas == Commas::PgBouncer;
+            joined |= commas == CommaStyle::PgBouncer;
             rest = rest[1..].trim_ascii_start();
             continue;
         }
-        let (word, behind) = word(rest)?;
+        let (word, behind) = read_hba_token(rest)?;
         match fields.last_mut() {
             Some(list) if joined => list.push(word),
             Some(_) | None => fields.push(vec![word]),
@@ -60,8 +60,8 @@ pub fn split_comment(line: &str) -> (&str, &str) {
 }
 
 /// The first word, and what stands behind it. A part of it may be quoted, as in `map="a b"`.
-fn word(text: &str) -> Result<(Word, &str), String> {
-    let (mut word, mut inside) = (Word { text: String::new(), quoted: text.starts_with('"') }, false);
+fn read_hba_token(text: &str) -> Result<(HbaToken, &str), String> {
+    let (mut word, mut inside) = (HbaToken { text: String::new(), quoted: text.starts_with('"') }, false);
     let mut chars = text.chars();
     loop {
         let before = chars.as_str();

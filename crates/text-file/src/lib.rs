@@ -1,7 +1,7 @@
 //! Reads the text files that people write: configurations, tokens, certificates, files to import.
 //!
 //! Every reader bounds the size and removes a byte-order mark. [`read`] returns a file's text; [`read_pem`] and
-//! [`read_token`] read credentials. [`hba::fields`] splits a line of `pg_hba.conf` into lists of [`hba::Word`].
+//! [`read_token`] read credentials. [`hba::fields`] splits a line of `pg_hba.conf` into lists of [`hba::HbaToken`].
 
 pub mod hba;
 

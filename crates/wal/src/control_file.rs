@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lsn, Timeline};
 
-use crate::limits::Floor;
-use crate::page::{Form, u32_at, u64_at};
+use crate::limits::StandbyMinimums;
+use crate::page::{WalFormat, u32_at, u64_at};
 
 /// Largest `pg_control` (`PG_CONTROL_FILE_SIZE`).
 const FILE_BYTES: u64 = 8192;
@@ -97,7 +97,7 @@ pub struct ControlFile {
     /// `wal_log_hints` was on.
     pub wal_log_hints: bool,
     /// What the server that wrote the WAL ran with: a standby must not have less.
-    pub limits: Floor,
+    pub limits: StandbyMinimums,
     /// Version of the data checksums; 0 when they are off.
     pub checksum_version: u32,
     /// Bytes of a WAL page.
@@ -107,7 +107,7 @@ pub struct ControlFile {
 }
 
 /// Where the fields behind the checkpoint's copy stand.
-struct Layout {
+struct ControlFileLayout {
     min_recovery: usize,
     wal_log_hints: usize,
     max_align: usize,
@@ -115,12 +115,22 @@ struct Layout {
     crc: usize,
 }
 
-const LAYOUT_11: Layout =
-    Layout { min_recovery: 0x80, wal_log_hints: 0xA8, max_align: 0xC0, checksum_version: 0xF4, crc: 0x118 };
-const LAYOUT_12: Layout =
-    Layout { min_recovery: 0x88, wal_log_hints: 0xB0, max_align: 0xCC, checksum_version: 0xFC, crc: 0x120 };
+const LAYOUT_11: ControlFileLayout = ControlFileLayout {
+    min_recovery: 0x80,
+    wal_log_hints: 0xA8,
+    max_align: 0xC0,
+    checksum_version: 0xF4,
+    crc: 0x118,
+};
+const LAYOUT_12: ControlFileLayout = ControlFileLayout {
+    min_recovery: 0x88,
+    wal_log_hints: 0xB0,
+    max_align: 0xCC,
+    checksum_version: 0xFC,
+    crc: 0x120,
+};
 /// One byte of `default_char_signedness` came before the nonce.
-const LAYOUT_18: Layout = Layout { crc: 0x124, ..LAYOUT_12 };
+const LAYOUT_18: ControlFileLayout = ControlFileLayout { crc: 0x124, ..LAYOUT_12 };
 
 impl ControlFile {
     /// Reads `global/pg_control` below `pgdata`.
@@ -172,8 +182,8 @@ impl ControlFile {
     ///
     /// # Errors
     /// `Damaged` when the sizes are impossible.
-    pub fn form(&self) -> Result<Form, ControlError> {
-        Form::new(self.major(), self.sysid, self.page_bytes, self.segment_bytes)
+    pub fn form(&self) -> Result<WalFormat, ControlError> {
+        WalFormat::new(self.major(), self.sysid, self.page_bytes, self.segment_bytes)
             .ok_or(ControlError::Damaged("its WAL sizes are impossible"))
     }
 
@@ -195,7 +205,7 @@ impl ControlFile {
     }
 }
 
-fn read_fields(bytes: &[u8], version: u32, layout: &Layout) -> Result<ControlFile, ControlError> {
+fn read_fields(bytes: &[u8], version: u32, layout: &ControlFileLayout) -> Result<ControlFile, ControlError> {
     let state = match u32_at(bytes, 16) {
         0 => DbState::Startup,
         1 => DbState::ShutDown,
@@ -230,10 +240,10 @@ fn read_fields(bytes: &[u8], version: u32, layout: &Layout) -> Result<ControlFil
 }
 
 /// The limits that stand behind `wal_log_hints`; 11 has no `max_wal_senders` there.
-fn limits(bytes: &[u8], version: u32, at: usize) -> Floor {
+fn limits(bytes: &[u8], version: u32, at: usize) -> StandbyMinimums {
     let senders = usize::from(version != 1100);
     let limit = |nth: usize| u32_at(bytes, at + 4 * nth);
-    Floor {
+    StandbyMinimums {
         max_connections: limit(0),
         max_worker_processes: limit(1),
         max_wal_senders: if senders == 1 { limit(2) } else { 0 },

@@ -18,19 +18,19 @@ use os::{RunAs, durable};
 
 use crate::control_file::ControlFile;
 use crate::error::{Error, Result, WalError};
-use crate::page::Form;
+use crate::page::WalFormat;
 use crate::segment::{Segment, holders, read_up_to};
-use crate::witness::Store;
+use crate::witness::WitnessStore;
 use crate::{history, scan};
 
 /// Most bytes that are handed over at once.
-pub const PIECE_BYTES_MAX: u32 = 1 << 20;
+pub const CHUNK_BYTES_MAX: u32 = 1 << 20;
 /// Where pieces wait, in `pg_wal`, so that a rename brings them into their place.
-const STAGE: &str = "tanist-salvage";
+const STAGING_DIR: &str = "tanist-salvage";
 
 /// A stretch of one segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct WalChunk {
     /// Whose file.
     pub timeline: Timeline,
     /// Where the bytes begin.
@@ -43,7 +43,7 @@ pub struct Piece {
 #[derive(Clone, Debug)]
 pub struct WalSource {
     dir: PathBuf,
-    form: Form,
+    form: WalFormat,
 }
 
 impl WalSource {
@@ -52,7 +52,7 @@ impl WalSource {
     /// # Errors
     /// `Os`, `Invalid`: it keeps nothing yet.
     pub fn of_witness(dir: &Path) -> Result<WalSource> {
-        let store = Store::open(dir, RunAs::current())?;
+        let store = WitnessStore::open(dir, RunAs::current())?;
         let store = store.ok_or_else(|| Error::Invalid("no WAL is kept here yet".to_string()))?;
         Ok(WalSource { dir: dir.to_owned(), form: store.form() })
     }
@@ -81,12 +81,12 @@ impl WalSource {
     ///
     /// # Errors
     /// `Invalid` when they are not here; `Os`.
-    pub fn read(&self, timeline: Timeline, at: Lsn, bytes_max: u32) -> Result<Piece> {
+    pub fn read(&self, timeline: Timeline, at: Lsn, bytes_max: u32) -> Result<WalChunk> {
         let lineage = history::lineage(&self.dir, timeline)?;
         let number = self.form.segment_of(at.0);
         let offset = at.0 - self.form.segment_start(number);
         let room = u64::from(self.form.segment_bytes) - offset;
-        let wanted = u64::from(bytes_max.min(PIECE_BYTES_MAX)).min(room);
+        let wanted = u64::from(bytes_max.min(CHUNK_BYTES_MAX)).min(room);
         for segment in holders(&lineage, &self.form, number) {
             let path = self.dir.join(segment.file_name(self.form.segment_bytes));
             let file = match File::open(&path) {
@@ -100,7 +100,7 @@ impl WalSource {
             if bytes.is_empty() {
                 break;
             }
-            return Ok(Piece { timeline: segment.timeline, at, bytes });
+            return Ok(WalChunk { timeline: segment.timeline, at, bytes });
         }
         Err(WalError::Gone { from: at }.into())
     }
@@ -111,7 +111,7 @@ impl WalSource {
 pub struct StagedWal {
     pg_wal: PathBuf,
     dir: PathBuf,
-    form: Form,
+    form: WalFormat,
     owner: RunAs,
     /// Our own end, and whose the last record before it is.
     from: Lsn,
@@ -127,7 +127,7 @@ impl StagedWal {
     /// `Os`, what the control file says.
     pub fn begin(pgdata: &Path, timeline: Timeline, from: Lsn, owner: RunAs) -> Result<StagedWal> {
         let (pg_wal, form) = (pgdata.join("pg_wal"), ControlFile::read(pgdata)?.form()?);
-        let dir = pg_wal.join(STAGE);
+        let dir = pg_wal.join(STAGING_DIR);
         clear(&dir)?;
         durable::make_dir(&dir, 0o700, owner)?;
         let (segments, histories) = Default::default();
@@ -155,7 +155,7 @@ impl StagedWal {
     ///
     /// # Errors
     /// `Invalid` for one that is out of its place; `Os`.
-    pub fn put(&mut self, piece: &Piece) -> Result<Lsn> {
+    pub fn put(&mut self, piece: &WalChunk) -> Result<Lsn> {
         let number = self.form.segment_of(piece.at.0);
         let offset = piece.at.0 - self.form.segment_start(number);
         let misplaced = |why| Error::from(WalError::Misplaced { at: piece.at, why });

@@ -16,7 +16,7 @@ use cluster::{Lineage, Timeline};
 
 use crate::control_file::ControlFile;
 use crate::error::WalError;
-use crate::page::Form;
+use crate::page::WalFormat;
 use crate::scan::{self, ScanStart, WalEnd};
 use crate::segment::{self, Segment};
 
@@ -35,8 +35,8 @@ pub fn set_aside(pgdata: &Path) -> Result<Vec<PathBuf>, WalError> {
     let control = ControlFile::read(pgdata)?;
     let form = control.form()?;
     let mut moved = Vec::new();
-    for past in scan::pasts(&pg_wal, &control)? {
-        let seen = scan::scan_past(&pg_wal, &form, &past, control.redo, None)?;
+    for past in scan::candidate_lineages(&pg_wal, &control)? {
+        let seen = scan::scan_lineage(&pg_wal, &form, &past, control.redo, None)?;
         if past.timeline <= best.timeline || seen.as_ref().is_some_and(|s| s.end >= best.end) {
             continue;
         }
@@ -53,7 +53,7 @@ pub fn set_aside(pgdata: &Path) -> Result<Vec<PathBuf>, WalError> {
 /// The files of timelines younger than `owner` from where `past` stops seeing on.
 fn hiding(
     pg_wal: &Path,
-    form: &Form,
+    form: &WalFormat,
     past: &Lineage,
     owner: Timeline,
     seen: Option<&WalEnd>,

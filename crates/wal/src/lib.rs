@@ -10,7 +10,7 @@
 //! - `scan` finds the end over all timelines (C-1).
 //! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`half_streamed`] and [`unfinished`]. Only the
 //!   last two change existing WAL, and only while the server is down.
-//! - [`witness::Store`] holds the WAL of a member without a server. [`fetch`] reads from either kind of member
+//! - [`witness::WitnessStore`] holds the WAL of a member without a server. [`fetch`] reads from either kind of member
 //!   and verifies what it got before it enters a standby's `pg_wal`.
 //!
 //! Nothing here uses the network.
@@ -36,7 +36,7 @@ pub mod unfinished;
 pub mod witness;
 
 pub use error::{Error, WalError};
-pub use limits::Floor;
+pub use limits::StandbyMinimums;
 pub use position::WalPosition;
 pub use record::Record;
 pub use scan::{CleanShutdown, ScanStart, WalEnd, clean_shutdown, scan_end};

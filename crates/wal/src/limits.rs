@@ -3,7 +3,7 @@
 /// What a standby must have at least, as the primary's WAL says (its control
 /// file holds it): below it, recovery pauses (14 and newer) or stops. 0: unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Floor {
+pub struct StandbyMinimums {
     /// `max_connections`.
     pub max_connections: u32,
     /// `max_worker_processes`.
@@ -16,10 +16,10 @@ pub struct Floor {
     pub max_locks_per_transaction: u32,
 }
 
-impl Floor {
+impl StandbyMinimums {
     /// Each limit, by its name.
-    pub fn of(limit: impl Fn(&str) -> u32) -> Floor {
-        Floor {
+    pub fn of(limit: impl Fn(&str) -> u32) -> StandbyMinimums {
+        StandbyMinimums {
             max_connections: limit("max_connections"),
             max_worker_processes: limit("max_worker_processes"),
             max_wal_senders: limit("max_wal_senders"),
@@ -30,7 +30,7 @@ impl Floor {
 
     /// Whether any limit is lower than in `other`.
     #[must_use]
-    pub fn is_below(&self, other: &Floor) -> bool {
+    pub fn is_below(&self, other: &StandbyMinimums) -> bool {
         self.max_connections < other.max_connections
             || self.max_worker_processes < other.max_worker_processes
             || self.max_wal_senders < other.max_wal_senders

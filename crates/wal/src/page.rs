@@ -46,7 +46,7 @@ const MAGIC: [(u32, u16); 8] = [
 
 /// What all pages of one server's WAL have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Form {
+pub struct WalFormat {
     /// `XLOG_PAGE_MAGIC`.
     pub magic: u16,
     /// System identifier.
@@ -57,17 +57,17 @@ pub struct Form {
     pub segment_bytes: u32,
 }
 
-impl Form {
+impl WalFormat {
     /// The form of a server's WAL; `None` where a number is impossible or the
     /// major version unknown.
     #[must_use]
-    pub fn new(major: u32, sysid: u64, page_bytes: u32, segment_bytes: u32) -> Option<Form> {
+    pub fn new(major: u32, sysid: u64, page_bytes: u32, segment_bytes: u32) -> Option<WalFormat> {
         let magic = MAGIC.iter().find(|(m, _)| *m == major)?.1;
         let page_fits =
             page_bytes.is_power_of_two() && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
         let segment_fits = segment_bytes.is_power_of_two()
             && (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes);
-        (page_fits && segment_fits).then_some(Form { magic, sysid, page_bytes, segment_bytes })
+        (page_fits && segment_fits).then_some(WalFormat { magic, sysid, page_bytes, segment_bytes })
     }
 
     /// Where the page that holds `at` begins.
@@ -128,7 +128,12 @@ pub enum BadPage {
 ///
 /// # Errors
 /// Why it is not believed.
-pub fn judge(page: &[u8], at: u64, form: &Form, lineage: &Lineage) -> Result<PageHeader, BadPage> {
+pub fn validate_header(
+    page: &[u8],
+    at: u64,
+    form: &WalFormat,
+    lineage: &Lineage,
+) -> Result<PageHeader, BadPage> {
     let head = page.get(..SHORT_HEADER).ok_or(BadPage::Short)?;
     if page.len() < form.page_bytes as usize {
         return Err(BadPage::Short);
@@ -150,7 +155,7 @@ pub fn judge(page: &[u8], at: u64, form: &Form, lineage: &Lineage) -> Result<Pag
         return Err(BadPage::Timeline(timeline));
     }
     if first_of_file {
-        judge_long(page, form)?;
+        validate_long_header(page, form)?;
     }
     Ok(PageHeader {
         bytes: if first_of_file { LONG_HEADER } else { SHORT_HEADER },
@@ -160,7 +165,7 @@ pub fn judge(page: &[u8], at: u64, form: &Form, lineage: &Lineage) -> Result<Pag
     })
 }
 
-fn judge_long(page: &[u8], form: &Form) -> Result<(), BadPage> {
+fn validate_long_header(page: &[u8], form: &WalFormat) -> Result<(), BadPage> {
     let head = page.get(..LONG_HEADER).ok_or(BadPage::Short)?;
     let sysid = u64_at(head, 24);
     let same =

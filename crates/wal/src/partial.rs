@@ -15,7 +15,7 @@ use crate::error::WalError;
 
 /// Copies each `*.partial` of `pg_wal` to the name that it had, as it is without an archive: after a
 /// promotion, and before a start. Also while the summarizer is off: a reload switches it on.
-pub fn restore_or_tell(pgdata: &Path, owner: RunAs) {
+pub fn restore_or_log(pgdata: &Path, owner: RunAs) {
     if let Err(why) = restore(pgdata, owner) {
         tracing::warn!(%why, "the WAL summarizer may miss a segment");
     }

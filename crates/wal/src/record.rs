@@ -10,7 +10,7 @@
 
 use cluster::{Lineage, Lsn, Timeline};
 
-use crate::page::{self, BadPage, Form, PageHeader, u32_at, u64_at};
+use crate::page::{self, BadPage, PageHeader, WalFormat, u32_at, u64_at};
 
 /// Bytes of a record's header (`SizeOfXLogRecord`).
 pub const RECORD_HEADER: usize = 24;
@@ -28,7 +28,7 @@ const SWITCH: u8 = 0x40;
 const OVERWRITE_CONTRECORD: u8 = 0xD0;
 
 /// Where pages come from.
-pub trait Pages {
+pub trait PageSource {
     /// What can go wrong other than there being no such page.
     type Error;
 
@@ -71,7 +71,7 @@ impl Record {
 
 /// Why the walk ends: what is found after the last whole record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum EndReason {
     /// No segment file goes on.
     NoPage,
     /// The next page is none of this log.
@@ -92,15 +92,15 @@ pub enum End {
 
 /// Walks from record to record.
 #[derive(Debug)]
-pub struct Walk<'a> {
-    form: &'a Form,
+pub struct RecordReader<'a> {
+    form: &'a WalFormat,
     lineage: &'a Lineage,
     next: u64,
     previous: Option<u64>,
 }
 
 /// A record whose bytes are being gathered.
-struct Gathering {
+struct PartialRecord {
     total: usize,
     got: usize,
     header: [u8; RECORD_HEADER],
@@ -108,19 +108,19 @@ struct Gathering {
 }
 
 /// One try at a record.
-enum Try {
+enum ReadAttempt {
     Whole(Record),
-    Ended(End),
+    Ended(EndReason),
     /// The record was given up by its writer: reading goes on at this page.
     Replaced(u64),
 }
 
-impl<'a> Walk<'a> {
+impl<'a> RecordReader<'a> {
     /// A walk that begins with the record at `start`, or at the first byte of
     /// the page there.
     #[must_use]
-    pub fn new(form: &'a Form, lineage: &'a Lineage, start: Lsn) -> Walk<'a> {
-        Walk { form, lineage, next: start.0, previous: None }
+    pub fn new(form: &'a WalFormat, lineage: &'a Lineage, start: Lsn) -> RecordReader<'a> {
+        RecordReader { form, lineage, next: start.0, previous: None }
     }
 
     /// The next whole record, or what is there instead. Asking again after an
@@ -128,47 +128,47 @@ impl<'a> Walk<'a> {
     ///
     /// # Errors
     /// The pages' own.
-    pub fn next<P: Pages>(&mut self, pages: &mut P) -> Result<Result<Record, End>, P::Error> {
+    pub fn next<P: PageSource>(&mut self, pages: &mut P) -> Result<Result<Record, EndReason>, P::Error> {
         // Each turn moves at least one page on, so the log's own length bounds the loop.
         loop {
             match self.attempt(pages)? {
-                Try::Whole(record) => {
+                ReadAttempt::Whole(record) => {
                     self.next = record.end.0;
                     self.previous = Some(record.start.0);
                     return Ok(Ok(record));
                 }
-                Try::Ended(end) => return Ok(Err(end)),
-                Try::Replaced(page) => self.next = page,
+                ReadAttempt::Ended(end) => return Ok(Err(end)),
+                ReadAttempt::Replaced(page) => self.next = page,
             }
         }
     }
 
-    fn attempt<P: Pages>(&self, pages: &mut P) -> Result<Try, P::Error> {
+    fn attempt<P: PageSource>(&self, pages: &mut P) -> Result<ReadAttempt, P::Error> {
         let mut page_at = self.form.page_start(self.next);
-        let Some(page) = pages.page(page_at)? else { return Ok(Try::Ended(End::NoPage)) };
-        let head = match page::judge(page, page_at, self.form, self.lineage) {
+        let Some(page) = pages.page(page_at)? else { return Ok(ReadAttempt::Ended(EndReason::NoPage)) };
+        let head = match page::validate_header(page, page_at, self.form, self.lineage) {
             Ok(head) => head,
-            Err(bad) => return Ok(Try::Ended(End::Page(bad))),
+            Err(bad) => return Ok(ReadAttempt::Ended(EndReason::Page(bad))),
         };
         let Some(offset) = self.offset_of_start(page_at, &head) else {
-            return Ok(Try::Ended(End::NotAStart));
+            return Ok(ReadAttempt::Ended(EndReason::NotAStart));
         };
         let start = page_at + offset as u64;
         let total = u32_at(page, offset);
         if (total as usize) < RECORD_HEADER {
-            return Ok(Try::Ended(End::Length(total)));
+            return Ok(ReadAttempt::Ended(EndReason::Length(total)));
         }
-        let mut record = Gathering::new(total as usize);
+        let mut record = PartialRecord::new(total as usize);
         let mut used = offset + record.feed(page.get(offset..).unwrap_or_default());
         loop {
             if let Some(end) = self.misfit(&record, start) {
-                return Ok(Try::Ended(end));
+                return Ok(ReadAttempt::Ended(end));
             }
             if record.got == record.total {
-                return Ok(self.judge_whole(&record, start, page_at + used as u64, head.overwrites));
+                return Ok(self.validate_record(&record, start, page_at + used as u64, head.overwrites));
             }
             let Some(next) = page_at.checked_add(u64::from(self.form.page_bytes)) else {
-                return Ok(Try::Ended(End::Torn(Lsn(page_at))));
+                return Ok(ReadAttempt::Ended(EndReason::Torn(Lsn(page_at))));
             };
             page_at = next;
             match self.continue_on(pages, page_at, &mut record)? {
@@ -192,19 +192,19 @@ impl<'a> Walk<'a> {
 
     /// Takes the record's bytes off the next page. Returns how many bytes of
     /// that page are used up, its header included.
-    fn continue_on<P: Pages>(
+    fn continue_on<P: PageSource>(
         &self,
         pages: &mut P,
         page_at: u64,
-        record: &mut Gathering,
-    ) -> Result<Result<usize, Try>, P::Error> {
-        let torn = Try::Ended(End::Torn(Lsn(page_at)));
+        record: &mut PartialRecord,
+    ) -> Result<Result<usize, ReadAttempt>, P::Error> {
+        let torn = ReadAttempt::Ended(EndReason::Torn(Lsn(page_at)));
         let Some(page) = pages.page(page_at)? else { return Ok(Err(torn)) };
-        let Ok(head) = page::judge(page, page_at, self.form, self.lineage) else {
+        let Ok(head) = page::validate_header(page, page_at, self.form, self.lineage) else {
             return Ok(Err(torn));
         };
         if head.overwrites {
-            return Ok(Err(Try::Replaced(page_at)));
+            return Ok(Err(ReadAttempt::Replaced(page_at)));
         }
         let expected = record.total - record.got;
         if !head.continued || head.remaining as usize != expected {
@@ -214,7 +214,7 @@ impl<'a> Walk<'a> {
     }
 
     /// What betrays a leftover as soon as its header is there.
-    fn misfit(&self, record: &Gathering, start: u64) -> Option<End> {
+    fn misfit(&self, record: &PartialRecord, start: u64) -> Option<EndReason> {
         if record.got < RECORD_HEADER {
             return None;
         }
@@ -223,13 +223,19 @@ impl<'a> Walk<'a> {
             Some(expected) => previous == expected,
             None => previous < start,
         };
-        (!fits).then_some(End::Previous(Lsn(previous)))
+        (!fits).then_some(EndReason::Previous(Lsn(previous)))
     }
 
-    fn judge_whole(&self, record: &Gathering, start: u64, after: u64, overwrites: bool) -> Try {
+    fn validate_record(
+        &self,
+        record: &PartialRecord,
+        start: u64,
+        after: u64,
+        overwrites: bool,
+    ) -> ReadAttempt {
         let crc = crc32c::crc32c_append(record.crc, &record.header[..CHECKED_HEADER]);
         if crc != u32_at(&record.header, CHECKED_HEADER) {
-            return Try::Ended(End::Checksum);
+            return ReadAttempt::Ended(EndReason::Checksum);
         }
         let timeline = self.lineage.owner_of(Lsn(start));
         let mut whole = Record {
@@ -242,25 +248,25 @@ impl<'a> Walk<'a> {
         };
         let first_on_replacing_page = overwrites && self.next == self.form.page_start(start);
         if first_on_replacing_page && !whole.is(OVERWRITE_CONTRECORD) {
-            return Try::Ended(End::NotAStart);
+            return ReadAttempt::Ended(EndReason::NotAStart);
         }
         let end = if whole.is(SWITCH) {
             self.form.segment_round_up(after)
         } else {
             after.checked_next_multiple_of(8)
         };
-        let Some(end) = end else { return Try::Ended(End::Torn(Lsn(after))) };
+        let Some(end) = end else { return ReadAttempt::Ended(EndReason::Torn(Lsn(after))) };
         whole.end = Lsn(end);
         match self.lineage.end_of(timeline) {
-            Some(switch) if whole.end > switch => Try::Ended(End::PastSwitch),
-            Some(_) | None => Try::Whole(whole),
+            Some(switch) if whole.end > switch => ReadAttempt::Ended(EndReason::PastSwitch),
+            Some(_) | None => ReadAttempt::Whole(whole),
         }
     }
 }
 
-impl Gathering {
-    fn new(total: usize) -> Gathering {
-        Gathering { total, got: 0, header: [0; RECORD_HEADER], crc: 0 }
+impl PartialRecord {
+    fn new(total: usize) -> PartialRecord {
+        PartialRecord { total, got: 0, header: [0; RECORD_HEADER], crc: 0 }
     }
 
     /// Takes what belongs to the record off the front of `bytes`; returns how much.

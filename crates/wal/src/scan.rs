@@ -20,9 +20,9 @@ use cluster::{Lineage, Lsn, Timeline};
 use crate::control_file::{ControlFile, DbState};
 use crate::error::WalError;
 use crate::history;
-use crate::page::{self, BadPage, Form};
-use crate::record::{End, Pages as _, Record, Walk};
-use crate::segment::{self, View};
+use crate::page::{self, BadPage, WalFormat};
+use crate::record::{EndReason, PageSource as _, Record, RecordReader};
+use crate::segment::{self, SegmentReader};
 
 /// How far back from the replayed place a record is looked for, before the walk
 /// begins at the redo pointer instead.
@@ -52,7 +52,7 @@ pub struct WalEnd {
     /// Its end: the next record would begin here.
     pub end: Lsn,
     /// What is there instead of a next record.
-    pub after: End,
+    pub after: EndReason,
     /// The files that were relied upon.
     pub files: Vec<PathBuf>,
 }
@@ -119,7 +119,7 @@ pub fn clean_shutdown(pgdata: &Path) -> Result<Option<CleanShutdown>, WalError> 
 ///
 /// # Errors
 /// `History`.
-pub(super) fn pasts(pg_wal: &Path, control: &ControlFile) -> Result<Vec<Lineage>, WalError> {
+pub(super) fn candidate_lineages(pg_wal: &Path, control: &ControlFile) -> Result<Vec<Lineage>, WalError> {
     let mut pasts = vec![history::lineage(pg_wal, control.timeline)?];
     for timeline in history::list(pg_wal)? {
         if timeline > control.timeline {
@@ -143,7 +143,7 @@ fn fits_recovery(past: &Lineage, control: &ControlFile) -> bool {
 fn scan_all(pgdata: &Path, control: &ControlFile, from: ScanStart) -> Result<WalEnd, WalError> {
     let pg_wal = pgdata.join("pg_wal");
     let form = control.form()?;
-    let mut pasts = pasts(&pg_wal, control)?;
+    let mut pasts = candidate_lineages(&pg_wal, control)?;
     // The newest first, and no further than they can tell more: a store that was founded anew
     // leaves more than a hundred timelines out, and each has a history.
     pasts.sort_by_key(|past| std::cmp::Reverse(past.timeline));
@@ -153,7 +153,7 @@ fn scan_all(pgdata: &Path, control: &ControlFile, from: ScanStart) -> Result<Wal
             if best.as_ref().is_some_and(|found| past.timeline < found.timeline) {
                 break;
             }
-            let found = scan_past(&pg_wal, &form, past, control.redo, replayed)?;
+            let found = scan_lineage(&pg_wal, &form, past, control.redo, replayed)?;
             best = found.into_iter().chain(best).max_by_key(|e| (e.timeline, e.end));
         }
         Ok(best)
@@ -168,14 +168,14 @@ fn scan_all(pgdata: &Path, control: &ControlFile, from: ScanStart) -> Result<Wal
 
 /// Walks one past, from shortly before `replayed` or else from `redo`; `None`
 /// when no record is found there.
-pub(super) fn scan_past(
+pub(super) fn scan_lineage(
     pg_wal: &Path,
-    form: &Form,
+    form: &WalFormat,
     past: &Lineage,
     redo: Lsn,
     replayed: Option<Lsn>,
 ) -> Result<Option<WalEnd>, WalError> {
-    let mut view = View::new(pg_wal, form, past);
+    let mut view = SegmentReader::new(pg_wal, form, past);
     let start = match replayed {
         Some(lsn) => record_before(&mut view, form, past, lsn)?,
         None => Some(redo),
@@ -194,12 +194,12 @@ pub(super) fn scan_past(
 /// `Read`.
 pub fn end_near(
     pg_wal: &Path,
-    form: &Form,
+    form: &WalFormat,
     past: &Lineage,
     begin: Lsn,
     near: Lsn,
 ) -> Result<Option<WalEnd>, WalError> {
-    let mut view = View::new(pg_wal, form, past);
+    let mut view = SegmentReader::new(pg_wal, form, past);
     let found = if near > begin { record_before(&mut view, form, past, near)? } else { None };
     let start = match found.filter(|lsn| *lsn >= begin) {
         Some(start) => Some(start),
@@ -213,8 +213,8 @@ pub fn end_near(
 
 /// Start of the first record at or after `begin`, over pages that are believed.
 fn first_record(
-    view: &mut View<'_>,
-    form: &Form,
+    view: &mut SegmentReader<'_>,
+    form: &WalFormat,
     past: &Lineage,
     begin: Lsn,
 ) -> Result<Option<Lsn>, WalError> {
@@ -222,7 +222,7 @@ fn first_record(
     // Bounded by the log on this disk.
     loop {
         let Some(bytes) = view.page(at)? else { return Ok(None) };
-        if page::judge(bytes, at, form, past).is_err() {
+        if page::validate_header(bytes, at, form, past).is_err() {
             return Ok(None);
         }
         if let Some(start) = first_start(view, form, past, at)? {
@@ -234,13 +234,13 @@ fn first_record(
 
 /// Walks from the record at `start` to the last whole one.
 fn walk_on(
-    mut view: View<'_>,
-    form: &Form,
+    mut view: SegmentReader<'_>,
+    form: &WalFormat,
     past: &Lineage,
     start: Lsn,
     replayed: Option<Lsn>,
 ) -> Result<Option<WalEnd>, WalError> {
-    let mut walk = Walk::new(form, past, start);
+    let mut walk = RecordReader::new(form, past, start);
     let mut last: Option<Record> = None;
     // Bounded by the log on this disk: each turn reads at least 24 bytes of it.
     let after = loop {
@@ -268,16 +268,16 @@ fn walk_on(
 /// beginning in a file of an older one, on a page that begins before it, was abandoned:
 /// its page header can't betray it. Say timeline 2 began at 150, and we hold its history
 /// and timeline 1's file up to 180: our log ends at 180, on timeline 1.
-fn abandoned(view: &View<'_>, form: &Form, record: &Record) -> Option<End> {
+fn abandoned(view: &SegmentReader<'_>, form: &WalFormat, record: &Record) -> Option<EndReason> {
     let holder = view.timeline_of(form.segment_of(record.start.0))?;
-    (holder < record.timeline).then_some(End::Page(BadPage::Timeline(holder)))
+    (holder < record.timeline).then_some(EndReason::Page(BadPage::Timeline(holder)))
 }
 
 /// Start of a whole record that ends at or before `lsn`, by the first record of
 /// the nearest page that has one.
 fn record_before(
-    view: &mut View<'_>,
-    form: &Form,
+    view: &mut SegmentReader<'_>,
+    form: &WalFormat,
     past: &Lineage,
     lsn: Lsn,
 ) -> Result<Option<Lsn>, WalError> {
@@ -285,7 +285,7 @@ fn record_before(
     let floor = page_at.saturating_sub(BACK_BYTES_MAX);
     while page_at >= floor {
         if let Some(start) = first_start(view, form, past, page_at)? {
-            let record = Walk::new(form, past, start).next(view)?;
+            let record = RecordReader::new(form, past, start).next(view)?;
             if record.is_ok_and(|r| r.end <= lsn) {
                 return Ok(Some(start));
             }
@@ -298,13 +298,13 @@ fn record_before(
 
 /// Where the first record on the page at `page_at` would begin.
 fn first_start(
-    view: &mut View<'_>,
-    form: &Form,
+    view: &mut SegmentReader<'_>,
+    form: &WalFormat,
     past: &Lineage,
     page_at: u64,
 ) -> Result<Option<Lsn>, WalError> {
     let Some(bytes) = view.page(page_at)? else { return Ok(None) };
-    let Ok(head) = page::judge(bytes, page_at, form, past) else { return Ok(None) };
+    let Ok(head) = page::validate_header(bytes, page_at, form, past) else { return Ok(None) };
     let inside = if head.continued { u64::from(head.remaining).next_multiple_of(8) } else { 0 };
     let offset = head.bytes as u64 + inside;
     Ok((offset < u64::from(form.page_bytes)).then_some(Lsn(page_at + offset)))

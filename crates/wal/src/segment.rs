@@ -1,6 +1,6 @@
 //! The segment files of `pg_wal`: their names, and pages read out of them.
 //!
-//! Several files may hold the same stretch of log, one per timeline. A `View`
+//! Several files may hold the same stretch of log, one per timeline. A `SegmentReader`
 //! reads it as PostgreSQL would when it follows one past: the newest timeline's
 //! file that exists. Which past is the right one to read by is decided above.
 //!
@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use cluster::{Lineage, Timeline};
 
 use crate::error::WalError;
-use crate::page::Form;
-use crate::record::Pages;
+use crate::page::WalFormat;
+use crate::record::PageSource;
 
 /// How much is read at once: a few hundred records' worth, and a power of two
 /// so that no window spans two segments.
@@ -69,7 +69,7 @@ pub fn list(pg_wal: &Path, segment_bytes: u32) -> Result<Vec<Segment>, WalError>
 
 /// The file of `segment` of the past `lineage` that PostgreSQL would open, were
 /// all `timelines` there: newest first, but none before its timeline began.
-pub fn holders(lineage: &Lineage, form: &Form, number: u64) -> Vec<Segment> {
+pub fn holders(lineage: &Lineage, form: &WalFormat, number: u64) -> Vec<Segment> {
     let newest = std::iter::once((lineage.timeline, lineage.ancestors.last()));
     let older = (0..lineage.ancestors.len()).rev().map(|i| {
         let birth = i.checked_sub(1).and_then(|p| lineage.ancestors.get(p));
@@ -83,9 +83,9 @@ pub fn holders(lineage: &Lineage, form: &Form, number: u64) -> Vec<Segment> {
 }
 
 /// Pages of the log as one past sees it.
-pub struct View<'a> {
+pub struct SegmentReader<'a> {
     pg_wal: &'a Path,
-    form: &'a Form,
+    form: &'a WalFormat,
     lineage: &'a Lineage,
     open: Option<(u64, Option<(File, PathBuf)>)>,
     window: Vec<u8>,
@@ -93,11 +93,19 @@ pub struct View<'a> {
     used: Vec<(Segment, PathBuf)>,
 }
 
-impl<'a> View<'a> {
+impl<'a> SegmentReader<'a> {
     /// The log in `pg_wal` as `lineage` sees it.
     #[must_use]
-    pub fn new(pg_wal: &'a Path, form: &'a Form, lineage: &'a Lineage) -> View<'a> {
-        View { pg_wal, form, lineage, open: None, window: Vec::new(), window_at: None, used: Vec::new() }
+    pub fn new(pg_wal: &'a Path, form: &'a WalFormat, lineage: &'a Lineage) -> SegmentReader<'a> {
+        SegmentReader {
+            pg_wal,
+            form,
+            lineage,
+            open: None,
+            window: Vec::new(),
+            window_at: None,
+            used: Vec::new(),
+        }
     }
 
     /// The files that pages came from, in the order of first use.
@@ -149,7 +157,7 @@ impl<'a> View<'a> {
     }
 }
 
-impl Pages for View<'_> {
+impl PageSource for SegmentReader<'_> {
     type Error = WalError;
 
     fn page(&mut self, at: u64) -> Result<Option<&[u8]>, WalError> {

@@ -7,27 +7,27 @@ use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
 use proptest::prelude::*;
 
-use crate::page::{BadPage, Form, LONG_HEADER, SHORT_HEADER};
-use crate::record::{End, Pages, Record, Walk};
+use crate::page::{BadPage, LONG_HEADER, SHORT_HEADER, WalFormat};
+use crate::record::{EndReason, PageSource, Record, RecordReader};
 
 const SEGMENT: u64 = 1 << 20;
 const PAGE: u64 = 8192;
 const SYSID: u64 = 42;
 
-fn form() -> Form {
-    Form::new(15, SYSID, PAGE as u32, SEGMENT as u32).unwrap()
+fn form() -> WalFormat {
+    WalFormat::new(15, SYSID, PAGE as u32, SEGMENT as u32).unwrap()
 }
 
 /// Writes a log into memory, from the start of segment 1 on.
-struct Writer {
+struct TestWalWriter {
     bytes: Vec<u8>,
     timeline: u32,
     previous: u64,
 }
 
-impl Writer {
-    fn new(timeline: u32) -> Writer {
-        Writer { bytes: Vec::new(), timeline, previous: 0 }
+impl TestWalWriter {
+    fn new(timeline: u32) -> TestWalWriter {
+        TestWalWriter { bytes: Vec::new(), timeline, previous: 0 }
     }
 
     fn at(&self) -> u64 {
@@ -99,9 +99,9 @@ fn record_bytes(previous: u64, manager: u8, info: u8, body: usize) -> Vec<u8> {
     bytes
 }
 
-struct Memory<'a>(&'a [u8]);
+struct MemoryPages<'a>(&'a [u8]);
 
-impl Pages for Memory<'_> {
+impl PageSource for MemoryPages<'_> {
     type Error = Infallible;
     fn page(&mut self, at: u64) -> Result<Option<&[u8]>, Infallible> {
         let from = at.checked_sub(SEGMENT).map(|f| f as usize);
@@ -110,12 +110,12 @@ impl Pages for Memory<'_> {
     }
 }
 
-fn walk(bytes: &[u8], lineage: &Lineage, start: u64) -> (Vec<Record>, End) {
+fn walk(bytes: &[u8], lineage: &Lineage, start: u64) -> (Vec<Record>, EndReason) {
     let form = form();
-    let mut walk = Walk::new(&form, lineage, Lsn(start));
+    let mut walk = RecordReader::new(&form, lineage, Lsn(start));
     let mut records = Vec::new();
     loop {
-        let Ok(next) = walk.next(&mut Memory(bytes));
+        let Ok(next) = walk.next(&mut MemoryPages(bytes));
         match next {
             Ok(record) => records.push(record),
             Err(end) => return (records, end),
@@ -133,7 +133,7 @@ fn timeline_1() -> Lineage {
 
 #[test]
 fn records_of_every_length_are_read_across_pages_and_segments() {
-    let mut log = Writer::new(1);
+    let mut log = TestWalWriter::new(1);
     // Lengths that put the next header on each place before a page's end, and
     // bodies over several pages and over the end of a segment.
     let bodies = (0..2000).map(|i| i * 7 % 400).chain([8128, 8136, 20_000, 1_200_000, 0, 1]);
@@ -141,12 +141,12 @@ fn records_of_every_length_are_read_across_pages_and_segments() {
     log.zeros_to(PAGE);
     let (records, end) = walk(&log.bytes, &timeline_1(), SEGMENT);
     assert_eq!(ends(&records), written);
-    assert_eq!(end, End::Length(0));
+    assert_eq!(end, EndReason::Length(0));
 }
 
 #[test]
 fn a_torn_or_damaged_tail_ends_the_log_before_it() {
-    let mut log = Writer::new(1);
+    let mut log = TestWalWriter::new(1);
     let whole = log.record(10, 0, 100);
     let (start, end) = log.record(10, 0, 10_000);
     log.zeros_to(PAGE);
@@ -158,28 +158,32 @@ fn a_torn_or_damaged_tail_ends_the_log_before_it() {
         assert_eq!(ends(&records), [whole], "zeros from {cut}");
     }
     let (records, end) = walk(&log.bytes[..PAGE as usize], &timeline_1(), SEGMENT);
-    assert_eq!((ends(&records), end), (vec![whole], End::Torn(Lsn(SEGMENT + PAGE))));
+    assert_eq!((ends(&records), end), (vec![whole], EndReason::Torn(Lsn(SEGMENT + PAGE))));
     let (records, end) = walk(&log.bytes[..PAGE as usize - 1], &timeline_1(), SEGMENT);
-    assert_eq!((records.len(), end), (0, End::Page(BadPage::Short)), "PostgreSQL reads whole pages only");
+    assert_eq!(
+        (records.len(), end),
+        (0, EndReason::Page(BadPage::Short)),
+        "PostgreSQL reads whole pages only"
+    );
     let mut flipped = log.bytes.clone();
     flipped[at(start) + 9000] ^= 1;
-    assert_eq!(walk(&flipped, &timeline_1(), SEGMENT).1, End::Checksum);
+    assert_eq!(walk(&flipped, &timeline_1(), SEGMENT).1, EndReason::Checksum);
 }
 
 #[test]
 fn a_leftover_record_that_does_not_continue_the_chain_ends_the_log() {
-    let mut log = Writer::new(1);
+    let mut log = TestWalWriter::new(1);
     let whole = log.record(10, 0, 8);
     log.previous = 12_345 * 8;
     log.record(10, 0, 8);
     log.zeros_to(PAGE);
     let (records, end) = walk(&log.bytes, &timeline_1(), SEGMENT);
-    assert_eq!((ends(&records), end), (vec![whole], End::Previous(Lsn(12_345 * 8))));
+    assert_eq!((ends(&records), end), (vec![whole], EndReason::Previous(Lsn(12_345 * 8))));
 }
 
 #[test]
 fn a_segment_switch_reaches_to_the_next_segment() {
-    let mut log = Writer::new(1);
+    let mut log = TestWalWriter::new(1);
     let (start, _) = log.record(0, 0x40, 0);
     log.zeros_to(SEGMENT);
     let next = log.record(10, 0, 8);
@@ -192,7 +196,7 @@ fn a_segment_switch_reaches_to_the_next_segment() {
 /// and the next life of the server replaced its second half.
 #[test]
 fn an_overwritten_continuation_is_skipped() {
-    let mut log = Writer::new(1);
+    let mut log = TestWalWriter::new(1);
     let before = log.record(10, 0, 8);
     let torn = record_bytes(log.previous, 10, 0, 20_000);
     let room = (PAGE - log.at() % PAGE) as usize;
@@ -202,11 +206,11 @@ fn an_overwritten_continuation_is_skipped() {
     let after = log.record(10, 0, 50);
     log.zeros_to(PAGE);
     let (records, end) = walk(&log.bytes, &timeline_1(), SEGMENT);
-    assert_eq!((ends(&records), end), (vec![before, replaced, after], End::Length(0)));
+    assert_eq!((ends(&records), end), (vec![before, replaced, after], EndReason::Length(0)));
 
     let mut other = log.bytes.clone();
     other.truncate(PAGE as usize);
-    let mut log = Writer { bytes: other, timeline: 1, previous: before.0 };
+    let mut log = TestWalWriter { bytes: other, timeline: 1, previous: before.0 };
     log.begin_page(8, 0);
     log.record(10, 0, 16);
     log.zeros_to(PAGE);
@@ -215,7 +219,7 @@ fn an_overwritten_continuation_is_skipped() {
 
 /// Timeline 2 begins at `switch`, on a page that timeline 1 began.
 fn promoted() -> (Vec<u8>, Lineage, u64, (u64, u64)) {
-    let mut log = Writer::new(1);
+    let mut log = TestWalWriter::new(1);
     let (_, switch) = log.record(10, 0, 100);
     log.timeline = 2;
     let first = log.record(0, 0x90, 100);
@@ -240,12 +244,12 @@ fn a_page_of_another_branch_is_no_page_of_this_past() {
     let (records, end) = walk(&bytes, &timeline_1(), SEGMENT);
     assert_eq!(
         (records.len(), end),
-        (2, End::Torn(Lsn(SEGMENT + PAGE))),
+        (2, EndReason::Torn(Lsn(SEGMENT + PAGE))),
         "timeline 1 never wrote the second page"
     );
     let mut overrun = lineage;
     overrun.ancestors[0].end.0 += 8;
-    assert_eq!(walk(&bytes, &overrun, SEGMENT).1, End::PastSwitch);
+    assert_eq!(walk(&bytes, &overrun, SEGMENT).1, EndReason::PastSwitch);
 }
 
 proptest! {
@@ -256,7 +260,7 @@ proptest! {
         seed in prop::collection::vec((0_usize..40_000, any::<u8>()), 1..20),
         start in 0_u64..50_000,
     ) {
-        let mut log = Writer::new(1);
+        let mut log = TestWalWriter::new(1);
         let written: Vec<_> = (0..60).map(|i| log.record(10, 0, i * 31 % 900)).collect();
         let sound = log.bytes.clone();
         for (at, byte) in seed {

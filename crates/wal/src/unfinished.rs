@@ -34,8 +34,8 @@ use cluster::Lsn;
 
 use crate::control_file::ControlFile;
 use crate::error::WalError;
-use crate::page::Form;
-use crate::record::End;
+use crate::page::WalFormat;
+use crate::record::EndReason;
 use crate::scan::{self, ScanStart, WalEnd};
 use crate::segment::Segment;
 
@@ -54,7 +54,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// As `scan_end`; `Write` or `Sync` of the file concerned.
 pub fn cut_off(pgdata: &Path, keep: &Path) -> Result<bool, WalError> {
     let end = scan::scan_end(pgdata, ScanStart::Redo)?;
-    if !matches!(end.after, End::Torn(_)) {
+    if !matches!(end.after, EndReason::Torn(_)) {
         return Ok(false);
     }
     let form = ControlFile::read(pgdata)?.form()?;
@@ -77,12 +77,12 @@ pub fn leads_behind_a_hole(pgdata: &Path, from: ScanStart) -> Result<bool, WalEr
     let end = scan::scan_end(pgdata, from)?;
     let form = ControlFile::read(pgdata)?.form()?;
     let later = |page: Lsn| form.segment_of(page.0) > form.segment_of(end.end.0);
-    Ok(matches!(end.after, End::Torn(page) if later(page)))
+    Ok(matches!(end.after, EndReason::Torn(page) if later(page)))
 }
 
 /// The file in which the next record would begin. Say timeline 2 begins at `end`:
 /// the last whole record is timeline 1's, and the torn one stands in timeline 2's file.
-fn file_of<'a>(end: &'a WalEnd, form: &Form) -> Option<&'a PathBuf> {
+fn file_of<'a>(end: &'a WalEnd, form: &WalFormat) -> Option<&'a PathBuf> {
     let number = form.segment_of(end.end.0);
     let segment = |p: &PathBuf| Segment::from_file_name(p.file_name()?.to_str()?, form.segment_bytes);
     end.files.iter().find(|p| segment(p).is_some_and(|s| s.number == number))

@@ -23,7 +23,7 @@ use os::{RunAs, durable};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
-use crate::page::Form;
+use crate::page::WalFormat;
 use crate::position::WalPosition;
 use crate::segment::{Segment, holders};
 use crate::{history, scan, segment};
@@ -35,7 +35,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Whose log a store keeps, and from where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct WalOrigin {
     /// System identifier of the database.
     pub sysid: u64,
     /// PostgreSQL's major version, 11 to 18.
@@ -50,48 +50,55 @@ pub struct Origin {
     pub timeline: u32,
 }
 
-impl Origin {
+impl WalOrigin {
     /// What all pages of it have in common.
     ///
     /// # Errors
     /// `Invalid` where a number is impossible.
-    pub fn form(&self) -> Result<Form> {
-        let form = Form::new(self.major, self.sysid, self.page_bytes, self.segment_bytes);
+    pub fn form(&self) -> Result<WalFormat> {
+        let form = WalFormat::new(self.major, self.sysid, self.page_bytes, self.segment_bytes);
         form.ok_or_else(|| Error::Invalid(format!("no WAL has the form {self:?}")))
     }
 }
 
 /// WAL on our own disk.
 #[derive(Debug)]
-pub struct Store {
+pub struct WitnessStore {
     dir: PathBuf,
     owner: RunAs,
-    origin: Origin,
-    form: Form,
+    origin: WalOrigin,
+    form: WalFormat,
     open: Option<(Segment, File)>,
     /// An fsync failed: the kernel may have thrown away what was to be written and call
     /// it clean, so what is read from now on may not be on the disk.
     doubted: Cell<bool>,
 }
 
-impl Store {
+impl WitnessStore {
     /// What is in `dir`; `None` when there is nothing, or nothing that was finished.
     ///
     /// # Errors
     /// `Os`, `Invalid`.
-    pub fn open(dir: &Path, owner: RunAs) -> Result<Option<Store>> {
+    pub fn open(dir: &Path, owner: RunAs) -> Result<Option<WitnessStore>> {
         let Some(text) = durable::read_if_there(&dir.join(ORIGIN))? else { return Ok(None) };
-        let origin: Origin = serde_json::from_slice(&text)
+        let origin: WalOrigin = serde_json::from_slice(&text)
             .map_err(|e| Error::Invalid(format!("{} is damaged: {e}", dir.join(ORIGIN).display())))?;
         let form = origin.form()?;
-        Ok(Some(Store { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) }))
+        Ok(Some(WitnessStore {
+            dir: dir.to_owned(),
+            owner,
+            origin,
+            form,
+            open: None,
+            doubted: Cell::new(false),
+        }))
     }
 
     /// Throws away what is in `dir` and begins at `origin`.
     ///
     /// # Errors
     /// `Os`, `Invalid`.
-    pub fn create(dir: &Path, owner: RunAs, origin: Origin) -> Result<Store> {
+    pub fn create(dir: &Path, owner: RunAs, origin: WalOrigin) -> Result<WitnessStore> {
         let form = origin.form()?;
         // Without it, nothing else in there counts.
         durable::remove(&dir.join(ORIGIN))?;
@@ -100,7 +107,8 @@ impl Store {
         }
         durable::make_dir(dir, 0o700, owner)?;
         durable::sync_dir(dir.parent().unwrap_or(dir))?;
-        let store = Store { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) };
+        let store =
+            WitnessStore { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) };
         store.write_origin().map(|()| store)
     }
 
@@ -117,13 +125,13 @@ impl Store {
 
     /// Whose log it is.
     #[must_use]
-    pub fn origin(&self) -> Origin {
+    pub fn origin(&self) -> WalOrigin {
         self.origin
     }
 
     /// The form of its pages.
     #[must_use]
-    pub fn form(&self) -> Form {
+    pub fn form(&self) -> WalFormat {
         self.form
     }
 
@@ -160,7 +168,7 @@ impl Store {
         let files: BTreeSet<Segment> =
             segment::list(&self.dir, self.form.segment_bytes)?.into_iter().collect();
         let mut best: Option<scan::WalEnd> = None;
-        for past in self.pasts()? {
+        for past in self.candidate_lineages()? {
             let near = self.last_segment(&past, &files);
             let found = scan::end_near(&self.dir, &self.form, &past, self.origin.begin, near)?;
             best = best.into_iter().chain(found).max_by_key(|e| (e.timeline, e.end));
@@ -172,7 +180,7 @@ impl Store {
     }
 
     /// The pasts that lead through the place where our part begins.
-    fn pasts(&self) -> Result<Vec<Lineage>> {
+    fn candidate_lineages(&self) -> Result<Vec<Lineage>> {
         let own = Timeline(self.origin.timeline);
         let mut pasts = vec![self.lineage(own)?];
         for timeline in history::list(&self.dir)?.into_iter().filter(|t| *t != own) {

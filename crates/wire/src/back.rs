@@ -59,7 +59,7 @@ pub const ROW_DESCRIPTION: u8 = b'T';
 
 /// State of the transaction, as ReadyForQuery says it. Nothing else is the truth about it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Transaction {
+pub enum TransactionStatus {
     /// None.
     #[default]
     Idle,
@@ -69,14 +69,14 @@ pub enum Transaction {
     Failed,
 }
 
-impl Transaction {
+impl TransactionStatus {
     /// Reads the body of ReadyForQuery; `None` if it is none.
     #[must_use]
-    pub fn read(body: &[u8]) -> Option<Transaction> {
+    pub fn read(body: &[u8]) -> Option<TransactionStatus> {
         match body {
-            b"I" => Some(Transaction::Idle),
-            b"T" => Some(Transaction::Open),
-            b"E" => Some(Transaction::Failed),
+            b"I" => Some(TransactionStatus::Idle),
+            b"T" => Some(TransactionStatus::Open),
+            b"E" => Some(TransactionStatus::Failed),
             _ => None,
         }
     }
@@ -85,15 +85,15 @@ impl Transaction {
     #[must_use]
     pub fn byte(self) -> u8 {
         match self {
-            Transaction::Idle => b'I',
-            Transaction::Open => b'T',
-            Transaction::Failed => b'E',
+            TransactionStatus::Idle => b'I',
+            TransactionStatus::Open => b'T',
+            TransactionStatus::Failed => b'E',
         }
     }
 }
 
 /// Appends ReadyForQuery.
-pub fn ready(out: &mut Vec<u8>, transaction: Transaction) {
+pub fn ready(out: &mut Vec<u8>, transaction: TransactionStatus) {
     put::message(out, READY, |out| out.push(transaction.byte()));
 }
 

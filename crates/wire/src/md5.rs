@@ -41,7 +41,7 @@ pub fn response_from_stored(stored: &str, salt: [u8; SALT_BYTES]) -> Option<Stri
 
 /// Whether `answer`, without its final zero, is the right response to `salt` for the `stored` text. Takes as long
 /// for a wrong answer as for the right one. No answer is right if `stored` isn't such a text.
-pub fn is_right(stored: &str, salt: [u8; SALT_BYTES], answer: &[u8]) -> bool {
+pub fn verify(stored: &str, salt: [u8; SALT_BYTES], answer: &[u8]) -> bool {
     response_from_stored(stored, salt).is_some_and(|right| right.as_bytes().ct_eq(answer).into())
 }
 

@@ -26,7 +26,7 @@ const V2_FIXED_BYTES: usize = 16;
 
 /// What the bytes received so far amount to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum HeaderStatus {
     /// The beginning of a header, perhaps.
     NeedMore {
         /// How many bytes there must be, in all, before another look can tell more.
@@ -46,7 +46,7 @@ pub enum Look {
 
 /// A header that begins as one and goes on as none. Close: nothing behind it can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub enum MalformedHeader {
     /// A v1 header that isn't at its end after 107 bytes.
     #[error("a PROXY header of version 1 without an end")]
     Endless,
@@ -62,13 +62,13 @@ pub enum Malformed {
 }
 
 /// Looks at the bytes `received` so far.
-pub fn look(received: &[u8]) -> Result<Look, Malformed> {
+pub fn decode(received: &[u8]) -> Result<HeaderStatus, MalformedHeader> {
     if begins(received, V1_START) {
         v1(received)
     } else if begins(received, V2_START) {
         v2(received)
     } else {
-        Ok(Look::NotOne)
+        Ok(HeaderStatus::NotOne)
     }
 }
 
@@ -78,101 +78,101 @@ fn begins(received: &[u8], start: &[u8]) -> bool {
     received[..common] == start[..common]
 }
 
-fn v1(received: &[u8]) -> Result<Look, Malformed> {
+fn v1(received: &[u8]) -> Result<HeaderStatus, MalformedHeader> {
     let at_most = &received[..received.len().min(V1_BYTES_MAX)];
     match at_most.windows(2).position(|pair| pair == b"\r\n") {
         Some(end) => {
-            let line = core::str::from_utf8(&received[..end]).map_err(|_| Malformed::Line)?;
-            Ok(Look::Found { source: v1_source(line)?, bytes_consumed: end + 2 })
+            let line = core::str::from_utf8(&received[..end]).map_err(|_| MalformedHeader::Line)?;
+            Ok(HeaderStatus::Found { source: v1_source(line)?, bytes_consumed: end + 2 })
         }
-        None if received.len() >= V1_BYTES_MAX => Err(Malformed::Endless),
-        None => Ok(Look::NeedMore { at_least: received.len() + 1 }),
+        None if received.len() >= V1_BYTES_MAX => Err(MalformedHeader::Endless),
+        None => Ok(HeaderStatus::NeedMore { at_least: received.len() + 1 }),
     }
 }
 
 /// The source in `PROXY TCP4 source destination port port`. Behind `UNKNOWN` anything may stand, and is skipped.
-fn v1_source(line: &str) -> Result<Option<(IpAddr, u16)>, Malformed> {
+fn v1_source(line: &str) -> Result<Option<(IpAddr, u16)>, MalformedHeader> {
     let mut words = line.split(' ').skip(1);
-    let family = words.next().ok_or(Malformed::Line)?;
+    let family = words.next().ok_or(MalformedHeader::Line)?;
     if family == "UNKNOWN" {
         return Ok(None);
     }
-    let mut word = || words.next().ok_or(Malformed::Line);
+    let mut word = || words.next().ok_or(MalformedHeader::Line);
     let (source, _destination) = (v1_address(family, word()?)?, v1_address(family, word()?)?);
     let (source_port, _destination_port) = (v1_port(word()?)?, v1_port(word()?)?);
-    if words.next().is_none() { Ok(Some((source, source_port))) } else { Err(Malformed::Line) }
+    if words.next().is_none() { Ok(Some((source, source_port))) } else { Err(MalformedHeader::Line) }
 }
 
-fn v1_address(family: &str, word: &str) -> Result<IpAddr, Malformed> {
+fn v1_address(family: &str, word: &str) -> Result<IpAddr, MalformedHeader> {
     let address = match family {
         "TCP4" => word.parse().ok().map(IpAddr::V4),
         "TCP6" => word.parse().ok().map(IpAddr::V6),
         _ => None,
     };
-    address.ok_or(Malformed::Line)
+    address.ok_or(MalformedHeader::Line)
 }
 
 /// Digits only and without a leading zero, so that nobody reads another number than we do.
-fn v1_port(word: &str) -> Result<u16, Malformed> {
+fn v1_port(word: &str) -> Result<u16, MalformedHeader> {
     let is_plain = word.bytes().all(|b| b.is_ascii_digit()) && (word == "0" || !word.starts_with('0'));
     if !is_plain {
-        return Err(Malformed::Line);
+        return Err(MalformedHeader::Line);
     }
-    word.parse().map_err(|_| Malformed::Line)
+    word.parse().map_err(|_| MalformedHeader::Line)
 }
 
-fn v2(received: &[u8]) -> Result<Look, Malformed> {
+fn v2(received: &[u8]) -> Result<HeaderStatus, MalformedHeader> {
     let Some((fixed, rest)) = received.split_first_chunk::<V2_FIXED_BYTES>() else {
-        return Ok(Look::NeedMore { at_least: V2_FIXED_BYTES });
+        return Ok(HeaderStatus::NeedMore { at_least: V2_FIXED_BYTES });
     };
     let [.., command, family, high, low] = *fixed;
     let length = usize::from(u16::from_be_bytes([high, low]));
     if V2_FIXED_BYTES + length > V2_BYTES_MAX {
-        return Err(Malformed::Length);
+        return Err(MalformedHeader::Length);
     }
-    let kind = Kind::of(command, family)?;
+    let kind = AddressFamily::of(command, family)?;
     match rest.get(..length) {
-        None => Ok(Look::NeedMore { at_least: V2_FIXED_BYTES + length }),
+        None => Ok(HeaderStatus::NeedMore { at_least: V2_FIXED_BYTES + length }),
         Some(block) => {
-            Ok(Look::Found { source: kind.source(block)?, bytes_consumed: V2_FIXED_BYTES + length })
+            Ok(HeaderStatus::Found { source: kind.source(block)?, bytes_consumed: V2_FIXED_BYTES + length })
         }
     }
 }
 
 /// Which addresses a v2 header holds.
-enum Kind {
+enum AddressFamily {
     Tcp4,
     Tcp6,
     /// Local, unspecified, or not TCP: none that we use.
     Other,
 }
 
-impl Kind {
+impl AddressFamily {
     /// Version and command are halves of one byte, address family and transport of the next.
-    fn of(command: u8, family: u8) -> Result<Kind, Malformed> {
+    fn of(command: u8, family: u8) -> Result<AddressFamily, MalformedHeader> {
         match (command, family >> 4, family & 0xf) {
-            (0x20, _, _) => Ok(Kind::Other),
-            (0x21, 1, 1) => Ok(Kind::Tcp4),
-            (0x21, 2, 1) => Ok(Kind::Tcp6),
-            (0x21, 0..=3, 0..=2) => Ok(Kind::Other),
-            _ => Err(Malformed::Kind),
+            (0x20, _, _) => Ok(AddressFamily::Other),
+            (0x21, 1, 1) => Ok(AddressFamily::Tcp4),
+            (0x21, 2, 1) => Ok(AddressFamily::Tcp6),
+            (0x21, 0..=3, 0..=2) => Ok(AddressFamily::Other),
+            _ => Err(MalformedHeader::Kind),
         }
     }
 
-    fn source(&self, block: &[u8]) -> Result<Option<(IpAddr, u16)>, Malformed> {
+    fn source(&self, block: &[u8]) -> Result<Option<(IpAddr, u16)>, MalformedHeader> {
         match self {
-            Kind::Tcp4 => {
+            AddressFamily::Tcp4 => {
                 let &[a, b, c, d, _, _, _, _, high, low, _, _] =
-                    block.first_chunk().ok_or(Malformed::Length)?;
+                    block.first_chunk().ok_or(MalformedHeader::Length)?;
                 Ok(Some((Ipv4Addr::new(a, b, c, d).into(), u16::from_be_bytes([high, low]))))
             }
-            Kind::Tcp6 => {
-                let addresses: &[u8; 36] = block.first_chunk().ok_or(Malformed::Length)?;
-                let source: &[u8; 16] = addresses.first_chunk().ok_or(Malformed::Length)?;
+            AddressFamily::Tcp6 => {
+                let addresses: &[u8; 36] = block.first_chunk().ok_or(MalformedHeader::Length)?;
+                let source: &[u8; 16] = addresses.first_chunk().ok_or(MalformedHeader::Length)?;
                 let port = u16::from_be_bytes([addresses[32], addresses[33]]);
                 Ok(Some((Ipv6Addr::from(*source).into(), port)))
             }
-            Kind::Other => Ok(None),
+            AddressFamily::Other => Ok(None),
         }
     }
 }

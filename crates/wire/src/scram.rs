@@ -36,7 +36,7 @@ use alloc::string::String;
 pub use error::Error;
 pub use keys::{KEY_BYTES, Key, Keys};
 pub use nonce::{NONCE_BYTES, Nonce};
-pub use verifier::{ITERATIONS_DEFAULT, Invalid, SALT_BYTES_DEFAULT, Verifier};
+pub use verifier::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT, Verifier, VerifierError};
 
 /// The longest salt that we take or use. PostgreSQL's has 16 bytes.
 pub const SALT_BYTES_MAX: usize = 256;

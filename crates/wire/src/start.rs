@@ -15,10 +15,10 @@
 //! Never counts requests: that SSLRequest and GSSENCRequest may come once each
 //! is for the caller to watch, as is the deadline.
 
-pub mod ask;
 mod error;
 mod negotiate;
 mod options;
+pub mod request;
 mod startup;
 mod version;
 
@@ -46,7 +46,7 @@ const GSS_ENC_REQUEST: Version = Version { major: 1234, minor: 5680 };
 
 /// What the bytes received so far amount to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Look<'a> {
+pub enum PacketStatus<'a> {
     /// Nothing can be said yet.
     NeedMore {
         /// How many bytes there must be, in all, before another look can tell more.
@@ -55,7 +55,7 @@ pub enum Look<'a> {
     /// A whole first message.
     Found {
         /// What it is.
-        what: First<'a>,
+        what: InitialMessage<'a>,
         /// How many of the bytes it took. What follows belongs to the next message.
         bytes_consumed: usize,
     },
@@ -63,7 +63,7 @@ pub enum Look<'a> {
 
 /// A client's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum First<'a> {
+pub enum InitialMessage<'a> {
     /// "May we speak TLS?" Answer with one byte, `S` or `N`.
     SslRequest,
     /// "May we speak GSSAPI encryption?" Answer with one byte, `N`.
@@ -72,7 +72,7 @@ pub enum First<'a> {
     /// which must insist on the protocol name `postgresql`.
     DirectTls,
     /// "Cancel what that connection is doing." No answer; close.
-    Cancel(Cancel<'a>),
+    Cancel(CancelRequest<'a>),
     /// "I am this user and want that database."
     Startup(Startup),
 }
@@ -80,30 +80,32 @@ pub enum First<'a> {
 /// A cancel request. Who knows the secret may cancel, so `Debug` hides it.
 #[derive(Clone, Copy, PartialEq, Eq, derive_more::Debug)]
 #[debug("Cancel {{ pid: {pid}, secret: {} bytes }}", secret.len())]
-pub struct Cancel<'a> {
+pub struct CancelRequest<'a> {
     /// The process id that was handed out with the secret.
     pub pid: u32,
     /// 4 to 256 bytes.
     pub secret: &'a [u8],
 }
 
-impl First<'_> {
+impl InitialMessage<'_> {
     /// Looks at the bytes `received` so far.
     ///
     /// An error is final: say it to the client where the protocol allows, and close.
-    pub fn look(received: &[u8]) -> Result<Look<'_>, StartError> {
+    pub fn decode(received: &[u8]) -> Result<PacketStatus<'_>, StartError> {
         match received.first() {
-            None => return Ok(Look::NeedMore { at_least: 1 }),
-            Some(&TLS_HANDSHAKE) => return Ok(Look::Found { what: First::DirectTls, bytes_consumed: 0 }),
+            None => return Ok(PacketStatus::NeedMore { at_least: 1 }),
+            Some(&TLS_HANDSHAKE) => {
+                return Ok(PacketStatus::Found { what: InitialMessage::DirectTls, bytes_consumed: 0 });
+            }
             Some(_) => {}
         }
         let Some(length) = received.first_chunk() else {
-            return Ok(Look::NeedMore { at_least: LENGTH_BYTES });
+            return Ok(PacketStatus::NeedMore { at_least: LENGTH_BYTES });
         };
         let length = packet_length(*length)?;
         match received.get(..length) {
-            None => Ok(Look::NeedMore { at_least: length }),
-            Some(packet) => Ok(Look::Found { what: parse(packet)?, bytes_consumed: length }),
+            None => Ok(PacketStatus::NeedMore { at_least: length }),
+            Some(packet) => Ok(PacketStatus::Found { what: parse(packet)?, bytes_consumed: length }),
         }
     }
 
@@ -123,28 +125,28 @@ fn packet_length(field: [u8; LENGTH_BYTES]) -> Result<usize, StartError> {
     if believable { Ok(length) } else { Err(StartError::Length) }
 }
 
-fn parse(packet: &[u8]) -> Result<First<'_>, StartError> {
+fn parse(packet: &[u8]) -> Result<InitialMessage<'_>, StartError> {
     let (_, rest) = packet.split_at(LENGTH_BYTES);
     let (code, rest) = rest.split_first_chunk().ok_or(StartError::Length)?;
     match Version::from_code(u32::from_be_bytes(*code)) {
-        SSL_REQUEST => bare(rest, First::SslRequest),
-        GSS_ENC_REQUEST => bare(rest, First::GssEncRequest),
-        CANCEL_REQUEST => Cancel::parse(rest).map(First::Cancel),
-        version => Startup::parse(version, rest).map(First::Startup),
+        SSL_REQUEST => bare(rest, InitialMessage::SslRequest),
+        GSS_ENC_REQUEST => bare(rest, InitialMessage::GssEncRequest),
+        CANCEL_REQUEST => CancelRequest::parse(rest).map(InitialMessage::Cancel),
+        version => Startup::parse(version, rest).map(InitialMessage::Startup),
     }
 }
 
 /// A request that is its header and nothing else. PostgreSQL skips what else it may hold; no client sends any.
-fn bare<'a>(rest: &[u8], what: First<'a>) -> Result<First<'a>, StartError> {
+fn bare<'a>(rest: &[u8], what: InitialMessage<'a>) -> Result<InitialMessage<'a>, StartError> {
     if rest.is_empty() { Ok(what) } else { Err(StartError::Length) }
 }
 
-impl Cancel<'_> {
-    fn parse(rest: &[u8]) -> Result<Cancel<'_>, StartError> {
+impl CancelRequest<'_> {
+    fn parse(rest: &[u8]) -> Result<CancelRequest<'_>, StartError> {
         let (pid, secret) = rest.split_first_chunk().ok_or(StartError::CancelLength)?;
         if !(CANCEL_KEY_BYTES_MIN..=CANCEL_KEY_BYTES_MAX).contains(&secret.len()) {
             return Err(StartError::CancelLength);
         }
-        Ok(Cancel { pid: u32::from_be_bytes(*pid), secret })
+        Ok(CancelRequest { pid: u32::from_be_bytes(*pid), secret })
     }
 }

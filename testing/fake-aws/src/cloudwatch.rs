@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
-use crate::world::{Datum, World};
+use crate::world::{CloudState, Datum};
 
 /// Beyond it the oldest are forgotten.
 const STORED_MAX: usize = 500_000;
@@ -13,7 +13,7 @@ const PUT_MAX: usize = 1000;
 const QUERIES_MAX: usize = 500;
 const PAGE_MAX: u64 = 100_800;
 
-pub fn answer(world: &mut World, region: &str, action: &str, input: &Value) -> Result<Value> {
+pub fn answer(world: &mut CloudState, region: &str, action: &str, input: &Value) -> Result<Value> {
     match action {
         "PutMetricData" => put(world, region, input),
         "GetMetricData" => get(world, region, input),
@@ -21,14 +21,14 @@ pub fn answer(world: &mut World, region: &str, action: &str, input: &Value) -> R
     }
 }
 
-pub fn store(world: &mut World, datum: Datum) {
+pub fn store(world: &mut CloudState, datum: Datum) {
     if world.metrics.len() == STORED_MAX {
         world.metrics.pop_front();
     }
     world.metrics.push_back(datum);
 }
 
-fn put(world: &mut World, region: &str, input: &Value) -> Result<Value> {
+fn put(world: &mut CloudState, region: &str, input: &Value) -> Result<Value> {
     let namespace = string(input, "Namespace")?;
     if namespace.starts_with("AWS/") {
         return Err(Error::value("The value AWS/ for parameter Namespace is invalid."));
@@ -51,7 +51,7 @@ fn put(world: &mut World, region: &str, input: &Value) -> Result<Value> {
     Ok(json!({}))
 }
 
-fn get(world: &World, region: &str, input: &Value) -> Result<Value> {
+fn get(world: &CloudState, region: &str, input: &Value) -> Result<Value> {
     let (start, end) = (number(input, "StartTime")?, number(input, "EndTime")?);
     if end <= start {
         return Err(invalid("The parameter StartTime must be less than parameter EndTime."));
@@ -87,7 +87,7 @@ fn get(world: &World, region: &str, input: &Value) -> Result<Value> {
     Ok(output)
 }
 
-fn series(world: &World, region: &str, query: &Value, start: i64, end: i64) -> Result<Vec<(i64, f64)>> {
+fn series(world: &CloudState, region: &str, query: &Value, start: i64, end: i64) -> Result<Vec<(i64, f64)>> {
     let (metric, period) = (&query["Metric"], number(query, "Period")?);
     if !([1, 5, 10, 20, 30].contains(&period) || (period > 0 && period % 60 == 0)) {
         return Err(invalid("The parameter Period must be 1, 5, 10, 20, 30 or a multiple of 60."));
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn periods_come_newest_first_in_pages_and_only_in_their_region() {
-        let mut world = World::default();
+        let mut world = CloudState::default();
         let point = |(time, value)| json!({ "MetricName": "Lag", "Timestamp": time, "Value": value });
         let points = [(60, 1), (119, 3), (120, 7), (180, 9)].map(point);
         put(&mut world, "here", &json!({ "Namespace": "Ours", "MetricData": points })).unwrap();

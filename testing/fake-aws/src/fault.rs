@@ -8,7 +8,7 @@ use nix::sys::signal::Signal::SIGQUIT;
 use crate::error::{Error, Result};
 use crate::transitions;
 use crate::transitions::Transition;
-use crate::world::{Cloud, Condition, Key};
+use crate::world::{Cloud, Condition, InstanceKey};
 
 /// A fault or its healing. The first text names an instance, unless said otherwise.
 ///
@@ -131,7 +131,7 @@ fn set(cloud: &Cloud, name: &str, edit: impl FnOnce(&mut Condition)) -> Result<(
     Ok(())
 }
 
-fn fail_over(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
+fn fail_over(cloud: &Arc<Cloud>, key: InstanceKey) -> Result<()> {
     let instance = cloud.instance(key);
     if instance.settings.secondary_zone.is_none() || instance.server.turn.try_lock().is_err() {
         return Err(Error::state(format!(

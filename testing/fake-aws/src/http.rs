@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::fault::Fault;
 use crate::options::Timings;
 use crate::rds::xml::{element, text};
-use crate::world::{Call, Cloud};
+use crate::world::{ApiCall, Cloud};
 use crate::{cloudwatch, rds, signature};
 
 const REQUEST_ID: &str = "00000000-0000-4000-8000-000000000000";
@@ -26,7 +26,7 @@ const INFLATED_BYTES_MAX: usize = 8 << 20;
 /// Without the optional fields, which no SDK writes.
 const GZIP_HEADER_BYTES: usize = 10;
 
-type Shared = State<Arc<Cloud>>;
+type HttpState = State<Arc<Cloud>>;
 
 pub async fn serve(cloud: Arc<Cloud>, listener: std::net::TcpListener) -> std::io::Result<()> {
     let router = Router::new()
@@ -35,19 +35,19 @@ pub async fn serve(cloud: Arc<Cloud>, listener: std::net::TcpListener) -> std::i
         .route("/fake/fault", post(inject))
         .route(
             "/fake/timings",
-            post(set_timings).get(async |cloud: Shared| Json(cloud.read().options.timings)),
+            post(set_timings).get(async |cloud: HttpState| Json(cloud.read().options.timings)),
         )
-        .route("/fake/calls", get(async |cloud: Shared| Json(cloud.read().calls.clone())))
-        .route("/fake/instances", get(async |cloud: Shared| Json(cloud.read().fleet.truths())));
+        .route("/fake/calls", get(async |cloud: HttpState| Json(cloud.read().calls.clone())))
+        .route("/fake/instances", get(async |cloud: HttpState| Json(cloud.read().fleet.truths())));
     axum::serve(tokio::net::TcpListener::from_std(listener)?, router.with_state(cloud)).await
 }
 
-async fn inject(cloud: Shared, body: Bytes) -> Result<&'static str> {
+async fn inject(cloud: HttpState, body: Bytes) -> Result<&'static str> {
     serde_json::from_slice::<Fault>(&body).map_err(Error::value)?.inject(&cloud).await?;
     Ok("done\n")
 }
 
-async fn set_timings(cloud: Shared, body: Bytes) -> Result<Json<Timings>> {
+async fn set_timings(cloud: HttpState, body: Bytes) -> Result<Json<Timings>> {
     let timings = &mut cloud.change().options.timings;
     let mut all = json!(timings);
     for (name, value) in serde_json::from_slice::<serde_json::Map<_, _>>(&body).map_err(Error::value)? {
@@ -67,7 +67,7 @@ fn status(error: &Error) -> StatusCode {
     StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
-async fn amazon(cloud: Shared, head: Parts, body: Bytes) -> impl IntoResponse {
+async fn amazon(cloud: HttpState, head: Parts, body: Bytes) -> impl IntoResponse {
     let region = signature::region(&head, &body);
     cloud.pause(|t| t.answer_ms).await;
     cloud.until(|world| !region.as_ref().is_ok_and(|region| world.faults.silent.contains(region))).await;
@@ -147,7 +147,7 @@ fn with_faults<T>(
     if !["Describe", "Get", "List"].iter().any(|verb| action.starts_with(verb)) {
         let [action, region, identifier] = [action, region, identifier].map(String::from);
         let error = result.as_ref().err().map(|error| error.code);
-        cloud.change().calls.push(Call {
+        cloud.change().calls.push(ApiCall {
             action,
             region,
             identifier,

@@ -15,7 +15,7 @@ mod error;
 mod fault;
 mod http;
 mod listener;
-mod measure;
+mod metrics;
 mod options;
 mod rds;
 mod server;
@@ -32,7 +32,7 @@ use world::Cloud;
 pub use error::{Error, Result};
 pub use fault::Fault;
 pub use options::{Options, Timings};
-pub use world::{Call, Datum, InstanceState};
+pub use world::{ApiCall, Datum, InstanceState};
 
 /// The one account.
 pub const ACCOUNT: &str = "123456789012";

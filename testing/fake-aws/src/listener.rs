@@ -15,7 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::error::{Error, Result};
 use crate::server::{LINK, SOCKET, SUPERUSER};
 use crate::signature;
-use crate::world::{Cloud, Fleet, Key, World};
+use crate::world::{Cloud, CloudState, Fleet, InstanceKey};
 
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
 const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
@@ -58,7 +58,7 @@ pub fn open(cloud: &Arc<Cloud>, port: u16) -> Result<SocketAddr> {
 }
 
 /// Carries the replication from an instance's upstream.
-pub fn link(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
+pub fn link(cloud: &Arc<Cloud>, key: InstanceKey) -> Result<()> {
     let (cloud, server) = (cloud.clone(), cloud.instance(key).server);
     let listener = UnixListener::bind(server.directory.join(LINK))?;
     tokio::spawn(async move {
@@ -69,9 +69,9 @@ pub fn link(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
     server.hand_over(LINK)
 }
 
-async fn replicate(cloud: Arc<Cloud>, key: Key, standby: UnixStream) -> Result<()> {
+async fn replicate(cloud: Arc<Cloud>, key: InstanceKey, standby: UnixStream) -> Result<()> {
     let Some(source) = cloud.read().fleet.upstream(key) else { return Ok(()) };
-    let open = |World { fleet, .. }: &World| {
+    let open = |CloudState { fleet, .. }: &CloudState| {
         !(fleet[key].condition.cut || fleet[key].condition.lost || fleet[source].condition.lost)
     };
     cloud.until(open).await;
@@ -88,14 +88,15 @@ fn bind(address: SocketAddr) -> Result<TcpSocket> {
 
 impl Listener {
     /// The instance behind the listener, unless a connection would be refused.
-    fn target(&self, fleet: &Fleet) -> Option<Key> {
-        let leads_to = |key: Key| {
+    fn target(&self, fleet: &Fleet) -> Option<InstanceKey> {
+        let leads_to = |key: InstanceKey| {
             let shared = fleet[key].cluster.map(|cluster| &fleet.clusters[cluster]);
             let shared = shared.map(|c| if c.writer == key { c.endpoint } else { c.reader_endpoint });
             fleet[key].endpoint == self.address || shared == Some(self.address)
         };
-        let listens =
-            |key: Key| fleet[key].condition.running || fleet[key].condition.lost || fleet[key].is_fenced();
+        let listens = |key: InstanceKey| {
+            fleet[key].condition.running || fleet[key].condition.lost || fleet[key].is_fenced()
+        };
         fleet.keys().find(|&key| leads_to(key) && listens(key))
     }
 
@@ -132,7 +133,13 @@ impl Listener {
         self.session(key, client, &first, true).await
     }
 
-    async fn session(&self, key: Key, mut client: impl Stream, first: &[u8], encrypted: bool) -> Result<()> {
+    async fn session(
+        &self,
+        key: InstanceKey,
+        mut client: impl Stream,
+        first: &[u8],
+        encrypted: bool,
+    ) -> Result<()> {
         let instance = self.cloud.instance(key);
         let socket = instance.server.directory.join(SOCKET);
         if first[4..].starts_with(&CANCEL_REQUEST) {
@@ -146,7 +153,7 @@ impl Listener {
             words.as_chunks().0.iter().map(|&[name, value]| (name, value)).collect();
         let [user, application] =
             ["user", "application_name"].map(|name| *parameters.get(name).unwrap_or(&""));
-        let open = |world: &World| {
+        let open = |world: &CloudState| {
             let now = &world.fleet[key].condition;
             let silenced = now.silent_for.iter().any(|text| application.contains(text));
             !now.lost && !silenced && now.host == instance.condition.host
@@ -202,7 +209,7 @@ async fn relay(
     cloud: &Cloud,
     client: impl Stream,
     server: UnixStream,
-    open: impl Fn(&World) -> bool,
+    open: impl Fn(&CloudState) -> bool,
 ) -> Result<()> {
     let ((from_client, to_client), (from_server, to_server)) =
         (tokio::io::split(client), server.into_split());
@@ -221,7 +228,7 @@ async fn pump(
     cloud: &Cloud,
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    open: &impl Fn(&World) -> bool,
+    open: &impl Fn(&CloudState) -> bool,
 ) -> Result<()> {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     loop {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::cloudwatch;
-use crate::world::{Cloud, Datum, Key};
+use crate::world::{Cloud, Datum, InstanceKey};
 
 const INTERVAL_MS_MIN: u64 = 50;
 
@@ -16,7 +16,7 @@ const QUERY: &str = "SELECT
     greatest(0, floor(extract(epoch FROM now() - pg_last_xact_replay_timestamp())))";
 
 /// Measures an instance until it is deleted.
-pub async fn watch(cloud: Arc<Cloud>, key: Key) {
+pub async fn watch(cloud: Arc<Cloud>, key: InstanceKey) {
     let (mut beaten, mut before) = (Instant::now(), (Instant::now(), 0.0));
     while !cloud.instance(key).is_deleted() {
         cloud.pause(|t| t.metric_ms.max(INTERVAL_MS_MIN)).await;

@@ -7,9 +7,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
 
-pub struct Root(CertifiedIssuer<'static, KeyPair>);
+pub struct RootCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Root {
+impl RootCa {
     pub fn new() -> Result<Self, rcgen::Error> {
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

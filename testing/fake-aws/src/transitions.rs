@@ -9,25 +9,25 @@ use nix::sys::signal::Signal::{SIGINT, SIGQUIT};
 use crate::error::Result;
 use crate::listener;
 use crate::options::Timings;
-use crate::world::{Cloud, Cluster, Event, Key, Settings};
+use crate::world::{Cloud, Cluster, Event, InstanceKey, InstanceSettings};
 
 pub enum Transition {
     Create { password: String },
-    Copy { source: Key },
+    Copy { source: InstanceKey },
     Promote { backup_days: u32 },
     Modify,
     Snapshot,
     Reboot,
     Failover { requested: bool },
-    ClusterFailover { cluster: usize, target: Option<Key> },
+    ClusterFailover { cluster: usize, target: Option<InstanceKey> },
     Stop,
     Start,
     Delete,
 }
 
 /// Runs a transition in the background, after those that the instance is already in.
-pub fn begin(cloud: &Arc<Cloud>, key: Key, transition: Transition) {
-    let run = Run { cloud: cloud.clone(), key };
+pub fn begin(cloud: &Arc<Cloud>, key: InstanceKey, transition: Transition) {
+    let run = TransitionRunner { cloud: cloud.clone(), key };
     tokio::spawn(async move {
         let server = run.cloud.instance(key).server;
         let _turn = server.turn.lock().await;
@@ -44,7 +44,7 @@ pub fn begin(cloud: &Arc<Cloud>, key: Key, transition: Transition) {
 }
 
 /// Security groups change beside any transition, and the status does not show it.
-pub async fn regroup(cloud: Arc<Cloud>, key: Key, groups: Vec<String>) {
+pub async fn regroup(cloud: Arc<Cloud>, key: InstanceKey, groups: Vec<String>) {
     cloud.pause(|t| t.modify_ms).await;
     cloud.edit(key, |instance| {
         instance.condition.next_groups.take_if(|next| *next == groups);
@@ -53,7 +53,7 @@ pub async fn regroup(cloud: Arc<Cloud>, key: Key, groups: Vec<String>) {
     cloud.event(key, "configuration change", "Applied change to security group");
 }
 
-pub async fn up(cloud: &Cloud, key: Key) -> Result<()> {
+pub async fn up(cloud: &Cloud, key: InstanceKey) -> Result<()> {
     cloud.instance(key).server.start().await?;
     cloud.edit(key, |instance| instance.condition.running = true);
     // The listener listens before anybody is told.
@@ -61,17 +61,17 @@ pub async fn up(cloud: &Cloud, key: Key) -> Result<()> {
     Ok(())
 }
 
-pub async fn down(cloud: &Cloud, key: Key, how: Signal) {
+pub async fn down(cloud: &Cloud, key: InstanceKey, how: Signal) {
     cloud.edit(key, |instance| instance.condition.running = false);
     cloud.instance(key).server.stop(how).await;
 }
 
-struct Run {
+struct TransitionRunner {
     cloud: Arc<Cloud>,
-    key: Key,
+    key: InstanceKey,
 }
 
-impl Run {
+impl TransitionRunner {
     /// Returns the status that the transition ends in.
     async fn through(&self, transition: Transition) -> Result<&'static str> {
         match transition {
@@ -106,7 +106,7 @@ impl Run {
 
     async fn create(&self, password: &str) -> Result<()> {
         let instance = self.cloud.instance(self.key);
-        let Settings { master, database, .. } = &instance.settings;
+        let InstanceSettings { master, database, .. } = &instance.settings;
         instance.server.initialise(master, database, password, instance.cluster.is_some()).await?;
         self.stay("creating", |t| t.create_ms).await;
         up(&self.cloud, self.key).await?;
@@ -115,7 +115,7 @@ impl Run {
         Ok(())
     }
 
-    async fn copy(&self, source: Key) -> Result<()> {
+    async fn copy(&self, source: InstanceKey) -> Result<()> {
         let Self { cloud, key } = self;
         cloud.pause(|t| t.backup_ms).await;
         cloud.edit(*key, |instance| instance.condition.snapshotting = false);
@@ -233,7 +233,7 @@ impl Run {
         Ok(())
     }
 
-    async fn fail_cluster_over(&self, cluster: usize, target: Option<Key>) -> Result<()> {
+    async fn fail_cluster_over(&self, cluster: usize, target: Option<InstanceKey>) -> Result<()> {
         let cloud = &self.cloud;
         let Cluster { id, region, members, .. } = cloud.read().fleet.clusters[cluster].clone();
         down(cloud, self.key, SIGINT).await;

@@ -19,7 +19,7 @@ pub const ROOT_FILE: &str = "root.pem";
 
 /// A changing call that came over HTTP.
 #[derive(Debug, Clone, Serialize)]
-pub struct Call {
+pub struct ApiCall {
     /// Such as `PromoteReadReplica`.
     pub action: String,
     /// The region that it was signed for.
@@ -57,26 +57,26 @@ pub struct InstanceState {
 
 pub struct Cloud {
     // Before `directory`: servers end before their files go.
-    world: Mutex<World>,
+    world: Mutex<CloudState>,
     changed: tokio::sync::Notify,
     pub address: SocketAddr,
-    pub root: tls::Root,
+    pub root: tls::RootCa,
     pub programs: Programs,
     pub directory: tempfile::TempDir,
 }
 
 #[derive(Default)]
-pub struct World {
+pub struct CloudState {
     pub options: Options,
     pub fleet: Fleet,
     pub faults: ApiFaults,
     pub events: Vec<Event>,
-    pub calls: Vec<Call>,
+    pub calls: Vec<ApiCall>,
     pub metrics: VecDeque<Datum>,
 }
 
 /// An instance's place in the fleet. Deleted ones keep theirs, so it outlives renames and reuse of names.
-pub type Key = usize;
+pub type InstanceKey = usize;
 
 #[derive(Default, Clone)]
 pub struct Fleet {
@@ -93,15 +93,15 @@ pub struct Instance {
     pub endpoint: SocketAddr,
     pub server: Arc<Server>,
     pub status: &'static str,
-    pub source: Option<Key>,
+    pub source: Option<InstanceKey>,
     pub cluster: Option<usize>,
-    pub settings: Settings,
-    pub pending: Pending,
+    pub settings: InstanceSettings,
+    pub pending: PendingChanges,
     pub condition: Condition,
 }
 
 #[derive(Default, Clone)]
-pub struct Settings {
+pub struct InstanceSettings {
     pub class: String,
     pub zone: String,
     /// There with Multi-AZ.
@@ -133,7 +133,7 @@ pub struct Volume {
 }
 
 #[derive(Default, Clone, PartialEq)]
-pub struct Pending {
+pub struct PendingChanges {
     pub id: Option<String>,
     pub class: Option<String>,
     pub multi_az: Option<bool>,
@@ -162,8 +162,8 @@ pub struct Condition {
 pub struct Cluster {
     pub id: String,
     pub region: String,
-    pub members: Vec<Key>,
-    pub writer: Key,
+    pub members: Vec<InstanceKey>,
+    pub writer: InstanceKey,
     pub failing_over: bool,
     pub endpoint: SocketAddr,
     pub reader_endpoint: SocketAddr,
@@ -188,25 +188,25 @@ impl Cloud {
         let programs = Programs::find(&options.pg_bin)?;
         let directory = tempfile::Builder::new().prefix("fake-aws-").tempdir()?;
         std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755))?;
-        let root = tls::Root::new().map_err(Error::internal)?;
+        let root = tls::RootCa::new().map_err(Error::internal)?;
         std::fs::write(directory.path().join(ROOT_FILE), root.pem())?;
-        let world = Mutex::new(World { options, ..World::default() });
+        let world = Mutex::new(CloudState { options, ..CloudState::default() });
         Ok(Self { world, changed: Default::default(), address, root, programs, directory })
     }
 
-    pub fn read(&self) -> MutexGuard<'_, World> {
+    pub fn read(&self) -> MutexGuard<'_, CloudState> {
         self.world.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Like `read`, and whoever waits in `until` looks again once the lock is free.
-    pub fn change(&self) -> MutexGuard<'_, World> {
+    pub fn change(&self) -> MutexGuard<'_, CloudState> {
         let world = self.read();
         self.changed.notify_waiters();
         world
     }
 
     /// Has no bound: a fault lasts until it is healed or the fake ends.
-    pub async fn until(&self, holds: impl Fn(&World) -> bool) {
+    pub async fn until(&self, holds: impl Fn(&CloudState) -> bool) {
         loop {
             let changed = self.changed.notified();
             if holds(&self.read()) {
@@ -221,25 +221,25 @@ impl Cloud {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    pub fn instance(&self, key: Key) -> Instance {
+    pub fn instance(&self, key: InstanceKey) -> Instance {
         self.read().fleet[key].clone()
     }
 
-    pub fn edit<T>(&self, key: Key, edit: impl FnOnce(&mut Instance) -> T) -> T {
+    pub fn edit<T>(&self, key: InstanceKey, edit: impl FnOnce(&mut Instance) -> T) -> T {
         edit(&mut self.change().fleet.instances[key])
     }
 
-    pub fn event(&self, key: Key, category: &'static str, message: &str) {
+    pub fn event(&self, key: InstanceKey, category: &'static str, message: &str) {
         let Instance { region, id, .. } = self.instance(key);
         let (message, at) = (message.into(), Timestamp::now());
         self.change().events.push(Event { region, id, of_cluster: false, category, message, at });
     }
 }
 
-impl std::ops::Index<Key> for Fleet {
+impl std::ops::Index<InstanceKey> for Fleet {
     type Output = Instance;
 
-    fn index(&self, key: Key) -> &Instance {
+    fn index(&self, key: InstanceKey) -> &Instance {
         &self.instances[key]
     }
 }
@@ -253,21 +253,21 @@ impl Fleet {
         Ok(())
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = Key> {
+    pub fn keys(&self) -> impl Iterator<Item = InstanceKey> {
         (0..self.instances.len()).filter(|&key| !self[key].is_deleted())
     }
 
-    pub fn replicas(&self, source: Key) -> impl Iterator<Item = Key> {
+    pub fn replicas(&self, source: InstanceKey) -> impl Iterator<Item = InstanceKey> {
         self.keys().filter(move |&key| self[key].source == Some(source))
     }
 
     /// Whom the server streams from: a replica's source, or its cluster's writer.
-    pub fn upstream(&self, key: Key) -> Option<Key> {
+    pub fn upstream(&self, key: InstanceKey) -> Option<InstanceKey> {
         let writer = self[key].cluster.map(|cluster| self.clusters[cluster].writer);
         self[key].source.or(writer.filter(|&writer| writer != key))
     }
 
-    pub fn find(&self, region: &str, name: &str) -> Result<Key> {
+    pub fn find(&self, region: &str, name: &str) -> Result<InstanceKey> {
         if name.starts_with("arn:") && name.split(':').nth(3) != Some(region) {
             return Err(Error::value(format!("The ARN {name} does not belong to the region {region}.")));
         }
@@ -276,7 +276,7 @@ impl Fleet {
             .ok_or_else(|| not_found(name))
     }
 
-    pub fn find_anywhere(&self, name: &str) -> Result<Key> {
+    pub fn find_anywhere(&self, name: &str) -> Result<InstanceKey> {
         match self.keys().filter(|&key| self[key].is_called(name)).collect::<Vec<_>>()[..] {
             [] => self.keys().find(|&key| self[key].first_id == name).ok_or_else(|| not_found(name)),
             [key] => Ok(key),
@@ -290,7 +290,7 @@ impl Fleet {
         found.ok_or_else(|| Error::new(404, "DBClusterNotFoundFault", format!("DBCluster {name} not found.")))
     }
 
-    pub fn status(&self, key: Key) -> &str {
+    pub fn status(&self, key: InstanceKey) -> &str {
         let Instance { condition, status, .. } = &self[key];
         match &condition.forced_status {
             _ if condition.doomed => "deleting",
@@ -306,7 +306,7 @@ impl Fleet {
         self.keys().map(|key| self.truth(key)).collect()
     }
 
-    pub fn truth(&self, key: Key) -> InstanceState {
+    pub fn truth(&self, key: InstanceKey) -> InstanceState {
         let instance = &self[key];
         InstanceState {
             id: instance.id.clone(),
@@ -344,7 +344,7 @@ impl Instance {
     }
 }
 
-impl Settings {
+impl InstanceSettings {
     pub fn set_multi_az(&mut self, on: bool) {
         let (region, letter) = self.zone.split_at(self.zone.len() - 1);
         self.secondary_zone = on.then(|| format!("{region}{}", if letter == "b" { 'a' } else { 'b' }));

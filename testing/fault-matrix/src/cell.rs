@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster::Durability;
 use playground::fault::link::Direction;
-use playground::fault::process::Target;
+use playground::fault::process::ProcessTarget;
 
 /// How long a link is cut, a disk full or hung, and a clock wrong.
 const CUT: Duration = Duration::from_secs(8);
@@ -21,7 +21,7 @@ const JUMP: i64 = 3600;
 
 /// Who is hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum TargetRole {
     /// The one that leads.
     Leader,
     /// One that follows.
@@ -43,7 +43,7 @@ pub enum ProcessFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// A process.
-    Process(Target, ProcessFault),
+    Process(ProcessTarget, ProcessFault),
     /// All links of a node, also with clients.
     CutOff,
     /// The link to one other node.
@@ -71,21 +71,21 @@ pub struct Cell {
     /// What.
     pub fault: Fault,
     /// On whom.
-    pub role: Role,
+    pub role: TargetRole,
     /// In which mode.
     pub mode: Durability,
 }
 
-const TARGETS: [Target; 9] = [
-    Target::Postmaster,
-    Target::Backend,
-    Target::Walsender,
-    Target::Walreceiver,
-    Target::Startup,
-    Target::Checkpointer,
-    Target::Agent,
-    Target::Guard,
-    Target::Node,
+const TARGETS: [ProcessTarget; 9] = [
+    ProcessTarget::Postmaster,
+    ProcessTarget::Backend,
+    ProcessTarget::Walsender,
+    ProcessTarget::Walreceiver,
+    ProcessTarget::Startup,
+    ProcessTarget::Checkpointer,
+    ProcessTarget::Agent,
+    ProcessTarget::Guard,
+    ProcessTarget::Node,
 ];
 
 /// Every cell, the short ones first, and all of one mode in a row: changing it
@@ -102,9 +102,13 @@ pub fn all() -> Vec<Cell> {
     }
     let mut cells = Vec::new();
     for mode in [Durability::Quorum, Durability::Async] {
-        cells.push(Cell { fault: Fault::Power, role: Role::All, mode });
+        cells.push(Cell { fault: Fault::Power, role: TargetRole::All, mode });
         for fault in &faults {
-            cells.extend([Role::Leader, Role::Standby].map(|role| Cell { fault: *fault, role, mode }));
+            cells.extend([TargetRole::Leader, TargetRole::Standby].map(|role| Cell {
+                fault: *fault,
+                role,
+                mode,
+            }));
         }
     }
     cells.sort_by_key(|c| (c.length(), c.mode == Durability::Async, c.fault, c.role));
@@ -116,9 +120,9 @@ impl Cell {
     #[must_use]
     pub fn id(&self) -> String {
         let role = match self.role {
-            Role::Leader => "leader",
-            Role::Standby => "standby",
-            Role::All => "all",
+            TargetRole::Leader => "leader",
+            TargetRole::Standby => "standby",
+            TargetRole::All => "all",
         };
         format!("{}/{role}/{}", self.mode, self.fault.word())
     }
@@ -127,8 +131,10 @@ impl Cell {
     #[must_use]
     pub fn impossible(&self) -> Option<&'static str> {
         match (self.fault, self.role) {
-            (Fault::Process(Target::Walreceiver, _), Role::Leader) => Some("a leader receives no WAL"),
-            (Fault::Process(Target::Startup, _), Role::Leader) => {
+            (Fault::Process(ProcessTarget::Walreceiver, _), TargetRole::Leader) => {
+                Some("a leader receives no WAL")
+            }
+            (Fault::Process(ProcessTarget::Startup, _), TargetRole::Leader) => {
                 Some("the startup process ends when a server is promoted")
             }
             _ => None,
@@ -138,8 +144,8 @@ impl Cell {
     /// Whether the fault affects a standby only if another standby streams from it.
     #[must_use]
     pub fn needs_cascade(&self) -> bool {
-        self.role == Role::Standby
-            && matches!(self.fault, Fault::Process(Target::Walsender, _) | Fault::PortClosed)
+        self.role == TargetRole::Standby
+            && matches!(self.fault, Fault::Process(ProcessTarget::Walsender, _) | Fault::PortClosed)
     }
 
     /// 0 short, 1 middling, 2 long.
@@ -153,9 +159,9 @@ impl Fault {
     #[must_use]
     pub fn word(&self) -> String {
         match self {
-            Fault::Process(target, ProcessFault::Kill) => format!("{}/kill", target.word()),
+            Fault::Process(target, ProcessFault::Kill) => format!("{}/kill", target.label()),
             Fault::Process(target, ProcessFault::Stop(seconds)) => {
-                format!("{}/stop-{seconds}", target.word())
+                format!("{}/stop-{seconds}", target.label())
             }
             Fault::CutOff => "link/full".into(),
             Fault::CutFromOne => "link/partial".into(),

@@ -10,12 +10,12 @@ use api::status::MemberStatus;
 use api::{Status, endpoints};
 use cluster::Durability;
 use drill::keys;
-use drill::keys::Keys;
-use drill::load::{Load, WriterOptions, prepare};
+use drill::keys::KeyWorkload;
+use drill::load::{WriteLoad, WriterOptions, prepare};
 use playground::fault::disk::Disk;
-use playground::fault::process::Target;
+use playground::fault::process::ProcessTarget;
 use playground::fault::{disk, process};
-use playground::layout::{NODES, Options, PlannedNode};
+use playground::layout::{ClusterOptions, NODES, PlannedNode};
 use playground::{LocalCluster, PlaygroundError, dir_error};
 
 use crate::options::RunOptions;
@@ -54,11 +54,11 @@ pub struct Harness {
 }
 
 /// The load of one cell.
-pub struct Loads {
+pub struct Workloads {
     /// Rows that nobody writes twice.
-    pub rows: Load,
+    pub rows: WriteLoad,
     /// Registers and lists.
-    pub keys: Keys,
+    pub keys: KeyWorkload,
 }
 
 impl Harness {
@@ -75,7 +75,7 @@ impl Harness {
         disk::share(&dir)?;
         let disk = |i: u16| Disk::make(&images.join(format!("n{i}.img")), &dir.join(format!("n{i}")));
         let disks = (1..=NODES).map(disk).collect::<Result<Vec<_>, _>>()?;
-        let options = Options {
+        let options = ClusterOptions {
             dir,
             nodes: Some(NODES),
             wal_witness: false,
@@ -116,15 +116,15 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn load(&mut self) -> Result<Loads, PlaygroundError> {
+    pub async fn load(&mut self) -> Result<Workloads, PlaygroundError> {
         self.cells += 1;
         let limit = |client| if client % 2 == 0 { HASTY } else { PATIENT };
         let manner = |client| WriterOptions { client, pause: PAUSE, limit: limit(client) };
         let manners: Vec<WriterOptions> = self.clients().map(manner).collect();
-        let rows = Load::start_with(&self.url(), &manners).map_err(|e| self.unhealthy(e))?;
-        let keys = Keys::start(&self.url(), self.cells, rows.began()).await;
+        let rows = WriteLoad::start_with(&self.url(), &manners).map_err(|e| self.unhealthy(e))?;
+        let keys = KeyWorkload::start(&self.url(), self.cells, rows.began()).await;
         let keys = keys.map_err(|e| self.unhealthy(e))?;
-        let loads = Loads { rows, keys };
+        let loads = Workloads { rows, keys };
         self.wait_until_writes_flow(&loads).await?;
         Ok(loads)
     }
@@ -133,7 +133,7 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn wait_until_writes_flow(&self, loads: &Loads) -> Result<(), PlaygroundError> {
+    pub async fn wait_until_writes_flow(&self, loads: &Workloads) -> Result<(), PlaygroundError> {
         let (before, began) = (loads.rows.acknowledged(), Instant::now());
         while loads.rows.acknowledged() < before + FLOW {
             if began.elapsed() > FLOW_LIMIT {
@@ -188,7 +188,8 @@ impl Harness {
         let other = other.ok_or_else(|| PlaygroundError::NoNode("second standby".into()))?.name;
         self.tag_upstream(other.as_str(), upstream.name.as_str()).await?;
         self.cascaded = Some(other.to_string());
-        let cascades = |_: &Status| !process::find(&self.stage, upstream, Target::Walsender).is_empty();
+        let cascades =
+            |_: &Status| !process::find(&self.stage, upstream, ProcessTarget::Walsender).is_empty();
         self.wait_until("no standby streams from the other", cascades).await.map(drop)
     }
 
@@ -263,7 +264,7 @@ fn clear_away(dir: &Path) -> Result<(), PlaygroundError> {
     if let Ok(former) = LocalCluster::open(dir) {
         former.down(false)?;
     }
-    disk::clear_away(dir);
+    disk::clean_up(dir);
     for gone in [dir.to_path_buf(), images(dir)] {
         if gone.exists() {
             fs::remove_dir_all(&gone).map_err(dir_error(&gone))?;

@@ -6,12 +6,12 @@ use cluster::Durability;
 use playground::PlaygroundError;
 use playground::fault::clock::Clock;
 use playground::fault::link::Direction;
-use playground::fault::process::{Frozen, Target};
+use playground::fault::process::{FreezeFault, ProcessTarget};
 use playground::fault::{clock, disk, link, power, process};
 use playground::layout::PlannedNode;
 use tokio::task::block_in_place;
 
-use crate::cell::{Cell, Fault, ProcessFault, Role};
+use crate::cell::{Cell, Fault, ProcessFault, TargetRole};
 use crate::harness::Harness;
 
 /// After so long a service manager starts a guard again that was killed.
@@ -34,12 +34,12 @@ pub struct Victim {
 /// What holds while a fault lasts; it ends when this is dropped.
 #[allow(dead_code)] // held, not read
 enum ActiveFault {
-    Still(Frozen),
-    Cut(link::Cut),
-    Full(disk::Full),
-    Hung(disk::Hung),
+    Still(FreezeFault),
+    Cut(link::PartitionFault),
+    Full(disk::DiskFullFault),
+    Hung(disk::DiskHangFault),
     /// In this order: it answers again before anybody is heard.
-    HungUnheard(disk::Hung, link::Cut),
+    HungUnheard(disk::DiskHangFault, link::PartitionFault),
     Nothing,
 }
 
@@ -56,14 +56,14 @@ pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, Playground
         let clock = Clock::new(&file)?;
         block_in_place(|| harness.stage.stop(&node));
         harness.stage.start_with(&node, &clock.environment())?;
-        if cell.role == Role::Leader {
+        if cell.role == TargetRole::Leader {
             harness.hand_over_to(&node).await?;
         }
         ready = Some((clock, node));
     }
     let (leader, standbys) = harness.roles().await?;
     let first = standbys.first().cloned().ok_or_else(|| PlaygroundError::NoNode("standby".into()))?;
-    let by_role = if cell.role == Role::Standby { first } else { leader.clone() };
+    let by_role = if cell.role == TargetRole::Standby { first } else { leader.clone() };
     let (clock, node) = ready.map_or((None, by_role), |(clock, node)| (Some(clock), node));
     let all = harness.stage.plan.data_nodes();
     let others = all.filter(|n| n.name != node.name).cloned().collect();
@@ -78,7 +78,9 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     let words = |e: PlaygroundError| e.to_string();
     // A client of the standby's, for the cell that ends one; the load has none there.
     let session = match (cell.fault, cell.role) {
-        (Fault::Process(Target::Backend, _), Role::Standby) => reader(harness, &victim.node).await,
+        (Fault::Process(ProcessTarget::Backend, _), TargetRole::Standby) => {
+            reader(harness, &victim.node).await
+        }
         _ => None,
     };
     let began = Instant::now();
@@ -102,7 +104,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     }
     let ended = Instant::now();
     drop(session);
-    if let Fault::Process(Target::Guard | Target::Node, _) | Fault::Power = cell.fault {
+    if let Fault::Process(ProcessTarget::Guard | ProcessTarget::Node, _) | Fault::Power = cell.fault {
         tokio::time::sleep(RESTART).await;
         for node in &harness.stage.plan.nodes {
             block_in_place(|| harness.stage.start(node)).map_err(words)?;
@@ -125,7 +127,7 @@ fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault,
         Fault::Process(target, kind) => {
             let pids = process::find(stage, node, target);
             if pids.is_empty() {
-                return Err(format!("{} has no {}", node.name, target.word()));
+                return Err(format!("{} has no {}", node.name, target.label()));
             }
             match kind {
                 ProcessFault::Kill => {
@@ -160,14 +162,14 @@ impl Victim {
     /// A leader is cut from a standby, and a standby from the other standby.
     fn one_other(&self, cell: &Cell) -> Vec<PlannedNode> {
         let leads = |n: &&PlannedNode| n.name == self.leader.name;
-        let fits = |n: &&PlannedNode| cell.role == Role::Leader || !leads(n);
+        let fits = |n: &&PlannedNode| cell.role == TargetRole::Leader || !leads(n);
         self.others.iter().filter(fits).take(1).cloned().collect()
     }
 }
 
 /// An idle session on a standby.
 async fn reader(harness: &Harness, node: &PlannedNode) -> Option<tokio_postgres::Client> {
-    drill::server::Server::new(&harness.stage.url_of(node)).ok()?.connect().await
+    drill::server::ConnectTarget::new(&harness.stage.url_of(node)).ok()?.connect().await
 }
 
 /// Much log, so that a full disk is full for it. A server that ends of it does not answer.

@@ -18,8 +18,8 @@
 mod cell;
 mod harness;
 mod inject;
-pub mod ledger;
 mod options;
+pub mod results;
 mod run;
 mod verify;
 

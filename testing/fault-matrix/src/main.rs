@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use fault_matrix::ledger::Verdict;
+use fault_matrix::results::CellOutcome;
 use fault_matrix::{RunOptions, run as run_matrix};
 
 /// A cell failed.
@@ -80,6 +80,6 @@ async fn main() -> Result<ExitCode> {
     if args.json {
         println!("{}", serde_json::to_string(&lines)?);
     }
-    let failed = lines.iter().any(|l| l.verdict == Verdict::Fail);
+    let failed = lines.iter().any(|l| l.verdict == CellOutcome::Fail);
     Ok(if failed { ExitCode::from(LIMIT_NOT_MET) } else { ExitCode::SUCCESS })
 }

@@ -18,7 +18,7 @@ use crate::harness::HEAL_LIMIT;
 /// How a cell ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum CellOutcome {
     /// Nothing that must never happen happened, and it healed.
     Pass,
     /// Something did, or it did not.
@@ -33,7 +33,7 @@ pub struct CellResult {
     /// Its name.
     pub cell: String,
     /// How it ended.
-    pub verdict: Verdict,
+    pub verdict: CellOutcome,
     /// What was wrong.
     pub wrong: Vec<String>,
     /// Longest time without an acknowledged row, from the fault on, milliseconds.
@@ -94,7 +94,7 @@ fn table(lines: &BTreeMap<String, CellResult>) -> String {
     let cells: Vec<Cell> = all().into_iter().collect();
     let count = |v| cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == v).count();
     let never = cells.iter().filter(|c| c.impossible().is_some()).count();
-    let (pass, fail) = (count(Verdict::Pass), count(Verdict::Fail));
+    let (pass, fail) = (count(CellOutcome::Pass), count(CellOutcome::Fail));
     let mut out = String::from("# The fault matrix\n\n");
     let _ = writeln!(
         out,
@@ -140,9 +140,9 @@ fn row(cell: &Cell, line: Option<&CellResult>) -> String {
     }
     let Some(l) = line else { return empty("not run") };
     let verdict = match l.verdict {
-        Verdict::Pass => "pass",
-        Verdict::Fail => "**FAIL**",
-        Verdict::NotRun => return empty(&format!("not run: {}", l.wrong.join("; "))),
+        CellOutcome::Pass => "pass",
+        CellOutcome::Fail => "**FAIL**",
+        CellOutcome::NotRun => return empty(&format!("not run: {}", l.wrong.join("; "))),
     };
     format!(
         "| {fault} | {role} | {verdict} | {} | {} | {} | {} | {} | {} | {} |\n",
@@ -158,7 +158,7 @@ fn row(cell: &Cell, line: Option<&CellResult>) -> String {
 
 /// What was wrong, cell by cell.
 fn failures(cells: &[Cell], lines: &BTreeMap<String, CellResult>) -> String {
-    let failed = cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == Verdict::Fail);
+    let failed = cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == CellOutcome::Fail);
     let told: Vec<String> = failed.map(|l| format!("- {}: {}\n", l.cell, l.wrong.join("; "))).collect();
     if told.is_empty() { String::new() } else { format!("## What failed\n\n{}", told.concat()) }
 }
@@ -187,11 +187,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         assert!(read(&path).unwrap().is_empty());
-        add(&path, &line(Verdict::Fail, "a")).unwrap();
+        add(&path, &line(CellOutcome::Fail, "a")).unwrap();
         let failed = table(&read(&path).unwrap());
         assert!(failed.contains("1 failed") && failed.contains("**FAIL** | 1234 |"), "{failed}");
         assert!(failed.contains("kill: 2 acknowledged rows lost"));
-        add(&path, &line(Verdict::Pass, "b")).unwrap();
+        add(&path, &line(CellOutcome::Pass, "b")).unwrap();
         let passed = table(&read(&path).unwrap());
         assert!(passed.contains("1 passed, 0 failed, 16 impossible, 169 not run yet"), "{passed}");
         assert!(passed.contains("| walreceiver/kill | leader | impossible: a leader receives"));

@@ -11,10 +11,10 @@ use tokio::task::block_in_place;
 
 use crate::cell::Cell;
 use crate::harness::Harness;
-use crate::ledger::{CellResult, Verdict};
 use crate::options::RunOptions;
+use crate::results::{CellOutcome, CellResult};
 use crate::verify::verify;
-use crate::{inject, ledger};
+use crate::{inject, results};
 
 /// Time away beyond that of the fault that no cell may take.
 const AWAY_LIMIT: Duration = Duration::from_secs(30);
@@ -29,8 +29,8 @@ pub async fn run(asked: &RunOptions, tell: impl Fn(&str)) -> Result<Vec<CellResu
     let mut harness: Option<Harness> = None;
     let mut lines = Vec::new();
     for cell in asked.cells() {
-        let known = ledger::read(&asked.state)?;
-        let passed = known.get(&cell.id()).is_some_and(|l| l.verdict == Verdict::Pass);
+        let known = results::read(&asked.state)?;
+        let passed = known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass);
         if passed && !asked.again {
             continue;
         }
@@ -39,11 +39,11 @@ pub async fn run(asked: &RunOptions, tell: impl Fn(&str)) -> Result<Vec<CellResu
         }
         let line = one(asked, &mut harness, &cell).await?;
         tell(&words(&line));
-        ledger::add(&asked.state, &line)?;
+        results::add(&asked.state, &line)?;
         if let Some(path) = &asked.table {
-            ledger::write_table(path, &ledger::read(&asked.state)?)?;
+            results::write_table(path, &results::read(&asked.state)?)?;
         }
-        if line.verdict == Verdict::Fail {
+        if line.verdict == CellOutcome::Fail {
             keep_logs(asked, harness.as_ref(), &cell);
             // The next cell begins with a cluster that nothing is wrong with.
             if let Some(broken) = harness.take() {
@@ -53,7 +53,7 @@ pub async fn run(asked: &RunOptions, tell: impl Fn(&str)) -> Result<Vec<CellResu
         lines.push(line);
     }
     if let Some(path) = &asked.table {
-        ledger::write_table(path, &ledger::read(&asked.state)?)?;
+        results::write_table(path, &results::read(&asked.state)?)?;
     }
     if let Some(harness) = harness {
         block_in_place(|| harness.down())?;
@@ -63,9 +63,9 @@ pub async fn run(asked: &RunOptions, tell: impl Fn(&str)) -> Result<Vec<CellResu
 
 fn words(line: &CellResult) -> String {
     let verdict = match line.verdict {
-        Verdict::Pass => "pass",
-        Verdict::Fail => "FAIL",
-        Verdict::NotRun => "not run",
+        CellOutcome::Pass => "pass",
+        CellOutcome::Fail => "FAIL",
+        CellOutcome::NotRun => "not run",
     };
     let wrong = if line.wrong.is_empty() { String::new() } else { format!(": {}", line.wrong.join("; ")) };
     format!(
@@ -87,7 +87,7 @@ async fn one(
     }
     let mut line = blank(asked, cell);
     if let Some(why) = inject::missing(cell) {
-        line.verdict = Verdict::NotRun;
+        line.verdict = CellOutcome::NotRun;
         line.wrong.push(why.into());
         return Ok(line);
     }
@@ -104,7 +104,7 @@ async fn one(
     // Where a run was made is of no use to whoever reads what came of it.
     let home = format!("{}/", asked.dir.display());
     line.wrong.iter_mut().for_each(|why| *why = why.replace(&home, ""));
-    line.verdict = if line.wrong.is_empty() { Verdict::Pass } else { Verdict::Fail };
+    line.verdict = if line.wrong.is_empty() { CellOutcome::Pass } else { CellOutcome::Fail };
     *harness = Some(ready);
     Ok(line)
 }
@@ -152,7 +152,7 @@ async fn told(harness: &Harness, revision: u64, term: u64) -> (u64, Vec<String>)
 fn blank(asked: &RunOptions, cell: &Cell) -> CellResult {
     CellResult {
         cell: cell.id(),
-        verdict: Verdict::Fail,
+        verdict: CellOutcome::Fail,
         wrong: Vec::new(),
         away_ms: 0,
         healed_ms: 0,

@@ -11,7 +11,7 @@ use cluster::policy::Timing;
 use drill::load::read_back_of;
 use drill::verdict::CATCH_UP_LIMIT;
 
-use crate::harness::{Harness, Loads};
+use crate::harness::{Harness, Workloads};
 
 /// In async a standby is never further behind than this while all is well.
 const BEHIND: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub struct Findings {
 /// When a member can't be read.
 pub async fn verify(
     harness: &Harness,
-    loads: Loads,
+    loads: Workloads,
     struck: Instant,
     told: &[String],
 ) -> Result<Findings, String> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use route::session::{ServerStep, Step};
-use route::{Backend, Out, Rules, Session, StatementCache};
-use wire::scram::server::{Offer, Server};
+use route::session::{ClientStep, ServerStep};
+use route::{Backend, SendPlans, Session, SessionOptions, StatementCache};
+use wire::scram::server::{MechanismOffer, Server};
 use wire::scram::{Mechanism, NONCE_BYTES, Nonce, Verifier};
-use wire::start::{First, Look};
+use wire::start::{InitialMessage, PacketStatus};
 
 /// Separates the messages of an input.
 const SEPARATOR: u8 = 0xFE;
@@ -23,10 +23,10 @@ pub fn wire(input: &[u8]) {
 }
 
 fn startup(packet: &[u8]) {
-    let _ = wire::proxy_header::look(packet);
-    if let Ok(Look::Found { what, bytes_consumed }) = First::look(packet) {
+    let _ = wire::proxy_header::decode(packet);
+    if let Ok(PacketStatus::Found { what, bytes_consumed }) = InitialMessage::decode(packet) {
         assert!(bytes_consumed <= packet.len());
-        if let First::Startup(startup) = what {
+        if let InitialMessage::Startup(startup) = what {
             let _ = startup.settings();
             let negotiation = wire::start::negotiate(&startup);
             if negotiation.owed {
@@ -40,7 +40,7 @@ fn scram(exchange: &[u8]) {
     let _ = Verifier::parse(&String::from_utf8_lossy(exchange));
     let mut messages = exchange.split(|byte| *byte == SEPARATOR);
     let (verifier, nonce) = (Verifier::mock(b"user", b"secret"), Nonce::from_random([0; NONCE_BYTES]));
-    let offer = Offer { chosen: Mechanism::Plain, end_point: None };
+    let offer = MechanismOffer { chosen: Mechanism::Plain, end_point: None };
     if let Ok((server, _)) = Server::begin(&verifier, offer, &nonce, messages.next().unwrap_or_default()) {
         let accepted = server.finish(messages.next().unwrap_or_default());
         assert!(accepted.is_err(), "a login succeeded without the password");
@@ -50,7 +50,7 @@ fn scram(exchange: &[u8]) {
 /// Each message is `>` for the client or `<` for the server, then its type and body.
 fn session(rules: u8, messages: &[u8]) {
     let [rides, settle_commits, settle_autocommit] = [1, 2, 4].map(|bit| rules & bit != 0);
-    let rules = Rules { rides, settle_commits, settle_autocommit, ..Rules::default() };
+    let rules = SessionOptions { rides, settle_commits, settle_autocommit, ..SessionOptions::default() };
     let mut session = Session::new(rules, Arc::default(), Arc::default());
     let (mut backend, mut statement_cache) = (Backend::new(1, BTreeMap::new(), 2), StatementCache::new(0, 1));
     let (mut from_client, mut from_server) = (Vec::new(), Vec::new());
@@ -59,7 +59,7 @@ fn session(rules: u8, messages: &[u8]) {
         let input = if *side == b'<' { &mut from_server } else { &mut from_client };
         wire::put::message(input, *tag, |to| to.extend_from_slice(body));
 
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         let (used, heard) = session.back(&mut backend, &from_server, &mut out);
         out.to_client.slices(&from_server).for_each(drop);
         from_server.drain(..used);
@@ -70,7 +70,7 @@ fn session(rules: u8, messages: &[u8]) {
         let taken = session.front(&mut statement_cache, Some(&mut backend), &from_client, &mut out);
         out.to_server.slices(&from_client).for_each(drop);
         from_client.drain(..taken.bytes);
-        if taken.step == Step::End {
+        if taken.step == ClientStep::End {
             return;
         }
     }

@@ -4,10 +4,15 @@ use route::sql;
 
 /// The proxy's SQL lexer, through every function that uses it, and the console's commands.
 pub fn sql(text: &[u8]) {
-    let _ = (sql::look(text), sql::administration(text), sql::dependence(text), sql::depends_on_syntax(text));
     let _ =
-        (sql::can_follow(text), sql::assignments(text), sql::own_settings(text), sql::may_change_input(text));
-    let _ = (sql::asks_lsn(text), sql::sets_read_after(text), sql::only_reads(text));
+        (sql::classify(text), sql::administration(text), sql::dependence(text), sql::depends_on_syntax(text));
+    let _ = (
+        sql::can_track(text),
+        sql::assignments(text),
+        sql::custom_settings(text),
+        sql::may_change_input(text),
+    );
+    let _ = (sql::is_lsn_query(text), sql::sets_read_after(text), sql::only_reads(text));
     if let Some(name) = sql::prepared_name(text) {
         assert!(text.get(name).is_some(), "the name lies outside the text");
     }
@@ -30,7 +35,7 @@ pub fn ini(text: &[u8]) {
 pub fn hba(text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     let _ = proxy::hba::read::rules(&text);
-    if let Ok(maps) = proxy::hba::ident::Maps::read(&text) {
+    if let Ok(maps) = proxy::hba::ident::IdentMaps::read(&text) {
         let _ = maps.allow(Some("map"), "system", "user");
     }
 }

@@ -4,16 +4,16 @@ use std::convert::Infallible;
 
 use cluster::{Lineage, Lsn, Timeline};
 use wal::control_file::ControlFile;
-use wal::page::{Form, PAGE_BYTES_MIN, SEGMENT_BYTES_MIN};
-use wal::record::{Pages, Walk};
+use wal::page::{PAGE_BYTES_MIN, SEGMENT_BYTES_MIN, WalFormat};
+use wal::record::{PageSource, RecordReader};
 
 const PAGE_BYTES: usize = PAGE_BYTES_MIN as usize;
 /// Two pages before the end of a segment, so that a walk meets both kinds of page header.
 const START: u64 = 2 * SEGMENT_BYTES_MIN as u64 - 2 * PAGE_BYTES_MIN as u64;
 
-struct Log(Vec<u8>);
+struct WalInput(Vec<u8>);
 
-impl Pages for Log {
+impl PageSource for WalInput {
     type Error = Infallible;
 
     fn page(&mut self, at: u64) -> Result<Option<&[u8]>, Infallible> {
@@ -25,8 +25,8 @@ impl Pages for Log {
 /// Walks the input as a log whose pages have the right magic number, timeline and address.
 pub fn walk(input: &[u8]) {
     let _ = (ControlFile::parse(input), wal::history::parse(Timeline(9), input));
-    let form = Form::new(15, 0, PAGE_BYTES_MIN, SEGMENT_BYTES_MIN).expect("a valid form");
-    let mut log = Log(input.to_vec());
+    let form = WalFormat::new(15, 0, PAGE_BYTES_MIN, SEGMENT_BYTES_MIN).expect("a valid form");
+    let mut log = WalInput(input.to_vec());
     log.0.resize(input.len().next_multiple_of(PAGE_BYTES), 0);
     for (page, address) in log.0.chunks_mut(PAGE_BYTES).zip((START..).step_by(PAGE_BYTES)) {
         page[..2].copy_from_slice(&form.magic.to_ne_bytes());
@@ -34,7 +34,7 @@ pub fn walk(input: &[u8]) {
         page[8..16].copy_from_slice(&address.to_ne_bytes());
     }
     let lineage = Lineage::initdb();
-    let (mut walk, mut end) = (Walk::new(&form, &lineage, Lsn(START)), Lsn(START));
+    let (mut walk, mut end) = (RecordReader::new(&form, &lineage, Lsn(START)), Lsn(START));
     while let Ok(Ok(record)) = walk.next(&mut log) {
         assert!(end <= record.start && record.start < record.end, "the walk does not advance: {record:?}");
         end = record.end;

@@ -8,12 +8,12 @@ use crate::bounds::Mutation;
 use crate::explorer::Explorer;
 use crate::log::Log;
 use crate::step::Step;
-use crate::store::Standing;
-use crate::world::{Index, Report, Server, World, walsender};
+use crate::store::MembershipState;
+use crate::world::{NodeIndex, Report, Server, World, walsender};
 
 impl Explorer {
     /// All that the agent of `i`, or its death, may bring about next.
-    pub fn agent(&mut self, world: &World, i: Index) {
+    pub fn agent(&mut self, world: &World, i: NodeIndex) {
         self.recruit(world, i);
         self.resign(world, i);
         self.die(world, i);
@@ -25,7 +25,7 @@ impl Explorer {
     }
 
     /// C2: promise, cut (C-22, C-4: or kill and resign), position, and only then the report.
-    fn recruit(&mut self, world: &World, i: Index) {
+    fn recruit(&mut self, world: &World, i: NodeIndex) {
         let summary = self.store.summary(world.state);
         let (term, revoking, open, elected) =
             (summary.term, summary.revoking, summary.open, summary.last_elected(i));
@@ -58,7 +58,7 @@ impl Explorer {
     }
 
     /// C-4: the server is dead, then the vow, then the word.
-    fn resign(&mut self, world: &World, i: Index) {
+    fn resign(&mut self, world: &World, i: NodeIndex) {
         let summary = self.store.summary(world.state);
         let elected = summary.last_elected(i);
         let acts = matches!(world.nodes[i as usize].server, Server::Promoting | Server::Primary);
@@ -77,7 +77,7 @@ impl Explorer {
         self.push(Step::Resign(i), next);
     }
 
-    fn die(&mut self, world: &World, i: Index) {
+    fn die(&mut self, world: &World, i: NodeIndex) {
         let mut next = *world;
         let it = &mut next.nodes[i as usize];
         let leads = matches!(it.server, Server::Primary | Server::Promoting);
@@ -97,7 +97,7 @@ impl Explorer {
     }
 
     /// C5, in two steps: what was validated takes effect later.
-    fn promote(&mut self, world: &World, i: Index) {
+    fn promote(&mut self, world: &World, i: NodeIndex) {
         let summary = self.store.summary(world.state);
         let (term, elected) = (summary.term, summary.leader == i && !summary.revoking && !summary.open);
         let own: Vec<_> = summary.own_rules().copied().collect();
@@ -121,7 +121,7 @@ impl Explorer {
     }
 
     /// A standby follows whom it may: its promise allows it, and its history does.
-    fn attach(&mut self, world: &World, leader: Index, i: Index) {
+    fn attach(&mut self, world: &World, leader: NodeIndex, i: NodeIndex) {
         let (to, it) = (world.nodes[leader as usize], world.nodes[i as usize]);
         let Some(term) = to.leads() else { return };
         let free = match it.server {
@@ -146,11 +146,12 @@ impl Explorer {
     }
 
     /// C-10: out of the rules first, then not believed, and only then is the directory touched.
-    fn rebuild(&mut self, world: &World, i: Index) {
+    fn rebuild(&mut self, world: &World, i: NodeIndex) {
         let it = world.nodes[i as usize];
         let acts = matches!(it.server, Server::Promoting | Server::Primary);
         let unasked = self.mutation == Some(Mutation::RebuildUnasked);
-        let cloned = unasked || self.store.summary(world.state).standing[i as usize] == Standing::Clone;
+        let cloned =
+            unasked || self.store.summary(world.state).standing[i as usize] == MembershipState::Clone;
         if world.rebuilds < self.bounds.rebuilds && !acts && it.asked == 0 {
             let mut next = World { rebuilds: world.rebuilds + 1, ..*world };
             next.nodes[i as usize].asked = 1 + it.attached;

@@ -3,8 +3,8 @@
 use crate::bounds::Mutation;
 use crate::explorer::Explorer;
 use crate::step::Step;
-use crate::store::{Ask, Standing};
-use crate::world::{Choice, Index, Report, Rule, Sent, Server, World};
+use crate::store::{MembershipState, StoreRequest};
+use crate::world::{BallotReports, InFlightCommands, NodeIndex, PackedSyncRule, Report, Server, World};
 
 impl Explorer {
     /// Every command that would be accepted now.
@@ -12,9 +12,9 @@ impl Explorer {
         let summary = self.store.summary(world.state);
         let (term, revoking, leader) = (summary.term, summary.revoking, summary.leader);
         if term < self.bounds.terms
-            && let Some(state) = self.store.apply(world.state, Ask::Begin)
+            && let Some(state) = self.store.apply(world.state, StoreRequest::Begin)
         {
-            self.push(Step::Begin, World { state, sent: Sent::default(), ..*world });
+            self.push(Step::Begin, World { state, sent: InFlightCommands::default(), ..*world });
         }
         for i in 0..self.bounds.nodes {
             self.standing(world, i);
@@ -26,18 +26,18 @@ impl Explorer {
         if world.switchovers > 0 && term < self.bounds.terms {
             self.elect(world, true);
         }
-        let Sent { opened, switch, keep } = world.sent;
-        let ask = Ask::Opened { by: leader, sub: opened, switch };
+        let InFlightCommands { opened, switch, keep } = world.sent;
+        let ask = StoreRequest::Opened { by: leader, sub: opened, switch };
         if opened != 0
             && let Some(state) = self.store.apply(world.state, ask)
         {
-            let sent = Sent { opened: 0, switch: 0, keep };
+            let sent = InFlightCommands { opened: 0, switch: 0, keep };
             self.push(Step::Opened(leader), World { state, sent, ..*world });
         }
         if keep != 0
-            && let Some(state) = self.store.apply(world.state, Ask::RuleEnd { by: leader, keep })
+            && let Some(state) = self.store.apply(world.state, StoreRequest::RuleEnd { by: leader, keep })
         {
-            let sent = Sent { keep: 0, ..world.sent };
+            let sent = InFlightCommands { keep: 0, ..world.sent };
             self.push(Step::RuleEnd(leader), World { state, sent, ..*world });
         }
         if world.changes < self.bounds.changes {
@@ -46,9 +46,11 @@ impl Explorer {
     }
 
     /// M1, to every rule that there is.
-    fn begin_change(&mut self, world: &World, by: Index) {
+    fn begin_change(&mut self, world: &World, by: NodeIndex) {
         for rule in self.all_rules(by) {
-            let Some(state) = self.store.apply(world.state, Ask::RuleBegin { by, rule }) else { continue };
+            let Some(state) = self.store.apply(world.state, StoreRequest::RuleBegin { by, rule }) else {
+                continue;
+            };
             let mut next = World { state, changes: world.changes + 1, ..*world };
             let newest = self.store.summary(state).own_rules().last().copied();
             let (term, node) = (self.store.summary(state).term, &mut next.nodes[by as usize]);
@@ -61,14 +63,14 @@ impl Explorer {
     }
 
     /// Every rule that a leader may ask for.
-    fn all_rules(&self, leader: Index) -> Vec<Rule> {
+    fn all_rules(&self, leader: NodeIndex) -> Vec<PackedSyncRule> {
         let sets = (1u8..1 << self.bounds.nodes).filter(|set| set >> leader & 1 == 0);
-        let any = sets.flat_map(|set| (1..=set.count_ones() as u8).map(move |k| Rule::new(set, k)));
-        any.chain(self.bounds.relaxed.then_some(Rule::LEADER_ONLY)).collect()
+        let any = sets.flat_map(|set| (1..=set.count_ones() as u8).map(move |k| PackedSyncRule::new(set, k)));
+        any.chain(self.bounds.relaxed.then_some(PackedSyncRule::LEADER_ONLY)).collect()
     }
 
     /// What a member says of its own standing; that it is to be made anew may be heard much later.
-    fn standing(&mut self, world: &World, i: Index) {
+    fn standing(&mut self, world: &World, i: NodeIndex) {
         let (summary, it) = (self.store.summary(world.state), world.nodes[i as usize]);
         let leader = &world.nodes[summary.leader as usize];
         let streams = it.server == Server::Following(summary.leader) && it.term == summary.term;
@@ -77,16 +79,16 @@ impl Explorer {
         let early = self.mutation == Some(Mutation::BelievedEarly);
         let caught_up = streams && ((opened && (!named || it.log == leader.log)) || early);
         let (to, attached) = match summary.standing[i as usize] {
-            Standing::Clone if streams => (Standing::Catchup, it.attached),
-            Standing::Catchup if caught_up => (Standing::Voter, it.attached),
-            Standing::Voter | Standing::Catchup if it.asked > 0 && !it.rebuilding => {
-                (Standing::Clone, it.asked - 1)
+            MembershipState::Clone if streams => (MembershipState::Catchup, it.attached),
+            MembershipState::Catchup if caught_up => (MembershipState::Voter, it.attached),
+            MembershipState::Voter | MembershipState::Catchup if it.asked > 0 && !it.rebuilding => {
+                (MembershipState::Clone, it.asked - 1)
             }
-            Standing::Clone | Standing::Catchup | Standing::Voter => return,
+            MembershipState::Clone | MembershipState::Catchup | MembershipState::Voter => return,
         };
-        if let Some(state) = self.store.apply(world.state, Ask::Standing { of: i, to, attached }) {
+        if let Some(state) = self.store.apply(world.state, StoreRequest::Standing { of: i, to, attached }) {
             let mut next = World { state, ..*world };
-            if to != Standing::Clone {
+            if to != MembershipState::Clone {
                 next.nodes[i as usize].asked = 0;
             }
             self.push(Step::Standing(i, to), next);
@@ -105,14 +107,17 @@ impl Explorer {
                 let rules = if self.bounds.any_opening { any } else { usual.to_vec() };
                 for rule in rules {
                     let (ask, step) = if planned {
-                        (Ask::BeginAndElect { leader, rule, reports }, Step::BeginAndElect(leader, rule))
+                        (
+                            StoreRequest::BeginAndElect { leader, rule, reports },
+                            Step::BeginAndElect(leader, rule),
+                        )
                     } else {
-                        (Ask::Elect { leader, rule, reports }, Step::Elect(leader, rule))
+                        (StoreRequest::Elect { leader, rule, reports }, Step::Elect(leader, rule))
                     };
                     let answer = self.store.apply(world.state, ask);
                     if let Some(state) = answer.filter(|s| !accepted.contains(s)) {
                         accepted.push(state);
-                        let sent = if planned { Sent::default() } else { world.sent };
+                        let sent = if planned { InFlightCommands::default() } else { world.sent };
                         self.push(step, World { state, sent, ..*world });
                     }
                 }
@@ -122,19 +127,20 @@ impl Explorer {
 }
 
 /// Of each node none, one or two of its reports, in either order: every way to choose.
-fn choices(world: &World) -> Vec<Choice> {
-    let mut all = vec![Choice::default()];
+fn choices(world: &World) -> Vec<BallotReports> {
+    let mut all = vec![BallotReports::default()];
     for (i, node) in world.nodes.iter().enumerate() {
         let said = node.reports.iter().copied().filter(|r| *r != Report::default());
         let ones = said.clone().map(|r| [r, Report::default()]);
         let twos = said.clone().flat_map(|a| said.clone().filter(move |b| a != *b).map(move |b| [a, b]));
         let ways: Vec<[Report; 2]> = ones.chain(twos).collect();
-        let with = |choice: &Choice, way: [Report; 2]| {
+        let with = |choice: &BallotReports, way: [Report; 2]| {
             let mut choice = *choice;
             choice[i] = way;
             choice
         };
-        let more: Vec<Choice> = all.iter().flat_map(|c| ways.iter().map(move |w| with(c, *w))).collect();
+        let more: Vec<BallotReports> =
+            all.iter().flat_map(|c| ways.iter().map(move |w| with(c, *w))).collect();
         all.extend(more);
     }
     all

@@ -9,26 +9,26 @@ const FACTOR: u64 = 0x6A09_E667_F3BC_C909;
 /// Gathers eight bytes at a time, multiplies, and folds the upper half of the product into the
 /// lower. What is hashed always has the same shape, so lengths are left out.
 #[derive(Clone, Copy)]
-pub struct Mix {
+pub struct MixHasher {
     folded: u64,
     gathered: u64,
     count: u32,
 }
 
-impl Default for Mix {
-    fn default() -> Mix {
-        Mix { folded: START, gathered: 0, count: 0 }
+impl Default for MixHasher {
+    fn default() -> MixHasher {
+        MixHasher { folded: START, gathered: 0, count: 0 }
     }
 }
 
-impl Mix {
+impl MixHasher {
     fn fold(&mut self, n: u64) {
         let product = u128::from(self.folded ^ n.wrapping_add(START)) * u128::from(FACTOR);
         self.folded = (product as u64) ^ (product >> 64) as u64;
     }
 }
 
-impl Hasher for Mix {
+impl Hasher for MixHasher {
     fn finish(&self) -> u64 {
         let mut last = *self;
         last.fold(self.gathered);
@@ -67,11 +67,11 @@ impl Hasher for Mix {
 }
 
 /// For maps whose keys we make ourselves.
-pub type Quick = BuildHasherDefault<Mix>;
+pub type MixBuildHasher = BuildHasherDefault<MixHasher>;
 
 /// Of anything whose parts always have the same lengths.
 pub fn fingerprint(it: &impl Hash) -> u64 {
-    let mut mix = Mix::default();
+    let mut mix = MixHasher::default();
     it.hash(&mut mix);
     mix.finish()
 }

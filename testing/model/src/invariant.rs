@@ -3,7 +3,7 @@
 use crate::bounds::NODES_MAX;
 use crate::explorer::Explorer;
 use crate::store::Summary;
-use crate::world::{Choice, Index, Node, Report, Rule, Server, World};
+use crate::world::{BallotReports, Node, NodeIndex, PackedSyncRule, Report, Server, World};
 
 /// An invariant that was broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,13 +26,13 @@ pub enum Invariant {
 }
 
 /// Whether an invariant holds in a world with this agreed state.
-type Holds = fn(&World, &Summary) -> bool;
+type InvariantCheck = fn(&World, &Summary) -> bool;
 
 impl Explorer {
     /// The first invariant that `world` breaks.
     pub(crate) fn broken(&mut self, world: &World) -> Option<Invariant> {
         let summary = self.store.summary(world.state);
-        let invariants: [(Invariant, Holds); 6] = [
+        let invariants: [(Invariant, InvariantCheck); 6] = [
             (Invariant::AckDurable, ack_durable),
             (Invariant::OneAcker, one_acker),
             (Invariant::TermLeader, term_leader),
@@ -49,9 +49,9 @@ impl Explorer {
     /// Everybody is up, is recruited and speaks.
     fn is_electable(&mut self, world: &World) -> bool {
         let summary = self.store.summary(world.state);
-        let mut reports = Choice::default();
+        let mut reports = BallotReports::default();
         for (i, node) in world.nodes.iter().enumerate().take(usize::from(self.bounds.nodes)) {
-            let resigned = node.resigned.max(summary.last_elected(i as Index));
+            let resigned = node.resigned.max(summary.last_elected(i as NodeIndex));
             reports[i][0] = Report { promise: summary.term + 1, resigned, log: node.log };
         }
         self.store.can_elect_again(world.state, reports)
@@ -71,33 +71,33 @@ fn ack_durable(world: &World, summary: &Summary) -> bool {
 }
 
 fn one_acker(world: &World, _: &Summary) -> bool {
-    let can = |i: Index| {
+    let can = |i: NodeIndex| {
         let leader = &world.nodes[i as usize];
         let Some(term) = leader.leads() else { return false };
         if is_unwaited(leader) {
             return true;
         }
-        let speaks = |s: Index| {
+        let speaks = |s: NodeIndex| {
             let standby = &world.nodes[s as usize];
             standby.server == Server::Following(i) && standby.term == term
         };
         let count = leader.counted().filter(|(s, _)| speaks(*s)).count();
         leader.counted().any(|(_, w)| count >= usize::from(w.rule.acks()))
     };
-    (0..NODES_MAX as Index).filter(|i| can(*i)).count() <= 1
+    (0..NODES_MAX as NodeIndex).filter(|i| can(*i)).count() <= 1
 }
 
 /// It acknowledges by itself, now or once its checkpointer has read the settings.
 fn is_unwaited(leader: &Node) -> bool {
-    leader.unwaited || leader.rule == Rule::LEADER_ONLY
+    leader.unwaited || leader.rule == PackedSyncRule::LEADER_ONLY
 }
 
 fn term_leader(world: &World, summary: &Summary) -> bool {
     world.nodes.iter().enumerate().all(|(i, n)| match n.server {
-        Server::Primary => summary.elected[n.term as usize] == Some(i as Index),
+        Server::Primary => summary.elected[n.term as usize] == Some(i as NodeIndex),
         // What it wrote in that term it wrote after an earlier promotion.
         Server::Promoting => {
-            summary.elected[n.term as usize] == Some(i as Index) && n.log.last_term() != n.term
+            summary.elected[n.term as usize] == Some(i as NodeIndex) && n.log.last_term() != n.term
         }
         Server::Idle | Server::Following(_) => true,
     })
@@ -107,7 +107,7 @@ fn term_leader(world: &World, summary: &Summary) -> bool {
 fn intersect(world: &World, summary: &Summary) -> bool {
     world.nodes.iter().filter_map(|n| Some((n, n.leads()?))).all(|(node, term)| {
         let active: Vec<_> = summary.rules.iter().filter(|r| r.term == term).map(|r| r.rule).collect();
-        let alone = !is_unwaited(node) || active.contains(&Rule::LEADER_ONLY);
+        let alone = !is_unwaited(node) || active.contains(&PackedSyncRule::LEADER_ONLY);
         active.is_empty() || alone && node.counted().all(|(_, w)| active.contains(&w.rule))
     })
 }

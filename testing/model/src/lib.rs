@@ -33,4 +33,4 @@ mod world;
 pub use bounds::{Bounds, Mutation};
 pub use explorer::Explorer;
 pub use invariant::Invariant;
-pub use search::{Found, Limits, search};
+pub use search::{Limits, SearchResult, search};

@@ -7,7 +7,7 @@ use crate::bounds::{Mutation, NODES_MAX};
 use crate::explorer::Explorer;
 use crate::step::Step;
 use crate::store::Summary;
-use crate::world::{Index, Node, REPORTS_MAX, Report, Rule, Server, Walsender, World};
+use crate::world::{Node, NodeIndex, PackedSyncRule, REPORTS_MAX, Report, Server, Walsender, World};
 
 impl Explorer {
     /// Makes worlds that can't be told apart equal.
@@ -23,7 +23,7 @@ impl Explorer {
         for i in 0..NODES_MAX {
             let alone = !forgets && is_alone(world, i, summary);
             let node = &mut world.nodes[i];
-            old_vows(node, i as Index, summary);
+            old_vows(node, i as NodeIndex, summary);
             if !forgets {
                 // It is compared with the terms of those to whom it might attach, and with the current one.
                 if node.promise < summary.term && live.iter().all(|term| *term >= node.promise) {
@@ -72,8 +72,8 @@ fn ended(world: &mut World) {
             }
         }
         for (standby, walsender) in world.nodes[i].walsenders.iter_mut().enumerate() {
-            if !walsender.rule.names(standby as Index) {
-                walsender.rule = Rule::default();
+            if !walsender.rule.names(standby as NodeIndex) {
+                walsender.rule = PackedSyncRule::default();
             }
         }
     }
@@ -84,7 +84,7 @@ fn ended(world: &mut World) {
 fn tidy_reports(world: &mut World, summary: &Summary) {
     for (i, node) in world.nodes.iter_mut().enumerate() {
         for report in &mut node.reports {
-            if !summary.rules.iter().any(|r| r.leader == i as Index && r.term <= report.resigned) {
+            if !summary.rules.iter().any(|r| r.leader == i as NodeIndex && r.term <= report.resigned) {
                 report.resigned = 0;
             }
             let ahead = report.promise > summary.term;
@@ -107,7 +107,7 @@ fn tidy_reports(world: &mut World, summary: &Summary) {
 
 /// A promotion is compared with the current term only. A resignation counts for the newest term
 /// that the node was elected in, and only while a rule of its own is active.
-fn old_vows(node: &mut Node, i: Index, summary: &Summary) {
+fn old_vows(node: &mut Node, i: NodeIndex, summary: &Summary) {
     if node.promoting < summary.term {
         node.promoting = 0;
     }
@@ -124,15 +124,15 @@ fn is_alone(world: &World, i: usize, summary: &Summary) -> bool {
     let Some(term) = node.leads().filter(|term| *term < summary.term) else { return false };
     let may_come = |(j, other): (usize, &Node)| {
         let exists = other.log.len() > 0 || other.rebuilding;
-        j != i && exists && (other.promise <= term || other.server == Server::Following(i as Index))
+        j != i && exists && (other.promise <= term || other.server == Server::Following(i as NodeIndex))
     };
-    let waits = node.rule != Rule::LEADER_ONLY && !node.unwaited;
-    if !waits || node.agreed != Rule::default() || world.nodes.iter().enumerate().any(may_come) {
+    let waits = node.rule != PackedSyncRule::LEADER_ONLY && !node.unwaited;
+    if !waits || node.agreed != PackedSyncRule::default() || world.nodes.iter().enumerate().any(may_come) {
         return false;
     }
     let up = node.walsenders.iter().filter(|w| w.up);
     let rules = up.clone().map(|w| w.rule).chain([node.rule]);
-    let least = rules.filter(|r| *r != Rule::default()).map(Rule::acks).min();
+    let least = rules.filter(|r| *r != PackedSyncRule::default()).map(PackedSyncRule::acks).min();
     let mut sent: Vec<u8> = up.map(|w: &Walsender| w.sent).collect();
     sent.sort_unstable_by(|a, b| b.cmp(a));
     let most = least.and_then(|k| sent.get(usize::from(k) - 1)).copied().unwrap_or(0);

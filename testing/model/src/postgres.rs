@@ -7,11 +7,11 @@
 use crate::bounds::Mutation;
 use crate::explorer::Explorer;
 use crate::step::Step;
-use crate::world::{Index, Node, Rule, Server, Walsender, World};
+use crate::world::{Node, NodeIndex, PackedSyncRule, Server, Walsender, World};
 
 impl Node {
     /// How far the commits are released, if the walsender of `releaser` looks now.
-    fn released(&self, releaser: Index) -> u8 {
+    fn released(&self, releaser: NodeIndex) -> u8 {
         let own = self.walsenders[releaser as usize];
         if !own.up || !own.rule.names(releaser) || own.flush == 0 {
             return 0;
@@ -22,18 +22,18 @@ impl Node {
     }
 
     /// The walsenders that are in S and have heard a position, each by its own copy of the settings.
-    pub fn counted(&self) -> impl Iterator<Item = (Index, &Walsender)> {
-        let all = self.walsenders.iter().enumerate().map(|(i, w)| (i as Index, w));
+    pub fn counted(&self) -> impl Iterator<Item = (NodeIndex, &Walsender)> {
+        let all = self.walsenders.iter().enumerate().map(|(i, w)| (i as NodeIndex, w));
         all.filter(|(i, w)| w.up && w.rule.names(*i) && w.flush > 0)
     }
 
     /// Whether k of S, by the settings as written, have flushed up to `lsn`.
-    fn is_flushed(&self, rule: Rule, lsn: u8) -> bool {
-        if rule == Rule::LEADER_ONLY {
+    fn is_flushed(&self, rule: PackedSyncRule, lsn: u8) -> bool {
+        if rule == PackedSyncRule::LEADER_ONLY {
             return true;
         }
         let all = self.walsenders.iter().enumerate();
-        let have = all.filter(|(i, w)| rule.names(*i as Index) && w.up && w.flush >= lsn);
+        let have = all.filter(|(i, w)| rule.names(*i as NodeIndex) && w.up && w.flush >= lsn);
         have.count() >= usize::from(rule.acks())
     }
 
@@ -49,14 +49,14 @@ impl Node {
 
     /// M2's config barrier, (iii): nobody of either rule is left who may not have read the new one.
     fn is_read(&self) -> bool {
-        let both = Rule::new(self.rule.standbys() | self.before.standbys(), 0);
+        let both = PackedSyncRule::new(self.rule.standbys() | self.before.standbys(), 0);
         let all = self.walsenders.iter().enumerate();
-        all.filter(|(i, w)| both.names(*i as Index) && w.up).all(|(_, w)| w.flush >= self.barrier)
+        all.filter(|(i, w)| both.names(*i as NodeIndex) && w.up).all(|(_, w)| w.flush >= self.barrier)
     }
 
     /// What the leader's agent may truthfully ask the store for, of a change and of its opening.
     fn proven(&self, mutation: Option<Mutation>) -> (bool, bool) {
-        if self.barrier == 0 && self.before != Rule::default() {
+        if self.barrier == 0 && self.before != PackedSyncRule::default() {
             return (false, false); // The checkpointer has not read the settings.
         }
         if self.barrier == 0 {
@@ -71,7 +71,7 @@ impl Node {
 
 impl World {
     /// What a leader's agent proves it says at once: to say it later is to have it on its way for longer.
-    pub fn prove(&mut self, leader: Index, explorer: &Explorer) {
+    pub fn prove(&mut self, leader: NodeIndex, explorer: &Explorer) {
         let summary = explorer.store.summary(self.state);
         let node = &mut self.nodes[leader as usize];
         if node.server != Server::Primary || node.term != summary.term {
@@ -83,25 +83,25 @@ impl World {
             (self.sent.opened, self.sent.switch) = (node.sub, node.opening - 1);
         }
         if changed {
-            (node.barrier, node.settled, node.before) = (0, 0, Rule::default());
+            (node.barrier, node.settled, node.before) = (0, 0, PackedSyncRule::default());
             self.sent.keep = node.sub;
         }
     }
 
     /// It keeps the flag at which commits look, and wakes those that wait when it clears it.
-    fn checkpointer(&mut self, leader: Index) {
+    fn checkpointer(&mut self, leader: NodeIndex) {
         let node = &mut self.nodes[leader as usize];
-        node.unwaited = node.rule == Rule::LEADER_ONLY;
+        node.unwaited = node.rule == PackedSyncRule::LEADER_ONLY;
         if node.unwaited {
             let write = node.log.last_write(node.term, node.log.len());
             let acked = &mut self.acked[node.term as usize];
             *acked = (*acked).max(write);
-        } else if node.before != Rule::default() && node.barrier == 0 {
+        } else if node.before != PackedSyncRule::default() && node.barrier == 0 {
             write_barrier(node);
         }
     }
 
-    fn release(&mut self, leader: Index, releaser: Index) {
+    fn release(&mut self, leader: NodeIndex, releaser: NodeIndex) {
         let node = &self.nodes[leader as usize];
         let write = node.log.last_write(node.term, node.released(releaser));
         let acked = &mut self.acked[node.term as usize];
@@ -111,7 +111,7 @@ impl World {
 
 impl Explorer {
     /// All that the server of `leader` may do next.
-    pub fn serve(&mut self, world: &World, leader: Index) {
+    pub fn serve(&mut self, world: &World, leader: NodeIndex) {
         let node = &world.nodes[leader as usize];
         let Some(term) = node.leads() else { return };
         if world.writes < self.bounds.writes {
@@ -123,13 +123,13 @@ impl Explorer {
             }
             self.push(Step::Write(leader), next);
         }
-        if node.agreed != Rule::default() {
+        if node.agreed != PackedSyncRule::default() {
             let mut next = *world;
             set_rule(&mut next.nodes[leader as usize], self.mutation);
             next.prove(leader, self);
             self.push(Step::SetRule(leader, node.agreed), next);
         }
-        if node.unwaited != (node.rule == Rule::LEADER_ONLY) {
+        if node.unwaited != (node.rule == PackedSyncRule::LEADER_ONLY) {
             let mut next = *world;
             next.checkpointer(leader);
             next.prove(leader, self);
@@ -142,7 +142,7 @@ impl Explorer {
     }
 
     /// A record arrives, is flushed, and the reply is under way.
-    fn send(&mut self, world: &World, leader: Index, standby: Index) {
+    fn send(&mut self, world: &World, leader: NodeIndex, standby: NodeIndex) {
         let (from, to) = (world.nodes[leader as usize].log, world.nodes[standby as usize]);
         if to.server != Server::Following(leader) || to.log.len() >= from.len() {
             return;
@@ -154,7 +154,7 @@ impl Explorer {
     }
 
     /// One turn of a walsender: settings, replies, releases.
-    fn turn(&mut self, world: &World, leader: Index, standby: Index) {
+    fn turn(&mut self, world: &World, leader: NodeIndex, standby: NodeIndex) {
         let node = &world.nodes[leader as usize];
         let walsender = node.walsenders[standby as usize];
         if walsender.rule != seen_by(node.rule, standby) {
@@ -197,7 +197,10 @@ fn set_rule(node: &mut Node, mutation: Option<Mutation>) {
     node.before = node.rule;
     (node.rule, node.sub) = (node.agreed, node.agreed_sub);
     (node.agreed, node.agreed_sub) = Default::default();
-    if !node.unwaited || node.rule == Rule::LEADER_ONLY || mutation == Some(Mutation::NoCheckpointerProof) {
+    if !node.unwaited
+        || node.rule == PackedSyncRule::LEADER_ONLY
+        || mutation == Some(Mutation::NoCheckpointerProof)
+    {
         write_barrier(node);
     }
 }
@@ -208,6 +211,6 @@ fn write_barrier(node: &mut Node) {
 }
 
 /// As a walsender keeps it: where it does not name its standby it makes no difference.
-fn seen_by(rule: Rule, standby: Index) -> Rule {
-    if rule.names(standby) { rule } else { Rule::default() }
+fn seen_by(rule: PackedSyncRule, standby: NodeIndex) -> PackedSyncRule {
+    if rule.names(standby) { rule } else { PackedSyncRule::default() }
 }

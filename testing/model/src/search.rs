@@ -29,7 +29,7 @@ pub struct Limits {
 
 /// What was found.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// Different worlds, those that differ in standbys' names only counted once.
     pub worlds: usize,
     /// Different agreed states among them.
@@ -48,9 +48,9 @@ pub struct Found {
 
 /// A fingerprint is its own hash.
 #[derive(Default)]
-struct Same(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Same {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -62,7 +62,7 @@ impl Hasher for Same {
     }
 }
 
-type Met = HashMap<u64, u64, BuildHasherDefault<Same>>;
+type VisitedStates = HashMap<u64, u64, BuildHasherDefault<IdentityHasher>>;
 
 /// Worlds of one depth, as few bytes.
 #[derive(Default)]
@@ -85,14 +85,14 @@ pub fn search(
     explorer: &mut Explorer,
     limits: Limits,
     mut progress: impl FnMut(usize, usize, usize),
-) -> Found {
+) -> SearchResult {
     let began = Instant::now();
-    let mut met = Met::default();
+    let mut met = VisitedStates::default();
     let first = explorer.first();
     met.insert(fingerprint(&first), 0);
     let mut level = Level::default();
     level.push(&first);
-    let mut found = Found {
+    let mut found = SearchResult {
         worlds: 1,
         states: 0,
         steps: 0,
@@ -116,8 +116,8 @@ pub fn search(
 fn deeper(
     explorer: &mut Explorer,
     level: &Level,
-    met: &mut Met,
-    found: &mut Found,
+    met: &mut VisitedStates,
+    found: &mut SearchResult,
     is_enough: impl Fn(usize) -> bool,
 ) -> Level {
     let mut next = Level::default();
@@ -152,7 +152,7 @@ fn deeper(
 }
 
 /// The way to `last`, walked again from the start so that names don't change on the way.
-fn trace(explorer: &mut Explorer, met: &Met, last: u64) -> Vec<String> {
+fn trace(explorer: &mut Explorer, met: &VisitedStates, last: u64) -> Vec<String> {
     let mut marks = vec![last];
     while let Some(before) = met.get(marks.last().expect("it began with one")).filter(|m| **m != 0) {
         marks.push(*before);

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::store::Standing;
-use crate::world::{Index, NODES, Rule};
+use crate::store::MembershipState;
+use crate::world::{NODES, NodeIndex, PackedSyncRule};
 
 /// One thing that happens at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -11,60 +11,60 @@ pub enum Step {
     /// The store accepts the next term.
     Begin,
     /// The store accepts a leader, with the rule to open under.
-    Elect(Index, Rule),
+    Elect(NodeIndex, PackedSyncRule),
     /// The store accepts that the term is open.
-    Opened(Index),
+    Opened(NodeIndex),
     /// M1: the store accepts a second rule.
-    RuleBegin(Index, Rule),
+    RuleBegin(NodeIndex, PackedSyncRule),
     /// M3: the store drops the older rule.
-    RuleEnd(Index),
+    RuleEnd(NodeIndex),
     /// A member promises the current term, cuts its ack path and reports its position.
-    Recruit(Index),
+    Recruit(NodeIndex),
     /// The ack path ends only now (a mutation).
-    Cut(Index),
+    Cut(NodeIndex),
     /// A node dies and with it what it had not written down.
-    Die(Index),
+    Die(NodeIndex),
     /// An agent kills its server and vows to have resigned.
-    Resign(Index),
+    Resign(NodeIndex),
     /// The elected leader's agent reads the store, vows, and asks its server to promote.
-    Validate(Index),
+    Validate(NodeIndex),
     /// The server is read-write on its new timeline.
-    Promote(Index),
+    Promote(NodeIndex),
     /// A standby attaches to a leader: leader, standby.
-    Attach(Index, Index),
+    Attach(NodeIndex, NodeIndex),
     /// The store accepts that a leader hands over to another.
-    BeginAndElect(Index, Rule),
+    BeginAndElect(NodeIndex, PackedSyncRule),
     /// A member asks not to be believed, so that it may be made anew.
-    Ask(Index),
+    Ask(NodeIndex),
     /// The store accepts how far a member is believed.
-    Standing(Index, Standing),
+    Standing(NodeIndex, MembershipState),
     /// A member's directory is thrown away.
-    Rebuild(Index),
+    Rebuild(NodeIndex),
     /// It is a copy of a leader's: leader, member.
-    Rebuilt(Index, Index),
+    Rebuilt(NodeIndex, NodeIndex),
     /// A client's write is flushed by a leader.
-    Write(Index),
+    Write(NodeIndex),
     /// M2: a leader's settings, the reload, and the barrier's record.
-    SetRule(Index, Rule),
+    SetRule(NodeIndex, PackedSyncRule),
     /// A leader's checkpointer reads the settings.
-    Checkpointer(Index),
+    Checkpointer(NodeIndex),
     /// A standby flushes one more record and replies: leader, standby.
-    Stream(Index, Index),
+    Stream(NodeIndex, NodeIndex),
     /// A walsender reads the settings: leader, standby.
-    Reload(Index, Index),
+    Reload(NodeIndex, NodeIndex),
     /// A walsender reads replies up to this LSN and releases what it may.
-    Reply(Index, Index, u8),
+    Reply(NodeIndex, NodeIndex, u8),
     /// The leader's agent ends a walsender: leader, standby.
-    Terminate(Index, Index),
+    Terminate(NodeIndex, NodeIndex),
 }
 
-fn name(index: Index) -> &'static str {
+fn name(index: NodeIndex) -> &'static str {
     NODES[index as usize]
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for PackedSyncRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Rule::LEADER_ONLY {
+        if *self == PackedSyncRule::LEADER_ONLY {
             return f.write_str("the leader alone");
         }
         write!(f, "any {} of", self.acks())?;

@@ -12,30 +12,30 @@ use cluster::state::Phase;
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Settings, Term, Timeline};
 
 use crate::bounds::{Bounds, Mutation, NODES_MAX};
-use crate::fingerprint::Quick;
+use crate::fingerprint::MixBuildHasher;
 use crate::log::{FIRST_SWITCH, timeline_of};
-use crate::world::{Choice, Index, Report, Rule, TERMS_MAX};
+use crate::world::{BallotReports, NodeIndex, PackedSyncRule, Report, TERMS_MAX};
 
 const SYSID: u64 = 7;
 
 /// What a world asks of the store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Ask {
+pub enum StoreRequest {
     /// `BeginTerm`, the next one.
     Begin,
     /// `Elect` for the current term.
     Elect {
         /// Who leads.
-        leader: Index,
+        leader: NodeIndex,
         /// The rule to open under.
-        rule: Rule,
+        rule: PackedSyncRule,
         /// What it rests on.
-        reports: Choice,
+        reports: BallotReports,
     },
     /// `Opened` for the current term.
     Opened {
         /// Its leader.
-        by: Index,
+        by: NodeIndex,
         /// The number of the rule that proved the barrier.
         sub: u8,
         /// Where the parent timeline was left.
@@ -44,32 +44,32 @@ pub enum Ask {
     /// `RuleBegin` for the current term, from its newest rule.
     RuleBegin {
         /// Its leader.
-        by: Index,
+        by: NodeIndex,
         /// The rule to come.
-        rule: Rule,
+        rule: PackedSyncRule,
     },
     /// `SetMemberState`.
     Standing {
         /// Whose.
-        of: Index,
+        of: NodeIndex,
         /// To what.
-        to: Standing,
+        to: MembershipState,
         /// The newest term to whose leader it had attached when it asked.
         attached: u8,
     },
     /// `Switchover`, then `BeginAndElect`.
     BeginAndElect {
         /// To whom.
-        leader: Index,
+        leader: NodeIndex,
         /// The rule to open under.
-        rule: Rule,
+        rule: PackedSyncRule,
         /// What it rests on.
-        reports: Choice,
+        reports: BallotReports,
     },
     /// `RuleEnd` for the current term, dropping its oldest rule.
     RuleEnd {
         /// Its leader.
-        by: Index,
+        by: NodeIndex,
         /// The number of the rule to keep.
         keep: u8,
     },
@@ -77,7 +77,7 @@ pub enum Ask {
 
 /// How far a member is believed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Standing {
+pub enum MembershipState {
     /// Being made anew.
     Clone,
     /// Catching up.
@@ -92,11 +92,11 @@ pub struct ActiveRule {
     /// Of which term.
     pub term: u8,
     /// And leader.
-    pub leader: Index,
+    pub leader: NodeIndex,
     /// Its number.
     pub sub: u8,
     /// Itself.
-    pub rule: Rule,
+    pub rule: PackedSyncRule,
 }
 
 /// What a world needs to know of an agreed state all the time.
@@ -109,20 +109,20 @@ pub struct Summary {
     /// It takes writes.
     pub open: bool,
     /// The last that was elected.
-    pub leader: Index,
+    pub leader: NodeIndex,
     /// The active rules, oldest first.
     pub rules: Vec<ActiveRule>,
     /// For each term, who was elected.
-    pub elected: [Option<Index>; TERMS_MAX],
+    pub elected: [Option<NodeIndex>; TERMS_MAX],
     /// How far each member is believed.
-    pub standing: [Standing; NODES_MAX],
+    pub standing: [MembershipState; NODES_MAX],
     /// No two elections have the same timeline.
     pub timelines_differ: bool,
 }
 
 impl Summary {
     /// The newest term that `node` was elected in; 0 if none.
-    pub fn last_elected(&self, node: Index) -> u8 {
+    pub fn last_elected(&self, node: NodeIndex) -> u8 {
         (0..TERMS_MAX as u8).rev().find(|t| self.elected[*t as usize] == Some(node)).unwrap_or(0)
     }
 
@@ -140,9 +140,9 @@ pub struct Store {
     states: Vec<ClusterState>,
     briefs: Vec<Summary>,
     numbers: HashMap<Vec<u8>, u32>,
-    answers: HashMap<(u32, Ask), Option<u32>, Quick>,
-    renamed: HashMap<(u32, u8), u32, Quick>,
-    hopes: HashMap<(u32, Choice), bool, Quick>,
+    answers: HashMap<(u32, StoreRequest), Option<u32>, MixBuildHasher>,
+    renamed: HashMap<(u32, u8), u32, MixBuildHasher>,
+    hopes: HashMap<(u32, BallotReports), bool, MixBuildHasher>,
 }
 
 impl Store {
@@ -175,19 +175,19 @@ impl Store {
     }
 
     /// The state after `ask`; `None` if it is refused.
-    pub fn apply(&mut self, state: u32, ask: Ask) -> Option<u32> {
+    pub fn apply(&mut self, state: u32, ask: StoreRequest) -> Option<u32> {
         if let Some(known) = self.answers.get(&(state, ask)) {
             return *known;
         }
         let current = &self.states[state as usize];
         let planned = match ask {
-            Ask::BeginAndElect { leader, .. } => switchover(current, leader),
-            Ask::Begin
-            | Ask::Elect { .. }
-            | Ask::Opened { .. }
-            | Ask::Standing { .. }
-            | Ask::RuleBegin { .. }
-            | Ask::RuleEnd { .. } => Some(current.clone()),
+            StoreRequest::BeginAndElect { leader, .. } => switchover(current, leader),
+            StoreRequest::Begin
+            | StoreRequest::Elect { .. }
+            | StoreRequest::Opened { .. }
+            | StoreRequest::Standing { .. }
+            | StoreRequest::RuleBegin { .. }
+            | StoreRequest::RuleEnd { .. } => Some(current.clone()),
         };
         let answer = planned.and_then(|s| s.apply(&self.command(&s, ask)?).ok());
         let answer = answer.map(|next| self.number(next));
@@ -196,15 +196,15 @@ impl Store {
     }
 
     /// Whether one more term can be given a leader once all have reported as in `reports`.
-    pub fn can_elect_again(&mut self, state: u32, reports: Choice) -> bool {
+    pub fn can_elect_again(&mut self, state: u32, reports: BallotReports) -> bool {
         if let Some(known) = self.hopes.get(&(state, reports)) {
             return *known;
         }
         let current = &self.states[state as usize];
-        let begun = self.command(current, Ask::Begin).and_then(|c| current.apply(&c).ok());
+        let begun = self.command(current, StoreRequest::Begin).and_then(|c| current.apply(&c).ok());
         let hope = begun.is_some_and(|begun| {
             (0..self.nodes).any(|leader| {
-                let ask = Ask::Elect { leader, rule: self.all_but(leader, 1), reports };
+                let ask = StoreRequest::Elect { leader, rule: self.all_but(leader, 1), reports };
                 self.command(&begun, ask).is_some_and(|c| begun.apply(&c).is_ok())
             })
         });
@@ -213,7 +213,7 @@ impl Store {
     }
 
     /// `state` with every node `n` called `names[n]`.
-    pub fn rename(&mut self, state: u32, key: u8, names: &[Index; NODES_MAX]) -> u32 {
+    pub fn rename(&mut self, state: u32, key: u8, names: &[NodeIndex; NODES_MAX]) -> u32 {
         if let Some(known) = self.renamed.get(&(state, key)) {
             return *known;
         }
@@ -224,8 +224,8 @@ impl Store {
     }
 
     /// 'Any `acks` of all others'.
-    pub fn all_but(&self, leader: Index, acks: u8) -> Rule {
-        Rule::new(((1 << self.nodes) - 1) & !(1 << leader), acks)
+    pub fn all_but(&self, leader: NodeIndex, acks: u8) -> PackedSyncRule {
+        PackedSyncRule::new(((1 << self.nodes) - 1) & !(1 << leader), acks)
     }
 
     fn number(&mut self, mut state: ClusterState) -> u32 {
@@ -241,36 +241,36 @@ impl Store {
         number
     }
 
-    fn command(&self, s: &ClusterState, ask: Ask) -> Option<Command> {
+    fn command(&self, s: &ClusterState, ask: StoreRequest) -> Option<Command> {
         let term = s.ctl.term;
         let (by, change) = match ask {
-            Ask::Begin => {
+            StoreRequest::Begin => {
                 let trigger = Trigger::Operator { to: None, accept_loss: Default::default() };
                 (0, Change::BeginTerm { term: term.next(), trigger })
             }
-            Ask::Elect { leader, rule, reports } => {
+            StoreRequest::Elect { leader, rule, reports } => {
                 (0, Change::Elect(self.ballot(s, term, leader, rule, &reports)?))
             }
-            Ask::BeginAndElect { leader, rule, reports } => {
+            StoreRequest::BeginAndElect { leader, rule, reports } => {
                 (0, Change::BeginAndElect(self.ballot(s, term.next(), leader, rule, &reports)?))
             }
-            Ask::Standing { of, to, attached } => {
+            StoreRequest::Standing { of, to, attached } => {
                 let (member, state, attached) = (member(of), member_state(to), Term(attached.into()));
                 (of, Change::SetMemberState { member, state, attached })
             }
-            Ask::Opened { by, sub, switch } => {
+            StoreRequest::Opened { by, sub, switch } => {
                 let (timeline, switch_lsn) = (s.election()?.tli, Lsn(switch.into()));
                 (
                     by,
                     Change::Opened { term, sysid: SYSID, timeline, switch_lsn, next_xid: 0, sub: sub.into() },
                 )
             }
-            Ask::RuleBegin { by, rule } => {
+            StoreRequest::RuleBegin { by, rule } => {
                 let agreed_by = (0..self.nodes).map(node).collect();
                 let from_sub = s.newest_rule()?.sub;
                 (by, Change::RuleBegin { term, from_sub, rule: rule_of(rule), agreed_by })
             }
-            Ask::RuleEnd { by, keep } => {
+            StoreRequest::RuleEnd { by, keep } => {
                 let drop = s.own_rules().next()?.sub;
                 (by, Change::RuleEnd { term, keep: keep.into(), drop, lsn: Lsn::ZERO })
             }
@@ -282,13 +282,13 @@ impl Store {
         &self,
         s: &ClusterState,
         term: Term,
-        leader: Index,
-        rule: Rule,
-        reports: &Choice,
+        leader: NodeIndex,
+        rule: PackedSyncRule,
+        reports: &BallotReports,
     ) -> Option<Ballot> {
         let all = reports.iter().enumerate().flat_map(|(i, two)| two.iter().map(move |r| (i, r)));
         let said = all.filter(|(_, r)| **r != Report::default());
-        let evidence: Vec<Evidence> = said.map(|(i, r)| self.evidence(s, i as Index, r)).collect();
+        let evidence: Vec<Evidence> = said.map(|(i, r)| self.evidence(s, i as NodeIndex, r)).collect();
         let own = evidence.iter().find(|e| e.member == member(leader) && e.promise == term);
         let parent_tli = own?.lineage.timeline;
         Some(Ballot {
@@ -301,7 +301,7 @@ impl Store {
         })
     }
 
-    fn evidence(&self, s: &ClusterState, of: Index, report: &Report) -> Evidence {
+    fn evidence(&self, s: &ClusterState, of: NodeIndex, report: &Report) -> Evidence {
         let honest = report.log.position();
         let position = if self.lsn_only { Position::new(Term(1), honest.lsn) } else { honest };
         Evidence {
@@ -353,7 +353,7 @@ impl Store {
         state
     }
 
-    fn renamed_state(&self, s: &ClusterState, names: &[Index; NODES_MAX]) -> ClusterState {
+    fn renamed_state(&self, s: &ClusterState, names: &[NodeIndex; NODES_MAX]) -> ClusterState {
         let index = |m: &MemberId| names[index_of(m) as usize];
         let rule = |r: &cluster::SyncRule| {
             let standbys = r.standbys().iter().map(|m| member(index(m))).collect();
@@ -404,15 +404,15 @@ fn summary(s: &ClusterState) -> Summary {
         leader: s.ctl.leader.as_ref().map_or(0, index_of),
         rules: rules.collect(),
         elected,
-        standing: std::array::from_fn(|i| standing(s, i as Index)),
+        standing: std::array::from_fn(|i| standing(s, i as NodeIndex)),
         timelines_differ: timelines.len() == s.elections.len(),
     }
 }
 
-fn standing(s: &ClusterState, of: Index) -> Standing {
+fn standing(s: &ClusterState, of: NodeIndex) -> MembershipState {
     match s.members.get(&node(of)).map(|m| &m.state) {
-        Some(MemberState::Clone) => Standing::Clone,
-        Some(MemberState::Catchup) => Standing::Catchup,
+        Some(MemberState::Clone) => MembershipState::Clone,
+        Some(MemberState::Catchup) => MembershipState::Catchup,
         // The others don't occur: nobody leaves, is declared dead or quarantined.
         Some(
             MemberState::Voter
@@ -421,38 +421,38 @@ fn standing(s: &ClusterState, of: Index) -> Standing {
             | MemberState::Quarantined { .. }
             | MemberState::WrittenOff,
         )
-        | None => Standing::Voter,
+        | None => MembershipState::Voter,
     }
 }
 
-fn member_state(standing: Standing) -> MemberState {
+fn member_state(standing: MembershipState) -> MemberState {
     match standing {
-        Standing::Clone => MemberState::Clone,
-        Standing::Catchup => MemberState::Catchup,
-        Standing::Voter => MemberState::Voter,
+        MembershipState::Clone => MemberState::Clone,
+        MembershipState::Catchup => MemberState::Catchup,
+        MembershipState::Voter => MemberState::Voter,
     }
 }
 
 /// An operator asks for it; that is the one way to a `BeginAndElect`.
-fn switchover(s: &ClusterState, to: Index) -> Option<ClusterState> {
+fn switchover(s: &ClusterState, to: NodeIndex) -> Option<ClusterState> {
     let change = Change::Switchover { to: Some(node(to)), at_ms: None };
     s.apply(&Command { at_ms: 0, by: node(to), change }).ok()
 }
 
-fn node(index: Index) -> NodeId {
+fn node(index: NodeIndex) -> NodeId {
     NodeId::new(&format!("n{}", index + 1)).expect("a letter and a digit")
 }
 
-fn member(index: Index) -> MemberId {
+fn member(index: NodeIndex) -> MemberId {
     MemberId::new(node(index), 1)
 }
 
-fn index_of(member: &MemberId) -> Index {
+fn index_of(member: &MemberId) -> NodeIndex {
     member.node.as_str().as_bytes()[1] - b'1'
 }
 
-fn rule_of(rule: Rule) -> cluster::SyncRule {
-    if rule == Rule::LEADER_ONLY {
+fn rule_of(rule: PackedSyncRule) -> cluster::SyncRule {
+    if rule == PackedSyncRule::LEADER_ONLY {
         return cluster::SyncRule::leader_only();
     }
     let standbys = (0..NODES_MAX as u8).filter(|i| rule.names(*i)).map(member).collect();
@@ -460,9 +460,9 @@ fn rule_of(rule: Rule) -> cluster::SyncRule {
         .expect("only rules that can be satisfied are asked for")
 }
 
-fn short(rule: &cluster::SyncRule) -> Rule {
+fn short(rule: &cluster::SyncRule) -> PackedSyncRule {
     if rule.is_leader_only() {
-        return Rule::LEADER_ONLY;
+        return PackedSyncRule::LEADER_ONLY;
     }
-    Rule::new(rule.standbys().iter().fold(0, |bits, m| bits | 1 << index_of(m)), rule.acks() as u8)
+    PackedSyncRule::new(rule.standbys().iter().fold(0, |bits, m| bits | 1 << index_of(m)), rule.acks() as u8)
 }

@@ -4,18 +4,18 @@
 //! the others, the least world stands for them all.
 
 use crate::bounds::NODES_MAX;
-use crate::world::{Index, NODES, Rule, Server, World};
+use crate::world::{NODES, NodeIndex, PackedSyncRule, Server, World};
 
 /// Every way to name the standbys but the one they have.
-pub struct Permutations(pub Vec<[Index; NODES_MAX]>);
+pub struct Permutations(pub Vec<[NodeIndex; NODES_MAX]>);
 
 impl Permutations {
     /// For a cluster of `nodes`.
     pub fn new(nodes: u8) -> Permutations {
-        let mut all = vec![vec![0 as Index]];
-        for i in 1..NODES.len() as Index {
+        let mut all = vec![vec![0 as NodeIndex]];
+        for i in 1..NODES.len() as NodeIndex {
             // Each place where the next one can stand; those that there are not keep theirs.
-            let places = |row: &Vec<Index>| if i < nodes { 1..=row.len() } else { row.len()..=row.len() };
+            let places = |row: &Vec<NodeIndex>| if i < nodes { 1..=row.len() } else { row.len()..=row.len() };
             let grown = all.iter().flat_map(|row| {
                 places(row).map(|at| {
                     let mut row = row.clone();
@@ -31,7 +31,7 @@ impl Permutations {
 }
 
 /// `world` with the agreed state `state`, and its nodes renamed.
-pub fn renamed(world: &World, state: u32, names: &[Index; NODES_MAX]) -> World {
+pub fn renamed(world: &World, state: u32, names: &[NodeIndex; NODES_MAX]) -> World {
     let mut out = World { state, ..*world };
     for (i, node) in world.nodes.iter().enumerate() {
         let mut it = *node;
@@ -50,7 +50,8 @@ pub fn renamed(world: &World, state: u32, names: &[Index; NODES_MAX]) -> World {
     out
 }
 
-fn rename(rule: Rule, names: &[Index; NODES_MAX]) -> Rule {
-    let moved = (0..NODES_MAX).filter(|i| rule.names(*i as Index)).fold(0, |bits, i| bits | 1 << names[i]);
-    Rule::new(moved, rule.acks())
+fn rename(rule: PackedSyncRule, names: &[NodeIndex; NODES_MAX]) -> PackedSyncRule {
+    let moved =
+        (0..NODES_MAX).filter(|i| rule.names(*i as NodeIndex)).fold(0, |bits, i| bits | 1 << names[i]);
+    PackedSyncRule::new(moved, rule.acks())
 }

@@ -10,22 +10,22 @@ use crate::bounds::NODES_MAX;
 use crate::log::Log;
 
 /// A node's number, from 0.
-pub type Index = u8;
+pub type NodeIndex = u8;
 
 /// What they are called.
 pub const NODES: [&str; NODES_MAX] = ["n1", "n2", "n3", "n4"];
 
 /// `ANY k (S)`: k in the high four bits, one low bit for each standby; 0 is no rule at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Rule(pub u8);
+pub struct PackedSyncRule(pub u8);
 
-impl Rule {
+impl PackedSyncRule {
     /// Commits wait for nobody: `synchronous_standby_names` is empty.
-    pub const LEADER_ONLY: Rule = Rule(0xF0);
+    pub const LEADER_ONLY: PackedSyncRule = PackedSyncRule(0xF0);
 
     /// `ANY acks` of the nodes whose bits are set.
-    pub fn new(standbys: u8, acks: u8) -> Rule {
-        Rule(acks << 4 | standbys)
+    pub fn new(standbys: u8, acks: u8) -> PackedSyncRule {
+        PackedSyncRule(acks << 4 | standbys)
     }
 
     /// k.
@@ -39,7 +39,7 @@ impl Rule {
     }
 
     /// Whether `node` is in S.
-    pub fn names(self, node: Index) -> bool {
+    pub fn names(self, node: NodeIndex) -> bool {
         self.0 >> node & 1 == 1
     }
 }
@@ -51,7 +51,7 @@ pub enum Server {
     #[default]
     Idle,
     /// A walreceiver streams from this node.
-    Following(Index),
+    Following(NodeIndex),
     /// The store was read, `pg_promote` may take effect at any time.
     Promoting,
     /// Read-write.
@@ -68,7 +68,7 @@ pub struct Walsender {
     /// The newest that was read.
     pub flush: u8,
     /// The rule as this process last read it; 0 where it does not name its standby.
-    pub rule: Rule,
+    pub rule: PackedSyncRule,
 }
 
 /// What an agent said of itself; it may be used as often as anybody likes.
@@ -83,7 +83,7 @@ pub struct Report {
 }
 
 /// What a ballot rests on: of each node up to two of its reports, in this order.
-pub type Choice = [[Report; 2]; NODES_MAX];
+pub type BallotReports = [[Report; 2]; NODES_MAX];
 
 /// Most reports of one node that can still matter.
 pub const REPORTS_MAX: usize = 4;
@@ -110,13 +110,13 @@ pub struct Node {
     /// It asked that its position be believed no longer; 1 + `attached` when it asked.
     pub asked: u8,
     /// The rule written to its settings, of which every walsender was told.
-    pub rule: Rule,
+    pub rule: PackedSyncRule,
     /// That rule's number.
     pub sub: u8,
     /// During a change that is not proven, the rule before.
-    pub before: Rule,
+    pub before: PackedSyncRule,
     /// A rule that was agreed and is not in the settings yet.
-    pub agreed: Rule,
+    pub agreed: PackedSyncRule,
     /// Its number.
     pub agreed_sub: u8,
     /// The checkpointer found the settings empty: commits wait for nobody, until it finds them otherwise.
@@ -135,7 +135,7 @@ pub struct Node {
 
 /// Commands of a leader that were sent and may be applied at any time, even after its death.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Sent {
+pub struct InFlightCommands {
     /// `Opened`, with the number of the rule that proves it.
     pub opened: u8,
     /// And where the parent timeline was left.
@@ -157,7 +157,7 @@ pub struct World {
     /// For each term the newest acknowledged write: all before it in that log was too.
     pub acked: [u8; TERMS_MAX],
     /// On its way to the store.
-    pub sent: Sent,
+    pub sent: InFlightCommands,
     /// Writes so far.
     pub writes: u8,
     /// Rule changes so far.
@@ -199,6 +199,6 @@ impl Node {
 }
 
 /// A walsender that was just started for a standby with `log`.
-pub fn walsender(rule: Rule, log: Log) -> Walsender {
+pub fn walsender(rule: PackedSyncRule, log: Log) -> Walsender {
     Walsender { up: true, sent: log.len(), flush: 0, rule }
 }

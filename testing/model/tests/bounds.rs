@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use model::{Bounds, Explorer, Found, Invariant, Limits, Mutation, search};
+use model::{Bounds, Explorer, Invariant, Limits, Mutation, SearchResult, search};
 
 /// Far beyond what any of these needs, so that a mistake in the model ends.
 const LIMITS: Limits = Limits { worlds: 3_000_000, time: Duration::from_secs(1_800) };
@@ -26,12 +26,12 @@ const LEAST: Bounds = Bounds {
     liveness: false,
 };
 
-fn run(bounds: Bounds, mutation: Option<Mutation>) -> Found {
+fn run(bounds: Bounds, mutation: Option<Mutation>) -> SearchResult {
     bounds.check().expect("tests ask for bounds that there is room for");
     search(&mut Explorer::new(bounds, mutation), LIMITS, |_, _, _| {})
 }
 
-fn holds(bounds: Bounds) -> Found {
+fn holds(bounds: Bounds) -> SearchResult {
     let found = run(bounds.clone(), None);
     assert!(found.complete, "{bounds:?}: not complete");
     assert_eq!(found.violation, None, "{bounds:?}");

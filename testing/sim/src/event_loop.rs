@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use failover::Event;
+use failover::ControllerEvent;
 
-use crate::base::clock::{Us, us};
+use crate::base::clock::{Micros, us};
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
     /// Runs until `end`, or until an invariant is broken.
-    pub(crate) fn run_until(&mut self, end: Us) {
+    pub(crate) fn run_until(&mut self, end: Micros) {
         while self.violation.is_none() && self.next_due().is_some_and(|at| at <= end) {
             self.step();
         }
@@ -19,7 +19,7 @@ impl World {
     }
 
     /// Runs until `done`, or `end`, or until an invariant is broken. Says whether it came to `done`.
-    pub(crate) fn run_while(&mut self, end: Us, done: impl Fn(&World) -> bool) -> bool {
+    pub(crate) fn run_while(&mut self, end: Micros, done: impl Fn(&World) -> bool) -> bool {
         loop {
             if done(self) {
                 return true;
@@ -45,7 +45,7 @@ impl World {
     fn step(&mut self) {
         let Some(what) = self.advance() else { return };
         self.handle(what);
-        self.check_invariants(&Moment::Step);
+        self.check_invariants(&ObservedEvent::Step);
     }
 
     fn handle(&mut self, what: SimEvent) {
@@ -53,7 +53,9 @@ impl World {
             SimEvent::Word(at, report) => self.hear(at, &report),
             SimEvent::Turn(at, turn) => self.turn(at, turn),
             SimEvent::Probe(at, probe) => self.probe(at, probe),
-            SimEvent::Alive(at, life) => self.tell(at, life, Event::LeaderAlive(std::time::Duration::ZERO)),
+            SimEvent::Alive(at, life) => {
+                self.tell(at, life, ControllerEvent::LeaderAlive(std::time::Duration::ZERO))
+            }
             SimEvent::Guard(at, timer) => self.guard(at, timer),
             SimEvent::SecondHand(at, life) => self.second_hand(at, life),
             SimEvent::AgentStarts(at, life) => self.agent_starts(at, life),

@@ -9,7 +9,7 @@
 //!                           shrink ◀───── Failure ◀─────┘
 //! ```
 //! A scenario (`scenarios/*.story`) lists what is done to the cluster and what must follow. [`run`]
-//! plays one and returns the final [`World`], and a [`Failure`] if an invariant or an expectation did
+//! plays one and returns the final [`World`], and a [`ScenarioFailure`] if an invariant or an expectation did
 //! not hold. [`generate()`] makes a random scenario from a seed, so every failure can be read, reduced
 //! with [`shrink()`] and kept as a file. A [`mutation`] is a deliberate bug that must be caught.
 //!
@@ -40,6 +40,6 @@ mod world;
 pub use base::mutation;
 pub use generate::front::generate_with_proxies;
 pub use generate::generate;
-pub use scenario::runner::{Failure, check, run};
+pub use scenario::runner::{ScenarioFailure, check, run};
 pub use scenario::shrink::shrink;
-pub use world::{Counts, World};
+pub use world::{RunCounters, World};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use sim::mutation::{self, Mutation};
-use sim::{Counts, Failure, World, generate, generate_with_proxies, run, shrink};
+use sim::{RunCounters, ScenarioFailure, World, generate, generate_with_proxies, run, shrink};
 
 const USAGE: &str = "\
 usage: sim --seeds A..B [--mutation NAME] [--stop-at-first] [--threads N] [--marks]
@@ -127,7 +127,7 @@ fn replay(seed: u64, w: &Options) -> ExitCode {
 
 /// What a run of seeds came to.
 #[derive(Default)]
-struct Tally {
+struct RunSummary {
     faults: Vec<u64>,
     terms: Vec<u64>,
     changes: Vec<u64>,
@@ -142,9 +142,9 @@ struct Tally {
     marks: BTreeSet<String>,
 }
 
-impl Tally {
-    fn add(&mut self, seed: u64, world: &World, outcome: &Result<(), Failure>) {
-        let Counts { faults, terms, changes, operations, events, lost_in_async } = world.counts;
+impl RunSummary {
+    fn add(&mut self, seed: u64, world: &World, outcome: &Result<(), ScenarioFailure>) {
+        let RunCounters { faults, terms, changes, operations, events, lost_in_async } = world.counts;
         self.seeds += 1;
         self.faults.push(faults);
         self.terms.push(terms);
@@ -166,7 +166,7 @@ impl Tally {
 fn run_seeds(w: &Options) -> ExitCode {
     let began = Instant::now();
     let next = AtomicU64::new(w.seeds.start);
-    let tally = Mutex::new(Tally::default());
+    let tally = Mutex::new(RunSummary::default());
     std::thread::scope(|scope| {
         for _ in 0..w.threads.max(1) {
             scope.spawn(|| work(w, &next, &tally));
@@ -211,7 +211,7 @@ fn all_reached(w: &Options, marks: &BTreeSet<String>) -> bool {
     missing.is_empty()
 }
 
-fn work(w: &Options, next: &AtomicU64, tally: &Mutex<Tally>) {
+fn work(w: &Options, next: &AtomicU64, tally: &Mutex<RunSummary>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= w.seeds.end {
@@ -240,7 +240,7 @@ fn median(all: &mut [u64]) -> u64 {
     all.get(all.len() / 2).copied().unwrap_or(0)
 }
 
-fn summary(t: &mut Tally, seconds: f64, w: &Options) {
+fn summary(t: &mut RunSummary, seconds: f64, w: &Options) {
     println!(
         "{{\"seeds\": {}, \"first_seed\": {}, \"mutation\": {}, \"simulated_hours\": {:.2}, \"median_faults\": {}, \
          \"median_terms\": {}, \"median_rule_changes\": {}, \"median_operations\": {}, \"events\": {}, \

@@ -1,35 +1,35 @@
 //! Blanks at the ends of lines and files: noise in every diff.
 
-use crate::finding::Finding;
-use crate::tree::{File, Tree};
+use crate::finding::TidyFinding;
+use crate::tree::{TrackedFile, Tree};
 
 const KINDS: [&str; 5] = [".rs", ".md", ".toml", ".sh", ".py"];
 
 /// Trailing blanks, and a last line without an end.
-pub fn check(tree: &Tree) -> Vec<Finding> {
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
     tree.files.iter().filter(|f| is_text(f)).flat_map(blanks).collect()
 }
 
 /// The text of `file` without trailing blanks; `None` when it has none, or is not ours to clean.
-pub fn cleaned(file: &File) -> Option<String> {
+pub fn cleaned(file: &TrackedFile) -> Option<String> {
     let mut text: String = file.text.lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
     text.truncate(text.trim_end().len());
     text.push('\n');
     (is_text(file) && text != file.text).then_some(text)
 }
 
-fn is_text(file: &File) -> bool {
+fn is_text(file: &TrackedFile) -> bool {
     !file.text.is_empty() && (KINDS.iter().any(|k| file.path.ends_with(k)) || file.text.starts_with("#!"))
 }
 
-fn blanks(file: &File) -> Vec<Finding> {
+fn blanks(file: &TrackedFile) -> Vec<TidyFinding> {
     let trailing = file.text.lines().enumerate().filter(|(_, line)| line.trim_end() != *line);
-    let mut findings: Vec<Finding> = trailing
-        .map(|(i, _)| Finding::new(&file.path, i + 1, "trailing blanks: run `cargo xtask fix`"))
+    let mut findings: Vec<TidyFinding> = trailing
+        .map(|(i, _)| TidyFinding::new(&file.path, i + 1, "trailing blanks: run `cargo xtask fix`"))
         .collect();
     if findings.is_empty() && cleaned(file).is_some() {
         let last = file.text.lines().count();
-        findings.push(Finding::new(
+        findings.push(TidyFinding::new(
             &file.path,
             last,
             "not exactly one line end at the end: run `cargo xtask fix`",
@@ -52,7 +52,7 @@ mod tests {
             ("a\n\n\n", "a.md:3"),
         ] {
             expect(check, &[("a.md", text)], found);
-            let cleaned = cleaned(&File::new("a.md", text)).unwrap_or_else(|| text.to_owned());
+            let cleaned = cleaned(&TrackedFile::new("a.md", text)).unwrap_or_else(|| text.to_owned());
             expect(check, &[("a.md", &cleaned)], "");
         }
         expect(check, &[("a.bin", "a ")], "");

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::finding::Finding;
+use crate::finding::TidyFinding;
 use crate::source::{line_of, words};
-use crate::tree::{File, Tree};
+use crate::tree::{TrackedFile, Tree};
 
 /// The list of all pages.
 pub const INDEX: &str = "errors/README.md";
@@ -28,19 +28,19 @@ const RANGES: [(&str, &str); 10] = [
 ];
 
 /// Codes without a page, pages without a code, pages without their headings, and a stale index.
-pub fn check(tree: &Tree) -> Vec<Finding> {
-    let said = said(tree);
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
+    let said = codes_used(tree);
     let mut findings = Vec::new();
     for (code, (path, line)) in &said {
         if tree.get(&page_path(code)).is_none() {
             let text = format!("{code} has no page: write {}", page_path(code));
-            findings.push(Finding::new(path, *line, text));
+            findings.push(TidyFinding::new(path, *line, text));
         }
     }
     for (file, code) in pages(tree) {
         findings.extend(page(file, code));
         if !said.contains_key(code) {
-            findings.push(Finding::new(
+            findings.push(TidyFinding::new(
                 &file.path,
                 1,
                 format!("no code says {code}: remove the page, or use the code"),
@@ -48,7 +48,11 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         }
     }
     if tree.get(INDEX).map_or("", |f| &f.text) != index(tree) {
-        findings.push(Finding::new(INDEX, 1, "the index is not that of the pages: run `cargo xtask fix`"));
+        findings.push(TidyFinding::new(
+            INDEX,
+            1,
+            "the index is not that of the pages: run `cargo xtask fix`",
+        ));
     }
     findings
 }
@@ -72,7 +76,7 @@ pub fn index(tree: &Tree) -> String {
 }
 
 /// Every code in the program's own words, with one place where it is said.
-fn said(tree: &Tree) -> BTreeMap<String, (String, usize)> {
+fn codes_used(tree: &Tree) -> BTreeMap<String, (String, usize)> {
     let mut said = BTreeMap::new();
     for (file, rust) in
         tree.rust().filter(|(f, _)| ["crates/", "testing/"].iter().any(|d| f.path.starts_with(d)))
@@ -95,16 +99,17 @@ fn page_path(code: &str) -> String {
     format!("errors/{code}.md")
 }
 
-fn pages(tree: &Tree) -> Vec<(&File, &str)> {
-    let code_of = |f: &'_ File| is_code(f.path.strip_prefix("errors/")?.strip_suffix(".md")?).then_some(());
+fn pages(tree: &Tree) -> Vec<(&TrackedFile, &str)> {
+    let code_of =
+        |f: &'_ TrackedFile| is_code(f.path.strip_prefix("errors/")?.strip_suffix(".md")?).then_some(());
     tree.files.iter().filter(|f| code_of(f).is_some()).map(|f| (f, &f.path[7..14])).collect()
 }
 
-fn page(file: &File, code: &str) -> Vec<Finding> {
+fn page(file: &TrackedFile, code: &str) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     let first = file.text.lines().next().unwrap_or_default();
     if !first.starts_with("# ") || words(first, code).next().is_none() || title_of(file, code).is_empty() {
-        findings.push(Finding::new(
+        findings.push(TidyFinding::new(
             &file.path,
             1,
             format!("no title: open with `# {code}: what happened, in few words`"),
@@ -121,12 +126,12 @@ fn page(file: &File, code: &str) -> Vec<Finding> {
             "the headings of an error page are: {}",
             HEADINGS.map(|h| format!("`## {h}`")).join(", ")
         );
-        findings.push(Finding::new(&file.path, 1, text));
+        findings.push(TidyFinding::new(&file.path, 1, text));
     }
     findings
 }
 
-fn title_of<'a>(file: &'a File, code: &str) -> &'a str {
+fn title_of<'a>(file: &'a TrackedFile, code: &str) -> &'a str {
     let first = file.text.lines().next().unwrap_or_default();
     first.trim_start_matches("# ").trim_start_matches(code).trim_start_matches([':', ' ', '—', '-']).trim()
 }

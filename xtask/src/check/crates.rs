@@ -8,9 +8,9 @@
 use toml::{Table, Value};
 
 use crate::edges::allowed;
-use crate::finding::Finding;
+use crate::finding::TidyFinding;
 use crate::source::words;
-use crate::tree::{File, Tree};
+use crate::tree::{TrackedFile, Tree};
 
 const ROOT: &str = "Cargo.toml";
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
@@ -19,12 +19,14 @@ const ANYHOW: [&str; 3] = ["cli", "fault-matrix", "xtask"];
 const LOCK_SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 /// Edges, versions, reasons, unused dependencies, and where the lock file fetches from.
-pub fn check(tree: &Tree) -> Vec<Finding> {
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     let ours = |name: &str| allowed(name).is_some();
     for file in tree.ending(ROOT) {
         match file.text.parse::<Table>() {
-            Err(error) => findings.push(Finding::new(&file.path, 1, format!("no TOML: {}", error.message()))),
+            Err(error) => {
+                findings.push(TidyFinding::new(&file.path, 1, format!("no TOML: {}", error.message())))
+            }
             Ok(_) if file.path == ROOT => findings.extend(reasons(file)),
             // A package by itself, such as other people's drivers that are tried: nothing of ours depends on it.
             Ok(table) if table.contains_key("workspace") => {}
@@ -35,11 +37,11 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-fn manifest(tree: &Tree, file: &File, table: &Table, ours: &dyn Fn(&str) -> bool) -> Vec<Finding> {
+fn manifest(tree: &Tree, file: &TrackedFile, table: &Table, ours: &dyn Fn(&str) -> bool) -> Vec<TidyFinding> {
     let name = file.path.rsplit('/').nth(1).unwrap_or_default();
     let Some(edges) = allowed(name) else {
         let text = format!("crate {name} is not in xtask/src/edges.rs: decide there what it may use");
-        return vec![Finding::new(&file.path, 1, text)];
+        return vec![TidyFinding::new(&file.path, 1, text)];
     };
     let mut findings = Vec::new();
     let sections = SECTIONS.iter().filter_map(|s| table.get(*s)?.as_table());
@@ -56,7 +58,8 @@ fn manifest(tree: &Tree, file: &File, table: &Table, ours: &dyn Fn(&str) -> bool
                 .then(|| "anyhow below the edge of the program: use a `thiserror` enum".to_owned()),
             (!is_used(tree, file, dependency)).then(|| format!("{dependency} is not used: remove it")),
         ];
-        findings.extend(complaints.into_iter().flatten().map(|text| Finding::new(&file.path, line, text)));
+        findings
+            .extend(complaints.into_iter().flatten().map(|text| TidyFinding::new(&file.path, line, text)));
     }
     findings
 }
@@ -66,14 +69,14 @@ fn inherits(value: &Value) -> bool {
 }
 
 /// Whether any Rust file of the crate names `dependency`.
-fn is_used(tree: &Tree, manifest: &File, dependency: &str) -> bool {
+fn is_used(tree: &Tree, manifest: &TrackedFile, dependency: &str) -> bool {
     let folder = manifest.path.trim_end_matches(ROOT);
     let word = dependency.replace('-', "_");
     tree.rust().any(|(f, rust)| f.path.starts_with(folder) && words(&rust.code, &word).next().is_some())
 }
 
 /// Each line under `[workspace.dependencies]` that fetches something says why.
-fn reasons(file: &File) -> Vec<Finding> {
+fn reasons(file: &TrackedFile) -> Vec<TidyFinding> {
     let mut inside = false;
     let mut findings = Vec::new();
     for (i, line) in file.text.lines().enumerate() {
@@ -83,7 +86,7 @@ fn reasons(file: &File) -> Vec<Finding> {
         let entry = inside && line.contains('=') && !line.starts_with('#') && !line.contains("path =");
         let reason = line.rsplit_once(" # ").is_some_and(|(_, why)| !why.trim().is_empty());
         if entry && !reason {
-            findings.push(Finding::new(
+            findings.push(TidyFinding::new(
                 &file.path,
                 i + 1,
                 "a dependency without a reason: add `# why` to its line",
@@ -93,12 +96,12 @@ fn reasons(file: &File) -> Vec<Finding> {
     findings
 }
 
-fn lock(file: &File) -> Vec<Finding> {
+fn lock(file: &TrackedFile) -> Vec<TidyFinding> {
     let strange = |line: &str| line.starts_with("source = ") && !line.contains(LOCK_SOURCE);
     let lines = file.text.lines().enumerate().filter(|(_, line)| strange(line));
     lines
         .map(|(i, _)| {
-            Finding::new(
+            TidyFinding::new(
                 &file.path,
                 i + 1,
                 "fetched from somewhere else than crates.io: nobody else can build that",
@@ -107,7 +110,7 @@ fn lock(file: &File) -> Vec<Finding> {
         .collect()
 }
 
-fn line_naming(file: &File, dependency: &str) -> usize {
+fn line_naming(file: &TrackedFile, dependency: &str) -> usize {
     let names =
         |line: &str| line.strip_prefix(dependency).is_some_and(|rest| rest.starts_with(['.', ' ', '=']));
     file.text.lines().position(names).map_or(1, |i| i + 1)

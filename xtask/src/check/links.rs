@@ -4,12 +4,12 @@
 //! file that makes them; a path in backquotes that begins with one of our
 //! folders is taken from the root. The changelog may name what is gone.
 
-use crate::finding::Finding;
+use crate::finding::TidyFinding;
 use crate::source::line_of;
-use crate::tree::{File, Tree};
+use crate::tree::{TrackedFile, Tree};
 
 const HISTORY: &str = "CHANGELOG.md";
-const FOLDERS: [&str; 12] = [
+const DIRECTORIES: [&str; 12] = [
     "crates/",
     "testing/",
     "tests/e2e/",
@@ -25,24 +25,24 @@ const FOLDERS: [&str; 12] = [
 ];
 
 /// Links and paths in every document.
-pub fn check(tree: &Tree) -> Vec<Finding> {
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
     let documents = tree.ending(".md").filter(|f| f.path != HISTORY);
     documents.flat_map(|file| document(tree, file)).collect()
 }
 
-fn document(tree: &Tree, file: &File) -> Vec<Finding> {
+fn document(tree: &Tree, file: &TrackedFile) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     for (at, target) in links(&file.text) {
         let path = resolve(&file.path, target);
         if !path.as_deref().is_some_and(|p| tree.exists(p)) {
             let text = format!("a link to {target}, which is not there: repair or remove it");
-            findings.push(Finding::new(&file.path, line_of(&file.text, at), text));
+            findings.push(TidyFinding::new(&file.path, line_of(&file.text, at), text));
         }
     }
     for (at, path) in quoted(&file.text).filter(|(_, p)| is_path(p)) {
         if !tree.exists(path) {
             let text = format!("{path} is named here but is not there: name what exists");
-            findings.push(Finding::new(&file.path, line_of(&file.text, at), text));
+            findings.push(TidyFinding::new(&file.path, line_of(&file.text, at), text));
         }
     }
     findings
@@ -79,7 +79,7 @@ fn quoted(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Whether a quote is one path of ours: no blank, no pattern, no placeholder.
 fn is_path(quote: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    FOLDERS.iter().any(|f| quote.starts_with(f)) && quote.chars().all(plain) && !quote.contains("nnnn")
+    DIRECTORIES.iter().any(|f| quote.starts_with(f)) && quote.chars().all(plain) && !quote.contains("nnnn")
 }
 
 /// `target` as seen from the folder of `from`; `None` when it leaves the checkout.

@@ -16,12 +16,12 @@ mod words;
 pub use blanks::cleaned;
 pub use codes::{INDEX, index};
 
-use crate::finding::Finding;
+use crate::finding::TidyFinding;
 use crate::tree::Tree;
 
 /// Every finding of every check, by file and line.
-pub fn all(tree: &Tree) -> Vec<Finding> {
-    let checks: [fn(&Tree) -> Vec<Finding>; 9] = [
+pub fn all(tree: &Tree) -> Vec<TidyFinding> {
+    let checks: [fn(&Tree) -> Vec<TidyFinding>; 9] = [
         shape::check,
         crates::check,
         modules::check,
@@ -32,14 +32,14 @@ pub fn all(tree: &Tree) -> Vec<Finding> {
         notes::check,
         blanks::check,
     ];
-    let mut findings: Vec<Finding> = checks.iter().flat_map(|check| check(tree)).collect();
+    let mut findings: Vec<TidyFinding> = checks.iter().flat_map(|check| check(tree)).collect();
     findings.sort();
     findings
 }
 
 /// The lines of the findings of `check` over `files`, for tests.
 #[cfg(test)]
-fn report(check: fn(&Tree) -> Vec<Finding>, files: &[(&str, &str)]) -> String {
+fn report(check: fn(&Tree) -> Vec<TidyFinding>, files: &[(&str, &str)]) -> String {
     let mut findings = check(&crate::tree::tree(files));
     findings.sort();
     findings.iter().map(|f| format!("{f}\n")).collect()
@@ -48,7 +48,7 @@ fn report(check: fn(&Tree) -> Vec<Finding>, files: &[(&str, &str)]) -> String {
 /// Asserts that `check` says something that contains `expected` about `files`, or nothing if that is empty.
 #[cfg(test)]
 #[track_caller]
-fn expect(check: fn(&Tree) -> Vec<Finding>, files: &[(&str, &str)], expected: &str) {
+fn expect(check: fn(&Tree) -> Vec<TidyFinding>, files: &[(&str, &str)], expected: &str) {
     let found = report(check, files);
     assert_eq!(found.is_empty(), expected.is_empty(), "found: {found}");
     assert!(found.contains(expected), "found: {found}");

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::finding::Finding;
-use crate::source::{Rust, closing_brace, paths_at};
+use crate::finding::TidyFinding;
+use crate::source::{RustSource, closing_brace, paths_at};
 use crate::tree::Tree;
 
 const MODULES_MAX: usize = 20;
@@ -16,7 +16,7 @@ const MODULES_MAX: usize = 20;
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Cycles, and crates with too many top-level modules.
-pub fn check(tree: &Tree) -> Vec<Finding> {
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
     let mut directories: BTreeMap<String, Imports<'_>> = BTreeMap::new();
     for (file, rust) in tree.rust() {
         let Some((root, path)) = file.path.split_once("/src/") else { continue };
@@ -34,7 +34,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     }
     let mut findings = Vec::new();
     for (directory, imports) in &directories {
-        let mut report = |text: String| findings.push(Finding::new(directory, 1, text));
+        let mut report = |text: String| findings.push(TidyFinding::new(directory, 1, text));
         if directory.ends_with("/src") && imports.len() > MODULES_MAX {
             report(format!("{} top-level modules, at most {MODULES_MAX}: group them by job", imports.len()));
         }
@@ -46,7 +46,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 /// The `crate::` and `super::` paths in the file of `module`, resolved from the crate's root.
-fn imported<'a>(rust: &'a Rust, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+fn imported<'a>(rust: &'a RustSource, module: &[&'a str]) -> Vec<Vec<&'a str>> {
     let (tests, inline) = (rust.test_modules(), inline_modules(rust));
     let (mut paths, mut end) = (Vec::new(), 0);
     for at in rust.words("crate").chain(rust.words("super")).collect::<BTreeSet<_>>() {
@@ -72,7 +72,7 @@ fn imported<'a>(rust: &'a Rust, module: &[&'a str]) -> Vec<Vec<&'a str>> {
 }
 
 /// The name and extent of each `mod name { … }`, outer ones first.
-fn inline_modules(rust: &Rust) -> Vec<(&str, Range<usize>)> {
+fn inline_modules(rust: &RustSource) -> Vec<(&str, Range<usize>)> {
     let code = &rust.code;
     let module = |at: usize| {
         let open = at + code[at..].find(['{', ';'])?;

@@ -1,24 +1,25 @@
 //! The form of a release note, so that the changelog can be put together from them.
 
-use crate::finding::Finding;
-use crate::tree::{File, Tree};
+use crate::finding::TidyFinding;
+use crate::tree::{TrackedFile, Tree};
 
-const FOLDER: &str = "notes/unreleased/";
+const DIRECTORY: &str = "notes/unreleased/";
 const HEADINGS: [&str; 3] = ["## What changed", "## Why it matters", "## What to do"];
 
 /// Title and headings of every note.
-pub fn check(tree: &Tree) -> Vec<Finding> {
-    let notes = tree.files.iter().filter(|f| f.path.starts_with(FOLDER) && !f.path.ends_with("/README.md"));
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
+    let notes =
+        tree.files.iter().filter(|f| f.path.starts_with(DIRECTORY) && !f.path.ends_with("/README.md"));
     notes
         .filter(|f| !is_note(f))
         .map(|f| {
             let text = format!("a note is `# title`, then {}", HEADINGS.map(|h| format!("`{h}`")).join(", "));
-            Finding::new(&f.path, 1, text)
+            TidyFinding::new(&f.path, 1, text)
         })
         .collect()
 }
 
-fn is_note(file: &File) -> bool {
+fn is_note(file: &TrackedFile) -> bool {
     let headings: Vec<&str> = file.text.lines().filter(|l| l.starts_with("## ")).map(str::trim_end).collect();
     file.path.ends_with(".md") && file.text.starts_with("# ") && headings == HEADINGS
 }

@@ -5,48 +5,48 @@
 //! themselves are refused. `unsafe` has one home, where the guard calls the
 //! kernel; everything else can be read without that worry.
 
-use crate::edges::THINKING;
-use crate::finding::Finding;
-use crate::source::{Rust, paths_at};
-use crate::tree::{File, Tree};
+use crate::edges::PURE_CRATES;
+use crate::finding::TidyFinding;
+use crate::source::{RustSource, paths_at};
+use crate::tree::{TrackedFile, Tree};
 
 /// The one file that may hold `unsafe`.
 const UNSAFE_HOME: &str = "crates/guard/src/sys.rs";
-const WORLDLY: [&str; 4] = ["net", "fs", "time", "thread"];
+const IO_MODULES: [&str; 4] = ["net", "fs", "time", "thread"];
 
 /// Attributes of the thinking crates, the world in `consensus`, `unsafe` anywhere.
-pub fn check(tree: &Tree) -> Vec<Finding> {
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     for (file, rust) in tree.rust() {
         let crate_name = file.crate_name().unwrap_or_default();
-        if THINKING.contains(&crate_name) {
+        if PURE_CRATES.contains(&crate_name) {
             findings.extend(attributes(file, rust));
             findings.extend(std_brought_back(file, rust));
         }
         if crate_name == "consensus" {
-            findings.extend(world(file, rust));
+            findings.extend(io_imports(file, rust));
         }
         if file.path != UNSAFE_HOME {
             let text = format!("unsafe outside {UNSAFE_HOME}: use a safe wrapper, or put it there");
             findings.extend(
-                rust.words("unsafe").map(|at| Finding::new(&file.path, rust.line_of(at), text.clone())),
+                rust.words("unsafe").map(|at| TidyFinding::new(&file.path, rust.line_of(at), text.clone())),
             );
         }
     }
     findings
 }
 
-fn attributes(file: &File, rust: &Rust) -> Vec<Finding> {
+fn attributes(file: &TrackedFile, rust: &RustSource) -> Vec<TidyFinding> {
     if !file.path.ends_with("/src/lib.rs") {
         return Vec::new();
     }
     let required = ["#![no_std]", "#![forbid(unsafe_code)]"];
     let missing = required.iter().filter(|a| !rust.code.lines().any(|line| line.trim() == **a));
-    missing.map(|a| Finding::new(&file.path, 1, format!("a crate that thinks: declare `{a}`"))).collect()
+    missing.map(|a| TidyFinding::new(&file.path, 1, format!("a crate that thinks: declare `{a}`"))).collect()
 }
 
 /// `extern crate std` would undo `no_std`; a test may have it.
-fn std_brought_back(file: &File, rust: &Rust) -> Vec<Finding> {
+fn std_brought_back(file: &TrackedFile, rust: &RustSource) -> Vec<TidyFinding> {
     let tests = rust.test_modules();
     let in_test = |at: usize| {
         let cfg_before = rust.code[..at].trim_end().ends_with("#[cfg(test)]");
@@ -57,18 +57,18 @@ fn std_brought_back(file: &File, rust: &Rust) -> Vec<Finding> {
     let found = rust.code.match_indices("extern crate std").filter(|(at, _)| !in_test(*at));
     found
         .map(|(at, _)| {
-            Finding::new(&file.path, rust.line_of(at), "std in a crate that thinks: use core and alloc")
+            TidyFinding::new(&file.path, rust.line_of(at), "std in a crate that thinks: use core and alloc")
         })
         .collect()
 }
 
-fn world(file: &File, rust: &Rust) -> Vec<Finding> {
+fn io_imports(file: &TrackedFile, rust: &RustSource) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     for (at, path) in rust.code.match_indices("std::") {
         let (paths, _) = paths_at(&rust.code[at + path.len()..]);
-        for name in paths.iter().map(|path| path[0]).filter(|name| WORLDLY.contains(name)) {
+        for name in paths.iter().map(|path| path[0]).filter(|name| IO_MODULES.contains(name)) {
             let text = format!("std::{name} in consensus: hand the effect out, or the moment in");
-            findings.push(Finding::new(&file.path, rust.line_of(at), text));
+            findings.push(TidyFinding::new(&file.path, rust.line_of(at), text));
         }
     }
     findings

@@ -1,15 +1,15 @@
 //! The shape of a file: it opens with its purpose, and each function fits on a screen.
 
-use crate::finding::Finding;
+use crate::finding::TidyFinding;
 use crate::functions::functions;
-use crate::source::Rust;
-use crate::tree::{File, Tree};
+use crate::source::RustSource;
+use crate::tree::{TrackedFile, Tree};
 
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Headers, function lengths and shell options.
-pub fn check(tree: &Tree) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = tree.files.iter().filter_map(shell).collect();
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
+    let mut findings: Vec<TidyFinding> = tree.files.iter().filter_map(shell).collect();
     for (file, rust) in tree.rust() {
         findings.extend(header(file));
         findings.extend(function_sizes(file, rust));
@@ -17,11 +17,11 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-fn header(file: &File) -> Option<Finding> {
+fn header(file: &TrackedFile) -> Option<TidyFinding> {
     let first = file.text.lines().next().unwrap_or_default();
     let says = first.strip_prefix("//!").unwrap_or_default().trim();
     (says.is_empty() || says.starts_with("Placeholder")).then(|| {
-        Finding::new(
+        TidyFinding::new(
             &file.path,
             1,
             "no header: open with `//!`: what it is, why it is so, what it never does",
@@ -29,22 +29,22 @@ fn header(file: &File) -> Option<Finding> {
     })
 }
 
-fn shell(file: &File) -> Option<Finding> {
+fn shell(file: &TrackedFile) -> Option<TidyFinding> {
     let first = file.text.lines().next().unwrap_or_default();
     let careful = file.text.lines().any(|line| line == "set -euo pipefail");
     (first.starts_with("#!") && first.contains("sh") && !careful).then(|| {
-        Finding::new(&file.path, 1, "a script that runs on after a failure: add `set -euo pipefail`")
+        TidyFinding::new(&file.path, 1, "a script that runs on after a failure: add `set -euo pipefail`")
     })
 }
 
-fn function_sizes(file: &File, rust: &Rust) -> Vec<Finding> {
+fn function_sizes(file: &TrackedFile, rust: &RustSource) -> Vec<TidyFinding> {
     let long = functions(rust).into_iter().filter(|f| f.length > FUNCTION_LINES_MAX);
     long.map(|f| {
         let text = format!(
             "function {} has {} lines, at most {FUNCTION_LINES_MAX}: parents branch, children compute",
             f.name, f.length
         );
-        Finding::new(&file.path, f.line, text)
+        TidyFinding::new(&file.path, f.line, text)
     })
     .collect()
 }

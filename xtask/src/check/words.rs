@@ -3,10 +3,10 @@
 //!
 //! The words are put together from halves here, or this file would find itself.
 
-use crate::finding::Finding;
+use crate::finding::TidyFinding;
 use crate::functions::functions;
-use crate::source::{Rust, line_of, words};
-use crate::tree::{File, Tree};
+use crate::source::{RustSource, line_of, words};
+use crate::tree::{TrackedFile, Tree};
 
 /// Code that was meant to be replaced, and what to do instead.
 const UNFINISHED: [(&str, &str); 4] = [
@@ -30,8 +30,8 @@ const LOCAL: [(&str, &str); 7] = [
 const WAITS: &str = "wait_until";
 
 /// Banned words in code, banned paths in everything.
-pub fn check(tree: &Tree) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = tree.files.iter().flat_map(local).collect();
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
+    let mut findings: Vec<TidyFinding> = tree.files.iter().flat_map(local).collect();
     for (file, rust) in tree.rust() {
         findings.extend(unfinished(file, rust));
         findings.extend(sleeps(file, rust));
@@ -39,16 +39,16 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-fn unfinished(file: &File, rust: &Rust) -> Vec<Finding> {
+fn unfinished(file: &TrackedFile, rust: &RustSource) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     for (word, text) in UNFINISHED {
         for (at, _) in rust.code.match_indices(word).filter(|(at, _)| starts_a_word(&rust.code, *at)) {
-            findings.push(Finding::new(&file.path, rust.line_of(at), text));
+            findings.push(TidyFinding::new(&file.path, rust.line_of(at), text));
         }
     }
     let marks = words(&file.text, FIX_ME);
     findings.extend(marks.map(|at| {
-        Finding::new(&file.path, line_of(&file.text, at), "a known fault: repair it, or open an issue")
+        TidyFinding::new(&file.path, line_of(&file.text, at), "a known fault: repair it, or open an issue")
     }));
     findings
 }
@@ -57,20 +57,20 @@ fn starts_a_word(code: &str, at: usize) -> bool {
     !code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_')
 }
 
-fn local(file: &File) -> Vec<Finding> {
+fn local(file: &TrackedFile) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     for (word, text) in LOCAL {
         findings.extend(
             file.text
                 .match_indices(word)
-                .map(|(at, _)| Finding::new(&file.path, line_of(&file.text, at), text)),
+                .map(|(at, _)| TidyFinding::new(&file.path, line_of(&file.text, at), text)),
         );
     }
     findings
 }
 
 /// Calls of `sleep` in tests. A test that sleeps is slow when all is well and wrong when the machine is busy.
-fn sleeps(file: &File, rust: &Rust) -> Vec<Finding> {
+fn sleeps(file: &TrackedFile, rust: &RustSource) -> Vec<TidyFinding> {
     let modules = rust.test_modules();
     let whole = file.path.contains("/tests/") || file.path.starts_with("tests/e2e/");
     let waits: Vec<(usize, usize)> =
@@ -82,7 +82,7 @@ fn sleeps(file: &File, rust: &Rust) -> Vec<Finding> {
         .filter(|at| (whole || within(&modules, *at)) && !within(&waits, *at))
         .map(|at| {
             let text = format!("a test that sleeps: wait for the condition, in a function `{WAITS}…`");
-            Finding::new(&file.path, rust.line_of(at), text)
+            TidyFinding::new(&file.path, rust.line_of(at), text)
         })
         .collect()
 }

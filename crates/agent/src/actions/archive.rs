@@ -8,25 +8,25 @@ use std::time::Duration;
 use cluster::report::ServerState;
 use cluster::{Lsn, NodeId, Term, Timeline};
 use failover::forecast::may_discard;
-use host_config::replica::{self, Replica};
-use postgres::{Archived, CopyOrder, LocalServer, Method, ReplicaMethods};
+use host_config::replica::{self, ReplicaSection};
+use postgres::{ArchivePosition, CloneMethod, CloneParams, LocalServer, ReplicaMethods};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::context::ActionContext;
-use crate::base::snapshot::{Shared, Snapshot};
-use crate::rpc::{Call, StorageCall, call_agent};
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::rpc::{PeerCall, StorageCall, call_agent};
 
 /// Longest that a new primary waits for another member's archived position.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A host's `[replica]`, in the form that `postgres` takes.
-pub(crate) fn means(config: &Replica) -> ReplicaMethods {
-    let method = |method: &replica::Method| match method {
-        replica::Method::Basebackup => Method::Basebackup,
-        replica::Method::Incremental => Method::Incremental(config.incremental_base.clone()),
-        replica::Method::Pgbackrest => Method::Pgbackrest(config.pgbackrest.clone()),
-        replica::Method::Command => Method::Command(config.command.clone()),
+pub(crate) fn replica_methods(config: &ReplicaSection) -> ReplicaMethods {
+    let method = |method: &replica::ReplicaMethod| match method {
+        replica::ReplicaMethod::Basebackup => CloneMethod::Basebackup,
+        replica::ReplicaMethod::Incremental => CloneMethod::Incremental(config.incremental_base.clone()),
+        replica::ReplicaMethod::Pgbackrest => CloneMethod::Pgbackrest(config.pgbackrest.clone()),
+        replica::ReplicaMethod::Command => CloneMethod::Command(config.command.clone()),
     };
     ReplicaMethods {
         methods: config.methods.iter().map(method).collect(),
@@ -38,7 +38,7 @@ pub(crate) fn means(config: &Replica) -> ReplicaMethods {
 }
 
 /// Keeps this member's archived position current for as long as the agent runs.
-pub(crate) async fn keep_position(local: Arc<LocalServer>, shared: Arc<Shared>, me: NodeId) {
+pub(crate) async fn keep_position(local: Arc<LocalServer>, shared: Arc<SharedSnapshot>, me: NodeId) {
     loop {
         shared.periodic.rest(Duration::ZERO).await;
         local.archiver.refresh_archive_gaps();
@@ -59,19 +59,19 @@ async fn update_position(local: &LocalServer, snapshot: &Snapshot, me: &NodeId) 
     } else if leader == Some(me) {
         local.archiver.track_archiving(timeline, server.end).await
     } else {
-        local.archiver.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
+        local.archiver.follow_archiving(leading.archived.map(|lsn| ArchivePosition { timeline, lsn })).await
     }
 }
 
 impl ActionContext {
     /// For a server that is to follow the one at `address`.
-    pub(crate) fn copy_order<'a>(&'a self, address: &'a str) -> CopyOrder<'a> {
+    pub(crate) fn copy_order<'a>(&'a self, address: &'a str) -> CloneParams<'a> {
         let state = self.view.state();
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
         let is_needed = state.member_id(&self.view.me()).is_some_and(|me| state.is_needed(&me));
-        let may_discard = may_discard(self.shared.aged().scene(), &self.view.me());
-        CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
+        let may_discard = may_discard(self.shared.aged().forecast_input(), &self.view.me());
+        CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
     }
 
     /// Where the archive does not help, the standby is stranded and copied anew, as without one.
@@ -84,7 +84,7 @@ impl ActionContext {
         self.catch_up_from_archive(term, order).await;
     }
 
-    pub(crate) async fn catch_up_from_archive(&self, term: Term, order: CopyOrder<'_>) {
+    pub(crate) async fn catch_up_from_archive(&self, term: Term, order: CloneParams<'_>) {
         if let Err(why) = self.local.rebuilder.catch_up(term, order, |p| self.report_progress(p)).await {
             tracing::warn!(%why, "the standby could not catch up from the WAL archive");
         }
@@ -120,16 +120,18 @@ impl ActionContext {
     async fn inherit_archiving(&self, timeline: Timeline) -> postgres::Result<Option<Lsn>> {
         let (snapshot, me, mut asked) = (self.shared.aged(), self.view.me(), JoinSet::new());
         for (node, member) in &snapshot.state.members {
-            if *node != me && snapshot.scene().alive(node).is_some_and(|report| report.server.is_some()) {
+            if *node != me
+                && snapshot.forecast_input().alive(node).is_some_and(|report| report.server.is_some())
+            {
                 let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
                 asked.spawn(async move {
-                    let call = Call::Storage(StorageCall::Archived);
-                    let answer = call_agent::<Option<Archived>>(&peers, &address, &call);
-                    timeout(ASK_LIMIT, answer).await.ok()?.ok()?
+                    let call = PeerCall::Storage(StorageCall::Archived);
+                    let answer = call_agent::<Option<ArchivePosition>>(&peers, &address, &call);
+                    timeout(QUERY_TIMEOUT, answer).await.ok()?.ok()?
                 });
             }
         }
-        let mut reported: Vec<Archived> = asked.join_all().await.into_iter().flatten().collect();
+        let mut reported: Vec<ArchivePosition> = asked.join_all().await.into_iter().flatten().collect();
         reported.extend(self.local.archiver.archived().await);
         self.local.archiver.inherit_archiving(timeline, &reported).await
     }

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use cluster::election_state::Rebuild;
+use cluster::election_state::RebuildMethod;
 use cluster::report::Progress;
 use cluster::{ElectionState, Term};
-use failover::Event;
+use failover::ControllerEvent;
 use peers::Peers;
 use postgres::{Error, LocalServer, ReplicaMethods, Result};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::hooks::Hooks;
-use super::routing::Routing;
-use super::vip::VipManager;
+use super::hooks::HookRunner;
+use super::routing::RoutePublisher;
+use super::vip::VipLeaseSender;
 use crate::base::cluster_view::ClusterView;
 use crate::base::durable_state::DurableState;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 use crate::monitor::disk_watch::DiskWatch;
 use crate::wal_witness::receiver::WalWitness;
 
@@ -30,43 +30,43 @@ pub struct ActionContext {
     /// Other agents, who may have WAL for us.
     pub peers: Peers,
     /// What everybody last said.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedSnapshot>,
     /// Who routes clients, and is told before they lose their server.
-    pub routing: Arc<Routing>,
+    pub routing: Arc<RoutePublisher>,
     pub durable_state: Arc<DurableState>,
     /// Whether the disk hangs.
     pub disk: Arc<DiskWatch>,
     /// Commands of the operator's.
-    pub hooks: Hooks,
+    pub hooks: HookRunner,
     /// How copies are made here, and how the WAL archive is read.
     pub replica: Arc<ReplicaMethods>,
     /// Addresses that this host has while it leads.
-    pub vips: VipManager,
+    pub vips: VipLeaseSender,
     /// The store, to validate a promotion.
     pub store: Store,
     /// Where other members are.
     pub view: ClusterView,
-    pub events: mpsc::UnboundedSender<Event>,
+    pub events: mpsc::UnboundedSender<ControllerEvent>,
     /// Where actions run, which may block.
     pub runtime: Handle,
 }
 
 impl ActionContext {
     pub(crate) fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<()> {
-        self.durable_state.persist(change).map_err(called_off)
+        self.durable_state.persist(change).map_err(cancelled_error)
     }
 
     /// The loop's end of the channel only closes when the agent ends.
-    pub(crate) fn tell(&self, event: Event) {
+    pub(crate) fn send_event(&self, event: ControllerEvent) {
         let _ = self.events.send(event);
     }
 
     pub(crate) fn report_progress(&self, progress: Progress) {
-        self.tell(Event::Progress(Some(progress)));
+        self.send_event(ControllerEvent::Progress(Some(progress)));
     }
 
     pub(crate) fn report_election_state(&self) {
-        self.tell(Event::Vows(Box::new(self.durable_state.vows())));
+        self.send_event(ControllerEvent::Vows(Box::new(self.durable_state.current())));
     }
 
     /// The mark is on disk before `work` changes the first byte: a directory that was left half made is
@@ -74,11 +74,11 @@ impl ActionContext {
     /// be the only copy.
     pub(crate) async fn while_rebuilding(
         &self,
-        how: Rebuild,
+        how: RebuildMethod,
         work: impl Future<Output = Result<u64>>,
         harmless: fn(&Error) -> bool,
     ) -> Result<()> {
-        let before = self.durable_state.vows().rebuilding;
+        let before = self.durable_state.current().rebuilding;
         self.persist(|v| v.rebuilding = Some(how))?;
         self.report_election_state();
         match work.await {
@@ -90,9 +90,9 @@ impl ActionContext {
 
     /// Attaching is itself a promise: to that term, and to having attached (O-8).
     pub(crate) fn promise_to_follow(&self, term: Term) -> Result<()> {
-        let vows = self.durable_state.vows();
+        let vows = self.durable_state.current();
         if vows.promise > term {
-            return Err(called_off("a later term is promised"));
+            return Err(cancelled_error("a later term is promised"));
         }
         if vows.promise < term || vows.attached < term {
             self.persist(|v| {
@@ -104,6 +104,6 @@ impl ActionContext {
     }
 }
 
-pub(crate) fn called_off(why: impl ToString) -> Error {
+pub(crate) fn cancelled_error(why: impl ToString) -> Error {
     Error::CalledOff(why.to_string())
 }

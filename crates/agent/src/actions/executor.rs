@@ -9,18 +9,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::election_state::{Promoting, Rebuild};
-use cluster::report::{Progress, Recruited};
+use cluster::election_state::{PendingPromotion, RebuildMethod};
+use cluster::report::{Progress, RecruitReply};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, MemberId, Position, SyncRule, Term, Time};
-use failover::{ActionError, Event, Outcome};
-use postgres::{Error, PromoteOrder, Result};
+use failover::{ActionError, ActionOutcome, ControllerEvent};
+use postgres::{Error, PromoteParams, Result};
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::archive::keep_position;
-use super::context::{ActionContext, called_off};
+use super::context::{ActionContext, cancelled_error};
 use super::routing::is_handed_over;
 use super::slot_copies;
 use crate::base::clock;
@@ -35,10 +35,10 @@ pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
 /// Attempts at the read that validates a promotion, and the pause between two.
 const STORE_READS_MAX: u32 = 4;
-const STORE_READ_AGAIN: Duration = Duration::from_millis(200);
+const STORE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Between two questions to a hook that refuses, on the only host that could lead.
-const HOOK_AGAIN: Duration = Duration::from_secs(5);
+const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The action under way.
 pub struct Executor {
@@ -72,28 +72,31 @@ impl Executor {
                 context.local.failures.note_rebuild(outcome.as_ref().err());
             }
             let setback = |e: Error| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
-            context.tell_end(action, outcome.map_err(setback)).await;
+            context.report_outcome(action, outcome.map_err(setback)).await;
         }));
     }
 }
 
 impl ActionContext {
-    async fn tell_end(&self, action: Action, outcome: std::result::Result<Outcome, ActionError>) {
+    async fn report_outcome(&self, action: Action, outcome: std::result::Result<ActionOutcome, ActionError>) {
         self.report_election_state();
         match &self.wal {
-            Some(wal) => self.tell(Event::Probed(Box::new(wal.probe().await.0), None)),
+            Some(wal) => self.send_event(ControllerEvent::Probed(Box::new(wal.probe().await.0), None)),
             None => {
                 let deliver = |probe| {
                     let probe = self.view.name_upstream(probe);
-                    self.tell(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new)));
+                    self.send_event(ControllerEvent::Probed(
+                        Box::new(probe.server),
+                        probe.leading.map(Box::new),
+                    ));
                 };
                 self.local.prober.probe_in_order(deliver).await;
             }
         }
-        self.tell(Event::Done(Box::new(action), outcome));
+        self.send_event(ControllerEvent::Done(Box::new(action), outcome));
     }
 
-    async fn perform(&self, action: &Action) -> Result<Outcome> {
+    async fn perform(&self, action: &Action) -> Result<ActionOutcome> {
         if let Some(wal) = &self.wal {
             return self.perform_on_wal(wal, action).await;
         }
@@ -104,19 +107,19 @@ impl ActionContext {
                 self.local.lifecycle.start_cut().await?;
             }
             Action::Fence { term } => self.fence(*term).await?,
-            Action::Recruit { term } => return self.recruit(*term).await.map(Outcome::Recruited),
+            Action::Recruit { term } => return self.recruit(*term).await.map(ActionOutcome::Recruited),
             Action::HandOver { term } => self.hand_over(*term).await?,
             Action::Prepare { .. } => self.local.pg.prepare(|p| self.report_progress(p)).await?,
             Action::FastForward { term, holder, timeline, from, to } => {
                 let (holder, timeline) = (holder.clone(), *timeline);
                 let range = WalRange { holder, timeline, from: *from, to: *to };
-                return self.fast_forward(*term, &range).await.map(Outcome::Recruited);
+                return self.fast_forward(*term, &range).await.map(ActionOutcome::Recruited);
             }
             Action::Promote { term, .. } => self.promote(*term, action).await?,
-            Action::Barrier { rule, .. } => return self.barrier(rule).await.map(Outcome::Proven),
+            Action::Barrier { rule, .. } => return self.barrier(rule).await.map(ActionOutcome::Proven),
             Action::ChangeRule { term, from, to, sub } => {
                 self.persist(|v| v.last_rule_seen = Some((*term, *sub, to.clone())))?;
-                return self.local.sync.change_rule(from, to).await.map(Outcome::Proven);
+                return self.local.sync.change_rule(from, to).await.map(ActionOutcome::Proven);
             }
             Action::Follow { term, leader, afresh } => {
                 if *afresh {
@@ -131,8 +134,8 @@ impl ActionContext {
                 self.local.lifecycle.stop_that(*pid, |p| self.report_progress(p)).await?;
                 self.follow(*term, leader).await?;
             }
-            Action::Rewind { leader, .. } => self.rebuild(leader, Rebuild::Rewind).await?,
-            Action::Clone { leader, .. } => self.rebuild(leader, Rebuild::Clone).await?,
+            Action::Rewind { leader, .. } => self.rebuild(leader, RebuildMethod::Rewind).await?,
+            Action::Clone { leader, .. } => self.rebuild(leader, RebuildMethod::Clone).await?,
             Action::Track { term, address, deed } => self.track(*term, address, *deed).await?,
             Action::Checkpoint { .. } => {
                 // Here, not with the promotion: clients wait for that, and a new agent does this again.
@@ -145,7 +148,7 @@ impl ActionContext {
             }
             Action::Stop => self.local.lifecycle.stop().await?,
         }
-        Ok(Outcome::Done)
+        Ok(ActionOutcome::Done)
     }
 
     /// Only who was elected may add to the log: nobody succeeds it then.
@@ -197,13 +200,13 @@ impl ActionContext {
     }
 
     /// C2 a to c. Promise and cut may overlap; the position is read after both.
-    async fn recruit(&self, term: Term) -> Result<Recruited> {
+    async fn recruit(&self, term: Term) -> Result<RecruitReply> {
         let durable_state = self.durable_state.clone();
         let promise =
             tokio::task::spawn_blocking(move || durable_state.persist(|v| v.promise = v.promise.max(term)));
         let cut = self.local.follower.cut().await;
-        let promised = promise.await.map_err(|_| called_off("the promise was interrupted"))?;
-        promised.map_err(called_off)?;
+        let promised = promise.await.map_err(|_| cancelled_error("the promise was interrupted"))?;
+        promised.map_err(cancelled_error)?;
         cut?;
         let read = self.local.scanner.wal_end().await;
         let (position, lineage, replay) = match read {
@@ -214,15 +217,15 @@ impl ActionContext {
                 (None, self.local.pg.lineage(), cluster::Lsn::ZERO)
             }
         };
-        Ok(Recruited { term, position, lineage, replay })
+        Ok(RecruitReply { term, position, lineage, replay })
     }
 
     /// (a) 5: gets the WAL that we lack and reports again. Our receiver is off since we
     /// were recruited; only whole records are taken.
-    async fn fast_forward(&self, term: Term, range: &WalRange) -> Result<Recruited> {
+    async fn fast_forward(&self, term: Term, range: &WalRange) -> Result<RecruitReply> {
         self.local.follower.cut().await?;
         let state = self.view.state();
-        let holder = state.member(&range.holder).ok_or_else(|| called_off("the holder is no member"))?;
+        let holder = state.member(&range.holder).ok_or_else(|| cancelled_error("the holder is no member"))?;
         let ours = self.local.scanner.wal_end().await?.lineage.timeline;
         let percent = |at: cluster::Lsn| {
             let whole = range.to.bytes_past(range.from).max(1);
@@ -244,7 +247,7 @@ impl ActionContext {
         tokio::select! {
             biased;
             _ = agreed.wait_for(|state| !is_handed_over(state, term)) => {
-                return Err(called_off("the switchover was called off before the shutdown"));
+                return Err(cancelled_error("the switchover was called off before the shutdown"));
             }
             () = self.routing.drain(term) => {}
         }
@@ -265,8 +268,8 @@ impl ActionContext {
     /// ready: a promotion that was queued while we slept must not happen.
     async fn promote(&self, term: Term, action: &Action) -> Result<()> {
         let Action::Promote { timeline, rule, sub, .. } = action else { return Ok(()) };
-        if self.durable_state.vows().promoting.is_some_and(|p| p.term >= term) {
-            return Err(called_off("it was asked to promote in this term before"));
+        if self.durable_state.current().promoting.is_some_and(|p| p.term >= term) {
+            return Err(cancelled_error("it was asked to promote in this term before"));
         }
         if self.hooks.are_asked() {
             self.may_be_promoted(term).await?;
@@ -275,17 +278,17 @@ impl ActionContext {
             v.promise = v.promise.max(term);
             v.last_rule_seen = Some((term, *sub, rule.clone()));
         })?;
-        let order = PromoteOrder { timeline: *timeline, rule: rule.clone() };
+        let order = PromoteParams { timeline: *timeline, rule: rule.clone() };
         let (durable_state, store, me) = (self.durable_state.clone(), self.store.clone(), self.view.me());
         let local = self.local.clone();
         let validate = move |next_xid: u64| async move {
             durable_state
-                .persist(|v| v.promoting = Some(Promoting { term, next_xid }))
-                .map_err(called_off)?;
-            let (began, state) = read_patiently(&store).await?;
+                .persist(|v| v.promoting = Some(PendingPromotion { term, next_xid }))
+                .map_err(cancelled_error)?;
+            let (began, state) = read_with_retries(&store).await?;
             let mine = state.is_led_by(&me);
             if state.ctl.term != term || state.ctl.phase != Phase::Elected || !mine {
-                return Err(called_off("another term has begun"));
+                return Err(cancelled_error("another term has begun"));
             }
             // C-25: a guard that was just started has no deadline, and must have one first.
             let until = began + failover::fencing::first_reach(&state);
@@ -307,11 +310,11 @@ impl ActionContext {
             tracing::error!("TAN0663: the hook pre_promote {why}");
             if !alone {
                 self.fence(term).await?;
-                return Err(called_off("the hook pre_promote refused it"));
+                return Err(cancelled_error("the hook pre_promote refused it"));
             }
-            sleep(HOOK_AGAIN).await;
+            sleep(HOOK_RETRY_INTERVAL).await;
         }
-        self.tell(Event::Progress(None));
+        self.send_event(ControllerEvent::Progress(None));
         Ok(())
     }
 
@@ -327,13 +330,13 @@ impl ActionContext {
         Ok(())
     }
 
-    async fn rebuild(&self, leader: &MemberId, how: Rebuild) -> Result<()> {
+    async fn rebuild(&self, leader: &MemberId, how: RebuildMethod) -> Result<()> {
         let address = self.view.postgres_address(leader)?;
         let (rebuilder, progress) = (&self.local.rebuilder, |p| self.report_progress(p));
         let work = async {
             match how {
-                Rebuild::Rewind => rebuilder.rewind(&address, self.view.switch_lsn(), progress).await,
-                Rebuild::Clone => rebuilder.copy_from(self.copy_order(&address), progress).await,
+                RebuildMethod::Rewind => rebuilder.rewind(&address, self.view.switch_lsn(), progress).await,
+                RebuildMethod::Clone => rebuilder.copy_from(self.copy_order(&address), progress).await,
             }
         };
         self.while_rebuilding(how, work, |_| false).await
@@ -342,15 +345,15 @@ impl ActionContext {
 
 /// A linearizable read, and when it began. Giving up costs an election, so a lossy network gets
 /// several attempts.
-async fn read_patiently(store: &Store) -> Result<(Time, Arc<ClusterState>)> {
+async fn read_with_retries(store: &Store) -> Result<(Time, Arc<ClusterState>)> {
     let mut attempt = 1;
     loop {
         let began = clock::now();
         match store.read().await {
             Ok(state) => return Ok((began, state)),
-            Err(why) if attempt == STORE_READS_MAX => return Err(called_off(why)),
+            Err(why) if attempt == STORE_READS_MAX => return Err(cancelled_error(why)),
             Err(_) => attempt += 1,
         }
-        sleep(STORE_READ_AGAIN).await;
+        sleep(STORE_RETRY_INTERVAL).await;
     }
 }

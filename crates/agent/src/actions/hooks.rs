@@ -24,7 +24,7 @@ pub const PRE_PROMOTE_MAX: Duration = Duration::from_secs(45);
 
 /// What runs, and what it is told of this host.
 #[derive(Clone, Debug)]
-pub struct Hooks {
+pub struct HookRunner {
     config: Config,
     me: NodeId,
     fixed: Arc<[(&'static str, OsString)]>,
@@ -33,22 +33,22 @@ pub struct Hooks {
 /// As Patroni 4 names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::AsRefStr)]
 #[strum(serialize_all = "lowercase")]
-enum Role {
+enum HookRole {
     Primary,
     Replica,
 }
 
-impl Role {
-    fn of(state: &ClusterState, me: &NodeId) -> Role {
+impl HookRole {
+    fn of(state: &ClusterState, me: &NodeId) -> HookRole {
         let leads = state.ctl.phase == Phase::Open && state.is_led_by(me);
-        if leads { Role::Primary } else { Role::Replica }
+        if leads { HookRole::Primary } else { HookRole::Replica }
     }
 }
 
-impl Hooks {
+impl HookRunner {
     /// Those of this host, which are told of each role from now on.
     #[must_use]
-    pub fn begin(config: &HostConfig, store: &Store) -> Hooks {
+    pub fn begin(config: &HostConfig, store: &Store) -> HookRunner {
         let port = config.postgres.as_ref().map_or(0, |p| p.port);
         let fixed = Arc::new([
             ("TANIST_CLUSTER", config.cluster.clone().into()),
@@ -56,7 +56,7 @@ impl Hooks {
             ("PGDATA", pgdata(config).into()),
             ("PGPORT", port.to_string().into()),
         ]);
-        let hooks = Hooks { config: config.hooks.clone(), me: config.name.clone(), fixed };
+        let hooks = HookRunner { config: config.hooks.clone(), me: config.name.clone(), fixed };
         tokio::spawn(hooks.clone().follow(store.clone()));
         hooks
     }
@@ -67,7 +67,7 @@ impl Hooks {
         let (mut news, mut told) = (store.watch(), None);
         while !self.config.on_role_change.is_empty() {
             let state = news.borrow_and_update().clone();
-            let role = Role::of(&state, &self.me);
+            let role = HookRole::of(&state, &self.me);
             if state.exists() && told != Some(role) {
                 told = Some(role);
                 let hook = &self.config.on_role_change;
@@ -100,14 +100,14 @@ impl Hooks {
     pub async fn before_promotion(&self, term: Term, state: &ClusterState) -> Result<(), String> {
         tracing::info!(%term, "runs the hook pre_promote");
         let limit = self.limit().min(PRE_PROMOTE_MAX);
-        self.run(&self.config.pre_promote, limit, ("pre_promote", Role::Primary), state).await
+        self.run(&self.config.pre_promote, limit, ("pre_promote", HookRole::Primary), state).await
     }
 
     async fn run(
         &self,
         command: &[String],
         limit: Duration,
-        (event, role): (&str, Role),
+        (event, role): (&str, HookRole),
         state: &ClusterState,
     ) -> Result<(), String> {
         let Some((program, arguments)) = command.split_first() else { return Ok(()) };
@@ -118,7 +118,7 @@ impl Hooks {
         hook.env("TANIST_TERM", state.ctl.term.0.to_string()).env("TANIST_REASON", api::assess::why(state));
         // What it says goes where our own log goes.
         let child = hook.stdin(Stdio::null()).process_group(0).spawn();
-        let mut group = Group(child.map_err(|e| format!("can't be run: '{program}': {e}"))?);
+        let mut group = ProcessGroup(child.map_err(|e| format!("can't be run: '{program}': {e}"))?);
         match timeout(limit, group.0.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(format!("failed: {status}")),
@@ -129,9 +129,9 @@ impl Hooks {
 }
 
 /// A hook and all that it started, which ends with it when time is up.
-struct Group(Child);
+struct ProcessGroup(Child);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         // Without an id it has ended by itself, and what it left running may go on.
         let pid = self.0.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);

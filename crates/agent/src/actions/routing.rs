@@ -11,19 +11,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::lease::{Ask, Given};
-use api::routes::{Drained, Own, Routes, routes};
+use api::lease::{LeaseGrant, LeaseRequest};
+use api::routes::{DrainAck, LocalStatus, Routes, routes};
 use bytes::Bytes;
 use cluster::{ClusterState, Term};
-use failover::Event;
+use failover::ControllerEvent;
 use failover::lease::{Lease, RequestId};
 use os::sync::Mutex;
 use peers::Subscribers;
-use peers::subscribers::{LeaseAsk, Present};
+use peers::subscribers::{SubscriberLeaseRequest, SubscriberMap};
 use tokio::time::timeout;
 
 use crate::base::cluster_view::ClusterView;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 
 /// Longest that a hand-over waits until its subscribers have drained; what runs then
 /// is ended by the shutdown.
@@ -31,16 +31,16 @@ pub const DRAIN_LIMIT: Duration = Duration::from_millis(1000);
 
 /// The word of this agent to its subscribers.
 #[derive(Debug)]
-pub struct Routing {
+pub struct RoutePublisher {
     view: ClusterView,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSnapshot>,
     subscribers: Subscribers,
     /// After a panic, whatever is left here is published again.
-    published: Mutex<Published>,
+    published: Mutex<PublishedRoutes>,
 }
 
 #[derive(Debug, Default)]
-struct Published {
+struct PublishedRoutes {
     told: Option<Routes>,
     /// `told`, as it is sent.
     body: Bytes,
@@ -53,9 +53,9 @@ struct Published {
 
 /// Clients are held as long as this is kept.
 #[derive(Debug)]
-pub struct Hold(Arc<Routing>);
+pub struct ClientHold(Arc<RoutePublisher>);
 
-impl Drop for Hold {
+impl Drop for ClientHold {
     fn drop(&mut self) {
         self.0.published.lock().holding = None;
         self.0.publish();
@@ -68,18 +68,20 @@ pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
     state.ctl.term == term && (state.ctl.target.is_some() || state.is_demoting())
 }
 
-impl Routing {
+impl RoutePublisher {
     #[must_use]
-    pub fn new(view: ClusterView, shared: Arc<Shared>, subscribers: Subscribers) -> Routing {
-        Routing { view, shared, subscribers, published: Mutex::default() }
+    pub fn new(view: ClusterView, shared: Arc<SharedSnapshot>, subscribers: Subscribers) -> RoutePublisher {
+        RoutePublisher { view, shared, subscribers, published: Mutex::default() }
     }
 
     /// Tells what is agreed now, and what everybody last said.
     pub fn publish(&self) {
         let mut published = self.published.lock();
         let (state, snapshot) = (self.view.state(), self.shared.snapshot());
-        let own =
-            Own { resigned: published.resigned, handing_over: published.holding == Some(state.ctl.term) };
+        let own = LocalStatus {
+            resigned: published.resigned,
+            handing_over: published.holding == Some(state.ctl.term),
+        };
         let now = routes(&state, &snapshot.reports, &self.view.me(), own);
         let new_settings =
             std::mem::replace(&mut published.settings_since, state.settings_since) != state.settings_since;
@@ -93,18 +95,18 @@ impl Routing {
 
     /// Has clients held in `term` for as long as the answer is kept.
     #[must_use]
-    pub fn hold(self: &Arc<Self>, term: Term) -> Hold {
+    pub fn hold(self: &Arc<Self>, term: Term) -> ClientHold {
         // What they said of an earlier try is over.
-        self.subscribers.forget_words();
+        self.subscribers.clear_drained();
         self.published.lock().holding = Some(term);
         self.publish();
-        Hold(self.clone())
+        ClientHold(self.clone())
     }
 
     /// Waits until no subscriber has a transaction running in `term`, or for `DRAIN_LIMIT`.
     pub async fn drain(&self, term: Term) {
         let mut present = self.subscribers.present();
-        let all = |present: &Present| present.values().all(|s| is_drained(s.drained.as_ref(), term));
+        let all = |present: &SubscriberMap| present.values().all(|s| is_drained(s.drained.as_ref(), term));
         let waited = timeout(DRAIN_LIMIT, present.wait_for(all)).await.is_ok();
         if !waited {
             let late = present.borrow().values().filter(|s| !is_drained(s.drained.as_ref(), term)).count();
@@ -115,7 +117,7 @@ impl Routing {
     /// Gives a proxy the lease that it asked for.
     pub fn give(&self, lease: Lease) {
         let valid_ms = u64::try_from(lease.valid.as_millis()).unwrap_or(u64::MAX);
-        let given = Given { seq: lease.ticket.seq, term: lease.term.0, valid_ms };
+        let given = LeaseGrant { seq: lease.ticket.seq, term: lease.term.0, valid_ms };
         self.subscribers.give_lease(lease.ticket.from, Bytes::from(given.to_bytes()));
     }
 
@@ -129,24 +131,24 @@ impl Routing {
 
 /// A proxy's question, for whoever thinks about it; nothing if it is none.
 #[must_use]
-pub fn asked(said: &LeaseAsk) -> Option<Event> {
-    let ask = Ask::from_bytes(&said.body)?;
-    Some(Event::LeaseAsked(RequestId { from: said.from, seq: ask.seq }))
+pub fn asked(said: &SubscriberLeaseRequest) -> Option<ControllerEvent> {
+    let ask = LeaseRequest::from_bytes(&said.body)?;
+    Some(ControllerEvent::LeaseAsked(RequestId { from: said.from, seq: ask.seq }))
 }
 
 fn is_drained(said: Option<&Bytes>, term: Term) -> bool {
-    said.and_then(|body| Drained::from_bytes(body)).is_some_and(|d| d.term == term.0)
+    said.and_then(|body| DrainAck::from_bytes(body)).is_some_and(|d| d.term == term.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use cluster::command::{Kind, Member, MemberState};
-    use cluster::state::{Control, Phase, Switchover};
+    use cluster::state::{Leadership, Phase, Switchover};
     use cluster::{MemberId, NodeId};
 
     /// n1, which leads term 4 and is to hand it over.
-    fn leader() -> Arc<Routing> {
+    fn leader() -> Arc<RoutePublisher> {
         let me = NodeId::new("n1").expect("a good name");
         let member = Member {
             incarnation: 1,
@@ -156,20 +158,20 @@ mod tests {
             state: MemberState::Voter,
             ..Member::default()
         };
-        let ctl = Control {
+        let ctl = Leadership {
             term: Term(4),
             phase: Phase::Open,
             leader: Some(MemberId::new(me.clone(), 1)),
             target: Some(Switchover { to: None, at_ms: None, asked_ms: 0 }),
-            ..Control::default()
+            ..Leadership::default()
         };
         let members = [(me.clone(), member)].into();
         let view = ClusterView::new(me);
         view.set(Arc::new(ClusterState { members, ctl, ..ClusterState::default() }));
-        Arc::new(Routing::new(view, Arc::default(), Subscribers::default()))
+        Arc::new(RoutePublisher::new(view, Arc::default(), Subscribers::default()))
     }
 
-    fn told(routing: &Routing) -> (bool, bool) {
+    fn told(routing: &RoutePublisher) -> (bool, bool) {
         routing.publish();
         let published = routing.published.lock();
         let told = published.told.as_ref().expect("it was told");
@@ -215,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_word_about_another_term_drains_nothing() {
-        let body = |term| Bytes::from(Drained { term }.to_bytes());
+        let body = |term| Bytes::from(DrainAck { term }.to_bytes());
         assert!(is_drained(Some(&body(4)), Term(4)));
         assert!(!is_drained(Some(&body(3)), Term(4)) && !is_drained(None, Term(4)));
         assert!(!is_drained(Some(&Bytes::new()), Term(4)));

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use cluster::command::{Change, Command};
 use cluster::{ClusterState, NodeId};
-use failover::shutdown::{Shutdown, Step};
+use failover::shutdown::{Shutdown, ShutdownStep};
 use guard::client::Client as Guard;
 use guard::log::wait_until_written;
-use guard::protocol::{Event, WaitFor};
+use guard::protocol::{GuardEvent, ShutdownWait};
 use peers::Peers;
 use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
@@ -20,8 +20,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::clock::{self, SUBMIT_LIMIT};
-use crate::base::snapshot::Shared;
-use crate::rpc::{Call, call_agent};
+use crate::base::snapshot::SharedSnapshot;
+use crate::rpc::{PeerCall, call_agent};
 
 /// Between two steps.
 const STEP: Duration = Duration::from_millis(50);
@@ -37,20 +37,26 @@ pub(crate) struct ShutdownHandler {
     guard: Guard,
     store: Store,
     peers: Peers,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSnapshot>,
 }
 
 impl ShutdownHandler {
-    pub fn new(me: &NodeId, guard: &Guard, store: &Store, peers: &Peers, shared: &Arc<Shared>) -> Self {
+    pub fn new(
+        me: &NodeId,
+        guard: &Guard,
+        store: &Store,
+        peers: &Peers,
+        shared: &Arc<SharedSnapshot>,
+    ) -> Self {
         let (me, guard, store) = (me.clone(), guard.clone(), store.clone());
         ShutdownHandler { me, guard, store, peers: peers.clone(), shared: shared.clone() }
     }
 
     /// Takes `Stopping` out of the guard's events. Any other event triggers a probe through `probe`.
-    pub async fn listen(self, mut events: mpsc::UnboundedReceiver<Event>, probe: Arc<Notify>) {
+    pub async fn listen(self, mut events: mpsc::UnboundedReceiver<GuardEvent>, probe: Arc<Notify>) {
         let mut handler = Some(self);
         while let Some(event) = events.recv().await {
-            if event != Event::Stopping {
+            if event != GuardEvent::Stopping {
                 tracing::warn!(?event, "from the guard");
                 probe.notify_one();
             } else if let Some(handler) = handler.take() {
@@ -61,7 +67,7 @@ impl ShutdownHandler {
 
     async fn run(self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
-        let (answer, mut current) = watch::channel(WaitFor::Switchover);
+        let (answer, mut current) = watch::channel(ShutdownWait::Switchover);
         // Beside the steps, which may wait for the store longer than the guard waits for an answer.
         let answering = async {
             loop {
@@ -78,23 +84,25 @@ impl ShutdownHandler {
         }
     }
 
-    async fn take_steps(&self, answer: &watch::Sender<WaitFor>) {
+    async fn take_steps(&self, answer: &watch::Sender<ShutdownWait>) {
         let (mut shutdown, mut served) = (Shutdown::default(), Instant::now());
         loop {
             let snapshot = self.shared.aged();
-            let scene = snapshot.scene();
+            let scene = snapshot.forecast_input();
             let step = shutdown.step(scene, &self.me, clock::now(), clock::unix_ms());
             let status = snapshot.status();
-            if status.writable || status.source.is_some() || !matches!(step, Step::Stop(_)) {
+            if status.writable || status.source.is_some() || !matches!(step, ShutdownStep::Stop(_)) {
                 served = Instant::now();
             }
             let what = match step {
-                Step::Stop(_) if served.elapsed() < OUTAGE_LIMIT => WaitFor::Clients,
-                Step::Stop(_) => WaitFor::Nothing,
-                Step::Wait | Step::SwitchTo(_) | Step::Cancel(_) => WaitFor::Switchover,
+                ShutdownStep::Stop(_) if served.elapsed() < OUTAGE_LIMIT => ShutdownWait::Clients,
+                ShutdownStep::Stop(_) => ShutdownWait::Nothing,
+                ShutdownStep::Wait | ShutdownStep::SwitchTo(_) | ShutdownStep::Cancel(_) => {
+                    ShutdownWait::Switchover
+                }
             };
-            if let Step::Stop(why) = step
-                && *answer.borrow() == WaitFor::Switchover
+            if let ShutdownStep::Stop(why) = step
+                && *answer.borrow() == ShutdownWait::Switchover
             {
                 tracing::info!("ready to stop: {why}");
                 // The guard may end this process as soon as it has the answer.
@@ -102,9 +110,9 @@ impl ShutdownHandler {
             }
             answer.send_if_modified(|old| std::mem::replace(old, what) != what);
             match step {
-                Step::SwitchTo(to) => self.switch_to(&snapshot.state, to).await,
-                Step::Cancel(why) => self.submit(Change::CancelSwitchover { why }).await,
-                Step::Stop(_) | Step::Wait => {}
+                ShutdownStep::SwitchTo(to) => self.switch_to(&snapshot.state, to).await,
+                ShutdownStep::Cancel(why) => self.submit(Change::CancelSwitchover { why }).await,
+                ShutdownStep::Stop(_) | ShutdownStep::Wait => {}
             }
             sleep(STEP).await;
         }
@@ -122,10 +130,10 @@ impl ShutdownHandler {
 
     /// Whether the agent at `address` answers and is not being stopped.
     async fn stays(&self, address: &str) -> bool {
-        match call_agent::<bool>(&self.peers, address, &Call::Stopping).await {
+        match call_agent::<bool>(&self.peers, address, &PeerCall::Stopping).await {
             Ok(stopping) => !stopping,
             // An older version does not know that question.
-            Err(_) => call_agent::<bool>(&self.peers, address, &Call::Here).await.is_ok(),
+            Err(_) => call_agent::<bool>(&self.peers, address, &PeerCall::Here).await.is_ok(),
         }
     }
 

@@ -12,14 +12,14 @@ use peers::Peers;
 use postgres::LocalServer;
 use tokio::time::timeout;
 
-use crate::base::snapshot::{Shared, Snapshot};
-use crate::rpc::{Call, call_agent};
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::rpc::{PeerCall, call_agent};
 
 /// Between two questions: about so much of what a subscriber has confirmed comes again after a failover.
 pub(crate) const ASK: Duration = Duration::from_secs(2);
 
 /// Runs as long as the agent does.
-pub(crate) async fn keep(local: Arc<LocalServer>, peers: Peers, shared: Arc<Shared>, me: NodeId) {
+pub(crate) async fn keep(local: Arc<LocalServer>, peers: Peers, shared: Arc<SharedSnapshot>, me: NodeId) {
     let mut said = None;
     loop {
         shared.periodic.rest(ASK).await;
@@ -52,12 +52,13 @@ async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &No
         return Ok(());
     };
     if local.site().programs.differences.failover_slots {
-        let originals: Vec<String> = call_agent(peers, &leader.addresses.peers, &Call::FailoverSlots).await?;
+        let originals: Vec<String> =
+            call_agent(peers, &leader.addresses.peers, &PeerCall::FailoverSlots).await?;
         return local.failover_slots.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
     }
     // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
     let originals = match local.pg.config().delay_s {
-        0 => call_agent(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,
+        0 => call_agent(peers, &leader.addresses.peers, &PeerCall::LogicalSlots).await?,
         _ => Vec::new(),
     };
     local.slot_copies.keep_slot_copies(&originals).await.map_err(|e| e.to_string())

@@ -2,13 +2,13 @@
 //!
 //! Never changes a directory on the word of an older look: the source is asked again first.
 
-use cluster::election_state::Rebuild;
+use cluster::election_state::RebuildMethod;
 use cluster::standby_cluster::{FollowAction, SourceServer};
 use cluster::{Term, Timeline};
-use postgres::{Access, CopyOrder, Error, Result};
+use postgres::{CloneParams, Error, Result, SourceCredentials};
 
 use super::context::ActionContext;
-use crate::standby_cluster::{look_at, password};
+use crate::standby_cluster::{password, probe_at};
 
 impl ActionContext {
     pub(crate) async fn track(&self, term: Term, address: &str, deed: FollowAction) -> Result<()> {
@@ -27,7 +27,7 @@ impl ActionContext {
             }
             FollowAction::Rewind => self.rewind_to(&access, address).await,
             FollowAction::Clone => {
-                let order = self.order(address, self.sight(&access, address).await.ok());
+                let order = self.order(address, self.observe_source(&access, address).await.ok());
                 let copy = self.local.rebuilder.copy_from(order, |p| self.report_progress(p));
                 // Such a failure comes before the old directory is touched.
                 let harmless = |e: &Error| {
@@ -37,31 +37,35 @@ impl ActionContext {
                             Error::ProgramFailed { .. } | Error::BadCopy(_) | Error::Archive { .. }
                         )
                 };
-                self.while_rebuilding(Rebuild::Clone, copy, harmless).await
+                self.while_rebuilding(RebuildMethod::Clone, copy, harmless).await
             }
         }
     }
 
-    async fn sight(&self, access: &Access, address: &str) -> Result<SourceServer> {
-        look_at(&self.local, access, self.view.state().sysid, address).await.map_err(Error::CalledOff)
+    async fn observe_source(&self, access: &SourceCredentials, address: &str) -> Result<SourceServer> {
+        probe_at(&self.local, access, self.view.state().sysid, address).await.map_err(Error::CalledOff)
     }
 
-    fn order<'a>(&'a self, address: &'a str, sight: Option<SourceServer>) -> CopyOrder<'a> {
-        CopyOrder { timeline: sight.map_or(Timeline(0), |s| s.lineage.timeline), ..self.copy_order(address) }
+    fn order<'a>(&'a self, address: &'a str, sight: Option<SourceServer>) -> CloneParams<'a> {
+        CloneParams {
+            timeline: sight.map_or(Timeline(0), |s| s.lineage.timeline),
+            ..self.copy_order(address)
+        }
     }
 
-    async fn stream(&self, term: Term, access: &Access, address: &str) -> Result<()> {
+    async fn stream(&self, term: Term, access: &SourceCredentials, address: &str) -> Result<()> {
         let again = self.replica.has_archive() && self.local.follower.follows_in(term);
         self.local.follower.follow(term, address).await?;
         if again {
-            let order = self.order(address, self.sight(access, address).await.ok());
+            let order = self.order(address, self.observe_source(access, address).await.ok());
             self.catch_up_from_archive(term, order).await;
         }
         Ok(())
     }
 
-    async fn rewind_to(&self, access: &Access, address: &str) -> Result<()> {
-        let (own, before) = (self.local.scanner.wal_end().await?, self.sight(access, address).await?);
+    async fn rewind_to(&self, access: &SourceCredentials, address: &str) -> Result<()> {
+        let (own, before) =
+            (self.local.scanner.wal_end().await?, self.observe_source(access, address).await?);
         if !(before.primary && before.checkpointed && before.has_left(&own.lineage, own.end)) {
             return Err(Error::CalledOff("the source has changed meanwhile".into()));
         }
@@ -69,12 +73,12 @@ impl ActionContext {
             let from = before.shared(&own.lineage, own.end);
             let sysid = self.local.rebuilder.rewind(address, from, |p| self.report_progress(p)).await?;
             // A proxy carries a session over a failover: the files would then be of two servers.
-            if self.sight(access, address).await?.lineage != before.lineage {
+            if self.observe_source(access, address).await?.lineage != before.lineage {
                 return Err(Error::BadCopy("the source changed its leader during the rewind".into()));
             }
             Ok(sysid)
         };
         let unconnected = |e: &Error| matches!(e, Error::ProgramFailed { .. }) && !e.is_of_the_data();
-        self.while_rebuilding(Rebuild::Rewind, rewind, unconnected).await
+        self.while_rebuilding(RebuildMethod::Rewind, rewind, unconnected).await
     }
 }

@@ -8,38 +8,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use guard::client::Client as Guard;
-use guard::protocol::Hold;
+use guard::protocol::VipLease;
 use guard::vip::is_here;
 use host_config::HostConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Between two words to the guard.
-const TELL: Duration = Duration::from_millis(250);
+const RENEW_INTERVAL: Duration = Duration::from_millis(250);
 /// Between two looks at whether an address is gone.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Longest that an address may outlive its server: the kernel has taken it off by then, where it was
 /// the guard that put it there.
 const GONE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Those that this host has while it leads.
 #[derive(Clone, Debug)]
-pub struct VipManager {
+pub struct VipLeaseSender {
     all: Arc<[IpAddr]>,
-    hold: watch::Sender<Option<Hold>>,
+    hold: watch::Sender<Option<VipLease>>,
 }
 
-impl VipManager {
+impl VipLeaseSender {
     /// As the host's configuration has them; most have none.
     #[must_use]
-    pub fn begin(config: &HostConfig, guard: &Guard) -> VipManager {
+    pub fn begin(config: &HostConfig, guard: &Guard) -> VipLeaseSender {
         let all: Arc<[IpAddr]> =
             config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.0.addr())).collect();
         let hold = watch::Sender::new(None);
         if !all.is_empty() {
-            tokio::spawn(tell(guard.clone(), hold.subscribe()));
+            tokio::spawn(renew_lease(guard.clone(), hold.subscribe()));
         }
-        VipManager { all, hold }
+        VipLeaseSender { all, hold }
     }
 
     #[must_use]
@@ -48,7 +48,7 @@ impl VipManager {
     }
 
     /// They are ours for so long; `None`: no longer than was said before.
-    pub fn hold(&self, hold: Option<Hold>) {
+    pub fn hold(&self, hold: Option<VipLease>) {
         self.hold.send_replace(hold);
     }
 
@@ -60,14 +60,14 @@ impl VipManager {
                 tracing::error!(%ip, "TAN0670: the virtual address is still on this host, where something else must have put it");
                 return;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Tells the guard, until nobody is left who could say more.
-async fn tell(guard: Guard, mut ours: watch::Receiver<Option<Hold>>) {
-    let free = |hold: &Option<Hold>| hold.is_some_and(|h| h.are_free);
+async fn renew_lease(guard: Guard, mut ours: watch::Receiver<Option<VipLease>>) {
+    let free = |hold: &Option<VipLease>| hold.is_some_and(|h| h.are_free);
     let mut refused = None;
     while let Some(hold) = ours.wait_for(Option::is_some).await.ok().and_then(|hold| *hold) {
         let said = guard.hold(hold).await.map_err(|why| why.to_string()).err();
@@ -77,6 +77,6 @@ async fn tell(guard: Guard, mut ours: watch::Receiver<Option<Hold>>) {
         refused = said;
         // Clients wait for the moment in which they become free.
         let news = ours.wait_for(|now| free(now) && !hold.are_free);
-        let _ = timeout(TELL, news).await.map(drop);
+        let _ = timeout(RENEW_INTERVAL, news).await.map(drop);
     }
 }

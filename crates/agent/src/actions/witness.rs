@@ -1,22 +1,26 @@
 //! Actions on a witness that keeps WAL.
 
-use cluster::election_state::Rebuild;
-use cluster::report::Recruited;
+use cluster::election_state::RebuildMethod;
+use cluster::report::RecruitReply;
 use cluster::{Action, Lsn, Term};
-use failover::Outcome;
+use failover::ActionOutcome;
 use postgres::Result;
-use postgres::witness::Upstream;
+use postgres::witness::WitnessUpstream;
 
-use super::context::{ActionContext, called_off};
+use super::context::{ActionContext, cancelled_error};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
 
 impl ActionContext {
     /// As `perform`, on a witness that keeps WAL.
-    pub(crate) async fn perform_on_wal(&self, witness: &WalWitness, action: &Action) -> Result<Outcome> {
+    pub(crate) async fn perform_on_wal(
+        &self,
+        witness: &WalWitness,
+        action: &Action,
+    ) -> Result<ActionOutcome> {
         match action {
             Action::Recruit { term } => {
-                return self.recruit_wal(witness, *term).await.map(Outcome::Recruited);
+                return self.recruit_wal(witness, *term).await.map(ActionOutcome::Recruited);
             }
             Action::Fence { term } => {
                 witness.cut().await?;
@@ -36,7 +40,7 @@ impl ActionContext {
                     let up = self.upstream(witness, *term)?;
                     witness.reinitialize(&up, leader, &address, self.oldest_needed()).await
                 };
-                self.while_rebuilding(Rebuild::Clone, work, |_| false).await?;
+                self.while_rebuilding(RebuildMethod::Clone, work, |_| false).await?;
             }
             Action::Stop => witness.cut().await?,
             Action::Initdb
@@ -51,14 +55,14 @@ impl ActionContext {
             | Action::Rewind { .. }
             | Action::Track { .. }
             | Action::Checkpoint { .. } => {
-                return Err(called_off("a witness has no database"));
+                return Err(cancelled_error("a witness has no database"));
             }
         }
-        Ok(Outcome::Done)
+        Ok(ActionOutcome::Done)
     }
 
     /// C2 a to c.
-    async fn recruit_wal(&self, witness: &WalWitness, term: Term) -> Result<Recruited> {
+    async fn recruit_wal(&self, witness: &WalWitness, term: Term) -> Result<RecruitReply> {
         self.persist(|v| v.promise = v.promise.max(term))?;
         witness.cut().await?;
         let (position, lineage, replay) = match witness.wal_end().await {
@@ -66,13 +70,13 @@ impl ActionContext {
             // It blocks, but discovers nothing (C-3).
             None => (None, cluster::Lineage::default(), Lsn::ZERO),
         };
-        Ok(Recruited { term, position, lineage, replay })
+        Ok(RecruitReply { term, position, lineage, replay })
     }
 
-    fn upstream(&self, witness: &WalWitness, term: Term) -> Result<Upstream> {
+    fn upstream(&self, witness: &WalWitness, term: Term) -> Result<WitnessUpstream> {
         let me = self.view.state().member_id(&self.view.me());
-        let me = me.ok_or_else(|| called_off("this node has no seat yet"))?;
-        Ok(Upstream { term, me, secrets: witness.secrets.clone() })
+        let me = me.ok_or_else(|| cancelled_error("this node has no seat yet"))?;
+        Ok(WitnessUpstream { term, me, secrets: witness.secrets.clone() })
     }
 
     /// The least place that a data node is known to have reached.

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use cluster::command::Member;
 use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
-use postgres::{Error as PostgresError, Probe, SlotNeed, split_address};
+use postgres::{Error as PostgresError, ProbeResult, SlotNeed, split_address};
 use wal::WalPosition;
 
 /// The newest agreed state, as this agent knows it.
@@ -66,17 +66,17 @@ impl ClusterView {
     pub fn slots(&self) -> SlotNeed {
         let state = self.state();
         let others =
-            state.members.iter().filter(|(n, m)| m.kind.keeps_wal() && m.has_seat() && **n != self.me);
+            state.members.iter().filter(|(n, m)| m.kind.keeps_wal() && m.has_membership() && **n != self.me);
         others.map(|(n, m)| (MemberId::new(n.clone(), m.incarnation), Lsn::ZERO)).collect()
     }
 
     /// What a probe found, with the member named whose server WAL comes from.
     #[must_use]
-    pub fn name_upstream(&self, mut probe: Probe) -> Probe {
+    pub fn name_upstream(&self, mut probe: ProbeResult) -> ProbeResult {
         let Some(from) = &probe.upstream else { return probe };
         let state = self.state();
         let listens =
-            |m: &Member| m.has_seat() && split_address(&m.addresses.postgres).is_ok_and(|a| a == *from);
+            |m: &Member| m.has_membership() && split_address(&m.addresses.postgres).is_ok_and(|a| a == *from);
         probe.server.upstream = state.members.iter().find(|(_, m)| listens(m)).map(|(n, _)| n.clone());
         probe
     }

@@ -31,7 +31,7 @@ impl DurableState {
 
     /// What is promised, on disk.
     #[must_use]
-    pub fn vows(&self) -> ElectionState {
+    pub fn current(&self) -> ElectionState {
         self.0.lock().vows.clone()
     }
 
@@ -120,7 +120,7 @@ impl StateFile {
         Ok(StateFile { path: path.to_owned(), file, seq, vows })
     }
 
-    /// Promises `vows` instead; returns once that is on disk.
+    /// Promises `current` instead; returns once that is on disk.
     ///
     /// # Errors
     /// `Io`; the older promises then stand, here and on disk.

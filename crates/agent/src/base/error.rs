@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use cluster::NodeId;
-use peers::Bearer;
+use peers::Principal;
 
 use super::durable_state;
 
@@ -48,7 +48,7 @@ pub enum StartError {
         /// The certificate.
         path: String,
         /// Whose it is.
-        found: Bearer,
+        found: Principal,
         /// Ours.
         name: NodeId,
     },

@@ -14,9 +14,9 @@ pub(crate) const PROXIES_MAX: usize = 32;
 
 /// The proxies in trouble, by the agent that heard them.
 #[derive(Debug, Default)]
-pub(crate) struct ProxyTroubles(Mutex<BTreeMap<NodeId, (Vec<ProxyStatus>, Instant)>>);
+pub(crate) struct FailingProxies(Mutex<BTreeMap<NodeId, (Vec<ProxyStatus>, Instant)>>);
 
-impl ProxyTroubles {
+impl FailingProxies {
     /// Replaces what the agent `from` has heard.
     pub fn set(&self, from: &NodeId, proxies: &[ProxyStatus]) {
         let proxies = proxies.iter().take(PROXIES_MAX).cloned().collect();

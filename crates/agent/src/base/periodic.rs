@@ -16,12 +16,12 @@ const DRIFT: Duration = Duration::from_millis(40);
 
 /// Only the agent's loop begins rounds: nothing may wait here that must go on while it stands still.
 #[derive(Debug, Default)]
-pub(crate) struct Periodic {
+pub(crate) struct PeriodicSchedule {
     round: Notify,
     began: Mutex<Option<Time>>,
 }
 
-impl Periodic {
+impl PeriodicSchedule {
     /// Waits for the round that begins `about` so long after the last one; for the next at least.
     pub async fn rest(&self, about: Duration) {
         let from = self.began.lock().unwrap_or_default();
@@ -33,7 +33,7 @@ impl Periodic {
         }
     }
 
-    /// Begins a round, if the heartbeat that follows in `beat` would be too late for it. The first begins
+    /// Begins a round, if the heartbeat that follows in `heartbeat_interval` would be too late for it. The first begins
     /// none: the agent has heard nobody yet.
     pub fn on_heartbeat(&self, now: Time, beat: Duration) {
         let mut began = self.began.lock();
@@ -54,7 +54,7 @@ mod tests {
 
     /// How many heartbeats a rest takes, each a millisecond late.
     fn beats(about_ms: u64, beat_ms: u64) -> Option<u64> {
-        let (periodic, ms) = (Periodic::default(), Duration::from_millis);
+        let (periodic, ms) = (PeriodicSchedule::default(), Duration::from_millis);
         let mut rest = pin!(periodic.rest(ms(about_ms)));
         (0..100).find(|n| {
             periodic.on_heartbeat(Time::default() + ms(60_000 + n * (beat_ms + 1)), ms(beat_ms));

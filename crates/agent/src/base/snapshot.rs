@@ -10,7 +10,7 @@ use api::assess::status_with;
 use api::proxies::ProxyStatus;
 use api::status::EtcdStatus;
 use cluster::health::Stalls;
-use cluster::rds::observation::Observation;
+use cluster::rds::observation::FleetObservation;
 use cluster::report::Report;
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
@@ -18,17 +18,17 @@ use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
 use itertools::Itertools;
 use peers::subscribers::Subscriber;
-use peers::{Bearer, Subscribers};
+use peers::{Principal, Subscribers};
 use tokio::sync::watch;
 
 use super::clock;
-use super::periodic::Periodic;
-use super::troubled_proxies::ProxyTroubles;
+use super::failing_proxies::FailingProxies;
+use super::periodic::PeriodicSchedule;
 
 /// An agent whose loop has not turned for longer stands still.
-pub const STILL_MS: u64 = 3_000;
+pub const STALL_MS: u64 = 3_000;
 /// What a proxy said is over after so long: it tells every second.
-pub const PRESENCE_AGE_MAX: Duration = Duration::from_secs(5);
+pub const PROXY_STATUS_AGE_MAX: Duration = Duration::from_secs(5);
 /// An observation that is older is not told any more: its ages would be wrong by as much.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -59,12 +59,12 @@ impl Snapshot {
     /// Whether the main loop has run recently.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        clock::boot_ms(clock::now()).saturating_sub(self.turned_ms) < STILL_MS
+        clock::boot_ms(clock::now()).saturating_sub(self.turned_ms) < STALL_MS
     }
 
     /// The input of the forecasts.
     #[must_use]
-    pub fn scene(&self) -> ClusterSnapshot<'_> {
+    pub fn forecast_input(&self) -> ClusterSnapshot<'_> {
         ClusterSnapshot { state: &self.state, reports: &self.reports }
     }
 
@@ -78,19 +78,19 @@ impl Snapshot {
 
 /// The newest snapshot.
 #[derive(Debug, Default)]
-pub struct Shared {
+pub struct SharedSnapshot {
     snapshot: watch::Sender<Arc<Snapshot>>,
     /// How often the loop ran late.
     pub late_turns: AtomicU64,
     /// The service is being stopped, so this member should not become the primary.
     pub(crate) stopping: AtomicBool,
-    pub(crate) periodic: Periodic,
-    pub(crate) proxy_troubles: ProxyTroubles,
+    pub(crate) periodic: PeriodicSchedule,
+    pub(crate) proxy_troubles: FailingProxies,
     subscribers: OnceLock<Subscribers>,
-    observed: RwLock<Option<(Observation, Ages, Instant)>>,
+    observed: RwLock<Option<(FleetObservation, Ages, Instant)>>,
 }
 
-impl Shared {
+impl SharedSnapshot {
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.borrow().clone()
@@ -108,7 +108,7 @@ impl Shared {
     pub fn aged(&self) -> Arc<Snapshot> {
         let snapshot = self.snapshot();
         let still_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
-        if still_ms < STILL_MS {
+        if still_ms < STALL_MS {
             return snapshot;
         }
         let mut old = Snapshot::clone(&snapshot);
@@ -131,14 +131,14 @@ impl Shared {
     }
 
     /// What this agent sees of RDS now, for its next report.
-    pub fn observe(&self, observation: Observation, ages: Ages) {
+    pub fn observe(&self, observation: FleetObservation, ages: Ages) {
         *self.observed.write().unwrap_or_else(PoisonError::into_inner) =
             Some((observation, ages, Instant::now()));
     }
 
     /// What `observe` was last given, if that was of late.
     #[must_use]
-    pub fn observed(&self) -> Option<(Observation, Ages)> {
+    pub fn observed(&self) -> Option<(FleetObservation, Ages)> {
         let last = self.observed.read().unwrap_or_else(PoisonError::into_inner).clone();
         last.filter(|(.., at)| at.elapsed() < OBSERVATION_AGE_MAX)
             .map(|(observation, ages, _)| (observation, ages))
@@ -157,35 +157,35 @@ impl Shared {
 
     /// Names of those of them that stand on hosts of their own, with certificates of their own.
     #[must_use]
-    pub fn proxies_alone(&self) -> Vec<String> {
-        self.subscriber_names(|who| matches!(who, Bearer::Proxy(_))).sorted().dedup().collect()
+    pub fn standalone_proxies(&self) -> Vec<String> {
+        self.subscriber_names(|who| matches!(who, Principal::Proxy(_))).sorted().dedup().collect()
     }
 
-    fn subscriber_names(&self, chosen: fn(&Bearer) -> bool) -> impl Iterator<Item = String> {
+    fn subscriber_names(&self, chosen: fn(&Principal) -> bool) -> impl Iterator<Item = String> {
         let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
         let chosen = present.into_values().map(|s| s.who).filter(chosen);
-        chosen.map(|(Bearer::Proxy(name) | Bearer::Node(name))| name.to_string())
+        chosen.map(|(Principal::Proxy(name) | Principal::Node(name))| name.to_string())
     }
 
     /// `/v1/status` as of `snapshot`, with the proxies that follow this agent now.
     #[must_use]
     pub fn status(&self, snapshot: &Snapshot) -> Status {
-        Status { proxies: self.presences(), ..snapshot.status() }
+        Status { proxies: self.proxy_statuses(), ..snapshot.status() }
     }
 
     /// How the clients of those proxies fare that follow this agent and told of late, by name.
     #[must_use]
-    pub fn presences(&self) -> Vec<ProxyStatus> {
-        self.presences_of(|who| matches!(who, Bearer::Proxy(_)))
+    pub fn proxy_statuses(&self) -> Vec<ProxyStatus> {
+        self.proxy_statuses_of(|who| matches!(who, Principal::Proxy(_)))
     }
 
     /// The same for the chosen subscribers: the proxy of a database host has its member's certificate.
-    pub(crate) fn presences_of(&self, chosen: impl Fn(&Bearer) -> bool) -> Vec<ProxyStatus> {
+    pub(crate) fn proxy_statuses_of(&self, chosen: impl Fn(&Principal) -> bool) -> Vec<ProxyStatus> {
         let Some(subscribers) = self.subscribers.get() else { return Vec::new() };
         let present = subscribers.present();
         let said = |s: &Subscriber| match (&s.who, &s.presence) {
-            (Bearer::Proxy(name) | Bearer::Node(name), Some((body, at)))
-                if chosen(&s.who) && at.elapsed() < PRESENCE_AGE_MAX =>
+            (Principal::Proxy(name) | Principal::Node(name), Some((body, at)))
+                if chosen(&s.who) && at.elapsed() < PROXY_STATUS_AGE_MAX =>
             {
                 ProxyStatus::from_bytes(name.as_str(), body)
             }
@@ -245,11 +245,14 @@ mod tests {
         let age = |turned_ms| {
             let reports = BTreeMap::from([(node.clone(), (report.clone(), 0))]);
             let snapshot = Snapshot { turned_ms, reports, ..Snapshot::default() };
-            let shared = Shared { snapshot: watch::Sender::new(Arc::new(snapshot)), ..Shared::default() };
+            let shared = SharedSnapshot {
+                snapshot: watch::Sender::new(Arc::new(snapshot)),
+                ..SharedSnapshot::default()
+            };
             shared.aged().reports[&node].1
         };
         let now_ms = clock::boot_ms(clock::now());
         assert_eq!(age(now_ms), 0);
-        assert!(age(now_ms.saturating_sub(STILL_MS + 1)) > STILL_MS);
+        assert!(age(now_ms.saturating_sub(STALL_MS + 1)) > STALL_MS);
     }
 }

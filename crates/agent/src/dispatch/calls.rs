@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::storage;
 use crate::membership::force_new_store;
-use crate::rpc::{Answer, Call, call_agent, to_answer};
-use crate::security::certificates::Certificates;
+use crate::rpc::{CallResult, PeerCall, call_agent, to_answer};
+use crate::security::certificates::CertificateManager;
 use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
 use crate::standby_cluster::StandbyCluster;
@@ -22,11 +22,11 @@ use crate::standby_cluster::StandbyCluster;
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
     pub local: Arc<LocalServer>,
-    pub certificates: Arc<Certificates>,
+    pub certificates: Arc<CertificateManager>,
     pub secrets: Arc<SecretManager>,
     pub standby: StandbyCluster,
     pub runtime: tokio::runtime::Handle,
-    pub check_proxy: proxy::Check,
+    pub check_proxy: proxy::ProxySettingsCheck,
 }
 
 impl Dispatcher {
@@ -44,7 +44,7 @@ impl Dispatcher {
         &self,
         state: &ClusterState,
         node: &NodeId,
-        call: &Call,
+        call: &PeerCall,
     ) -> Result<T, String> {
         if *node == self.certificates.config.name {
             return serde_json::from_value(self.answer_to(node, call).await?).map_err(|e| e.to_string());
@@ -54,63 +54,65 @@ impl Dispatcher {
     }
 
     /// The same for ourselves.
-    pub async fn answer_to(&self, from: &NodeId, call: &Call) -> Answer {
+    pub async fn answer_to(&self, from: &NodeId, call: &PeerCall) -> CallResult {
         let certificates = &self.certificates;
         let yes = |()| Value::from(true);
         match call {
-            Call::Here => Ok(yes(())),
-            Call::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
-            Call::TroubledProxies(proxies) => {
+            PeerCall::Here => Ok(yes(())),
+            PeerCall::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
+            PeerCall::TroubledProxies(proxies) => {
                 certificates.shared.proxy_troubles.set(from, proxies);
                 Ok(yes(()))
             }
-            Call::Certificate => {
+            PeerCall::Certificate => {
                 let replaces_secrets = self.secrets.secret_store.known().other.is_some();
-                let told = HostCertificate { replaces_secrets, ..certificates.tell()? };
+                let told = HostCertificate { replaces_secrets, ..certificates.host_certificate()? };
                 to_answer(told)
             }
-            Call::Sign { by, hosts, request } => certificates.sign(from, by, hosts, request).map(Value::from),
-            Call::BeginRotation => {
+            PeerCall::Sign { by, hosts, request } => {
+                certificates.sign(from, by, hosts, request).map(Value::from)
+            }
+            PeerCall::BeginRotation => {
                 let taken = certificates.rotation.take(from).map(yes);
                 taken.map_err(|(other, seconds)| format!("{other} began to rotate them {seconds} s ago"))
             }
-            Call::EndRotation => {
+            PeerCall::EndRotation => {
                 certificates.rotation.end(from);
                 Ok(yes(()))
             }
-            Call::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),
-            Call::Believe { certificates: these, keys } => {
+            PeerCall::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),
+            PeerCall::Believe { certificates: these, keys } => {
                 certificates.must_sign(from)?;
                 certificates.trust(these, keys).await.map(yes)
             }
-            Call::ForgetOthers { but } => {
+            PeerCall::ForgetOthers { but } => {
                 certificates.must_sign(from)?;
                 certificates.forget_others(but).await.map(yes)
             }
-            Call::Secrets(asked) => self.secrets.answer(from, asked).await,
-            Call::Standby(asked) => {
+            PeerCall::Secrets(asked) => self.secrets.answer(from, asked).await,
+            PeerCall::Standby(asked) => {
                 let answering = self.standby.clone().answer(from.clone(), asked.clone());
                 self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
             }
-            Call::LogicalSlots => {
+            PeerCall::LogicalSlots => {
                 // Not on the thread of the heartbeats: it reads and writes files.
                 let local = self.local.clone();
                 let slots = self.runtime.spawn(async move { local.slot_copies.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 to_answer(slots)
             }
-            Call::FailoverSlots => {
+            PeerCall::FailoverSlots => {
                 self.local.failover_slots.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
-            Call::SlotNames => {
+            PeerCall::SlotNames => {
                 self.local.slot_copies.slot_names().await.map(Value::from).map_err(|e| e.to_string())
             }
-            Call::Storage(question) => {
+            PeerCall::Storage(question) => {
                 storage::answer(question.clone(), self.local.clone(), &certificates.config, &self.runtime)
                     .await
             }
-            Call::Settings(settings) => self.judge(settings).await,
-            Call::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
+            PeerCall::Settings(settings) => self.validate_settings(settings).await,
+            PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
     }
 
@@ -126,7 +128,7 @@ impl Dispatcher {
         Ok(checked.map_err(|e| e.to_string())?.err())
     }
 
-    async fn judge(&self, settings: &Settings) -> Answer {
+    async fn validate_settings(&self, settings: &Settings) -> CallResult {
         if let Some(why) = self.proxy_objection(settings).await? {
             let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
             return to_answer(Validation { refused, restart: Vec::new() });

@@ -14,15 +14,15 @@ use tokio::time::timeout;
 
 use super::calls::Dispatcher;
 use crate::actions::slot_copies::ASK;
-use crate::base::snapshot::{Shared, Snapshot};
-use crate::rpc::Call;
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::rpc::PeerCall;
 
 /// Longest that a member may take to judge: before whoever asked us gives up.
-const JUDGE_LIMIT: Duration = Duration::from_millis(4200);
+const VALIDATION_TIMEOUT: Duration = Duration::from_millis(4200);
 
 /// What every member says of settings that are not agreed yet.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SettingsVerdict {
+pub(crate) struct SettingsValidation {
     /// Each objection, and who has it.
     pub refused: BTreeMap<String, Vec<NodeId>>,
     /// What would wait for a restart: name, value, value to come.
@@ -33,22 +33,22 @@ pub(crate) struct SettingsVerdict {
 }
 
 /// Asks every member with a database at once.
-pub(crate) async fn judge(
+pub(crate) async fn validate_on_members(
     dispatcher: &Dispatcher,
     state: &Arc<ClusterState>,
     settings: &Settings,
-) -> SettingsVerdict {
+) -> SettingsValidation {
     let mut asked = JoinSet::new();
-    let call = Call::Settings(Box::new(settings.clone()));
-    for (node, _) in state.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_seat()) {
+    let call = PeerCall::Settings(Box::new(settings.clone()));
+    for (node, _) in state.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_membership()) {
         let (dispatcher, state, node, call) = (dispatcher.clone(), state.clone(), node.clone(), call.clone());
         asked.spawn(async move {
-            let answer = timeout(JUDGE_LIMIT, dispatcher.call_member(&state, &node, &call)).await;
-            let late = |_| Err(format!("it took longer than {JUDGE_LIMIT:?}"));
+            let answer = timeout(VALIDATION_TIMEOUT, dispatcher.call_member(&state, &node, &call)).await;
+            let late = |_| Err(format!("it took longer than {VALIDATION_TIMEOUT:?}"));
             (node, answer.unwrap_or_else(late))
         });
     }
-    let mut all = SettingsVerdict::default();
+    let mut all = SettingsValidation::default();
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok((node, Ok(said))) => all.add(&node, said),
@@ -59,7 +59,7 @@ pub(crate) async fn judge(
     all
 }
 
-impl SettingsVerdict {
+impl SettingsValidation {
     fn add(&mut self, node: &NodeId, said: Validation) {
         self.answered += 1;
         for why in said.refused {
@@ -76,7 +76,10 @@ const FAILOVER_SLOTS_SINCE: u32 = 170_000;
 
 /// The snapshot by which a change of leaders is judged: with the slots that each standby lacks now.
 /// Its report may not tell yet of one that was made a moment ago, or while its agent was away.
-pub(crate) async fn snapshot_with_missing_slots(dispatcher: &Dispatcher, shared: &Shared) -> Snapshot {
+pub(crate) async fn snapshot_with_missing_slots(
+    dispatcher: &Dispatcher,
+    shared: &SharedSnapshot,
+) -> Snapshot {
     let state = shared.snapshot().state.clone();
     let mut has: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
     if is_logical(&state.settings.parameters) {
@@ -86,7 +89,7 @@ pub(crate) async fn snapshot_with_missing_slots(dispatcher: &Dispatcher, shared:
         for (node, _) in heard {
             let (dispatcher, state, node) = (dispatcher.clone(), state.clone(), node.clone());
             asked.spawn(async move {
-                let names = timeout(ASK, dispatcher.call_member(&state, &node, &Call::SlotNames)).await;
+                let names = timeout(ASK, dispatcher.call_member(&state, &node, &PeerCall::SlotNames)).await;
                 Some((node, names.ok()?.ok()?))
             });
         }

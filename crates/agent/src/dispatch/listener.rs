@@ -6,31 +6,31 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::NodeId;
 use cluster::report::Report;
-use failover::Event;
+use failover::ControllerEvent;
 use host_config::HostConfig;
-use peers::Kind as MessageKind;
+use peers::FrameKind as MessageKind;
 use store::Store;
-use store::embedded::Wire;
+use store::embedded::RaftInbox;
 use tokio::sync::{mpsc, oneshot};
 
 use super::calls::Dispatcher;
 use super::{hba, verifier};
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 use crate::membership::join;
 use crate::membership::other_store::ReportFilter;
 use crate::wal_transfer;
 
 /// Serves them until the agent ends. What takes a while is answered beside the others.
 pub(crate) async fn to_peers(
-    mut incoming: mpsc::Receiver<peers::Incoming>,
-    wire: Option<Wire>,
-    (store, shared): (Store, Arc<Shared>),
+    mut incoming: mpsc::Receiver<peers::IncomingMessage>,
+    wire: Option<RaftInbox>,
+    (store, shared): (Store, Arc<SharedSnapshot>),
     config: HostConfig,
     dispatcher: Dispatcher,
-    events: mpsc::UnboundedSender<Event>,
+    events: mpsc::UnboundedSender<ControllerEvent>,
 ) {
     let filter = ReportFilter::new(&config, store.clone(), dispatcher.local.site().guard.clone());
-    let mut reports = Reports { filter, events, unread: BTreeMap::new() };
+    let mut reports = HeartbeatReceiver { filter, events, unread: BTreeMap::new() };
     let config = Arc::new(config);
     while let Some(message) = incoming.recv().await {
         let (from, body) = (message.from, message.body);
@@ -57,7 +57,7 @@ pub(crate) async fn to_peers(
                 reply(message.answer, async move { dispatcher.answer(&from, &body).await });
             }
             MessageKind::Verifier => reply(message.answer, async move {
-                match api::hba::Request::from_bytes(&body) {
+                match api::hba::HbaRequest::from_bytes(&body) {
                     Some(request) => hba::answer(&config, &shared.snapshot().state, &request).await,
                     None => verifier::answer(&config, &body).await,
                 }
@@ -84,19 +84,19 @@ fn reply(to: Option<oneshot::Sender<Bytes>>, answer: impl Future<Output = Bytes>
 }
 
 /// Heartbeats.
-struct Reports {
+struct HeartbeatReceiver {
     filter: ReportFilter,
-    events: mpsc::UnboundedSender<Event>,
+    events: mpsc::UnboundedSender<ControllerEvent>,
     /// Why somebody's could not be read when it was last tried.
     unread: BTreeMap<NodeId, String>,
 }
 
-impl Reports {
+impl HeartbeatReceiver {
     fn take(&mut self, from: &NodeId, body: &[u8]) {
         match serde_json::from_slice::<Report>(body) {
             Ok(report) if report.member.node == *from => {
                 if self.filter.admits(&report) {
-                    let _ = self.events.send(Event::Report(Box::new(report)));
+                    let _ = self.events.send(ControllerEvent::Report(Box::new(report)));
                 }
             }
             Ok(_) => tracing::warn!(%from, "a report in another's name"),

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::actions::archive;
-use crate::rpc::{Answer, StorageCall};
+use crate::rpc::{CallResult, StorageCall};
 
 /// Longest that a search for unlogged tables may take: the client of a dry run is waiting.
 const UNLOGGED_LIMIT: Duration = Duration::from_secs(2);
@@ -20,8 +20,8 @@ pub(super) async fn answer(
     local: Arc<LocalServer>,
     config: &HostConfig,
     runtime: &Handle,
-) -> Answer {
-    let replica = archive::means(&config.replica);
+) -> CallResult {
+    let replica = archive::replica_methods(&config.replica);
     let answer = runtime.spawn(async move {
         postgres::Result::Ok(match call {
             StorageCall::Archived => json!(local.archiver.archived().await),

@@ -4,11 +4,11 @@
 //! while nobody leads. Our own roles are nobody's to be through a proxy, but for those of
 //! links: a standby cluster comes that way.
 
-use api::verifier::Known;
+use api::verifier::VerifierLookup;
 use bytes::Bytes;
 use host_config::HostConfig;
 use postgres::quote::literal;
-use postgres::sql::{Sql, text};
+use postgres::sql::{SqlConnection, text};
 
 use crate::base::paths;
 
@@ -22,15 +22,15 @@ pub async fn answer(config: &HostConfig, body: &[u8]) -> Bytes {
     let may = |n: &str| !n.starts_with(OURS) || postgres::roles::is_of_a_link(n);
     let name = std::str::from_utf8(body).ok().filter(|n| n.len() <= NAME_BYTES_MAX && may(n));
     let known = match (name, &config.postgres) {
-        (None, _) => Known::Nobody,
-        (Some(_), None) => Known::NotNow,
-        (Some(name), Some(server)) => look(config, server.port, name).await.unwrap_or(Known::NotNow),
+        (None, _) => VerifierLookup::Nobody,
+        (Some(_), None) => VerifierLookup::NotNow,
+        (Some(name), Some(server)) => look(config, server.port, name).await.unwrap_or(VerifierLookup::NotNow),
     };
     known.to_bytes().into()
 }
 
-async fn look(config: &HostConfig, port: u16, name: &str) -> postgres::Result<Known> {
-    let sql = Sql::connect(&paths::server_dir(config)?, port).await?;
+async fn look(config: &HostConfig, port: u16, name: &str) -> postgres::Result<VerifierLookup> {
+    let sql = SqlConnection::connect(&paths::server_dir(config)?, port).await?;
     let question = format!(
         "SELECT rolpassword AS verifier FROM pg_authid WHERE rolname = {} AND rolcanlogin \
          AND rolpassword LIKE 'SCRAM-SHA-256$%' AND (rolvaliduntil IS NULL OR rolvaliduntil > now())",
@@ -38,5 +38,5 @@ async fn look(config: &HostConfig, port: u16, name: &str) -> postgres::Result<Kn
     );
     let rows = sql.rows("read a verifier", &question).await?;
     let verifier = rows.first().and_then(|row| text(row, "verifier"));
-    Ok(verifier.map_or(Known::Nobody, |v| Known::Scram(v.to_string())))
+    Ok(verifier.map_or(VerifierLookup::Nobody, |v| VerifierLookup::Scram(v.to_string())))
 }

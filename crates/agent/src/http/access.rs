@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use api::endpoints::{Endpoint, Role};
+use api::endpoints::{AccessRole, Endpoint};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -17,8 +17,8 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 
-use super::credentials::Credentials;
-use super::listener::{Connection, READ_LIMIT};
+use super::credentials::ApiCredentials;
+use super::listener::{ConnectionInfo, READ_LIMIT};
 use super::reply::problem;
 use super::{cookie, origin};
 use crate::security::secrets::SecretStore;
@@ -33,9 +33,9 @@ const READS: [&str; 5] = ["/metrics", "/cluster", "/history", "/config", "/patro
 
 /// What the layer judges by.
 #[derive(Clone)]
-pub struct Policy {
+pub struct AccessPolicy {
     pub secret_store: Arc<SecretStore>,
-    pub credentials: Arc<Credentials>,
+    pub credentials: Arc<ApiCredentials>,
     pub require_tls: bool,
     pub reads_need_token: bool,
     /// The paths of the health checks, which are always open.
@@ -44,17 +44,21 @@ pub struct Policy {
 
 /// The layer. It also reads the body, so that no handler waits for a slow client.
 ///
-/// Handlers find the sender's [`Role`] among the request's extensions.
-pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -> Result<Response, Response> {
+/// Handlers find the sender's [`AccessRole`] among the request's extensions.
+pub async fn guard(
+    State(policy): State<AccessPolicy>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Response> {
     let admitted = policy.admit(&request);
-    if let Some(connection) = request.extensions().get::<Connection>() {
-        connection.slot.touch(admitted.as_ref().is_ok_and(|role| *role != Role::Anybody));
+    if let Some(connection) = request.extensions().get::<ConnectionInfo>() {
+        connection.slot.touch(admitted.as_ref().is_ok_and(|role| *role != AccessRole::Anybody));
     }
     let role = admitted?;
     let (mut head, body) = request.into_parts();
     head.extensions.insert(role);
     let refuse = |status, what: &str| problem(status, "TAN0678", what, "Nothing was changed");
-    let kept = if role == Role::Admin { BODY_BYTES_MAX } else { UNTRUSTED_BYTES_KEPT };
+    let kept = if role == AccessRole::Admin { BODY_BYTES_MAX } else { UNTRUSTED_BYTES_KEPT };
     let body = timeout(READ_LIMIT, read(body, kept))
         .await
         .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))?
@@ -80,34 +84,35 @@ async fn read(mut body: Body, kept: usize) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-impl Policy {
-    fn admit(&self, request: &Request) -> Result<Role, Response> {
+impl AccessPolicy {
+    fn admit(&self, request: &Request) -> Result<AccessRole, Response> {
         let (headers, reads) = (request.headers(), request.method().is_safe());
         let route = request.uri().path();
         let is_dashboard = route == "/" && origin::wants_page(headers);
         let is_health_check = self.health_checks.contains(&route) && !is_dashboard;
         if reads && (is_health_check || route.starts_with("/ui/")) {
-            return Ok(Role::Anybody);
+            return Ok(AccessRole::Anybody);
         }
         let given = PresentedToken::of(headers);
         let has_session = cookie::until(&self.secret_store.tokens(), headers).is_some();
         let access = match Endpoint::find(request.method().as_str(), route) {
             Some(endpoint) => endpoint.access,
-            None if reads && (is_dashboard || READS.contains(&route)) => Role::Reader,
-            None => Role::Admin,
+            None if reads && (is_dashboard || READS.contains(&route)) => AccessRole::Reader,
+            None => AccessRole::Admin,
         };
-        let logs_in = access == Role::Anybody && !reads;
+        let logs_in = access == AccessRole::Anybody && !reads;
         if given.is_some() || has_session || logs_in {
             self.check_transport(request)?;
         }
         let has_token =
             given.as_ref().is_some_and(|given| is_token(&self.secret_store.tokens(), &given.token));
         let role = match &given {
-            _ if has_token || has_session => Role::Admin,
-            Some(given) if self.is_read_token(&given.token) => Role::Reader,
-            Some(_) | None => Role::Anybody,
+            _ if has_token || has_session => AccessRole::Admin,
+            Some(given) if self.is_read_token(&given.token) => AccessRole::Reader,
+            Some(_) | None => AccessRole::Anybody,
         };
-        let needed = if access == Role::Reader && !self.reads_need_token { Role::Anybody } else { access };
+        let needed =
+            if access == AccessRole::Reader && !self.reads_need_token { AccessRole::Anybody } else { access };
         if role < needed {
             return Err(unauthorized(role, needed, given.is_some()));
         }
@@ -115,14 +120,19 @@ impl Policy {
         let is_explicit =
             has_token && !(given.is_some_and(|given| given.is_basic) && headers.contains_key(header::ORIGIN));
         match (role, is_explicit) {
-            (Role::Admin, false) if needed == Role::Admin => origin::must_be_ours(headers).map(|()| role),
-            (Role::Admin, false) => Ok(origin::must_be_ours(headers).map_or(Role::Reader, |()| role)),
+            (AccessRole::Admin, false) if needed == AccessRole::Admin => {
+                origin::require_same_origin(headers).map(|()| role)
+            }
+            (AccessRole::Admin, false) => {
+                Ok(origin::require_same_origin(headers).map_or(AccessRole::Reader, |()| role))
+            }
             _ => Ok(role),
         }
     }
 
     fn check_transport(&self, request: &Request) -> Result<(), Response> {
-        let is_private = request.extensions().get::<Connection>().is_some_and(|c| c.is_tls || c.is_loopback);
+        let is_private =
+            request.extensions().get::<ConnectionInfo>().is_some_and(|c| c.is_tls || c.is_loopback);
         if is_private || !self.require_tls {
             return Ok(());
         }
@@ -161,17 +171,17 @@ pub fn is_token(digests: &[[u8; 32]], given: &str) -> bool {
     digests.iter().any(|digest| given[..].ct_eq(&digest[..]).into())
 }
 
-fn unauthorized(role: Role, needed: Role, has_token: bool) -> Response {
+fn unauthorized(role: AccessRole, needed: AccessRole, has_token: bool) -> Response {
     let what = match (role, needed) {
-        (Role::Reader, _) => "the read-only token does not allow this",
+        (AccessRole::Reader, _) => "the read-only token does not allow this",
         _ if has_token => "the token is not valid for this cluster",
-        (_, Role::Reader) => "this agent requires a token for reads",
+        (_, AccessRole::Reader) => "this agent requires a token for reads",
         _ => "this changes the cluster and needs its token",
     };
-    let token = if needed == Role::Reader { "read-only" } else { "cluster's" };
+    let token = if needed == AccessRole::Reader { "read-only" } else { "cluster's" };
     let advice = format!("Give the {token} token with --token-file FILE or $TANIST_TOKEN_FILE");
     let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, &advice);
-    if needed == Role::Reader {
+    if needed == AccessRole::Reader {
         // Makes a browser ask for the token.
         let challenge =
             HeaderValue::from_static("Basic realm=\"Tanist: any user name, the token as password\"");

@@ -18,28 +18,28 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An unusable file does not stop the agent, which has a cluster to keep: the last good contents stay in force.
 /// Without any, the member's own certificate is shown and only the cluster's token can read.
-pub struct Credentials {
+pub struct ApiCredentials {
     identity: Identity,
     config: ApiAccess,
-    loaded: RwLock<Loaded>,
+    loaded: RwLock<LoadedCredentials>,
 }
 
 #[derive(Clone, Default)]
-struct Loaded {
+struct LoadedCredentials {
     certificate: Option<Arc<CertifiedKey>>,
     read_token: Option<String>,
     problem: Option<String>,
 }
 
-impl Credentials {
-    pub fn load(identity: Identity, config: ApiAccess) -> Arc<Credentials> {
-        let credentials = Credentials { identity, config, loaded: RwLock::default() };
+impl ApiCredentials {
+    pub fn load(identity: Identity, config: ApiAccess) -> Arc<ApiCredentials> {
+        let credentials = ApiCredentials { identity, config, loaded: RwLock::default() };
         credentials.reload();
         Arc::new(credentials)
     }
 
     /// Reads the files again and again, if there are any.
-    pub async fn follow(self: Arc<Credentials>) {
+    pub async fn follow(self: Arc<ApiCredentials>) {
         while self.config.cert.is_some() || self.config.read_token_file.is_some() {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let credentials = self.clone();
@@ -47,7 +47,7 @@ impl Credentials {
         }
     }
 
-    pub fn acceptor(self: &Arc<Credentials>) -> Result<TlsAcceptor, rustls::Error> {
+    pub fn acceptor(self: &Arc<ApiCredentials>) -> Result<TlsAcceptor, rustls::Error> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         Ok(TlsAcceptor::from(Arc::new(builder.with_no_client_auth().with_cert_resolver(self.clone()))))
@@ -62,7 +62,7 @@ impl Credentials {
         self.loaded().problem
     }
 
-    fn loaded(&self) -> Loaded {
+    fn loaded(&self) -> LoadedCredentials {
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -87,14 +87,14 @@ impl Credentials {
     }
 }
 
-impl ResolvesServerCert for Credentials {
+impl ResolvesServerCert for ApiCredentials {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let operators = self.loaded().certificate.filter(|_| hello.server_name() != Some(COMMON_NAME));
         Some(operators.unwrap_or_else(|| self.identity.certified_key()))
     }
 }
 
-impl std::fmt::Debug for Credentials {
+impl std::fmt::Debug for ApiCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credentials").finish_non_exhaustive()
     }

@@ -13,7 +13,7 @@ use super::ApiState;
 use super::reply::problem;
 
 /// One file of the dashboard.
-struct File {
+struct Asset {
     name: &'static str,
     kind: &'static str,
     bytes: &'static [u8],
@@ -21,14 +21,14 @@ struct File {
 
 macro_rules! file {
     ($name:literal, $kind:expr) => {
-        File { name: $name, kind: $kind, bytes: include_bytes!(concat!("../../ui/", $name)) }
+        Asset { name: $name, kind: $kind, bytes: include_bytes!(concat!("../../ui/", $name)) }
     };
 }
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-const PAGE: File = file!("index.html", "text/html; charset=utf-8");
-const FILES: &[File] = &[
+const PAGE: Asset = file!("index.html", "text/html; charset=utf-8");
+const FILES: &[Asset] = &[
     file!("style.css", "text/css; charset=utf-8"),
     file!("mark.svg", "image/svg+xml"),
     file!("app.js", SCRIPT),
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn every_script_that_the_page_names_is_there() {
         let page = std::str::from_utf8(PAGE.bytes).unwrap();
-        let text = |f: &File| String::from_utf8_lossy(f.bytes).into_owned();
+        let text = |f: &Asset| String::from_utf8_lossy(f.bytes).into_owned();
         let scripts: String = FILES.iter().filter(|f| f.kind == SCRIPT).map(text).collect();
         let named = page.split("\"/ui/").skip(1).chain(scripts.split("from \"./").skip(1));
         for name in named.filter_map(|rest| rest.split('"').next()) {

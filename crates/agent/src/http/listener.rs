@@ -8,7 +8,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use peers::metered::{established, limit_handshake};
-use peers::{Admission, Slot};
+use peers::{Admission, ConnectionPermit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -28,10 +28,10 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// What a request knows of the connection on which it came.
 #[derive(Clone)]
-pub struct Connection {
+pub struct ConnectionInfo {
     pub is_tls: bool,
     pub is_loopback: bool,
-    pub slot: Arc<Slot>,
+    pub slot: Arc<ConnectionPermit>,
 }
 
 /// Serves `router` on one address.
@@ -43,7 +43,7 @@ pub async fn accept(listener: TcpListener, router: Router, tls: TlsAcceptor, adm
         };
         let Some(slot) = admission.admit().await.map(Arc::new) else { continue };
         let is_loopback = api::client::is_loopback(peer.ip());
-        let connection = Connection { is_tls: false, is_loopback, slot: slot.clone() };
+        let connection = ConnectionInfo { is_tls: false, is_loopback, slot: slot.clone() };
         let served = negotiate(socket, connection, router.clone(), tls.clone());
         tokio::spawn(async move { slot.hold(served).await });
     }
@@ -51,7 +51,7 @@ pub async fn accept(listener: TcpListener, router: Router, tls: TlsAcceptor, adm
 
 async fn negotiate(
     socket: TcpStream,
-    connection: Connection,
+    connection: ConnectionInfo,
     router: Router,
     tls: TlsAcceptor,
 ) -> Option<()> {
@@ -63,12 +63,12 @@ async fn negotiate(
         return Box::pin(serve(socket, connection, router)).await;
     }
     let stream = timeout(READ_LIMIT, Box::pin(tls.accept(limit_handshake(socket)))).await.ok()?.ok()?;
-    Box::pin(serve(established(stream), Connection { is_tls: true, ..connection }, router)).await
+    Box::pin(serve(established(stream), ConnectionInfo { is_tls: true, ..connection }, router)).await
 }
 
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    connection: Connection,
+    connection: ConnectionInfo,
     router: Router,
 ) -> Option<()> {
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {

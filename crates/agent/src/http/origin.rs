@@ -42,7 +42,7 @@ fn is_at(asked: &str, address: &str) -> bool {
 }
 
 /// Refuses what another site made a browser send.
-pub(super) fn must_be_ours(headers: &HeaderMap) -> Result<(), Response> {
+pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), Response> {
     let text = |name: header::HeaderName| headers.get(name).and_then(|v| v.to_str().ok());
     let origin = text(header::ORIGIN).map(|o| o.split_once("://").map_or(o, |(_, host)| host));
     if headers.contains_key(OURS) && origin.is_none_or(|o| Some(o) == text(header::HOST)) {
@@ -68,7 +68,7 @@ mod tests {
         ];
         for (given, fine) in cases {
             let headers = given.iter().map(|(n, v)| (n.parse().unwrap(), v.parse().unwrap()));
-            assert_eq!(must_be_ours(&headers.collect()).is_ok(), fine, "{given:?}");
+            assert_eq!(require_same_origin(&headers.collect()).is_ok(), fine, "{given:?}");
         }
     }
 

@@ -16,7 +16,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 
 use super::{ApiState, dashboard, origin};
-use checks::Check;
+use checks::HealthCheck;
 
 /// What balancers ask.
 pub(super) fn health_checks(mut router: Router<ApiState>) -> Router<ApiState> {
@@ -35,7 +35,7 @@ pub(super) fn health_check_paths() -> impl Iterator<Item = &'static str> {
 }
 
 /// What people and their scripts ask.
-pub(super) fn verbs(router: Router<ApiState>) -> Router<ApiState> {
+pub(super) fn action_routes(router: Router<ApiState>) -> Router<ApiState> {
     router
         .route("/cluster", get(documents::cluster))
         .route("/history", get(documents::history))
@@ -52,9 +52,9 @@ async fn root(State(api): State<ApiState>, headers: HeaderMap) -> Response {
     if origin::wants_page(&headers) {
         return dashboard::page(&api);
     }
-    checks::answer(api, Check::Primary, None).await
+    checks::answer(api, HealthCheck::Primary, None).await
 }
 
 async fn bare_root(State(api): State<ApiState>) -> Response {
-    checks::answer(api, Check::Primary, None).await
+    checks::answer(api, HealthCheck::Primary, None).await
 }

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use api::endpoints::Role;
+use api::endpoints::AccessRole;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -19,18 +19,18 @@ use super::ApiState;
 use crate::base::snapshot::Snapshot;
 
 /// After so long an agent has heard whoever is there.
-const YOUNG: Duration = Duration::from_millis(1500);
+const STARTUP_PERIOD: Duration = Duration::from_millis(1500);
 /// Longest that a verb waits for the newest state: without a majority there is none to be had.
 const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
 
 /// The layer before what people and scripts ask. Health checks and metrics don't pass it: they must not wait.
 pub(super) async fn wait(State(api): State<ApiState>, request: Request, next: Next) -> Response {
-    let young = YOUNG.saturating_sub(api.began.elapsed());
+    let young = STARTUP_PERIOD.saturating_sub(api.began.elapsed());
     if !young.is_zero() {
-        api.shared.wait_for(young, |p| has_heard_everybody(p, &api.config.name)).await;
+        api.shared.wait_for(young, |p| has_all_reports(p, &api.config.name)).await;
     }
     // Strangers cause no reads of the store.
-    if !request.method().is_safe() && request.extensions().get() == Some(&Role::Admin) {
+    if !request.method().is_safe() && request.extensions().get() == Some(&AccessRole::Admin) {
         let _ = timeout(CATCH_UP_LIMIT, catch_up(&api)).await;
     }
     next.run(request).await
@@ -44,8 +44,8 @@ async fn catch_up(api: &ApiState) {
 }
 
 /// Whether every member has told of its server, `me` too, and none knows a newer state.
-fn has_heard_everybody(snapshot: &Snapshot, me: &NodeId) -> bool {
-    let mut seated = snapshot.state.members.iter().filter(|(_, m)| m.has_seat());
+fn has_all_reports(snapshot: &Snapshot, me: &NodeId) -> bool {
+    let mut seated = snapshot.state.members.iter().filter(|(_, m)| m.has_membership());
     snapshot.reports.contains_key(me)
         && seated.all(|(node, member)| {
             snapshot.reports.get(node).is_some_and(|(report, _)| {

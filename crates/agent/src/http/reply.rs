@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use api::requests::{Done, Problem};
+use api::requests::{CommandOutcome, Problem};
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -47,7 +47,7 @@ pub fn unreadable(error: &impl ToString) -> String {
     format!("the request can't be read: {}", text_file::without_values(&error.to_string()))
 }
 
-pub(super) type Answer<T = Response> = Result<T, Response>;
+pub(super) type HttpResult<T = Response> = Result<T, Response>;
 
 pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8], advice: &str) -> Result<T, Response> {
     serde_json::from_slice(bytes).map_err(|e| bad_request(&unreadable(&e), advice))
@@ -71,12 +71,12 @@ impl<B: Serialize + DeserializeOwned> Request<B> {
         Request::new(head, serde_json::to_vec(body).unwrap_or_default().into())
     }
 
-    pub fn required_body(&self, advice: &str) -> Answer<B> {
+    pub fn required_body(&self, advice: &str) -> HttpResult<B> {
         parse_body(&self.bytes, advice)
     }
 
     /// Parses a body that may be left out.
-    pub fn body(&self) -> Answer<B>
+    pub fn body(&self) -> HttpResult<B>
     where
         B: Default,
     {
@@ -107,7 +107,7 @@ impl<T: Serialize> From<T> for Reply<T> {
 }
 
 /// A node that was taken out has no store to ask: the client goes to the next.
-pub(crate) fn has_seat(api: &ApiState) -> Result<(), Response> {
+pub(crate) fn require_membership(api: &ApiState) -> Result<(), Response> {
     let state = &api.shared.snapshot().state;
     let gone = state.members.get(&api.config.name).is_some_and(|m| m.state == MemberState::Removed);
     if !gone {
@@ -118,7 +118,7 @@ pub(crate) fn has_seat(api: &ApiState) -> Result<(), Response> {
 }
 
 pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
-    has_seat(api)?;
+    require_membership(api)?;
     let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change };
     api.store.submit(command).await.map_err(|e| match e {
         SubmitError::Refused(why) => conflict(why.code(), &why.to_string(), SEE_STATUS),
@@ -138,8 +138,8 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
     })
 }
 
-pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> Done {
-    Done { said: said.into(), term: state.ctl.term.0, dry_run }
+pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> CommandOutcome {
+    CommandOutcome { said: said.into(), term: state.ctl.term.0, dry_run }
 }
 
 pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
@@ -150,6 +150,6 @@ pub(super) fn bad_name(error: impl ToString) -> Response {
     problem(StatusCode::BAD_REQUEST, "TAN0005", &error.to_string(), "'tanist status' lists the nodes")
 }
 
-pub(super) fn unwise(e: ForecastError) -> Response {
+pub(super) fn forecast_refusal(e: ForecastError) -> Response {
     conflict(e.code(), &e.to_string(), &e.advice())
 }

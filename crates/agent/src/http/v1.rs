@@ -37,7 +37,7 @@ use self::{
     tags::*,
 };
 use super::ApiState;
-use super::reply::{Answer, Reply, Request};
+use super::reply::{HttpResult, Reply, Request};
 
 /// A router of the endpoints that `wanted` selects.
 pub(super) fn routes(wanted: fn(&Endpoint) -> bool) -> Router<ApiState> {
@@ -58,11 +58,11 @@ pub(super) fn routes(wanted: fn(&Endpoint) -> bool) -> Router<ApiState> {
 }
 
 /// Runs the handler of an endpoint that is declared to take a `B` and return an `R`.
-async fn call<B, R, T: Into<Reply<R>>, F: Future<Output = Answer<T>>>(
+async fn call<B, R, T: Into<Reply<R>>, F: Future<Output = HttpResult<T>>>(
     _declared: PhantomData<(B, R)>,
     request: Request<B>,
     handler: impl FnOnce(Request<B>) -> F,
-) -> Answer {
+) -> HttpResult {
     let reply: Reply<R> = handler(request).await?.into();
     Ok(reply.response)
 }

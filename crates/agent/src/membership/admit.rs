@@ -19,7 +19,7 @@ use cluster::command::{Addresses, Change, Command, Kind, Tags};
 use cluster::{ClusterState, NodeId};
 use host_config::{HostConfig, check_address};
 use os::is_loopback;
-use peers::{Authorities, Guest, identity};
+use peers::{PendingJoin, TrustStore, identity};
 use postgres::Secrets;
 use serde::{Deserialize, Serialize};
 use store::Store;
@@ -28,9 +28,9 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::etcd_access::EtcdAccess;
-use super::join::is_heard;
+use super::join::is_reachable;
 use crate::base::paths::server_dir;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 use crate::base::{clock, digest};
 use crate::security::certificates::no_key;
 
@@ -59,7 +59,7 @@ pub struct AdmitRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Welcome {
+pub struct AdmitGrant {
     /// What it is to be.
     pub kind: Kind,
     /// Its certificate, PEM.
@@ -77,20 +77,20 @@ pub struct Welcome {
     pub(crate) etcd: Option<EtcdAccess>,
 }
 
-pub type Answer = Result<Welcome, String>;
+pub type AdmitResponse = Result<AdmitGrant, String>;
 
 /// Answers guests until the agent ends.
 pub(crate) async fn serve(
-    mut guests: mpsc::Receiver<Guest>,
+    mut guests: mpsc::Receiver<PendingJoin>,
     config: HostConfig,
     store: Store,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSnapshot>,
 ) {
-    while let Some(Guest { question, answer }) = guests.recv().await {
+    while let Some(PendingJoin { question, answer }) = guests.recv().await {
         let (config, store, shared) = (config.clone(), store.clone(), shared.clone());
         tokio::spawn(async move {
             let said = match serde_json::from_slice::<AdmitRequest>(&question) {
-                Ok(asked) => let_in(&config, &store, &shared, &asked).await,
+                Ok(asked) => admit_host(&config, &store, &shared, &asked).await,
                 Err(_) => {
                     Err("TAN0604: this agent does not understand the question: is it of another version?"
                         .into())
@@ -104,7 +104,12 @@ pub(crate) async fn serve(
     }
 }
 
-async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &AdmitRequest) -> Answer {
+async fn admit_host(
+    config: &HostConfig,
+    store: &Store,
+    shared: &SharedSnapshot,
+    asked: &AdmitRequest,
+) -> AdmitResponse {
     let snapshot = shared.snapshot();
     let name = &asked.name;
     if asked.cluster != config.cluster {
@@ -113,9 +118,9 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &Adm
     let sha256 = digest::sha256(&asked.secret);
     let change = Change::Redeem { node: name.clone(), sha256, addresses: asked.addresses.clone() };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
-    let refused = |why: cluster::Refused| format!("{}: {why}", why.code());
+    let refused = |why: cluster::CommandRefusal| format!("{}: {why}", why.code());
     snapshot.state.apply(&command).map_err(refused)?;
-    if !asked.renews && is_heard(&snapshot, name) {
+    if !asked.renews && is_reachable(&snapshot, name) {
         return Err(format!(
             "TAN0618: a node named '{name}' is running and heard: stop that one, or join by another name"
         ));
@@ -186,7 +191,7 @@ async fn must_be_reached(
 
 /// The member besides `name` that is at `peers`, however either address is spelt.
 async fn whose<'a>(state: &'a ClusterState, name: &NodeId, peers: &str) -> Option<&'a NodeId> {
-    let others = || state.members.iter().filter(|(n, m)| *n != name && m.has_seat());
+    let others = || state.members.iter().filter(|(n, m)| *n != name && m.has_membership());
     if let Some((other, _)) = others().find(|(_, m)| m.addresses.peers == peers) {
         return Some(other);
     }
@@ -213,8 +218,8 @@ async fn reach(me: &NodeId, address: &str) -> Result<(), String> {
     tried.map_err(|_| unreachable("no answer".into()))?.map(drop).map_err(|e| unreachable(e.to_string()))
 }
 
-fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind: Kind) -> Answer {
-    let authorities = Authorities::load(&config.tls.ca).map_err(|e| e.to_string())?;
+fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind: Kind) -> AdmitResponse {
+    let authorities = TrustStore::load(&config.tls.ca).map_err(|e| e.to_string())?;
     let signer = signer(config, &authorities)
         .map_err(|e| e.to_string())?
         .ok_or_else(|| format!("TAN0641: {}", no_key(&config.name)))?;
@@ -224,7 +229,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind
     let secrets =
         Secrets::load(&dir.secrets()).map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
     let api_token = text_file::read(&config.token_file).map_err(|e| e.to_string())?;
-    Ok(Welcome {
+    Ok(AdmitGrant {
         kind,
         certificate,
         authorities: authorities.certificates(),
@@ -241,14 +246,14 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind
 /// by another, this one is believed by everybody who believes us.
 pub(crate) fn signer(
     config: &HostConfig,
-    authorities: &Authorities,
-) -> Result<Option<peers::certs::Authority>, peers::PeersError> {
+    authorities: &TrustStore,
+) -> Result<Option<peers::certs::CertificateAuthority>, peers::PeersError> {
     let own = identity::chain(&config.tls.cert)?;
     Ok(own.first().and_then(|c| authorities.signer_of(c)).and_then(|print| authorities.signer(&print)))
 }
 
 /// Where everybody else with a seat is.
 pub(crate) fn agents(state: &ClusterState, but: &NodeId) -> Vec<String> {
-    let others = state.members.iter().filter(|(n, m)| *n != but && m.has_seat());
+    let others = state.members.iter().filter(|(n, m)| *n != but && m.has_membership());
     others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect()
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use api::standby::Link;
+use api::standby::StandbyLink;
 use cluster::command::{Change, Command, Kind, StandbyChange};
 use host_config::HostConfig;
-use store::embedded::Start;
+use store::embedded::RaftStartMode;
 use store::{Store, SubmitError};
 use wal::control_file::ControlFile;
 
-use super::join::ASK_AGAIN;
+use super::join::RETRY_INTERVAL;
 use super::open_store;
 use super::retired_store::was_retired;
 use crate::base::paths::{self, store_dir};
@@ -25,11 +25,11 @@ const MOVED_AGAIN: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Its store is elsewhere than is configured, in words.
-pub fn known_start(config: &HostConfig) -> Result<Option<Start>, String> {
+pub fn known_start(config: &HostConfig) -> Result<Option<RaftStartMode>, String> {
     if open_store::was_member(config)? {
-        return Ok(Some(Start::Again));
+        return Ok(Some(RaftStartMode::Again));
     }
-    Ok(makes_cluster(config).then_some(Start::Bootstrap))
+    Ok(makes_cluster(config).then_some(RaftStartMode::Bootstrap))
 }
 
 /// Whether the bootstrap file is there, for a node that was in no cluster before.
@@ -47,8 +47,9 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         .then(|| serde_json::from_slice(&std::mem::take(&mut first)).ok())
         .flatten();
     let pgdata = paths::pgdata(config);
-    let link = serde_json::from_slice::<Link>(&first).ok();
-    let keep = |link: &Link| standby_cluster::keep_password(&paths::server_dir(config)?, &link.password);
+    let link = serde_json::from_slice::<StandbyLink>(&first).ok();
+    let keep =
+        |link: &StandbyLink| standby_cluster::keep_password(&paths::server_dir(config)?, &link.password);
     while let Some(Err(why)) = link.as_ref().map(keep) {
         tracing::error!(%why, "the link's password can't be kept");
         tokio::time::sleep(MOVED_AGAIN).await;
@@ -78,7 +79,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         rds,
     };
     let change = match link {
-        Some(Link { source, .. }) => {
+        Some(StandbyLink { source, .. }) => {
             Change::Standby(StandbyChange::Begin { claim: Box::new(change), source })
         }
         None => change,
@@ -88,7 +89,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     loop {
         match store.submit(command.clone()).await {
             Ok(_) => break level::raise_new_cluster(config, store).await,
-            Err(SubmitError::Refused(cluster::Refused::ClusterExists(_))) => break,
+            Err(SubmitError::Refused(cluster::CommandRefusal::ClusterExists(_))) => break,
             // The same again is no news.
             Err(why) if told.as_ref() == Some(&why) => {}
             Err(why) => {
@@ -96,7 +97,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
                 told = Some(why);
             }
         }
-        tokio::time::sleep(ASK_AGAIN.0).await;
+        tokio::time::sleep(RETRY_INTERVAL.0).await;
     }
     if let Some(file) = &config.bootstrap
         && let Err(why) = std::fs::remove_file(file)

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use host_config::store::{Kind, Store};
+use host_config::store::{StoreKind, StoreSection};
 use os::durable;
 use postgres::RunAs;
 use serde::{Deserialize, Serialize};
@@ -27,8 +27,8 @@ impl EtcdAccess {
     ///
     /// # Errors
     /// A file can't be read.
-    pub fn read(store: Option<&Store>) -> Result<Option<EtcdAccess>, String> {
-        let Some(store) = store.filter(|s| s.kind == Kind::Etcd) else { return Ok(None) };
+    pub fn read(store: Option<&StoreSection>) -> Result<Option<EtcdAccess>, String> {
+        let Some(store) = store.filter(|s| s.kind == StoreKind::Etcd) else { return Ok(None) };
         let read = |file: &Option<PathBuf>| {
             let text = |path: &PathBuf| {
                 let failed = |e| format!("TAN0217: '{}' can't be read: {e}", path.display());
@@ -58,10 +58,10 @@ impl EtcdAccess {
 
     /// The configuration of a host that has its copies in `dir`.
     #[must_use]
-    pub fn configured(&self, dir: &Path) -> Store {
+    pub fn configured(&self, dir: &Path) -> StoreSection {
         let [password_file, ca, cert, key] = self.files().map(|(name, there)| there.map(|_| dir.join(name)));
         let (endpoints, prefix, user) = (self.endpoints.clone(), self.prefix.clone(), self.user.clone());
-        Store { kind: Kind::Etcd, endpoints, prefix, user, password_file, ca, cert, key }
+        StoreSection { kind: StoreKind::Etcd, endpoints, prefix, user, password_file, ca, cert, key }
     }
 
     /// Writes the copies, mode 0600.

@@ -53,7 +53,8 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalS
 /// Everybody with a seat; whoever was taken out and still votes in the store, for it may be
 /// needed to agree that it goes; and whoever was declared dead, to hear of it if it lives.
 pub(crate) fn others(state: &ClusterState, me: &NodeId, voters: &[u64]) -> BTreeMap<NodeId, String> {
-    let told = |m: &Member| m.has_seat() || voters.contains(&m.raft_id) || m.state == MemberState::WrittenOff;
+    let told =
+        |m: &Member| m.has_membership() || voters.contains(&m.raft_id) || m.state == MemberState::WrittenOff;
     let present = state.members.iter().filter(|(n, m)| *n != me && told(m));
     present.map(|(n, m)| (n.clone(), m.addresses.peers.clone())).collect()
 }

@@ -19,7 +19,7 @@ use store::{Store, embedded};
 use super::retired_store::{copy, retire};
 use crate::base::member_lock::MemberLock;
 use crate::base::{build, paths};
-use crate::rpc::{self, Call};
+use crate::rpc::{self, PeerCall};
 
 /// A survivor follows one founder for so long, and no other.
 const TURN: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ pub fn agree(founder: &NodeId) -> Result<(), String> {
 ///
 /// # Errors
 /// Why not; nothing was changed then.
-pub async fn found(
+pub async fn create_store(
     config: &HostConfig,
     peers: &Peers,
     store: &Store,
@@ -81,7 +81,7 @@ pub async fn found(
     agree(me).map_err(disagrees(me))?;
     for node in founding.survivors.iter().filter(|n| *n != me) {
         let address = founding.state.members.get(node).map(|m| m.addresses.peers.clone()).unwrap_or_default();
-        let call = Call::Follow { founder: me.clone() };
+        let call = PeerCall::Follow { founder: me.clone() };
         rpc::call_agent::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
     }
     let contested = store.state().contested.is_some();
@@ -90,7 +90,7 @@ pub async fn found(
     }
     if config.etcd().is_some() {
         // All hear of it there, and go on with their lives.
-        return store.found(founding.state.clone()).await.map_err(ForceNewStoreError::Disk);
+        return store.force_new_store(founding.state.clone()).await.map_err(ForceNewStoreError::Disk);
     }
     let dir = paths::store_dir(config);
     prepare(&dir, config, &founding.state, store.health().applied).map_err(ForceNewStoreError::Disk)?;
@@ -113,7 +113,7 @@ fn prepare(dir: &Path, config: &HostConfig, state: &ClusterState, after: u64) ->
         }
     }
     let raft_id = state.members.get(&config.name).map_or(0, |m| m.raft_id);
-    embedded::found(&unfinished, &config.cluster, raft_id, state, build::level())
+    embedded::force_new_store(&unfinished, &config.cluster, raft_id, state, build::level())
         .map_err(|e| e.to_string())?;
     std::fs::write(unfinished.join(AFTER), after.to_string()).map_err(text)?;
     std::fs::File::open(unfinished.join(AFTER)).and_then(|f| f.sync_all()).map_err(text)?;
@@ -137,7 +137,7 @@ pub fn settle(dir: &Path) -> Result<(), String> {
     let text = |e: std::io::Error| e.to_string();
     if dir.exists() {
         let after = std::fs::read_to_string(founded.join(AFTER)).map_err(text)?;
-        let agreed = embedded::agreed_up_to(dir).map_err(|e| e.to_string())?;
+        let agreed = embedded::committed_up_to(dir).map_err(|e| e.to_string())?;
         if agreed > after.parse().unwrap_or(0) {
             tracing::warn!("the old store has agreed on more meanwhile: it has its majority, and stays");
             return std::fs::remove_dir_all(&founded).map_err(text);

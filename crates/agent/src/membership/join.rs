@@ -8,7 +8,7 @@ use cluster::{ClusterState, NodeId, StoreId, StoreRelation};
 use host_config::HostConfig;
 use peers::Peers;
 use serde::{Deserialize, Serialize};
-use store::record::Unfit;
+use store::record::CompatibilityError;
 use store::{Store, SubmitError};
 
 use super::retired_store::RetiredStore;
@@ -16,10 +16,10 @@ use crate::base::snapshot::Snapshot;
 use crate::base::{build, clock};
 
 /// Between two rounds of asking for a seat, at first and at most.
-pub const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
+pub const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
 
 /// A node of that name that was heard within so many milliseconds is alive.
-pub const HEARD_LATELY_MS: u64 = 2_000;
+pub const REACHABLE_MS: u64 = 2_000;
 
 /// "I have an empty disk; may I have a seat?"
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct JoinRequest {
 
 /// The seat, or why there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinAnswer {
+pub enum JoinResponse {
     /// Everything that is agreed; the node finds its own seat in it.
     Welcome(Box<ClusterState>),
     /// Not now, or not at all, in words.
@@ -60,7 +60,7 @@ pub async fn request_join(
     nonce: u64,
     kept: &RetiredStore,
 ) -> (Member, ClusterState) {
-    let (mut told, mut pause) = (String::new(), ASK_AGAIN.0);
+    let (mut told, mut pause) = (String::new(), RETRY_INTERVAL.0);
     let request = JoinRequest {
         cluster: config.cluster.clone(),
         addresses: config.addresses(),
@@ -84,7 +84,7 @@ pub async fn request_join(
             }
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(ASK_AGAIN.1);
+        pause = (pause * 2).min(RETRY_INTERVAL.1);
         // It may be our certificate that nobody believes, until `join --renew` brings another.
         if let Err(why) = peers.identity().refresh() {
             tracing::debug!(%why, "certificates stay as they were");
@@ -93,7 +93,7 @@ pub async fn request_join(
 }
 
 /// Asks one agent about a seat, or for one.
-pub(crate) async fn ask(peers: &Peers, address: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
+pub(crate) async fn ask(peers: &Peers, address: &str, request: &JoinRequest) -> Result<JoinResponse, String> {
     let body = serde_json::to_vec(request).map_err(|e| e.to_string())?;
     let (_, answer) = peers.ask(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
     serde_json::from_slice(&answer).map_err(|e| format!("its answer can't be read by this build: {e}"))
@@ -106,12 +106,12 @@ async fn ask_one(
     request: &JoinRequest,
 ) -> Result<(Member, ClusterState), String> {
     match ask(peers, address, request).await? {
-        JoinAnswer::Welcome(state) => {
+        JoinResponse::Welcome(state) => {
             let member = state.members.get(&config.name).filter(|m| m.raft_id != 0).cloned();
             member.map(|m| (m, *state)).ok_or_else(|| "it gave no seat".to_string())
         }
-        JoinAnswer::No(why) => Err(why),
-        JoinAnswer::Gone | JoinAnswer::Kept => Err("it answered what was not asked".to_string()),
+        JoinResponse::No(why) => Err(why),
+        JoinResponse::Gone | JoinResponse::Kept => Err("it answered what was not asked".to_string()),
     }
 }
 
@@ -125,30 +125,30 @@ pub async fn answer_join(
 ) -> Bytes {
     let answer = match serde_json::from_slice::<JoinRequest>(body) {
         Ok(request) if request.cluster != cluster => {
-            JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
+            JoinResponse::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
         }
         Ok(request) if request.had != 0 => {
             let votes = store.health().voters.contains(&request.had);
             // Who is in another store hears of ours by reports, and gives way by itself.
-            let same = snapshot.state.store.judge(request.store) == StoreRelation::Same;
+            let same = snapshot.state.store.relation_to(request.store) == StoreRelation::Same;
             let gone = same && !votes && is_gone(&snapshot.state, &from, request.had);
-            if gone { JoinAnswer::Gone } else { JoinAnswer::Kept }
+            if gone { JoinResponse::Gone } else { JoinResponse::Kept }
         }
-        Ok(_) if is_heard(snapshot, &from) => JoinAnswer::No(format!(
+        Ok(_) if is_reachable(snapshot, &from) => JoinResponse::No(format!(
             "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
         )),
         Ok(request) if request.level < level_to_join(&snapshot.state) => {
             let (agreed, own) = (level_to_join(&snapshot.state), request.level);
-            JoinAnswer::No(Unfit::Outdated { agreed, own }.to_string())
+            JoinResponse::No(CompatibilityError::Outdated { agreed, own }.to_string())
         }
-        Ok(_) if is_invited(&snapshot.state, &from) => JoinAnswer::No(format!(
+        Ok(_) if is_invited(&snapshot.state, &from) => JoinResponse::No(format!(
             "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
         )),
-        Ok(request) if is_replaced(&snapshot.state, &from, &request) => JoinAnswer::No(format!(
+        Ok(request) if is_replaced(&snapshot.state, &from, &request) => JoinResponse::No(format!(
             "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
         )),
         Ok(request) => admit(store, &snapshot.state, from, request).await,
-        Err(why) => JoinAnswer::No(why.to_string()),
+        Err(why) => JoinResponse::No(why.to_string()),
     };
     serde_json::to_vec(&answer).unwrap_or_default().into()
 }
@@ -169,8 +169,8 @@ fn is_replaced(state: &ClusterState, node: &NodeId, request: &JoinRequest) -> bo
 
 /// Whether anybody has heard `node` lately. A node that lives needs no seat: who
 /// asks for one in its name is somebody else, and would push it out.
-pub(crate) fn is_heard(snapshot: &Snapshot, node: &NodeId) -> bool {
-    let young = |age: u64| age < HEARD_LATELY_MS;
+pub(crate) fn is_reachable(snapshot: &Snapshot, node: &NodeId) -> bool {
+    let young = |age: u64| age < REACHABLE_MS;
     snapshot.reports.iter().any(|(speaker, (report, age))| {
         let by_others = report.hears.get(node).map(|heard| heard.saturating_add(*age));
         young(*age) && (speaker == node || by_others.is_some_and(young))
@@ -180,37 +180,37 @@ pub(crate) fn is_heard(snapshot: &Snapshot, node: &NodeId) -> bool {
 /// Whether `request` is of a survivor of the store before ours, whose life goes on: it has its
 /// seat already, and has never voted on it.
 fn goes_on(state: &ClusterState, voters: &[u64], node: &NodeId, request: &JoinRequest) -> bool {
-    let member = state.members.get(node).filter(|m| m.has_seat() && m.state != MemberState::WrittenOff);
+    let member = state.members.get(node).filter(|m| m.has_membership() && m.state != MemberState::WrittenOff);
     request.life > 0
-        && state.store.judge(request.store) == StoreRelation::Older
+        && state.store.relation_to(request.store) == StoreRelation::Older
         && member.is_some_and(|m| m.incarnation == request.life && !voters.contains(&m.raft_id))
 }
 
-async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinRequest) -> JoinAnswer {
+async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinRequest) -> JoinResponse {
     if goes_on(known, &store.health().voters, &node, &request) {
         return match store.read().await {
             Ok(state) if goes_on(&state, &store.health().voters, &node, &request) => {
-                JoinAnswer::Welcome(Box::new((*state).clone()))
+                JoinResponse::Welcome(Box::new((*state).clone()))
             }
-            Ok(_) => JoinAnswer::No("its seat has changed meanwhile".to_string()),
-            Err(why) => JoinAnswer::No(why.to_string()),
+            Ok(_) => JoinResponse::No("its seat has changed meanwhile".to_string()),
+            Err(why) => JoinResponse::No(why.to_string()),
         };
     }
     let JoinRequest { addresses, nonce, .. } = request;
     let change = Change::Join { node: node.clone(), addresses, nonce };
     let command = Command { at_ms: clock::unix_ms(), by: node.clone(), change };
     // What would be refused is not even written down: whoever was taken out asks on and on.
-    if let Err(why @ cluster::Refused::NoSuchNode(_)) = known.apply(&command) {
+    if let Err(why @ cluster::CommandRefusal::NoSuchNode(_)) = known.apply(&command) {
         let advice = format!("'tanist member add {node} ADDRESS' lets it in");
-        return JoinAnswer::No(format!("{}: {why}. {advice}", why.code()));
+        return JoinResponse::No(format!("{}: {why}. {advice}", why.code()));
     }
     let joined = match store.submit(command).await {
-        Err(SubmitError::Refused(cluster::Refused::NothingToDo(_))) => {
+        Err(SubmitError::Refused(cluster::CommandRefusal::NothingToDo(_))) => {
             store.read().await.map_err(|e| e.to_string())
         }
         submitted => submitted.map_err(|e| e.to_string()),
     };
-    joined.map_or_else(JoinAnswer::No, |state| JoinAnswer::Welcome(Box::new((*state).clone())))
+    joined.map_or_else(JoinResponse::No, |state| JoinResponse::Welcome(Box::new((*state).clone())))
 }
 
 /// A new cluster has settings of a higher level from its claim on, before its level is raised.
@@ -261,10 +261,10 @@ mod tests {
             reports: all.iter().map(|(r, age)| (r.member.node.clone(), (r.clone(), *age))).collect(),
             ..Snapshot::default()
         };
-        let heard = |all: &[(Report, u64)]| is_heard(&snapshot(all), &node);
+        let heard = |all: &[(Report, u64)]| is_reachable(&snapshot(all), &node);
         assert!(!heard(&[]));
         assert!(heard(&[(report("n2", &[]), 100)]));
-        assert!(!heard(&[(report("n2", &[]), HEARD_LATELY_MS)]));
+        assert!(!heard(&[(report("n2", &[]), REACHABLE_MS)]));
         assert!(heard(&[(report("n1", &[("n2", 900)]), 900)]), "heard by another");
         assert!(!heard(&[(report("n1", &[("n2", 900)]), 1_200)]), "that is too long ago");
     }

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use cluster::ClusterState;
 use host_config::HostConfig;
-use peers::{Kind as MessageKind, Peers};
-use store::embedded::{self, DiskError, Outgoing, Start, Wire};
+use peers::{FrameKind as MessageKind, Peers};
+use store::embedded::{self, DiskError, OutgoingMessage, RaftInbox, RaftStartMode};
 use store::{Store, etcd};
 
 use crate::base::build;
@@ -14,13 +14,13 @@ use crate::base::random::random_number;
 use crate::monitor::stamp;
 
 /// A store, and where the words of other members' stores go in: none come where an etcd keeps the state.
-pub(crate) type Opened = (Store, Option<Wire>);
+pub(crate) type StoreWithInbox = (Store, Option<RaftInbox>);
 
 /// How `store` reaches the etcd that is configured.
 #[must_use]
-pub(crate) fn access(configured: &host_config::store::Store) -> etcd::Config {
+pub(crate) fn access(configured: &host_config::store::StoreSection) -> etcd::EtcdOptions {
     let of = configured.clone();
-    etcd::Config {
+    etcd::EtcdOptions {
         endpoints: of.endpoints,
         prefix: of.prefix,
         user: of.user.zip(of.password_file),
@@ -50,15 +50,15 @@ pub(crate) fn was_member(config: &HostConfig) -> Result<bool, String> {
 pub(crate) fn open(
     config: &HostConfig,
     dir: &Path,
-    start: &Start,
+    start: &RaftStartMode,
     told: Option<ClusterState>,
     peers: &Peers,
-) -> Result<Opened, DiskError> {
+) -> Result<StoreWithInbox, DiskError> {
     let Some(configured) = config.etcd() else {
         let to = peers.clone();
         // From the store's own thread: nobody need wake up to pass on what may wait.
-        let say = move |m: Outgoing| match m.idle {
-            true => to.send_along(&m.to, MessageKind::Raft, m.body),
+        let say = move |m: OutgoingMessage| match m.idle {
+            true => to.piggyback(&m.to, MessageKind::Raft, m.body),
             false => to.send(&m.to, MessageKind::Raft, m.body),
         };
         let start = stamp::check_store(config, start);
@@ -66,9 +66,9 @@ pub(crate) fn open(
         return Ok((store, Some(wire)));
     };
     let start = match start {
-        Start::Again | Start::Restored => etcd::Start::Again,
-        Start::Bootstrap => etcd::Start::Claim(random_number()),
-        Start::Join(seat) => etcd::Start::Join(*seat, Box::new(told.unwrap_or_default())),
+        RaftStartMode::Again | RaftStartMode::Restored => etcd::EtcdStartMode::Again,
+        RaftStartMode::Bootstrap => etcd::EtcdStartMode::Claim(random_number()),
+        RaftStartMode::Join(seat) => etcd::EtcdStartMode::Join(*seat, Box::new(told.unwrap_or_default())),
     };
     let who = (config.cluster.as_str(), &config.name);
     etcd::open(&access(configured), dir, who, &start, build::level()).map(|store| (store, None))

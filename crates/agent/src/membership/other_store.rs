@@ -45,9 +45,9 @@ impl ReportFilter {
     #[must_use]
     pub fn admits(&self, report: &Report) -> bool {
         let state = self.store.state();
-        match state.store.judge(report.store) {
+        match state.store.relation_to(report.store) {
             StoreRelation::Same => {
-                self.store.hear(report.revision_seen);
+                self.store.note_revision(report.revision_seen);
                 return true;
             }
             StoreRelation::Older => {}
@@ -67,7 +67,7 @@ impl ReportFilter {
         let (from, theirs, filter) = (report.member.node.clone(), report.store, self.clone());
         tokio::spawn(async move {
             let read = filter.store.read().await;
-            if !read.is_ok_and(|state| state.store.judge(theirs) != StoreRelation::Newer) {
+            if !read.is_ok_and(|state| state.store.relation_to(theirs) != StoreRelation::Newer) {
                 tracing::error!(
                     %from, %theirs,
                     "TAN0219: the store was founded anew, and this host's etcd does not say so: its server is killed. Set the endpoints in [store] as on the other hosts"

@@ -13,26 +13,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{ClusterState, StoreId};
-use failover::forecast::HEARD_MS;
+use failover::forecast::REACHABLE_MS;
 use host_config::HostConfig;
 use peers::Peers;
 use store::Store;
 
-use super::join::{self, JoinAnswer, JoinRequest, is_gone};
+use super::join::{self, JoinRequest, JoinResponse, is_gone};
 use super::retired_store::{RetiredStore, retire};
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 use crate::base::{build, paths};
 
 /// Between two looks at the own seat.
-pub const LOOK: Duration = Duration::from_secs(3);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Looks after the own seat; once it is gone, sets the store aside and ends the
 /// agent, which the guard starts anew.
-pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, shared: Arc<Shared>) {
+pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, shared: Arc<SharedSnapshot>) {
     let in_etcd = config.etcd().is_some();
     let mut before = false;
     loop {
-        shared.periodic.rest(LOOK).await;
+        shared.periodic.rest(POLL_INTERVAL).await;
         if !in_etcd && has_diverged(&store, &shared).await {
             tracing::error!(
                 "TAN0214: the cluster went on without entries of this node's store; it rejoins as a new member"
@@ -48,7 +48,8 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
         // The group may need our vote to let us go, so we go when it has, or hears us no more.
         let let_go = lonely || !health.voters.contains(&health.id);
         let ours = store.watch().borrow().store;
-        let gone = (known && let_go) || (lonely && is_told_so(&config, &peers, health.id, ours).await);
+        let gone =
+            (known && let_go) || (lonely && is_removal_reported(&config, &peers, health.id, ours).await);
         // Two looks in a row, against an election at that moment.
         if !std::mem::replace(&mut before, gone) || !gone {
             continue;
@@ -73,9 +74,9 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
 /// Whether another member is the primary of a term whose opening a linearizable read here does
 /// not show. That happens when an operator accepted the loss of log entries which only we had,
 /// and the store did not notice it from the entries themselves.
-async fn has_diverged(store: &Store, shared: &Shared) -> bool {
+async fn has_diverged(store: &Store, shared: &SharedSnapshot) -> bool {
     let snapshot = shared.snapshot();
-    let fresh = snapshot.reports.values().filter(|(_, age_ms)| *age_ms < HEARD_MS);
+    let fresh = snapshot.reports.values().filter(|(_, age_ms)| *age_ms < REACHABLE_MS);
     let primaries = fresh.filter_map(|(r, _)| Some((r.leading.as_ref()?, &r.member)));
     // A primary takes its first checkpoint only after its term has opened.
     let newest =
@@ -88,12 +89,12 @@ async fn has_diverged(store: &Store, shared: &Shared) -> bool {
     lacks(&store.state()) && store.read().await.is_ok_and(|state| lacks(&state))
 }
 
-async fn is_told_so(config: &HostConfig, peers: &Peers, had: u64, store: StoreId) -> bool {
+async fn is_removal_reported(config: &HostConfig, peers: &Peers, had: u64, store: StoreId) -> bool {
     let (cluster, addresses) = (config.cluster.clone(), config.addresses());
     let level = build::level();
     let request = JoinRequest { cluster, addresses, nonce: 0, had, level, store, life: 0 };
     for address in &config.agents_to_ask() {
-        if let Ok(JoinAnswer::Gone) = join::ask(peers, address, &request).await {
+        if let Ok(JoinResponse::Gone) = join::ask(peers, address, &request).await {
             return true;
         }
     }

@@ -6,8 +6,8 @@ use guard::client::Client as Guard;
 use host_config::HostConfig;
 use peers::Peers;
 use store::Store;
-use store::embedded::{DiskError, Start, Wire};
-use store::record::Unfit;
+use store::embedded::{DiskError, RaftInbox, RaftStartMode};
+use store::record::CompatibilityError;
 use tokio::task::block_in_place;
 
 use super::follow::others;
@@ -18,7 +18,7 @@ use crate::base::error::StartError;
 use crate::base::paths;
 use crate::base::random::random_number;
 
-type OpenedStore = (Store, Option<Wire>, Arc<DurableState>);
+type OpenedStore = (Store, Option<RaftInbox>, Arc<DurableState>);
 
 /// Opens the store, or makes it, or asks for a seat first.
 pub(crate) async fn open_or_join(
@@ -47,10 +47,10 @@ pub(crate) async fn open_or_join(
             }
             peers.set_peers(&others(&state, &config.name, &[]));
             told = Some(state);
-            Start::Join(member.raft_id)
+            RaftStartMode::Join(member.raft_id)
         }
     };
-    if start == Start::Again && !vows.exists() {
+    if start == RaftStartMode::Again && !vows.exists() {
         return Err(durable_state::DurableStateError::Damaged(vows).into());
     }
     let durable_state = Arc::new(block_in_place(|| DurableState::open(&vows))?);
@@ -71,9 +71,9 @@ pub(crate) async fn leave_cluster(
     config: &HostConfig,
     guard: &Guard,
     store: &Store,
-    why: Unfit,
+    why: CompatibilityError,
 ) -> StartError {
-    let restored = why == Unfit::Restored;
+    let restored = why == CompatibilityError::Restored;
     let why = out_of_service(guard, why.into()).await;
     let anew = if restored { RetiredStore::retire_for_rejoin(config, &store.state()) } else { Ok(()) };
     anew.map_or_else(StartError::Store, |()| why)

@@ -18,7 +18,7 @@ use crate::base::clock;
 use crate::base::cluster_view::ClusterView;
 
 /// Between two looks at the disk.
-const LOOK: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const FILE: &str = "disk.watch";
 
 /// What the thread is at, for the agent's loop, which asks on each of its turns.
@@ -43,7 +43,7 @@ impl DiskWatch {
                     let _ = write(&dir.join(FILE));
                     watch.began.store(0, Ordering::Relaxed);
                 }
-                std::thread::sleep(LOOK);
+                std::thread::sleep(PROBE_INTERVAL);
             }
         });
         thread.expect("a process that can't start a thread can't run an agent");

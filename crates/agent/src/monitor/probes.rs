@@ -7,12 +7,12 @@ use cluster::command::MemberState;
 use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
-use failover::Event;
+use failover::ControllerEvent;
 use failover::replay::is_urgent;
 use guard::log::wait_until_written;
 use guard::tree;
 use postgres::sql::SSL_REQUEST;
-use postgres::{LocalServer, Probe};
+use postgres::{LocalServer, ProbeResult};
 use store::Store;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::base::clock;
 use crate::base::cluster_view::ClusterView;
 use crate::base::periodic::ROUND;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 
 /// Between two probes while nothing moves, and while something does.
 pub const PROBE: (Duration, Duration) = (ROUND, Duration::from_millis(100));
@@ -40,13 +40,13 @@ pub const ARM: Duration = Duration::from_millis(250);
 /// How long the leader's PostgreSQL may take to answer such a look.
 pub const LOOK_LIMIT: Duration = Duration::from_millis(400);
 
-type Events = mpsc::UnboundedSender<Event>;
+type EventSender = mpsc::UnboundedSender<ControllerEvent>;
 
 /// Probes the own server, now and then or when asked.
 pub async fn probe(
     local: Arc<LocalServer>,
-    (view, shared): (ClusterView, Arc<Shared>),
-    events: Events,
+    (view, shared): (ClusterView, Arc<SharedSnapshot>),
+    events: EventSender,
     again: Arc<Notify>,
 ) {
     loop {
@@ -73,17 +73,19 @@ pub async fn probe(
 }
 
 /// Sends what a probe found to the loop; `None` once the loop has ended.
-fn deliver(probe: Probe, events: &Events) -> Option<Probe> {
+fn deliver(probe: ProbeResult, events: &EventSender) -> Option<ProbeResult> {
     if let Some(ms) = probe.wal_silent_ms {
-        events.send(Event::LeaderAlive(Duration::from_millis(ms))).ok()?;
+        events.send(ControllerEvent::LeaderAlive(Duration::from_millis(ms))).ok()?;
     }
-    events.send(Event::Hung(probe.hung)).ok()?;
-    events.send(Event::Probed(Box::new(probe.server.clone()), probe.leading.clone().map(Box::new))).ok()?;
+    events.send(ControllerEvent::Hung(probe.hung)).ok()?;
+    events
+        .send(ControllerEvent::Probed(Box::new(probe.server.clone()), probe.leading.clone().map(Box::new)))
+        .ok()?;
     Some(probe)
 }
 
 /// Waits as `PROBE` says, or until one is asked for.
-pub(crate) async fn until_next_probe(shared: &Shared, moving: bool, again: &Notify) {
+pub(crate) async fn until_next_probe(shared: &SharedSnapshot, moving: bool, again: &Notify) {
     tokio::select! {
         () = sleep(PROBE.1), if moving => {}
         () = shared.periodic.rest(PROBE.0), if !moving => {}
@@ -92,14 +94,14 @@ pub(crate) async fn until_next_probe(shared: &Shared, moving: bool, again: &Noti
 }
 
 /// Looks at the leader's PostgreSQL while its agent is silent (C-23), or it itself.
-pub async fn look_at_leader(view: ClusterView, asked: Arc<Notify>, events: Events) {
+pub async fn probe_leader(view: ClusterView, asked: Arc<Notify>, events: EventSender) {
     loop {
         asked.notified().await;
         let state = view.state();
         let Some(leader) = state.ctl.leader.clone().filter(|l| l.node != view.me()) else { continue };
         let address = state.member(&leader).map(|m| m.addresses.postgres.clone()).unwrap_or_default();
         if answers(&address).await {
-            let _ = events.send(Event::LeaderAlive(Duration::ZERO));
+            let _ = events.send(ControllerEvent::LeaderAlive(Duration::ZERO));
         }
         sleep(LOOK).await;
     }
@@ -167,19 +169,23 @@ pub async fn arm(local: Arc<LocalServer>, mut deadline: watch::Receiver<Option<T
 }
 
 /// As leader, proves now and then by a linearizable read that our term stands.
-pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
+pub async fn read_store(store: Store, asked: Arc<Notify>, events: EventSender) {
     loop {
         asked.notified().await;
         let started = clock::now();
         if let Ok(state) = store.read().await {
-            let _ = events.send(Event::StoreRead(started, state.ctl.term));
+            let _ = events.send(ControllerEvent::StoreRead(started, state.ctl.term));
         }
         sleep(READ).await;
     }
 }
 
 /// Slots on every member, and our roles on the primary.
-pub async fn maintain_slots_and_roles(local: Arc<LocalServer>, view: ClusterView, shared: Arc<Shared>) {
+pub async fn maintain_slots_and_roles(
+    local: Arc<LocalServer>,
+    view: ClusterView,
+    shared: Arc<SharedSnapshot>,
+) {
     let mut last_failure = None;
     loop {
         // Whoever is being cloned waits for its slot.

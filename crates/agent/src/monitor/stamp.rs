@@ -15,13 +15,13 @@ use std::time::{Duration, SystemTime};
 
 use cluster::command::Kind;
 use cluster::report::{ServerState, WalTrust};
-use failover::Event;
+use failover::ControllerEvent;
 use host_config::HostConfig;
 use postgres::{LocalServer, RunAs};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use store::Store;
-use store::embedded::Start;
+use store::embedded::RaftStartMode;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
@@ -29,9 +29,9 @@ use tokio::time::sleep;
 
 use crate::base::paths::{self, store_dir};
 use crate::base::periodic::ROUND;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 
-type Events = mpsc::UnboundedSender<Event>;
+type EventSender = mpsc::UnboundedSender<ControllerEvent>;
 
 const SHARED_MEMORY: &str = "/dev/shm";
 const STAMP: &str = "tanist.stamp";
@@ -41,15 +41,15 @@ const CHECK_SOON: Duration = Duration::from_millis(150);
 const REPORTS_BEHIND: u64 = 2;
 
 /// How the embedded store is to be opened, given what its stamp shows.
-pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
-    let mut stamp = Stamp::open(Files::of(config, &store_dir(config), RunAs::current()), false);
-    if *start != Start::Again {
+pub(crate) fn check_store(config: &HostConfig, start: &RaftStartMode) -> RaftStartMode {
+    let mut stamp = Stamp::open(StampedFiles::of(config, &store_dir(config), RunAs::current()), false);
+    if *start != RaftStartMode::Again {
         stamp.mark_verified();
     } else if stamp.record.trust == WalTrust::Restored {
         tracing::warn!(
             "TAN0220: the store's directory was replaced; this node votes only once it has heard a Raft leader or all other voters"
         );
-        return Start::Restored;
+        return RaftStartMode::Restored;
     }
     start.clone()
 }
@@ -58,19 +58,22 @@ pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
 pub(crate) fn watch(
     config: &HostConfig,
     local: &Arc<LocalServer>,
-    (store, shared): (&Store, &Arc<Shared>),
-    events: &Events,
+    (store, shared): (&Store, &Arc<SharedSnapshot>),
+    events: &EventSender,
     runtime: &Handle,
 ) {
     let known = (store.clone(), shared.clone());
     runtime.spawn(watch_wal(config.clone(), local.clone(), known, events.clone()));
-    if !store.is_elsewhere() {
-        runtime.spawn(watch_store(Files::of(config, &store_dir(config), RunAs::current()), store.clone()));
+    if !store.is_external() {
+        runtime.spawn(watch_store(
+            StampedFiles::of(config, &store_dir(config), RunAs::current()),
+            store.clone(),
+        ));
     }
 }
 
 /// Touches the store's stamp whenever the log has grown under a leader, who has every committed entry.
-async fn watch_store(files: Files, store: Store) {
+async fn watch_store(files: StampedFiles, store: Store) {
     let (mut stamp, mut health) = (block_in_place(|| Stamp::open(files, false)), store.watch_health());
     loop {
         if health.borrow_and_update().leader != 0 {
@@ -87,20 +90,20 @@ async fn watch_store(files: Files, store: Store) {
 async fn watch_wal(
     config: HostConfig,
     local: Arc<LocalServer>,
-    (store, shared): (Store, Arc<Shared>),
-    events: Events,
+    (store, shared): (Store, Arc<SharedSnapshot>),
+    events: EventSender,
 ) {
     let wal = match config.kind {
         Kind::Data => local.site().dir.pgdata().join("pg_wal"),
         Kind::WalWitness => paths::wal_dir(&config),
         Kind::Witness => return,
     };
-    let files = Files::of(&config, &wal, local.site().run_as);
+    let files = StampedFiles::of(&config, &wal, local.site().run_as);
     let running = local.site().guard.status().await.is_ok_and(|status| status.postmaster.is_some());
     let mut stamp = block_in_place(|| Stamp::open(files, running));
     let (mut found, mut found_at, mut touched) = (Some(stamp.record.trust), 0, None);
     let mut state = store.watch();
-    while events.send(Event::WalChecked(found)).is_ok() {
+    while events.send(ControllerEvent::WalChecked(found)).is_ok() {
         let own = || shared.snapshot().reports.get(&config.name).map(|(report, _)| report.clone());
         if found.is_some() {
             found_at = own().map_or(0, |report| report.seq);
@@ -125,7 +128,7 @@ async fn watch_wal(
     }
 }
 
-struct Files {
+struct StampedFiles {
     stamp: PathBuf,
     record: PathBuf,
     /// Who owns the stamp: `pg_rewind` needs the server's user to read everything in `pg_wal`.
@@ -134,24 +137,24 @@ struct Files {
 
 /// What is kept in shared memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
+struct StampRecord {
     /// The stamp's inode number and change time (seconds, nanoseconds); `None` if it is missing.
     identity: Option<(u64, i64, i64)>,
     trust: WalTrust,
 }
 
 struct Stamp {
-    files: Files,
-    record: Record,
+    files: StampedFiles,
+    record: StampRecord,
 }
 
 impl Stamp {
     /// Continues from the record of the previous agent. `running`: the server is already up.
-    fn open(files: Files, running: bool) -> Stamp {
+    fn open(files: StampedFiles, running: bool) -> Stamp {
         let identity = files.identity().ok().flatten();
         // A server that runs without a stamp was started by a version that kept none.
         let trust = if running && identity.is_none() { WalTrust::Verified } else { WalTrust::Unverified };
-        let record = files.read_record().unwrap_or(Record { identity, trust });
+        let record = files.read_record().unwrap_or(StampRecord { identity, trust });
         let mut stamp = Stamp { files, record };
         stamp.check();
         if let Err(why) = stamp.files.write_record(stamp.record) {
@@ -167,7 +170,7 @@ impl Stamp {
     fn check(&mut self) -> Option<WalTrust> {
         let identity = self.files.identity().ok().filter(|identity| *identity != self.record.identity)?;
         tracing::info!(stamp = %self.files.stamp.display(), "the directory was replaced since the last check");
-        self.set(Record { identity, trust: WalTrust::Restored });
+        self.set(StampRecord { identity, trust: WalTrust::Restored });
         Some(WalTrust::Restored)
     }
 
@@ -185,15 +188,15 @@ impl Stamp {
             None => self.files.owner.own(&self.files.stamp).map_err(io::Error::other),
         };
         let touched = file.set_modified(SystemTime::now());
-        self.set(Record { identity: Some(identity_of(&file.metadata()?)), ..self.record });
+        self.set(StampRecord { identity: Some(identity_of(&file.metadata()?)), ..self.record });
         owned.and(touched)
     }
 
     fn mark_verified(&mut self) {
-        self.set(Record { trust: WalTrust::Verified, ..self.record });
+        self.set(StampRecord { trust: WalTrust::Verified, ..self.record });
     }
 
-    fn set(&mut self, record: Record) {
+    fn set(&mut self, record: StampRecord) {
         if std::mem::replace(&mut self.record, record) != record && self.files.write_record(record).is_err() {
             // Without a record the next agent trusts nothing, which is safe; with an outdated one it might.
             let _ = fs::remove_file(&self.files.record);
@@ -201,11 +204,15 @@ impl Stamp {
     }
 }
 
-impl Files {
-    fn of(config: &HostConfig, dir: &Path, owner: RunAs) -> Files {
+impl StampedFiles {
+    fn of(config: &HostConfig, dir: &Path, owner: RunAs) -> StampedFiles {
         let key = Sha256::digest(format!("{} {} {}", config.cluster, config.name, dir.display()));
         let name = hex::encode(&key[..12]);
-        Files { stamp: dir.join(STAMP), record: format!("{SHARED_MEMORY}/tanist-stamp-{name}").into(), owner }
+        StampedFiles {
+            stamp: dir.join(STAMP),
+            record: format!("{SHARED_MEMORY}/tanist-stamp-{name}").into(),
+            owner,
+        }
     }
 
     fn identity(&self) -> io::Result<Option<(u64, i64, i64)>> {
@@ -217,13 +224,13 @@ impl Files {
     }
 
     /// Every user may create files in shared memory, so only our own is trusted.
-    fn read_record(&self) -> Option<Record> {
+    fn read_record(&self) -> Option<StampRecord> {
         let metadata = fs::symlink_metadata(&self.record).ok()?;
         let ours = metadata.is_file() && metadata.uid() == RunAs::current().uid;
         serde_json::from_slice(&ours.then(|| fs::read(&self.record))?.ok()?).ok()
     }
 
-    fn write_record(&self, record: Record) -> io::Result<()> {
+    fn write_record(&self, record: StampRecord) -> io::Result<()> {
         let new = self.record.with_extension("new");
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -241,7 +248,8 @@ mod tests {
     use super::*;
 
     fn open(dir: &Path, running: bool) -> Stamp {
-        let files = Files { stamp: dir.join(STAMP), record: dir.join("record"), owner: RunAs::current() };
+        let files =
+            StampedFiles { stamp: dir.join(STAMP), record: dir.join("record"), owner: RunAs::current() };
         Stamp::open(files, running)
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cluster::NodeId;
 use cluster::rds::InstanceId;
-use cluster::rds::observation::Description;
+use cluster::rds::observation::InstanceDescription;
 use tokio::time::sleep;
 
 use super::Observer;
@@ -22,7 +22,7 @@ const AGAIN: Duration = Duration::from_secs(10);
 impl Observer {
     /// Runs as long as instance `name` is in the cluster, and does nothing unless it is the primary.
     pub(super) async fn describe_listed(self: Arc<Self>, name: NodeId) {
-        let mut known: BTreeMap<InstanceId, (Result<Description, String>, Instant)> = BTreeMap::new();
+        let mut known: BTreeMap<InstanceId, (Result<InstanceDescription, String>, Instant)> = BTreeMap::new();
         loop {
             sleep(CHECK).await;
             let outside = self.outside(&name);
@@ -39,7 +39,7 @@ impl Observer {
             let failed = known.iter().find_map(|(id, (answer, _))| {
                 Some(format!("its replica {id} cannot be described: {}", answer.as_ref().err()?))
             });
-            self.trouble(&name, "replicas", failed);
+            self.record_error(&name, "replicas", failed);
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::rds::Observers;
-use cluster::rds::step::{RdsAction, RdsRequest, Step};
+use cluster::rds::step::{FleetChange, RdsAction, RdsRequest};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
 use failover::rds::reconcile;
@@ -45,12 +45,12 @@ impl Observer {
         };
         let order = RdsRequest { id: candidate.id.clone(), deed: RdsAction::Promote(days) };
         let step = match self.aws.order(&order, is_wanted).await {
-            Ok(()) => Step::Ordered(order),
+            Ok(()) => FleetChange::Ordered(order),
             // A later try may be refused just because an earlier one is being carried out.
             Err(why) if fleet.tries > 1 && why.is_of_state() || matches!(why, Error::Unanswered { .. }) => {
-                return self.trouble(name, "promotion", Some(why.to_string()));
+                return self.record_error(name, "promotion", Some(why.to_string()));
             }
-            Err(why) => Step::Abandon(why.to_string()),
+            Err(why) => FleetChange::Abandon(why.to_string()),
         };
         self.record(&step, is_ours).await;
     }
@@ -62,7 +62,7 @@ impl Observer {
             sleep(LOOK).await;
             let snapshot = self.shared.aged();
             if snapshot.state.ctl.phase != Phase::Elected {
-                self.trouble(&name, "promotion", None);
+                self.record_error(&name, "promotion", None);
             }
             let panel = Observers::of(&snapshot.state, &snapshot.reports)
                 .filter(|p| reconcile::is_ours(p, &self.me, &name));
@@ -71,7 +71,7 @@ impl Observer {
             given.retain(|(_, answer, at)| at.elapsed() < if answer.is_ok() { AGAIN.0 } else { AGAIN.1 });
             let refusal = due.iter().find_map(|order| answer_to(order, &given)?.clone().err());
             let Some(order) = next_order(&due, &given) else {
-                self.trouble(&name, "order", refusal.map(|why| why.to_string()));
+                self.record_error(&name, "order", refusal.map(|why| why.to_string()));
                 continue;
             };
             // An observer that is cut off takes itself for the first.
@@ -82,14 +82,14 @@ impl Observer {
                     if let Some(why) = refusal.filter(|_| !due.contains(&order)) {
                         tracing::warn!(instance = %name, "the replica is created with RDS's default storage, because the requested storage was refused: {why}");
                     }
-                    self.record(&Step::Ordered(order.clone()), |_| true).await;
+                    self.record(&FleetChange::Ordered(order.clone()), |_| true).await;
                 }
                 given.push((order, answer, Instant::now()));
             }
         }
     }
 
-    async fn record(&self, step: &Step, applies: impl Fn(&ClusterState) -> bool) {
+    async fn record(&self, step: &FleetChange, applies: impl Fn(&ClusterState) -> bool) {
         for _ in 0..RECORDS_MAX {
             let now = self.store.state();
             if !applies(&now) || self.submit(now.revision, step).await.is_some() {
@@ -118,13 +118,13 @@ fn next_order(due: &[RdsRequest], given: &[RecentOrder]) -> Option<RdsRequest> {
 
 #[cfg(test)]
 mod tests {
-    use cluster::rds::{InstanceId, Shape, Storage};
+    use cluster::rds::{InstanceId, InstanceSpec, StorageSpec};
 
     use super::*;
 
     fn creation(kind: Option<&str>) -> RdsRequest {
-        let storage = Storage { kind: kind.map(Into::into), ..Storage::default() };
-        let shape = Shape { storage, deletion_protection: true, ..Shape::default() };
+        let storage = StorageSpec { kind: kind.map(Into::into), ..StorageSpec::default() };
+        let shape = InstanceSpec { storage, deletion_protection: true, ..InstanceSpec::default() };
         RdsRequest { id: InstanceId::parse("shop-t2", "east"), deed: RdsAction::Create("near".into(), shape) }
     }
 

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use cluster::NodeId;
 use cluster::rds::observation::{
-    AwsStatus, Description, InstanceObservation, NOT_FOUND, REACH_MS, SqlStatus,
+    AwsStatus, InstanceDescription, InstanceObservation, NOT_FOUND, REACH_MS, SqlStatus,
 };
 use cluster::rds::status::BACKING_UP;
-use cluster::rds::{Instance, InstanceId, InstanceMembership, Policy};
+use cluster::rds::{InstanceId, InstanceMembership, Policy, RdsInstance};
 use cluster::state::Phase;
-use failover::rds::events::{Backups, Stage, is_backing_up};
+use failover::rds::events::{BackupTracker, RecoveryEvent, is_backing_up};
 use failover::rds::replica::{exclusion, undescribed};
-use rds::probe::{Failure, Login, Probe, Reply};
-use rds::{Error, Event, Point};
+use rds::probe::{Probe, ProbeError, ProbeLogin, ProbeReply};
+use rds::{Error, MetricPoint, RdsEvent};
 use tokio::time::sleep;
 
 use super::{Observer, TURN, ms};
@@ -43,32 +43,32 @@ const SHUTDOWN: Duration = Duration::from_secs(2);
 const MISSES_MAX: u32 = 12;
 
 /// The result of a request for an instance's events.
-enum Events {
+enum EventsResult {
     /// Only the events of a silent primary are requested.
     NotNeeded,
     Failed,
-    Read(Vec<Event>),
+    Read(Vec<RdsEvent>),
 }
 
 /// What is known of one instance.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct InstanceWatch {
     silent: Duration,
     answer: Option<(SqlStatus, Instant)>,
     moved: Option<Instant>,
     recovering: Option<Instant>,
-    described: Option<(Description, AwsStatus, Instant)>,
-    backups: Backups,
+    described: Option<(InstanceDescription, AwsStatus, Instant)>,
+    backups: BackupTracker,
     /// If this is the primary, the read replicas that RDS lists for it and that are outside the cluster.
-    pub listed: Vec<Description>,
+    pub listed: Vec<InstanceDescription>,
     /// The newest point of a metric, and when CloudWatch was asked.
-    points: BTreeMap<&'static str, (Option<Point>, Instant)>,
+    points: BTreeMap<&'static str, (Option<MetricPoint>, Instant)>,
     /// A login is being prepared, so the server has not been asked.
     is_preparing: bool,
     troubles: BTreeMap<&'static str, String>,
 }
 
-impl Watch {
+impl InstanceWatch {
     /// As of now, `passed` after the last.
     pub fn sighting(&mut self, passed: Duration) -> InstanceObservation {
         if !self.is_preparing {
@@ -85,7 +85,7 @@ impl Watch {
     }
 
     /// RDS's, if it is of late.
-    pub fn description(&self) -> Option<&Description> {
+    pub fn description(&self) -> Option<&InstanceDescription> {
         self.described
             .as_ref()
             .filter(|(.., at)| ms(at.elapsed()) < REACH_MS)
@@ -95,14 +95,14 @@ impl Watch {
 
 impl Observer {
     /// What fails of `kind` for instance `name`, or that nothing does; logged when it is news.
-    pub(super) fn trouble(&self, name: &NodeId, kind: &'static str, why: Option<String>) {
+    pub(super) fn record_error(&self, name: &NodeId, kind: &'static str, why: Option<String>) {
         let Some(why) = why else { return drop(self.watch(name, |w| w.troubles.remove(kind))) };
         if self.watch(name, |w| w.troubles.insert(kind, why.clone())).as_ref() != Some(&why) {
             tracing::warn!(instance = %name, "{why}");
         }
     }
 
-    fn agreed(&self, name: &NodeId) -> Option<(Instance, Policy)> {
+    fn agreed(&self, name: &NodeId) -> Option<(RdsInstance, Policy)> {
         let state = self.store.state();
         state.rds.as_ref().and_then(|fleet| Some((fleet.instances.get(name)?.clone(), fleet.policy.clone())))
     }
@@ -129,19 +129,19 @@ impl Observer {
                 .filter(|(i, _)| i.standing == InstanceMembership::Serving && !i.address.is_empty())
             {
                 Some(agreed) => {
-                    if let Err(failure) = self.keep_asking(&name, agreed).await {
+                    if let Err(failure) = self.poll_loop(&name, agreed).await {
                         self.watch(&name, |w| match failure {
-                            Failure::Trouble(_) => w.silent = Duration::ZERO,
-                            Failure::Recovering(_) => w.recovering = Some(Instant::now()),
-                            Failure::Silent(_) => {}
+                            ProbeError::Trouble(_) => w.silent = Duration::ZERO,
+                            ProbeError::Recovering(_) => w.recovering = Some(Instant::now()),
+                            ProbeError::Silent(_) => {}
                         });
-                        self.trouble(&name, "sql", Some(failure.to_string()));
+                        self.record_error(&name, "sql", Some(failure.to_string()));
                     }
                 }
                 None => {
                     // Who is not asked is not silent.
                     self.watch(&name, |w| w.silent = Duration::ZERO);
-                    self.trouble(&name, "sql", None);
+                    self.record_error(&name, "sql", None);
                 }
             }
             self.pause(PROBE).await;
@@ -149,19 +149,19 @@ impl Observer {
     }
 
     /// Over one connection, as long as instance and policy are as `agreed`.
-    async fn keep_asking(&self, name: &NodeId, agreed: (Instance, Policy)) -> Result<(), Failure> {
+    async fn poll_loop(&self, name: &NodeId, agreed: (RdsInstance, Policy)) -> Result<(), ProbeError> {
         self.watch(name, |w| w.is_preparing = true);
-        let login = Login::prepare(&self.aws, &agreed.1, &agreed.0, self.me.as_str()).await;
+        let login = ProbeLogin::prepare(&self.aws, &agreed.1, &agreed.0, self.me.as_str()).await;
         self.watch(name, |w| w.is_preparing = false);
         let probe: Probe = login?.connect().await?;
         // One that lets us in and is slow to commit is overloaded, and a promotion would not help.
         self.watch(name, |w| w.silent = Duration::ZERO);
         while self.agreed(name).as_ref() == Some(&agreed) {
             let asked = Instant::now();
-            let Reply { answer, is_read_only } = probe.ask().await?;
+            let ProbeReply { answer, is_read_only } = probe.query_status().await?;
             // The connection to a logical replica is kept, but its answer must not pass for a promotion.
             let is_logical = answer.wrote && is_read_only && !self.may_lead(name);
-            self.trouble(name, "sql", is_logical.then(|| NOT_PHYSICAL.into()));
+            self.record_error(name, "sql", is_logical.then(|| NOT_PHYSICAL.into()));
             self.watch(name, |w| {
                 let before = std::mem::replace(&mut w.answer, (!is_logical).then_some((answer, asked)));
                 if !answer.wrote && before.is_some_and(|(before, _)| before.lsn < answer.lsn) {
@@ -197,7 +197,7 @@ impl Observer {
         }
     }
 
-    async fn find(&self, instance: &Instance) -> Result<Description, Error> {
+    async fn find(&self, instance: &RdsInstance) -> Result<InstanceDescription, Error> {
         let renamed = match instance.standing {
             InstanceMembership::Deposed(term) => {
                 Some(instance.id.deposed(term)).filter(|id| *id != instance.id)
@@ -212,17 +212,21 @@ impl Observer {
                 found => return found,
             }
         }
-        Ok(Description { instance: instance.clone(), status: NOT_FOUND.into(), ..Description::default() })
+        Ok(InstanceDescription {
+            instance: instance.clone(),
+            status: NOT_FOUND.into(),
+            ..InstanceDescription::default()
+        })
     }
 
-    async fn events(&self, name: &NodeId, instance: &Instance, policy: &Policy) -> Events {
+    async fn events(&self, name: &NodeId, instance: &RdsInstance, policy: &Policy) -> EventsResult {
         if !self.leads(name) || self.watch(name, |w| w.silent < PROBE.0) {
-            self.trouble(name, "events", None);
-            return Events::NotNeeded;
+            self.record_error(name, "events", None);
+            return EventsResult::NotNeeded;
         }
         let (id, last) = (&instance.id, Duration::from_millis(policy.work_limit_ms()));
         let events = self.ask(name, "events", self.aws.events(&id.region, Some(&id.name), last)).await;
-        events.map_or(Events::Failed, Events::Read)
+        events.map_or(EventsResult::Failed, EventsResult::Read)
     }
 
     fn leads(&self, name: &NodeId) -> bool {
@@ -236,7 +240,7 @@ impl Observer {
     }
 
     /// Compares a replica with the last description of the primary, whose region may be down by now.
-    fn excluded(&self, name: &NodeId, found: &Description) -> Option<String> {
+    fn excluded(&self, name: &NodeId, found: &InstanceDescription) -> Option<String> {
         let state = self.store.state();
         let fleet = state.rds.as_ref().filter(|fleet| fleet.primary != *name)?;
         let agreed = fleet.instances.get(&fleet.primary)?;
@@ -245,22 +249,28 @@ impl Observer {
     }
 
     /// CloudWatch is asked only where SQL leaves a question open. `steady_ms` is a monotonic time.
-    async fn said(&self, name: &NodeId, found: &Description, events: &Events, steady_ms: u64) -> AwsStatus {
+    async fn said(
+        &self,
+        name: &NodeId,
+        found: &InstanceDescription,
+        events: &EventsResult,
+        steady_ms: u64,
+    ) -> AwsStatus {
         let (id, multi_az, now_ms) = (&found.instance.id, found.instance.shape.multi_az, clock::unix_ms());
         let mut said = AwsStatus { status: found.status.clone(), multi_az, ..AwsStatus::default() };
         said.excluded = self.excluded(name, found);
-        said.events_unknown = !matches!(events, Events::Read(_));
+        said.events_unknown = !matches!(events, EventsResult::Read(_));
         let (silent, answer) = self.watch(name, |w| (w.silent, w.answer));
         let events = match events {
-            Events::NotNeeded => Some([].as_slice()),
-            Events::Failed => None,
-            Events::Read(events) => Some(events.as_slice()),
+            EventsResult::NotNeeded => Some([].as_slice()),
+            EventsResult::Failed => None,
+            EventsResult::Read(events) => Some(events.as_slice()),
         };
         (said.failing_over, said.restarting) = match events {
             Some(events) => {
-                let is_recent = |event: &Event, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
+                let is_recent = |event: &RdsEvent, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
                 (
-                    Stage::current(events, |event| &event.message).is_some_and(|(stage, event)| {
+                    RecoveryEvent::current(events, |event| &event.message).is_some_and(|(stage, event)| {
                         stage.is_in_progress() || is_recent(event, AFTER_FAILOVER_MS)
                     }),
                     events.iter().any(|event| event.is_shutdown() && is_recent(event, ms(silent + SHUTDOWN))),
@@ -275,7 +285,7 @@ impl Observer {
             w.backups.record(steady_ms, found.status == BACKING_UP, in_events);
             w.backups.explain_silence(steady_ms, ms(silent))
         });
-        let age = |point: &Point| now_ms.saturating_sub(point.at_ms);
+        let age = |point: &MetricPoint| now_ms.saturating_sub(point.at_ms);
         if self.leads(name) && silent >= MINUTE {
             let point = self.newest(name, id, "DatabaseConnections").await;
             said.has_clients =
@@ -286,12 +296,12 @@ impl Observer {
             let point = self.newest(name, id, "ReplicaLag").await.filter(|point| point.value >= 0.0);
             said.lag_ms = point.map(|point| age(&point).saturating_add((point.value * 1e3) as u64));
         } else {
-            self.trouble(name, "cloudwatch", None);
+            self.record_error(name, "cloudwatch", None);
         }
         said
     }
 
-    async fn newest(&self, name: &NodeId, id: &InstanceId, metric: &'static str) -> Option<Point> {
+    async fn newest(&self, name: &NodeId, id: &InstanceId, metric: &'static str) -> Option<MetricPoint> {
         if let Some((point, _)) =
             self.watch(name, |w| w.points.get(metric).copied()).filter(|(_, at)| at.elapsed() < MINUTE)
         {
@@ -310,7 +320,7 @@ impl Observer {
         call: impl Future<Output = Result<T, Error>>,
     ) -> Option<T> {
         let answer = rds::answer_within(ANSWER_LIMIT, call).await;
-        self.trouble(name, kind, answer.as_ref().err().cloned());
+        self.record_error(name, kind, answer.as_ref().err().cloned());
         answer.ok()
     }
 }

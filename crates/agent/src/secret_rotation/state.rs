@@ -26,7 +26,7 @@ pub struct SecretSet {
 
 impl std::fmt::Debug for SecretSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "(secrets {:.8})", self.print())
+        write!(f, "(secrets {:.8})", self.fingerprint())
     }
 }
 
@@ -58,7 +58,7 @@ impl SecretSet {
 
     /// Without what people may have changed on one host: the superuser's, and the token.
     #[must_use]
-    pub fn print(&self) -> SetDigest {
+    pub fn fingerprint(&self) -> SetDigest {
         digest::sha256(self.passwords[1..].join("\n").as_bytes())
     }
 }
@@ -69,7 +69,7 @@ pub struct KnownSecrets {
     /// The one that it uses.
     pub used: SecretSet,
     /// One more, that it takes as well.
-    pub other: Option<Other>,
+    pub other: Option<AlternateSet>,
 }
 
 impl KnownSecrets {
@@ -87,7 +87,7 @@ impl KnownSecrets {
 
 /// The set before or after the one in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Other {
+pub struct AlternateSet {
     pub set: SecretSet,
     /// It comes after.
     pub newer: bool,
@@ -119,7 +119,7 @@ impl SecretsState {
         self.other.as_ref().filter(|(_, newer)| !newer).map(|(print, _)| print)
     }
 
-    /// Whether it has `print`, and has it for no old one.
+    /// Whether it has `fingerprint`, and has it for no old one.
     #[must_use]
     pub fn is_ready_for(&self, print: &SetDigest) -> bool {
         self.uses == *print || self.next() == Some(print)
@@ -152,9 +152,9 @@ const CHANGED: &str = "its passwords have changed meanwhile";
 impl KnownSecrets {
     /// What others may know.
     #[must_use]
-    pub fn standing(&self) -> SecretsState {
-        let other = self.other.as_ref().map(|o| (o.set.print(), o.newer));
-        SecretsState { uses: self.used.print(), other }
+    pub fn to_state(&self) -> SecretsState {
+        let other = self.other.as_ref().map(|o| (o.set.fingerprint(), o.newer));
+        SecretsState { uses: self.used.fingerprint(), other }
     }
 
     /// With `set` to come, if all still is as whoever offers it has seen it.
@@ -162,38 +162,38 @@ impl KnownSecrets {
     /// # Errors
     /// In words; nothing changes then.
     pub fn offered(&self, set: SecretSet, seen: &SecretsState) -> Result<KnownSecrets, String> {
-        let standing = self.standing();
-        if standing.is_ready_for(&set.print()) {
+        let standing = self.to_state();
+        if standing.is_ready_for(&set.fingerprint()) {
             return Ok(self.clone());
         }
         // The old one has not been forgotten yet, and may be all that somebody has.
         if standing != *seen || standing.takes_older() {
             return Err(CHANGED.to_string());
         }
-        Ok(KnownSecrets { used: self.used.clone(), other: Some(Other { set, newer: true }) })
+        Ok(KnownSecrets { used: self.used.clone(), other: Some(AlternateSet { set, newer: true }) })
     }
 
-    /// Using `print`, and knowing what was in use.
+    /// Using `fingerprint`, and knowing what was in use.
     ///
     /// # Errors
     /// In words; nothing changes then.
     pub fn using(&self, print: &SetDigest) -> Result<KnownSecrets, String> {
         match &self.other {
-            _ if self.used.print() == *print => Ok(self.clone()),
-            Some(Other { set, newer: true }) if set.print() == *print => {
-                let old = Other { set: self.used.clone(), newer: false };
+            _ if self.used.fingerprint() == *print => Ok(self.clone()),
+            Some(AlternateSet { set, newer: true }) if set.fingerprint() == *print => {
+                let old = AlternateSet { set: self.used.clone(), newer: false };
                 Ok(KnownSecrets { used: set.clone(), other: Some(old) })
             }
             Some(_) | None => Err(CHANGED.to_string()),
         }
     }
 
-    /// Knowing nothing older than `print`, which it must use.
+    /// Knowing nothing older than `fingerprint`, which it must use.
     ///
     /// # Errors
     /// In words; nothing changes then.
     pub fn forgetting(&self, print: &SetDigest) -> Result<KnownSecrets, String> {
-        if self.used.print() != *print {
+        if self.used.fingerprint() != *print {
             return Err(CHANGED.to_string());
         }
         Ok(KnownSecrets { used: self.used.clone(), other: self.other.clone().filter(|o| o.newer) })
@@ -220,7 +220,7 @@ impl PendingFetch {
         known: &KnownSecrets,
         theirs: KnownSecrets,
     ) -> Result<KnownSecrets, String> {
-        if self.of == *from && self.seen == known.standing() { Ok(theirs) } else { Err(CHANGED.to_string()) }
+        if self.of == *from && self.seen == known.to_state() { Ok(theirs) } else { Err(CHANGED.to_string()) }
     }
 }
 
@@ -232,12 +232,13 @@ mod tests {
     fn what_was_asked_for_comes_too_late_where_something_better_has_come() {
         let [old, new] = std::array::from_fn(|_| SecretSet::generate(None).unwrap());
         let stale = KnownSecrets { used: SecretSet::generate(None).unwrap(), other: None };
-        let leaders = KnownSecrets { used: new.clone(), other: Some(Other { set: old, newer: false }) };
+        let leaders =
+            KnownSecrets { used: new.clone(), other: Some(AlternateSet { set: old, newer: false }) };
         let [db1, db2] = ["db1", "db2"].map(|n| NodeId::new(n).unwrap());
-        let wanted = PendingFetch { of: db1.clone(), seen: stale.standing() };
+        let wanted = PendingFetch { of: db1.clone(), seen: stale.to_state() };
         assert_eq!(wanted.given(&db1, &stale, leaders.clone()), Ok(leaders.clone()));
         assert!(wanted.given(&db2, &stale, leaders.clone()).is_err(), "another was asked");
-        let since = stale.offered(new, &stale.standing()).unwrap();
+        let since = stale.offered(new, &stale.to_state()).unwrap();
         assert!(wanted.given(&db1, &since, leaders).is_err(), "a set was offered since");
     }
 
@@ -245,10 +246,10 @@ mod tests {
     fn who_was_out_while_they_were_replaced_has_missed_it_and_who_takes_part_has_not() {
         let [old, new] = std::array::from_fn(|_| SecretSet::generate(None).unwrap());
         let before = KnownSecrets { used: old, other: None };
-        let offered = before.offered(new.clone(), &before.standing()).unwrap();
-        let using = offered.using(&new.print()).unwrap();
-        let after = using.forgetting(&new.print()).unwrap();
-        let steps = [before, offered, using, after].map(|known| known.standing());
+        let offered = before.offered(new.clone(), &before.to_state()).unwrap();
+        let using = offered.using(&new.fingerprint()).unwrap();
+        let after = using.forgetting(&new.fingerprint()).unwrap();
+        let steps = [before, offered, using, after].map(|known| known.to_state());
         for (i, ours) in steps.iter().enumerate() {
             for (j, leaders) in steps.iter().enumerate() {
                 assert_eq!(ours.has_missed(leaders), i.abs_diff(j) > 1, "{ours:?} {leaders:?}");

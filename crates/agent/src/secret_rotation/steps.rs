@@ -18,7 +18,7 @@ pub type MemberStates = BTreeMap<NodeId, SecretsState>;
 
 /// The next step, for those who have not gone it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RotationStep {
     /// Nothing has begun: a new set is needed.
     Make,
     /// `holder` hands the set to these, who must still stand as they were seen.
@@ -46,8 +46,8 @@ pub enum Step {
 
 /// What is to be done next.
 #[must_use]
-pub fn next(all: &MemberStates) -> Step {
-    let Some(print) = target(all) else { return Step::Make };
+pub fn next(all: &MemberStates) -> RotationStep {
+    let Some(print) = target(all) else { return RotationStep::Make };
     let those = |which: &dyn Fn(&SecretsState) -> bool| -> Vec<NodeId> {
         all.iter().filter(|(_, s)| which(s)).map(|(node, _)| node.clone()).collect()
     };
@@ -55,14 +55,14 @@ pub fn next(all: &MemberStates) -> Step {
     let to: MemberStates =
         all.iter().filter(|(_, s)| !s.is_ready_for(&print)).map(|(n, s)| (n.clone(), s.clone())).collect();
     if let Some(holder) = holder.filter(|_| !to.is_empty()) {
-        return Step::Offer { print, holder, to };
+        return RotationStep::Offer { print, holder, to };
     }
     let by = those(&|s| s.uses != print);
     if !by.is_empty() {
-        return Step::Use { print, by };
+        return RotationStep::Use { print, by };
     }
     let by = those(&SecretsState::takes_older);
-    Step::Forget { print, by }
+    RotationStep::Forget { print, by }
 }
 
 /// The set that everybody is to come to; `None` where nothing is under way.
@@ -77,48 +77,48 @@ mod tests {
     use crate::secret_rotation::state::{KnownSecrets, SecretSet};
 
     /// What someone who asks for new secrets still has to say to whom, by what he saw last.
-    type Operator = Vec<(NodeId, Call)>;
+    type TestOperator = Vec<(NodeId, TestCall)>;
 
     #[derive(Clone)]
-    enum Call {
+    enum TestCall {
         Offer(SecretSet, SecretsState),
         Use(SetDigest),
         Forget(SetDigest),
     }
 
-    struct Dice(u64);
+    struct TestRng(u64);
 
-    impl Dice {
+    impl TestRng {
         fn roll(&mut self, below: usize) -> usize {
             self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             usize::try_from(self.0 >> 33).unwrap() % below
         }
     }
 
-    type Members = BTreeMap<NodeId, KnownSecrets>;
+    type TestMembers = BTreeMap<NodeId, KnownSecrets>;
 
-    fn look(members: &Members, me: &NodeId) -> Vec<(NodeId, Call)> {
-        let all: MemberStates = members.iter().map(|(n, k)| (n.clone(), k.standing())).collect();
-        let each = |by: Vec<NodeId>, call: Call| by.into_iter().map(|n| (n, call.clone())).collect();
+    fn look(members: &TestMembers, me: &NodeId) -> Vec<(NodeId, TestCall)> {
+        let all: MemberStates = members.iter().map(|(n, k)| (n.clone(), k.to_state())).collect();
+        let each = |by: Vec<NodeId>, call: TestCall| by.into_iter().map(|n| (n, call.clone())).collect();
         match next(&all) {
-            Step::Make => {
-                vec![(me.clone(), Call::Offer(SecretSet::generate(None).unwrap(), all[me].clone()))]
+            RotationStep::Make => {
+                vec![(me.clone(), TestCall::Offer(SecretSet::generate(None).unwrap(), all[me].clone()))]
             }
-            Step::Offer { print, holder, to } => {
+            RotationStep::Offer { print, holder, to } => {
                 let KnownSecrets { used, other } = &members[&holder];
-                let set = if used.print() == print { used } else { &other.as_ref().unwrap().set };
-                to.into_iter().map(|(n, seen)| (n, Call::Offer(set.clone(), seen))).collect()
+                let set = if used.fingerprint() == print { used } else { &other.as_ref().unwrap().set };
+                to.into_iter().map(|(n, seen)| (n, TestCall::Offer(set.clone(), seen))).collect()
             }
-            Step::Use { print, by } => each(by, Call::Use(print)),
-            Step::Forget { print, by } => each(by, Call::Forget(print)),
+            RotationStep::Use { print, by } => each(by, TestCall::Use(print)),
+            RotationStep::Forget { print, by } => each(by, TestCall::Forget(print)),
         }
     }
 
-    fn hear(known: &mut KnownSecrets, call: Call) -> bool {
+    fn hear(known: &mut KnownSecrets, call: TestCall) -> bool {
         let heard = match call {
-            Call::Offer(set, seen) => known.offered(set, &seen),
-            Call::Use(print) => known.using(&print),
-            Call::Forget(print) => known.forgetting(&print),
+            TestCall::Offer(set, seen) => known.offered(set, &seen),
+            TestCall::Use(print) => known.using(&print),
+            TestCall::Forget(print) => known.forgetting(&print),
         };
         heard.map(|new| *known = new).is_ok()
     }
@@ -130,10 +130,10 @@ mod tests {
         let name = |i: usize| NodeId::new(&format!("n{i}")).unwrap();
         let first = SecretSet::generate(None).unwrap();
         for seed in 0..60 {
-            let mut dice = Dice(seed);
+            let mut dice = TestRng(seed);
             let known = KnownSecrets { used: first.clone(), other: None };
-            let mut members: Members = (0..3).map(|i| (name(i), known.clone())).collect();
-            let mut operators = [Operator::default(), Operator::default()];
+            let mut members: TestMembers = (0..3).map(|i| (name(i), known.clone())).collect();
+            let mut operators = [TestOperator::default(), TestOperator::default()];
             for _ in 0..120 {
                 let who = dice.roll(2);
                 let operator = &mut operators[who];
@@ -145,15 +145,16 @@ mod tests {
                 if !hear(members.get_mut(&to).unwrap(), call) {
                     operator.clear();
                 }
-                for used in members.values().map(|k| k.used.print()) {
+                for used in members.values().map(|k| k.used.fingerprint()) {
                     let knows = |k: &KnownSecrets| {
-                        k.used.print() == used || k.other.as_ref().is_some_and(|o| o.set.print() == used)
+                        k.used.fingerprint() == used
+                            || k.other.as_ref().is_some_and(|o| o.set.fingerprint() == used)
                     };
                     assert!(members.values().all(knows), "seed {seed}: {members:?}");
                 }
             }
             assert!(members.values().any(|k| k.used != first), "seed {seed}: nothing came of it");
-            let is_settled = |members: &Members| members.values().all(|k| k.other.is_none());
+            let is_settled = |members: &TestMembers| members.values().all(|k| k.other.is_none());
             for _ in 0..10 {
                 if !is_settled(&members) {
                     for (to, call) in look(&members, &name(0)) {

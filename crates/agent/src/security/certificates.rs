@@ -16,7 +16,7 @@ use api::certificates::{HostCertificate, TrustedCa};
 use cluster::NodeId;
 use cluster::address::host_of;
 use host_config::HostConfig;
-use peers::{Authorities, Identity, Peers, certs, identity};
+use peers::{Identity, Peers, TrustStore, certs, identity};
 use postgres::LocalServer;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -25,23 +25,23 @@ use super::server_tls;
 use crate::base::clock;
 use crate::base::member_lock::MemberLock;
 use crate::base::paths::server_dir;
-use crate::base::snapshot::Shared;
-use crate::rpc::{Call, Fingerprint, call_agent};
+use crate::base::snapshot::SharedSnapshot;
+use crate::rpc::{Fingerprint, PeerCall, call_agent};
 
 /// Between two looks at the files.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// After a renewal that failed.
-const AGAIN: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Longest that others are kept from rotating by one who began to; it gives up after half of that.
 pub const ROTATION_LIMIT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Certificates {
+pub(crate) struct CertificateManager {
     pub config: HostConfig,
     pub identity: Identity,
     pub peers: Peers,
     pub local: Arc<LocalServer>,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedSnapshot>,
     /// One change of the files at a time.
     pub turn: Mutex<()>,
     /// Who gives everybody new certificates: two who replace the authority at once would each have
@@ -49,7 +49,7 @@ pub(crate) struct Certificates {
     pub rotation: MemberLock,
 }
 
-impl Certificates {
+impl CertificateManager {
     /// Looks until the agent ends.
     pub async fn keep(self: Arc<Self>) {
         let (mut next, mut told, mut taken) = (Instant::now(), String::new(), None);
@@ -58,7 +58,7 @@ impl Certificates {
                 match self.renew(None).await {
                     Ok(()) => told.clear(),
                     Err(why) => {
-                        next = Instant::now() + AGAIN;
+                        next = Instant::now() + RETRY_INTERVAL;
                         if why != told {
                             tracing::warn!(%why, "TAN0776: the certificate of this host can't be renewed");
                         }
@@ -71,7 +71,7 @@ impl Certificates {
             if files != taken && self.take().await {
                 taken = files;
             }
-            self.shared.periodic.rest(LOOK).await;
+            self.shared.periodic.rest(POLL_INTERVAL).await;
         }
     }
 
@@ -84,7 +84,7 @@ impl Certificates {
     /// The print of the authority that signed our certificate.
     fn authority(&self) -> Result<Fingerprint, String> {
         let own = identity::chain(&self.config.tls.cert).map_err(|e| e.to_string())?;
-        let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
+        let all = TrustStore::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
         let unsigned = || "the certificate is not of an authority that this host believes".to_string();
         own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)
     }
@@ -131,16 +131,16 @@ impl Certificates {
         hosts.dedup();
         let certificate = match self.sign(&self.config.name, &by, &hosts, &request) {
             Ok(certificate) => certificate,
-            Err(why) => self.ask_others(Call::Sign { by, hosts, request }, why).await?,
+            Err(why) => self.ask_others(PeerCall::Sign { by, hosts, request }, why).await?,
         };
         certs::save_pair(&self.config.tls.cert, &self.config.tls.key, &certificate, &key).map_err(text)?;
         self.take().await;
         Ok(())
     }
 
-    async fn ask_others(&self, call: Call, mut why: String) -> Result<String, String> {
+    async fn ask_others(&self, call: PeerCall, mut why: String) -> Result<String, String> {
         let state = self.shared.snapshot().state.clone();
-        let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_seat());
+        let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_membership());
         for (node, member) in others.filter(|(_, m)| state.signs(m.kind)) {
             match call_agent(&self.peers, &member.addresses.peers, &call).await {
                 Ok(certificate) => return Ok(certificate),
@@ -158,7 +158,7 @@ impl Certificates {
         hosts: &[String],
         request: &str,
     ) -> Result<String, String> {
-        let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
+        let all = TrustStore::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
         let signer = all.signer(by).ok_or_else(|| no_key(&self.config.name))?;
         signer.answer(node, hosts, request).map_err(|e| e.to_string())
     }
@@ -167,14 +167,14 @@ impl Certificates {
     /// it could make itself anybody.
     pub fn must_sign(&self, who: &NodeId) -> Result<(), String> {
         let state = &self.shared.snapshot().state;
-        let signs = state.members.get(who).is_some_and(|m| state.signs(m.kind) && m.has_seat());
+        let signs = state.members.get(who).is_some_and(|m| state.signs(m.kind) && m.has_membership());
         if signs { Ok(()) } else { Err(format!("{who} has no say about authorities")) }
     }
 
     /// Believes these authorities as well. Keys are kept only by members with a database.
     pub async fn trust(&self, certificates: &str, keys: &str) -> Result<(), String> {
         let keys = if self.shared.snapshot().state.signs(self.config.kind) { keys } else { "" };
-        let more = Authorities::parse(certificates, keys).map_err(|e| e.to_string())?;
+        let more = TrustStore::parse(certificates, keys).map_err(|e| e.to_string())?;
         self.change(|all| all.with(more)).await
     }
 
@@ -186,10 +186,10 @@ impl Certificates {
         self.change(|all| all.only(print)).await
     }
 
-    async fn change(&self, how: impl FnOnce(Authorities) -> Authorities) -> Result<(), String> {
+    async fn change(&self, how: impl FnOnce(TrustStore) -> TrustStore) -> Result<(), String> {
         let turn = self.turn.lock().await;
         let ca: &Path = &self.config.tls.ca;
-        let all = Authorities::load(ca).map_err(|e| e.to_string())?;
+        let all = TrustStore::load(ca).map_err(|e| e.to_string())?;
         how(all).save(ca).map_err(|e| e.to_string())?;
         drop(turn);
         self.take().await;
@@ -197,9 +197,9 @@ impl Certificates {
     }
 
     /// What this host shows and believes.
-    pub fn tell(&self) -> Result<HostCertificate, String> {
+    pub fn host_certificate(&self) -> Result<HostCertificate, String> {
         let (_, until_ms) = identity::validity_ms(&self.config.tls.cert).map_err(|e| e.to_string())?;
-        let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
+        let all = TrustStore::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
         let believed = all.all().map(|(print, known)| TrustedCa {
             print: print.clone(),
             name: known.name().to_string(),

@@ -25,8 +25,8 @@ use tokio::sync::Mutex;
 
 use crate::base::error::StartError;
 use crate::base::paths::{self, server_dir};
-use crate::base::snapshot::Shared;
-use crate::rpc::{Answer, Call, SecretsCall, call_agent, to_answer};
+use crate::base::snapshot::SharedSnapshot;
+use crate::rpc::{CallResult, PeerCall, SecretsCall, call_agent, to_answer};
 use crate::secret_rotation::state::{KnownSecrets, PendingFetch, SecretSet, SetDigest};
 
 /// Longest that the standbys may take to have the leader's new roles.
@@ -124,16 +124,16 @@ pub(crate) struct SecretManager {
     pub secret_store: Arc<SecretStore>,
     pub local: Arc<LocalServer>,
     pub peers: Peers,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SharedSnapshot>,
     /// One change at a time; and who may give us all of them, where we have none that is good.
     pub turn: Mutex<Option<PendingFetch>>,
 }
 
 impl SecretManager {
     /// The answer to a question of `from`.
-    pub async fn answer(&self, from: &NodeId, asked: &SecretsCall) -> Answer {
+    pub async fn answer(&self, from: &NodeId, asked: &SecretsCall) -> CallResult {
         match asked {
-            SecretsCall::Standing => to_answer(self.secret_store.known().standing()),
+            SecretsCall::Standing => to_answer(self.secret_store.known().to_state()),
             SecretsCall::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
             SecretsCall::Superuser => {
                 to_answer(self.local.roles.superuser().await.map_err(|e| e.to_string())?)
@@ -148,7 +148,7 @@ impl SecretManager {
 
     /// Whoever has no seat any more may have a certificate still, and has no say.
     async fn change(&self, from: &NodeId, asked: &SecretsCall) -> Result<(), String> {
-        if !self.shared.snapshot().state.members.get(from).is_some_and(|m| m.has_seat()) {
+        if !self.shared.snapshot().state.members.get(from).is_some_and(|m| m.has_membership()) {
             return Err(format!("{from} is no member of the cluster"));
         }
         match asked {
@@ -182,7 +182,7 @@ impl SecretManager {
     }
 
     fn set(&self, print: &SetDigest) -> Option<SecretSet> {
-        self.secret_store.known().sets().find(|set| set.print() == *print).cloned()
+        self.secret_store.known().sets().find(|set| set.fingerprint() == *print).cloned()
     }
 
     /// Secrets go where the member is by agreement, whoever asked for them, and to ourselves directly.
@@ -191,8 +191,9 @@ impl SecretManager {
             return Box::pin(self.change(to, &asked)).await;
         }
         let state = self.shared.snapshot().state.clone();
-        let member = state.members.get(to).filter(|m| m.has_seat()).ok_or("it is no member any more")?;
-        call_agent::<bool>(&self.peers, &member.addresses.peers, &Call::Secrets(asked)).await.map(drop)
+        let member =
+            state.members.get(to).filter(|m| m.has_membership()).ok_or("it is no member any more")?;
+        call_agent::<bool>(&self.peers, &member.addresses.peers, &PeerCall::Secrets(asked)).await.map(drop)
     }
 
     async fn put(
@@ -223,7 +224,7 @@ impl SecretManager {
     }
 
     async fn settle(&self, print: &SetDigest) -> Result<(), String> {
-        if self.secret_store.known().used.print() != *print {
+        if self.secret_store.known().used.fingerprint() != *print {
             return Err("it uses other passwords".to_string());
         }
         let text = |e: postgres::Error| e.to_string();
@@ -245,7 +246,7 @@ impl SecretManager {
         }
         let state = self.shared.snapshot().state.clone();
         let members: Vec<_> = state.members.keys().filter_map(|n| state.member_id(n)).collect();
-        match self.local.roles.end_strangers(&members, superusers).await {
+        match self.local.roles.terminate_foreign_sessions(&members, superusers).await {
             Ok(0) => {}
             Ok(ended) => tracing::info!(ended, "sessions that began with an old password were ended"),
             Err(why) => tracing::warn!(%why, "sessions that began with an old password may go on"),

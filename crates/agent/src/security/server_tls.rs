@@ -7,8 +7,8 @@ use std::path::Path;
 
 use host_config::HostConfig;
 use os::durable;
-use peers::{Bearer, Identity, PeersError, identity};
-use postgres::config::Tls;
+use peers::{Identity, PeersError, Principal, identity};
+use postgres::config::ServerTlsFiles;
 use postgres::{NodeDir, RunAs};
 
 use crate::base::error::StartError;
@@ -43,7 +43,7 @@ pub fn sources(config: &HostConfig) -> (Vec<Option<Vec<u8>>>, Option<String>) {
 
 /// Copies certificate, key and CAs to where only the server's user can read them: the originals may belong to root,
 /// and PostgreSQL takes no key that is not its user's.
-pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, postgres::Error> {
+pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<ServerTlsFiles, postgres::Error> {
     let read = |from: &Path| text_file::read_pem(from).map_err(postgres::Error::file("read", from));
     let write = |text: &[u8], name: &str| {
         let to = dir.secrets().join(name);
@@ -68,13 +68,17 @@ pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls,
     let trusted = write(&authorities, TRUSTED)?;
     // A client certificate of the cluster's CA marks a proxy, so PostgreSQL must accept no other.
     let ca = if own.is_some() { write(&read(&member.ca)?, "client-ca.crt")? } else { trusted };
-    Ok(Tls { cert: write(&read(cert)?, "server.crt")?, key: write(&read(key)?, "server.key")?, ca })
+    Ok(ServerTlsFiles {
+        cert: write(&read(cert)?, "server.crt")?,
+        key: write(&read(key)?, "server.key")?,
+        ca,
+    })
 }
 
 /// This member's identity, provided that the certificate is this node's.
 pub(crate) fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
     let identity = identity(config)?;
-    if *identity.bearer() == Bearer::Node(config.name.clone()) {
+    if *identity.bearer() == Principal::Node(config.name.clone()) {
         return Ok(identity);
     }
     let path = config.tls.cert.display().to_string();

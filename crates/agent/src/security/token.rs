@@ -17,7 +17,7 @@ const PREFIX: &str = "tanist1-";
 
 /// What an invited host is given.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct JoinToken {
     /// The cluster.
     pub cluster: String,
     /// In whose name it may join.
@@ -30,7 +30,7 @@ pub struct Token {
     pub secret: [u8; 20],
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "(a token for {})", self.name)
     }
@@ -41,9 +41,9 @@ impl fmt::Debug for Token {
 #[error(
     "TAN0035: that is no whole token: it is one long word that begins with 'tanist1-'. Copy the whole line that 'tanist member add' printed"
 )]
-pub struct NoToken;
+pub struct InvalidToken;
 
-impl Token {
+impl JoinToken {
     /// The one line.
     #[must_use]
     pub fn reveal(&self) -> String {
@@ -60,17 +60,17 @@ impl Token {
     }
 }
 
-impl FromStr for Token {
-    type Err = NoToken;
+impl FromStr for JoinToken {
+    type Err = InvalidToken;
 
-    fn from_str(text: &str) -> Result<Token, NoToken> {
-        let text = text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX).ok_or(NoToken)?;
-        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| NoToken)?;
-        let (bytes, sum) = bytes.split_last_chunk::<4>().ok_or(NoToken)?;
+    fn from_str(text: &str) -> Result<JoinToken, InvalidToken> {
+        let text = text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX).ok_or(InvalidToken)?;
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidToken)?;
+        let (bytes, sum) = bytes.split_last_chunk::<4>().ok_or(InvalidToken)?;
         if crc32c::crc32c(bytes).to_be_bytes() != *sum {
-            return Err(NoToken);
+            return Err(InvalidToken);
         }
-        postcard::from_bytes(bytes).map_err(|_| NoToken)
+        postcard::from_bytes(bytes).map_err(|_| InvalidToken)
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_token_is_one_word_and_half_of_it_is_none() {
-        let token = Token {
+        let token = JoinToken {
             cluster: "shop".into(),
             name: NodeId::new("db2").unwrap(),
             ask: vec!["[fd00::1]:8009".into(), "db3:8009".into()],
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(format!(" {line}\n").parse(), Ok(token.clone()));
         assert_eq!(format!("\u{feff}{line}\r\n").parse(), Ok(token.clone()));
         for bad in [&line[..line.len() - 3], &line[8..], "", "tanist1-", "tanist1-AAAA"] {
-            assert_eq!(bad.parse::<Token>(), Err(NoToken), "{bad}");
+            assert_eq!(bad.parse::<JoinToken>(), Err(InvalidToken), "{bad}");
         }
         assert_eq!(format!("{token:?}"), "(a token for db2)");
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use api::settings::proxy::{self, Lines};
+use api::settings::proxy::{self, ProxySettings};
 use host_config::HostConfig;
 use os::durable;
 use postgres::RunAs;
@@ -14,7 +14,8 @@ use crate::base::paths;
 /// The proxy's own check of new settings, passed in because the agent does not link the proxy. It takes
 /// the host whose files are to be checked too, the settings in force and the new ones. It returns the
 /// changed keys that require a restart, or why the settings are invalid. It may read files.
-pub type Check = fn(Option<&HostConfig>, &Lines, &Lines) -> Result<Vec<&'static str>, String>;
+pub type ProxySettingsCheck =
+    fn(Option<&HostConfig>, &ProxySettings, &ProxySettings) -> Result<Vec<&'static str>, String>;
 
 /// Delay before a failed write is repeated.
 const RETRY: Duration = Duration::from_secs(1);

@@ -18,14 +18,14 @@ pub mod unit;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use api::standby::Link;
+use api::standby::StandbyLink;
 use cluster::NodeId;
 use cluster::command::Kind;
 use cluster::rds::Fleet;
 use host_config::{HostConfig, file};
 use os::durable;
-use peers::Authorities;
-use peers::certs::{self, Authority};
+use peers::TrustStore;
+use peers::certs::{self, CertificateAuthority};
 use postgres::secrets::Password;
 use postgres::{NodeDir, Programs, RunAs, Secrets};
 
@@ -44,7 +44,7 @@ pub const CONFIG: &str = "tanist.toml";
 pub enum HostError {
     /// The token.
     #[error(transparent)]
-    Token(#[from] token::NoToken),
+    Token(#[from] token::InvalidToken),
     /// Something is there.
     #[error(
         "TAN0036: there is '{}' already, so this host belongs to a cluster. Nothing was changed: 'tanist run' starts it. To begin anew, stop it and move {} and {} away: its database is there", .found.display(), .dir.display(), .data_dir.display()
@@ -142,7 +142,7 @@ impl From<os::Error> for HostError {
 
 /// What every member has besides its own certificate.
 pub(crate) struct SharedFiles {
-    authorities: Authorities,
+    authorities: TrustStore,
     secrets: Secrets,
     api_token: String,
     etcd: Option<EtcdAccess>,
@@ -153,7 +153,7 @@ pub(crate) struct SharedFiles {
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
 pub fn init(place: &HostLayout, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
-    found(place, cluster, (name, Kind::Data), b"", None)
+    create_cluster(place, cluster, (name, Kind::Data), b"", None)
 }
 
 /// A new standby cluster of one, which follows where `link` leads.
@@ -164,7 +164,7 @@ pub fn init_standby(
     place: &HostLayout,
     cluster: &str,
     name: &NodeId,
-    link: &Link,
+    link: &StandbyLink,
 ) -> Result<PathBuf, HostError> {
     if cluster == link.source.cluster {
         return Err(HostError::Link(format!(
@@ -180,7 +180,7 @@ pub fn init_standby(
         return Err(HostError::Link(why));
     }
     let first = serde_json::to_vec(link).map_err(|e| HostError::Link(e.to_string()))?;
-    found(place, cluster, (name, Kind::Data), &first, None)
+    create_cluster(place, cluster, (name, Kind::Data), &first, None)
 }
 
 /// A new cluster of one observer, for `fleet`; where its configuration is.
@@ -193,11 +193,17 @@ pub fn init_over_rds(
     name: &NodeId,
     fleet: &Fleet,
 ) -> Result<PathBuf, HostError> {
-    found(place, cluster, (name, Kind::Witness), &serde_json::to_vec(fleet).unwrap_or_default(), None)
+    create_cluster(
+        place,
+        cluster,
+        (name, Kind::Witness),
+        &serde_json::to_vec(fleet).unwrap_or_default(),
+        None,
+    )
 }
 
 /// With `first` as the cluster's first settings or its fleet, while somebody else still listens on the port `taken`.
-fn found(
+fn create_cluster(
     place: &HostLayout,
     cluster: &str,
     (name, kind): (&NodeId, Kind),
@@ -211,11 +217,11 @@ fn found(
     config.store = etcd.as_ref().map(|e| e.configured(&place.dir));
     drop(bind_ports(&config, taken)?);
     etcd::must_have_room(place.store.as_ref(), cluster)?;
-    let authority = Authority::create(cluster)?;
+    let authority = CertificateAuthority::create(cluster)?;
     let (key, request) = certs::request(name)?;
     let certificate = authority.answer(name, std::slice::from_ref(&place.address), &request)?;
     let common = SharedFiles {
-        authorities: Authorities::parse(authority.certificate(), authority.key())?,
+        authorities: TrustStore::parse(authority.certificate(), authority.key())?,
         secrets: Secrets::generate()?,
         api_token: Password::generate()?.reveal().to_string(),
         etcd,

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 
 use cluster::address::host_of;
 use cluster::command::Kind;
-use host_config::{HostConfig, each, host_port};
+use host_config::{HostConfig, host_port, split_addresses};
 use postgres::{Programs, Secrets};
 
 use super::host::HostError;
@@ -18,7 +18,7 @@ use crate::security::server_tls::own_identity;
 
 /// Why an agent would not start.
 #[derive(Debug, thiserror::Error)]
-pub enum Unfit {
+pub enum PreflightError {
     /// A file, or PostgreSQL's programs.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -41,13 +41,13 @@ pub enum Unfit {
 ///
 /// # Errors
 /// The first thing that is wrong.
-pub fn check(config: &HostConfig) -> Result<(), Unfit> {
+pub fn check(config: &HostConfig) -> Result<(), PreflightError> {
     files(config)?;
     let (agreed, own) = (level::noted(config), build::level());
     if agreed > own {
-        return Err(Unfit::Outdated { agreed, own });
+        return Err(PreflightError::Outdated { agreed, own });
     }
-    for address in each(&config.listen.api).chain(each(&config.listen.peers)) {
+    for address in split_addresses(&config.listen.api).chain(split_addresses(&config.listen.peers)) {
         let failed = |e: std::io::Error| HostError::Address { address: address.into(), why: e.to_string() };
         TcpListener::bind(host_port(host_of(address), 0)).map_err(failed)?;
     }

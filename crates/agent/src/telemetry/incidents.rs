@@ -5,25 +5,25 @@ use std::sync::Arc;
 use api::assess::proxy_problem;
 use cluster::NodeId;
 use cluster::command::{Change, Command};
-use failover::incidents::{Incidents, Observation};
+use failover::incidents::{IncidentInput, Incidents};
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::base::periodic::ROUND;
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 
 /// Looks once a round, until the agent ends.
-pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<Shared>) {
+pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<SharedSnapshot>) {
     let mut incidents = Incidents::default();
     let mut submitting: Option<JoinHandle<()>> = None;
     loop {
         shared.periodic.rest(ROUND).await;
         let snapshot = shared.aged();
         let proxy = snapshot.troubled_proxies.iter().find_map(proxy_problem);
-        let seen = Observation {
-            scene: snapshot.scene(),
+        let seen = IncidentInput {
+            scene: snapshot.forecast_input(),
             stalls: &snapshot.stalls,
             proxy_trouble: proxy.as_ref().map(|problem| problem.what.as_str()),
             now: clock::now(),

@@ -9,8 +9,8 @@ mod cluster_state;
 mod host;
 mod leader_changes;
 
-use api::Vitals;
-use api::exposition::{Form, Page};
+use api::NodeStats;
+use api::exposition::{MetricsFormat, MetricsPage};
 use api::proxies::ProxyStatus;
 use cluster::command::Kind;
 
@@ -22,7 +22,7 @@ pub struct MetricsInput<'a> {
     /// What is agreed, and what everybody last said.
     pub snapshot: &'a Snapshot,
     /// What was measured here.
-    pub vitals: &'a Vitals,
+    pub vitals: &'a NodeStats,
     /// How clients of the proxies fare that follow this agent.
     pub proxies: &'a [ProxyStatus],
 }
@@ -36,9 +36,9 @@ impl MetricsInput<'_> {
 }
 
 #[must_use]
-pub fn page(scene: &MetricsInput<'_>, form: Form) -> String {
+pub fn page(scene: &MetricsInput<'_>, form: MetricsFormat) -> String {
     let labels = [("cluster", scene.cluster), ("node", scene.vitals.node.as_str())];
-    let mut page = Page::new("tanist_", form, &labels);
+    let mut page = MetricsPage::new("tanist_", form, &labels);
     cluster_state::write(&mut page, scene);
     leader_changes::write(&mut page, &scene.snapshot.state);
     host::write(&mut page, scene.vitals, scene.has_server());
@@ -50,7 +50,7 @@ fn seconds(ms: u64) -> f64 {
 }
 
 /// One of `all` is so, and the others are not.
-fn states(page: &mut Page, name: &str, help: &str, all: &[&str], now: &str) {
+fn states(page: &mut MetricsPage, name: &str, help: &str, all: &[&str], now: &str) {
     page.family(name, "gauge", help);
     all.iter().for_each(|state| page.value(name, &[(name, state)], u8::from(*state == now)));
 }

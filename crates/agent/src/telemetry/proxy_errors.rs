@@ -11,20 +11,20 @@ use cluster::NodeId;
 use peers::Peers;
 use tokio::time::timeout;
 
+use crate::base::failing_proxies::PROXIES_MAX;
 use crate::base::periodic::ROUND;
-use crate::base::snapshot::Shared;
-use crate::base::troubled_proxies::PROXIES_MAX;
-use crate::rpc::{Call, call_agent};
+use crate::base::snapshot::SharedSnapshot;
+use crate::rpc::{PeerCall, call_agent};
 
 /// How long passing it on to one agent may take.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
 /// Tells the other agents about troubled proxies in every round, and once more when the trouble is over.
-pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<Shared>) {
+pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<SharedSnapshot>) {
     let mut was_troubled = false;
     loop {
         shared.periodic.rest(ROUND).await;
-        let mut proxies = shared.presences_of(|_| true);
+        let mut proxies = shared.proxy_statuses_of(|_| true);
         proxies.retain(|proxy| proxy_problem(proxy).is_some());
         proxies.truncate(PROXIES_MAX);
         if !std::mem::replace(&mut was_troubled, !proxies.is_empty()) && proxies.is_empty() {
@@ -32,9 +32,9 @@ pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<Shared>) {
         }
         shared.proxy_troubles.set(&me, &proxies);
         let state = shared.snapshot().state.clone();
-        for (_, member) in state.members.iter().filter(|(node, m)| **node != me && m.has_seat()) {
+        for (_, member) in state.members.iter().filter(|(node, m)| **node != me && m.has_membership()) {
             let (peers, address) = (peers.clone(), member.addresses.peers.clone());
-            let call = Call::TroubledProxies(proxies.clone());
+            let call = PeerCall::TroubledProxies(proxies.clone());
             // An agent that misses this gets the next round's.
             tokio::spawn(
                 async move { timeout(CALL_LIMIT, call_agent::<bool>(&peers, &address, &call)).await },

@@ -10,21 +10,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api::vitals::{Disk, Process, Server, Store as StoreVitals, Vitals};
+use api::node_stats::{DiskStats, NodeStats, ProcessStats, ServerStats, StoreStats as StoreVitals};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
 use host_config::HostConfig;
 use postgres::LocalServer;
 use postgres::stats::{self, StatsReader};
 use rustix::time::{ClockId, clock_gettime};
-use store::{Health, Store};
+use store::{Store, StoreStatus};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::clock;
 use crate::base::paths::{pgdata, wal_dir};
-use crate::base::snapshot::Shared;
+use crate::base::snapshot::SharedSnapshot;
 
 /// A measurement that began less than this ago is given again.
 pub const FRESH: Duration = Duration::from_millis(250);
@@ -45,25 +45,25 @@ pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
 pub struct StatsCollector {
     config: HostConfig,
     local: Arc<LocalServer>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSnapshot>,
     store: Store,
     started_ms: u64,
-    last: Mutex<Option<Measured>>,
+    last: Mutex<Option<CachedStats>>,
     gauge: Mutex<Option<StatsReader>>,
     /// A look at the disk is under way, which may take for ever.
     looking: Arc<AtomicBool>,
-    size: Arc<Size>,
+    size: Arc<CachedSize>,
 }
 
-struct Measured {
+struct CachedStats {
     began: Instant,
     done: Instant,
-    vitals: Arc<Vitals>,
+    vitals: Arc<NodeStats>,
 }
 
 /// The size of all databases as last seen.
 #[derive(Default)]
-struct Size {
+struct CachedSize {
     bytes: AtomicU64,
     /// Not looked up again before this moment, by CLOCK_BOOTTIME.
     next_ms: AtomicU64,
@@ -75,7 +75,7 @@ impl StatsCollector {
     pub fn new(
         config: &HostConfig,
         local: Arc<LocalServer>,
-        shared: Arc<Shared>,
+        shared: Arc<SharedSnapshot>,
         store: Store,
     ) -> StatsCollector {
         StatsCollector {
@@ -105,7 +105,7 @@ impl StatsCollector {
     }
 
     /// How this member is: measured now, or a moment ago for somebody else.
-    pub async fn vitals(&self) -> Arc<Vitals> {
+    pub async fn node_stats(&self) -> Arc<NodeStats> {
         let came = Instant::now();
         let mut last = self.last.lock().await;
         // Whoever waited while it was made takes it, however long that took: or those
@@ -115,23 +115,23 @@ impl StatsCollector {
         }
         let began = Instant::now();
         let vitals = Arc::new(self.measure().await);
-        *last = Some(Measured { began, done: Instant::now(), vitals: vitals.clone() });
+        *last = Some(CachedStats { began, done: Instant::now(), vitals: vitals.clone() });
         vitals
     }
 
-    async fn measure(&self) -> Vitals {
+    async fn measure(&self) -> NodeStats {
         let (server, disk) = tokio::join!(self.server(), self.disk());
-        Vitals {
+        NodeStats {
             node: self.config.name.to_string(),
             at_ms: clock::unix_ms(),
             server,
             disk,
             agent: self.agent(),
-            store: store_vitals(&self.store.health(), &self.shared.snapshot().state),
+            store: store_stats(&self.store.health(), &self.shared.snapshot().state),
         }
     }
 
-    async fn server(&self) -> Option<Server> {
+    async fn server(&self) -> Option<ServerStats> {
         if self.config.kind != Kind::Data {
             return None;
         }
@@ -142,7 +142,7 @@ impl StatsCollector {
         Some(server)
     }
 
-    async fn ask(&self) -> Option<Server> {
+    async fn ask(&self) -> Option<ServerStats> {
         let mut kept = self.gauge.lock().await;
         // Taken out: one that fails or is given up is closed, and not asked again.
         let said = match kept.take() {
@@ -159,7 +159,7 @@ impl StatsCollector {
             }
         };
         let read = serde_json::from_str(&said);
-        let server: Server =
+        let server: ServerStats =
             read.inspect_err(|why| tracing::warn!(%why, "the server's figures can't be read")).ok()?;
         *kept = (server.sessions + ROOM <= server.sessions_max).then_some(gauge);
         Some(server)
@@ -184,7 +184,7 @@ impl StatsCollector {
         self.size.bytes.load(Ordering::Relaxed)
     }
 
-    async fn disk(&self) -> Option<Disk> {
+    async fn disk(&self) -> Option<DiskStats> {
         if self.looking.swap(true, Ordering::Relaxed) {
             return None;
         }
@@ -202,9 +202,9 @@ impl StatsCollector {
         timeout(DISK_LIMIT, look).await.ok()?.ok()?
     }
 
-    fn agent(&self) -> Process {
+    fn agent(&self) -> ProcessStats {
         let used = clock_gettime(ClockId::ProcessCPUTime);
-        Process {
+        ProcessStats {
             resident_bytes: resident_bytes().unwrap_or(0),
             cpu_seconds: used.tv_sec as f64 + used.tv_nsec as f64 / 1e9,
             started_ms: self.started_ms,
@@ -219,7 +219,7 @@ fn member_name(application: &str, state: &ClusterState) -> String {
     member.map_or_else(|| application.to_string(), |id| id.node.to_string())
 }
 
-fn store_vitals(health: &Health, state: &ClusterState) -> StoreVitals {
+fn store_stats(health: &StoreStatus, state: &ClusterState) -> StoreVitals {
     let name = |id: &u64| state.members.iter().find(|(_, m)| m.raft_id == *id).map(|(n, _)| n.to_string());
     let elsewhere = (health.leader == store::ELSEWHERE).then(|| "etcd".to_string());
     StoreVitals {
@@ -231,9 +231,9 @@ fn store_vitals(health: &Health, state: &ClusterState) -> StoreVitals {
     }
 }
 
-fn disk(dir: &Path, wal: Option<PathBuf>) -> Option<Disk> {
+fn disk(dir: &Path, wal: Option<PathBuf>) -> Option<DiskStats> {
     let room = rustix::fs::statvfs(dir).ok()?;
-    Some(Disk {
+    Some(DiskStats {
         free_bytes: room.f_bavail * room.f_frsize,
         total_bytes: room.f_blocks * room.f_frsize,
         wal_bytes: wal.and_then(|wal| segments_bytes(&wal)).unwrap_or(0),
@@ -274,7 +274,7 @@ fn started_ms() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::vitals::{Slot, Stream};
+    use api::node_stats::{ReplicationStats, SlotStats};
     use postgres::version::TABLE;
 
     /// What the agent itself adds.
@@ -282,8 +282,11 @@ mod tests {
 
     #[test]
     fn the_server_is_asked_for_every_figure_that_people_read() {
-        let whole =
-            Server { streams: vec![Stream::default()], slots: vec![Slot::default()], ..Server::default() };
+        let whole = ServerStats {
+            streams: vec![ReplicationStats::default()],
+            slots: vec![SlotStats::default()],
+            ..ServerStats::default()
+        };
         let whole = serde_json::to_value(whole).unwrap();
         let parts = [&whole, &whole["streams"][0], &whole["slots"][0]];
         let names: Vec<&String> = parts.iter().flat_map(|p| p.as_object().unwrap().keys()).collect();

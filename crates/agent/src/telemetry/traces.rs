@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use api::Client;
 use cluster::command::Trigger;
-use cluster::state::{Event, Phase};
+use cluster::state::{HistoryEvent, Phase};
 use cluster::{ClusterState, NodeId, Reason, Term};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -26,7 +26,7 @@ const INTERNAL: u32 = 1;
 
 /// Sends the trace of each term that `me` opens from now on.
 pub async fn send(collector: String, me: NodeId, store: Store) {
-    let collector = Client { trust: api::Trust::Plain, ..Client::of(collector) };
+    let collector = Client { trust: api::TlsTrust::Plain, ..Client::of(collector) };
     let mut state = store.watch();
     let mut told = state.borrow_and_update().ctl.term;
     while state.changed().await.is_ok() {
@@ -68,7 +68,7 @@ fn trace(state: &ClusterState, term: Term) -> Option<Value> {
     let Reason::TermBegan { trigger, .. } = &began.reason else { return None };
     let (name, before) = before(state, began, trigger);
     let from = before.as_ref().map_or(began.at_ms, |s| s.from_ms);
-    let phase = |name, from: &Event, to: &Event| Span {
+    let phase = |name, from: &HistoryEvent, to: &HistoryEvent| Span {
         name,
         from_ms: from.at_ms,
         to_ms: to.at_ms,
@@ -90,14 +90,14 @@ fn trace(state: &ClusterState, term: Term) -> Option<Value> {
 }
 
 /// What kind of change it was, and what went before its term.
-fn before(state: &ClusterState, began: &Event, trigger: &Trigger) -> (&'static str, Option<Span>) {
+fn before(state: &ClusterState, began: &HistoryEvent, trigger: &Trigger) -> (&'static str, Option<Span>) {
     let span = |name, from_ms| Span { name, from_ms, to_ms: began.at_ms, why: trigger.to_string() };
     match trigger {
         Trigger::Missed { silent_ms, .. } => {
             ("failover", Some(span("miss the leader", began.at_ms.saturating_sub(*silent_ms))))
         }
         Trigger::HandedOver { .. } => {
-            let asked = |e: &&Event| matches!(e.reason, Reason::SwitchoverAsked { .. });
+            let asked = |e: &&HistoryEvent| matches!(e.reason, Reason::SwitchoverAsked { .. });
             let asked = state.history.iter().filter(|e| e.revision < began.revision).rfind(asked);
             ("switchover", asked.map(|e| span("prepare and hand over", e.at_ms)))
         }
@@ -148,7 +148,7 @@ mod tests {
         (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(2), Phase::Open, Some(n2.clone()));
         state.history = (1..)
             .zip(reasons)
-            .map(|(revision, (at_ms, reason))| Event {
+            .map(|(revision, (at_ms, reason))| HistoryEvent {
                 at_ms,
                 revision,
                 term: Term(if revision == 1 { 1 } else { 2 }),

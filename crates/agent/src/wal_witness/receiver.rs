@@ -13,13 +13,13 @@ use cluster::{Lsn, MemberId};
 use os::is_loopback;
 use peers::Identity;
 use postgres::sql::SSL_REQUEST;
-use postgres::witness::{Duplex, Receiver, Upstream, init_store};
+use postgres::witness::{DuplexStream, WalReceiver, WitnessUpstream, init_store};
 use postgres::{Error, Keyring, Result, RunAs, split_address};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use wal::WalPosition;
-use wal::witness::Store;
+use wal::witness::WitnessStore;
 
 /// PostgreSQL's yes to a request for TLS.
 const SSL_YES: u8 = b'S';
@@ -40,9 +40,9 @@ enum WalState {
     /// Nothing, or nothing that was finished.
     Nothing,
     /// The receiver is off.
-    Stopped(Box<Store>, Option<WalPosition>),
+    Stopped(Box<WitnessStore>, Option<WalPosition>),
     /// And on.
-    Receiving(Receiver),
+    Receiving(WalReceiver),
 }
 
 impl WalWitness {
@@ -116,7 +116,7 @@ impl WalWitness {
         if !matches!(wal, WalState::Unread) {
             return Ok(());
         }
-        *wal = match Store::open(&self.dir, RunAs::current())? {
+        *wal = match WitnessStore::open(&self.dir, RunAs::current())? {
             None => WalState::Nothing,
             Some(store) => {
                 let end = store.end()?;
@@ -156,7 +156,7 @@ impl WalWitness {
         }
     }
 
-    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<()> {
+    pub async fn follow(&self, up: WitnessUpstream, leader: &MemberId, address: &str) -> Result<()> {
         let again = |k: &WalState| matches!(k, WalState::Receiving(r) if r.term() == up.term && !r.is_dead());
         if again(&*self.wal.lock().await) {
             return Ok(());
@@ -165,7 +165,7 @@ impl WalWitness {
         let mut wal = self.wal.lock().await;
         *wal = match std::mem::replace(&mut *wal, WalState::Unread) {
             WalState::Stopped(store, end) => {
-                WalState::Receiving(Receiver::start(*store, end, up, self.connector(leader, address))?)
+                WalState::Receiving(WalReceiver::start(*store, end, up, self.connector(leader, address))?)
             }
             other => {
                 *wal = other;
@@ -177,7 +177,7 @@ impl WalWitness {
 
     pub async fn reinitialize(
         &self,
-        up: &Upstream,
+        up: &WitnessUpstream,
         leader: &MemberId,
         address: &str,
         oldest: Option<Lsn>,
@@ -198,17 +198,17 @@ impl WalWitness {
         &self,
         leader: &MemberId,
         address: &str,
-    ) -> impl Fn() -> Pin<Box<dyn Future<Output = Result<Connection>> + Send>> + Send + use<> {
+    ) -> impl Fn() -> Pin<Box<dyn Future<Output = Result<WalConnection>> + Send>> + Send + use<> {
         let (identity, leader, address) = (self.identity.clone(), leader.clone(), address.to_string());
         move || Box::pin(connect(identity.clone(), leader.clone(), address.clone()))
     }
 }
 
 /// A connection, encrypted or not.
-pub(crate) type Connection = Box<dyn Duplex + Send>;
+pub(crate) type WalConnection = Box<dyn DuplexStream + Send>;
 
 /// As a standby's `primary_conninfo` says it: in the clear only on one host.
-pub(crate) async fn connect(identity: Identity, leader: MemberId, address: String) -> Result<Connection> {
+pub(crate) async fn connect(identity: Identity, leader: MemberId, address: String) -> Result<WalConnection> {
     let gone = |e: std::io::Error| Error::Unreachable(format!("{address}: {e}"));
     let (host, _) = split_address(&address)?;
     let mut socket = TcpStream::connect(&address).await.map_err(gone)?;

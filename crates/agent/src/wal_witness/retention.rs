@@ -11,21 +11,21 @@ use std::sync::Arc;
 use cluster::Lsn;
 use cluster::command::{Kind, MemberState};
 use cluster::state::Phase;
-use failover::Event;
+use failover::ControllerEvent;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use super::receiver::WalWitness;
 use crate::base::cluster_view::ClusterView;
-use crate::base::snapshot::{Shared, Snapshot};
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
 use crate::monitor::probes::{KEEP, until_next_probe};
 
 /// Looks now and then, or when asked.
 pub async fn probe(
     witness: Arc<WalWitness>,
     view: ClusterView,
-    shared: Arc<Shared>,
-    events: mpsc::UnboundedSender<Event>,
+    shared: Arc<SharedSnapshot>,
+    events: mpsc::UnboundedSender<ControllerEvent>,
     again: Arc<Notify>,
 ) {
     let mut kept = Instant::now();
@@ -35,11 +35,11 @@ pub async fn probe(
         let settled = server.streaming == Some(snapshot.state.ctl.term);
         let calm = settled && snapshot.state.ctl.phase == Phase::Open && snapshot.state.rules.len() == 1;
         if let Some(ago) = wal_silent {
-            let _ = events.send(Event::LeaderAlive(ago));
+            let _ = events.send(ControllerEvent::LeaderAlive(ago));
         }
         let full = server.trouble.is_some() && settled;
         let flushed = server.end;
-        if events.send(Event::Probed(Box::new(server), None)).is_err() {
+        if events.send(ControllerEvent::Probed(Box::new(server), None)).is_err() {
             return;
         }
         if kept.elapsed() >= KEEP {

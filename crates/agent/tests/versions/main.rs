@@ -11,18 +11,18 @@ mod samples;
 
 use std::path::{Path, PathBuf};
 
-use agent::{JoinAnswer, JoinRequest};
-use api::routes::{Drained, Routes};
-use api::verifier::Known;
+use agent::{JoinRequest, JoinResponse};
+use api::routes::{DrainAck, Routes};
+use api::verifier::VerifierLookup;
 use cluster::report::Report;
 use cluster::state::LEVEL;
 use cluster::{ClusterState, Command, ElectionState};
-use guard::protocol::{Ask, Event, Request};
+use guard::protocol::{GuardCommand, GuardEvent, NumberedRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/versions")
 }
 
@@ -39,12 +39,12 @@ fn read(kind: &str, said: &Value) -> Result<Value, serde_json::Error> {
         "report" => again::<Report>(said),
         "vows" => again::<ElectionState>(said),
         "seat asked for" => again::<JoinRequest>(said),
-        "seat given" => again::<JoinAnswer>(said),
+        "seat given" => again::<JoinResponse>(said),
         "routes" => again::<Routes>(said),
-        "drained" => again::<Drained>(said),
-        "verifier" => again::<Known>(said),
-        "to the guard" => again::<Request<Ask>>(said),
-        "from the guard" => again::<Event>(said),
+        "drained" => again::<DrainAck>(said),
+        "verifier" => again::<VerifierLookup>(said),
+        "to the guard" => again::<NumberedRequest<GuardCommand>>(said),
+        "from the guard" => again::<GuardEvent>(said),
         other => panic!("no version says '{other}'"),
     }
 }
@@ -65,7 +65,7 @@ fn lost(old: &Value, new: &Value, at: &str) -> Option<String> {
 
 #[test]
 fn what_earlier_versions_said_is_still_understood() {
-    let newest = folder().join(format!("level-{LEVEL}.jsonl"));
+    let newest = directory().join(format!("level-{LEVEL}.jsonl"));
     if std::env::var_os("TANIST_WRITE_VERSIONS").is_some() {
         let lines =
             samples::all().into_iter().map(|line| format!("{}\n", serde_json::to_string(&line).unwrap()));
@@ -73,7 +73,7 @@ fn what_earlier_versions_said_is_still_understood() {
     }
     assert!(newest.exists(), "level {LEVEL} has no file yet");
     for level in 1..=LEVEL {
-        let text = std::fs::read_to_string(folder().join(format!("level-{level}.jsonl"))).unwrap();
+        let text = std::fs::read_to_string(directory().join(format!("level-{level}.jsonl"))).unwrap();
         assert!(text.lines().count() > 40, "level {level} said more than that");
         for (n, line) in text.lines().enumerate() {
             let (kind, said): (String, Value) = serde_json::from_str(line).unwrap();

@@ -1,17 +1,17 @@
 //! One of everything that observers say to each other.
 
 use cluster::command::Change;
-use cluster::rds::observation::{AwsStatus, InstanceObservation, Observation, SqlStatus};
-use cluster::rds::step::{RdsAction, RdsRequest, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, InstanceMembership, Policy, Shape, Storage};
+use cluster::rds::observation::{AwsStatus, FleetObservation, InstanceObservation, SqlStatus};
+use cluster::rds::step::{FleetChange, RdsAction, RdsRequest};
+use cluster::rds::{Fleet, InstanceId, InstanceMembership, InstanceSpec, Policy, RdsInstance, StorageSpec};
 use cluster::{ClusterState, Command, MemberId, NodeId, Report, Term};
 use serde_json::{Value, json};
 
 pub fn all() -> Vec<(&'static str, Value)> {
     let (me, id): (NodeId, _) = ("o1".parse().unwrap(), InstanceId::parse("shop", "us-east-1"));
-    let shape = Shape {
+    let shape = InstanceSpec {
         deletion_protection: true,
-        storage: Storage {
+        storage: StorageSpec {
             kind: Some("gp3".into()),
             size_gib: 500,
             limit_gib: 2000,
@@ -19,23 +19,23 @@ pub fn all() -> Vec<(&'static str, Value)> {
             throughput: 800,
         },
         parameter_group: Some("tuned".into()),
-        ..Shape::default()
+        ..InstanceSpec::default()
     };
     let standing = InstanceMembership::Deposed(Term(2));
-    let instance = Instance { id: id.clone(), standing, shape: shape.clone(), ..Instance::default() };
+    let instance = RdsInstance { id: id.clone(), standing, shape: shape.clone(), ..RdsInstance::default() };
     let fleet = Fleet::of(Policy::default(), instance, &me).unwrap();
     let shop = || fleet.primary.clone();
     let steps = [
-        Step::Revoke { missed_by: [me.clone()].into(), silent_ms: 3000 },
-        Step::Ask { to: Some(shop()), any_loss: true },
-        Step::Elect { candidate: shop(), loss_ms: Some(5000) },
-        Step::Try,
-        Step::Depose,
-        Step::Reinstate,
-        Step::Abandon("why".into()),
-        Step::Open(shop()),
-        Step::Survey(fleet.instances.clone()),
-        Step::Set(Policy::default()),
+        FleetChange::Revoke { missed_by: [me.clone()].into(), silent_ms: 3000 },
+        FleetChange::Ask { to: Some(shop()), any_loss: true },
+        FleetChange::Elect { candidate: shop(), loss_ms: Some(5000) },
+        FleetChange::Try,
+        FleetChange::Depose,
+        FleetChange::Reinstate,
+        FleetChange::Abandon("why".into()),
+        FleetChange::Open(shop()),
+        FleetChange::Survey(fleet.instances.clone()),
+        FleetChange::Set(Policy::default()),
     ];
     let deeds = [
         RdsAction::Create("a".into(), shape),
@@ -43,7 +43,8 @@ pub fn all() -> Vec<(&'static str, Value)> {
         RdsAction::Rename("b".into()),
         RdsAction::Stop,
     ];
-    let steps = steps.into_iter().chain(deeds.map(|deed| Step::Ordered(RdsRequest { id: id.clone(), deed })));
+    let steps =
+        steps.into_iter().chain(deeds.map(|deed| FleetChange::Ordered(RdsRequest { id: id.clone(), deed })));
     let command = |step| Command {
         at_ms: 9,
         by: me.clone(),
@@ -60,7 +61,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
         said: Some((said, 1)),
         ..InstanceObservation::default()
     };
-    let seen = Observation { term: Term(2), sightings: [(shop(), sighting)].into(), waiting: None };
+    let seen = FleetObservation { term: Term(2), sightings: [(shop(), sighting)].into(), waiting: None };
     let report = Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(me.clone(), 1)) };
     let state = ClusterState { rds: Some(Box::new(fleet)), ..ClusterState::default() };
     steps

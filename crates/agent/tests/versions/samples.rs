@@ -2,27 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use agent::{JoinAnswer, JoinRequest};
-use api::routes::{Drained, Own, routes};
-use api::verifier::Known;
+use agent::{JoinRequest, JoinResponse};
+use api::routes::{DrainAck, LocalStatus, routes};
+use api::verifier::VerifierLookup;
 use cluster::command::StandbyChange;
 use cluster::command::{
     Addresses, Ballot, Change, Evidence, Invitation, Kind, Member, MemberState, Registration, Tags, Trigger,
 };
-use cluster::election_state::{Promoting, Rebuild};
-use cluster::incident::{Incident, Subject};
-use cluster::plan::{Plan, Task};
+use cluster::election_state::{PendingPromotion, RebuildMethod};
+use cluster::incident::{Incident, IncidentSubject};
+use cluster::plan::{ScheduledTask, Task};
 use cluster::report::{
-    Grant, GrantRound, Leading, Progress, Recruited, Report, ServerReport, ServerState, StandbyProgress,
-    Suspicion,
+    Grant, GrantRound, LeaderReport, Progress, RecruitReply, Report, ServerReport, ServerState,
+    StandbyProgress, Suspicion,
 };
-use cluster::standby_cluster::{self, Point, Source, SourceEnd};
-use cluster::state::{Control, Election, Event, OldSettings, Opening, Phase, StoreId, Switchover};
+use cluster::standby_cluster::{self, Source, SourceEnd, WalPoint};
+use cluster::state::{Election, HistoryEvent, Leadership, OldSettings, Opening, Phase, StoreId, Switchover};
 use cluster::{
     ActiveRule, ClusterState, Command, Durability, ElectionState, Lineage, Lsn, MemberId, NodeId, Position,
     Reason, Settings, SyncRule, Term, Timeline,
 };
-use guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status, WaitFor};
+use guard::protocol::{
+    Fault, FaultRequest, GuardCommand, GuardEvent as Told, GuardResponse, GuardStatus, NumberedRequest,
+    ShutdownWait, StartRequest,
+};
 use postgres::RunAs;
 use serde::Serialize;
 use serde_json::Value;
@@ -33,26 +36,31 @@ pub fn all() -> Vec<(&'static str, Value)> {
         said("state", &state()),
         said("report", &report()),
         said("report", &Report::first(id("n1"))),
-        said("vows", &vows()),
+        said("vows", &sample_election_state()),
         said("vows", &ElectionState::default()),
-        said("seat asked for", &seat()),
-        said("seat given", &JoinAnswer::Welcome(Box::new(state()))),
-        said("seat given", &JoinAnswer::No("why".into())),
-        said("seat given", &JoinAnswer::Gone),
-        said("seat given", &JoinAnswer::Kept),
+        said("seat asked for", &membership()),
+        said("seat given", &JoinResponse::Welcome(Box::new(state()))),
+        said("seat given", &JoinResponse::No("why".into())),
+        said("seat given", &JoinResponse::Gone),
+        said("seat given", &JoinResponse::Kept),
         said(
             "routes",
-            &routes(&state(), &BTreeMap::from([(node("n1"), (report(), 5))]), &node("n1"), Own::default()),
+            &routes(
+                &state(),
+                &BTreeMap::from([(node("n1"), (report(), 5))]),
+                &node("n1"),
+                LocalStatus::default(),
+            ),
         ),
-        said("drained", &Drained { term: 7 }),
-        said("verifier", &Known::NotNow),
-        said("verifier", &Known::Nobody),
-        said("verifier", &Known::Scram("SCRAM-SHA-256$4096:c2FsdA==$a:b".into())),
+        said("drained", &DrainAck { term: 7 }),
+        said("verifier", &VerifierLookup::NotNow),
+        said("verifier", &VerifierLookup::Nobody),
+        said("verifier", &VerifierLookup::Scram("SCRAM-SHA-256$4096:c2FsdA==$a:b".into())),
     ];
     all.extend(
         changes().into_iter().map(|change| said("command", &Command { at_ms: 9, by: node("n1"), change })),
     );
-    all.extend(asks().into_iter().map(|ask| said("to the guard", &Request { number: 3, ask })));
+    all.extend(asks().into_iter().map(|ask| said("to the guard", &NumberedRequest { number: 3, ask })));
     all.extend(told().iter().map(|event| said("from the guard", event)));
     all.extend(crate::over_rds::all());
     all
@@ -132,7 +140,7 @@ fn triggers() -> Vec<Trigger> {
     ]
 }
 
-fn standings() -> Vec<MemberState> {
+fn member_states() -> Vec<MemberState> {
     vec![
         MemberState::Registered,
         MemberState::Clone,
@@ -218,12 +226,12 @@ fn changes() -> Vec<Change> {
     all.extend(triggers().into_iter().map(|trigger| Change::BeginTerm { term, trigger }));
     all.extend(tasks().into_iter().map(|task| Change::Plan { at_ms: 5, task }));
     let standing = |state| Change::SetMemberState { member: id("n2"), state, attached: term };
-    all.extend(standings().into_iter().map(standing));
+    all.extend(member_states().into_iter().map(standing));
     all
 }
 
 fn reasons() -> Vec<Reason> {
-    let (to, lsn, plan) = (node("n2"), Lsn(0x500), Plan { id: 1, at_ms: 5, task: Task::Reload });
+    let (to, lsn, plan) = (node("n2"), Lsn(0x500), ScheduledTask { id: 1, at_ms: 5, task: Task::Reload });
     let mut all = vec![
         Reason::Claimed { leader: node("n1"), durability: Durability::QuorumRelaxed },
         Reason::Elected {
@@ -275,12 +283,16 @@ fn reasons() -> Vec<Reason> {
 fn incidents() -> Vec<Incident> {
     let of =
         |subject, ended_ms| Incident { subject, why: "words".into(), began_ms: 5, ended_ms, relapses: 1 };
-    vec![of(Subject::Writes, None), of(Subject::Standby(node("n2")), Some(9)), of(Subject::Proxies, None)]
+    vec![
+        of(IncidentSubject::Writes, None),
+        of(IncidentSubject::Standby(node("n2")), Some(9)),
+        of(IncidentSubject::Proxies, None),
+    ]
 }
 
 fn steps() -> Vec<StandbyChange> {
     let (term, source, leader) = (Term(7), Source::default(), ballot().evidence.remove(0));
-    let least = Point { timeline: Timeline(4), lsn: Lsn(0x500) };
+    let least = WalPoint { timeline: Timeline(4), lsn: Lsn(0x500) };
     let order =
         standby_cluster::PromotionOrder { least, end: SourceEnd::Final(least.lsn), fork: Some(Lsn(0x400)) };
     vec![
@@ -293,7 +305,7 @@ fn steps() -> Vec<StandbyChange> {
 }
 
 fn state() -> ClusterState {
-    let ctl = Control {
+    let ctl = Leadership {
         term: Term(7),
         phase: Phase::Open,
         leader: Some(id("n1")),
@@ -321,7 +333,7 @@ fn state() -> ClusterState {
         };
         (node(&format!("n{n}")), member)
     };
-    let event = |reason| Event { at_ms: 9, revision: 8, term: Term(7), by: node("n1"), reason };
+    let event = |reason| HistoryEvent { at_ms: 9, revision: 8, term: Term(7), by: node("n1"), reason };
     let (mode, election) = (Durability::Quorum, ballot());
     ClusterState {
         cluster: "shop".into(),
@@ -338,7 +350,7 @@ fn state() -> ClusterState {
             rule: rule(),
             opened: Some(Opening { switch_lsn: Lsn(0x500), next_xid: 800 }),
         }],
-        members: (1..).zip(standings()).map(member).collect(),
+        members: (1..).zip(member_states()).map(member).collect(),
         settings: settings(),
         old_settings: VecDeque::from([OldSettings {
             since: 1,
@@ -346,7 +358,7 @@ fn state() -> ClusterState {
             by: node("n1"),
             settings: settings(),
         }]),
-        plans: tasks().into_iter().map(|task| Plan { id: 1, at_ms: 5, task }).collect(),
+        plans: tasks().into_iter().map(|task| ScheduledTask { id: 1, at_ms: 5, task }).collect(),
         store: store(),
         contested: Some(store()),
         level: 1,
@@ -355,7 +367,7 @@ fn state() -> ClusterState {
     }
 }
 
-fn vows() -> ElectionState {
+fn sample_election_state() -> ElectionState {
     ElectionState {
         member: Some(id("n1")),
         sysid: 7_400_000_000_000_000_001,
@@ -364,12 +376,12 @@ fn vows() -> ElectionState {
         resigned_at: Some(position()),
         resigned_lineage: Some(lineage()),
         resigned_clean: true,
-        promoting: Some(Promoting { term: Term(7), next_xid: 800 }),
+        promoting: Some(PendingPromotion { term: Term(7), next_xid: 800 }),
         attached: Term(6),
         last_rule_seen: Some((Term(7), 9, rule())),
         opened: Term(7),
         quarantine: Some("restored".into()),
-        rebuilding: Some(Rebuild::Rewind),
+        rebuilding: Some(RebuildMethod::Rewind),
     }
 }
 
@@ -401,18 +413,18 @@ fn report() -> Report {
         hears: BTreeMap::from([(node("n2"), 20)]),
         misses: Some(Suspicion { term, silent_ms: 600 }),
         leader_server_silent_ms: Some(5),
-        vows: vows(),
-        recruited: Some(Recruited { term, position: Some(position()), lineage: lineage(), replay }),
+        vows: sample_election_state(),
+        recruited: Some(RecruitReply { term, position: Some(position()), lineage: lineage(), replay }),
         asks: Some(GrantRound { term, round: 3, valid_ms: 500 }),
         grant: Some(Grant { term, boot: u64::MAX, round: 3 }),
         server: Some(server),
-        leading: Some(Leading { term, end, standbys: vec![standby], ..Leading::default() }),
+        leading: Some(LeaderReport { term, end, standbys: vec![standby], ..LeaderReport::default() }),
         progress: Some(Progress { what: "clone".into(), percent: Some(40), detail: "4 of 10 GB".into() }),
         ..Report::first(id("n1"))
     }
 }
 
-fn seat() -> JoinRequest {
+fn membership() -> JoinRequest {
     JoinRequest {
         cluster: "shop".into(),
         addresses: addresses(),
@@ -424,28 +436,32 @@ fn seat() -> JoinRequest {
     }
 }
 
-fn asks() -> Vec<Ask> {
+fn asks() -> Vec<GuardCommand> {
     let run_as = RunAs { uid: 100, gid: 100 };
     let env = vec![("LANG".into(), "C".into())];
     vec![
-        Ask::Hello,
-        Ask::Arm { deadline_ms: Some(5) },
-        Ask::Status,
-        Ask::Start(Start { argv: vec!["postgres".into()], env, log: "/log".into(), run_as }),
-        Ask::Signal { signal: 2 },
-        Ask::Kill,
-        Ask::Fault(Order::plain(Fault::FreezeAgent, 5)),
-        Ask::Drill { runs: true },
-        Ask::WaitFor(WaitFor::Switchover),
-        Ask::WaitFor(WaitFor::Clients),
-        Ask::WaitFor(WaitFor::Nothing),
+        GuardCommand::Hello,
+        GuardCommand::Arm { deadline_ms: Some(5) },
+        GuardCommand::Status,
+        GuardCommand::Start(StartRequest { argv: vec!["postgres".into()], env, log: "/log".into(), run_as }),
+        GuardCommand::Signal { signal: 2 },
+        GuardCommand::Kill,
+        GuardCommand::Fault(FaultRequest::plain(Fault::FreezeAgent, 5)),
+        GuardCommand::Drill { runs: true },
+        GuardCommand::WaitFor(ShutdownWait::Switchover),
+        GuardCommand::WaitFor(ShutdownWait::Clients),
+        GuardCommand::WaitFor(ShutdownWait::Nothing),
     ]
 }
 
 fn told() -> Vec<Told> {
-    let status = Status { postmaster: Some(7), deadline_ms: Some(5), fired: false };
-    let answers =
-        vec![Answer::Done, Answer::Started(7), Answer::Status(status), Answer::Failed("why".into())];
+    let status = GuardStatus { postmaster: Some(7), deadline_ms: Some(5), fired: false };
+    let answers = vec![
+        GuardResponse::Done,
+        GuardResponse::Started(7),
+        GuardResponse::Status(status),
+        GuardResponse::Failed("why".into()),
+    ];
     let mut all: Vec<Told> = answers.into_iter().map(|answer| Told::Numbered { number: 3, answer }).collect();
     all.push(Told::PostmasterEnded { pid: 7, how: "exited".into() });
     all.extend([Told::DeadlineFired, Told::Stopping]);

@@ -2,7 +2,7 @@
 
 use cluster::health::{Stalls, missing_acknowledgements};
 use cluster::policy::is_on;
-use cluster::report::{Leading, Report};
+use cluster::report::{LeaderReport, Report};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, SyncRule};
 use itertools::Itertools;
@@ -93,7 +93,7 @@ pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
 }
 
 /// Commits that nobody acknowledges: too few synchronous standbys reply, or their replies do not advance.
-pub(crate) fn stall(state: &ClusterState, leads: &Leading, stalls: &Stalls) -> Option<Problem> {
+pub(crate) fn stall(state: &ClusterState, leads: &LeaderReport, stalls: &Stalls) -> Option<Problem> {
     let silent = missing_acknowledgements(state, leads).map(|what| {
         (what, "bring one of them back, or open the way from it to the leader's PostgreSQL port")
     });

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use cluster::NodeId;
 use cluster::rds::observation::REACH_MS;
-use cluster::rds::{Instance, InstanceMembership, OBSERVERS_MIN, Observers};
+use cluster::rds::{InstanceMembership, OBSERVERS_MIN, Observers, RdsInstance};
 use cluster::state::Phase;
 use itertools::Itertools;
 
 use super::problems::problem;
-use crate::outlook::Outlook;
+use crate::failover_readiness::FailoverReadiness;
 use crate::requests::Problem;
 use crate::status::{MemberStatus, Status};
 
@@ -49,7 +49,7 @@ pub(crate) fn complete(status: &mut Status, panel: &Observers<'_>) {
         .splice(..0, fleet.instances.iter().map(|(name, i)| member(panel, name, i, leader == Some(name))));
 }
 
-fn outlook(panel: &Observers<'_>) -> Outlook {
+fn outlook(panel: &Observers<'_>) -> FailoverReadiness {
     let (fleet, policy) = (panel.fleet, &panel.fleet.policy);
     let loss = |(name, _)| Some((panel.complete_ms(name)?.saturating_add(policy.least_loss_ms()), name));
     let fit = fleet
@@ -60,8 +60,9 @@ fn outlook(panel: &Observers<'_>) -> Outlook {
     // Lags of less than a second tell who was asked last.
     let region = |name| fleet.instances.get(name).map(|i| &i.id.region);
     let best = fit.map(|(ms, name)| (ms.div_ceil(1000), region(name) != region(&fleet.primary), name)).min();
-    let acts =
-        !panel.state.ctl.paused && panel.seats() >= OBSERVERS_MIN && panel.is_majority(panel.heard.len());
+    let acts = !panel.state.ctl.paused
+        && panel.member_count() >= OBSERVERS_MIN
+        && panel.is_majority(panel.heard.len());
     let ours = match best.filter(|_| acts) {
         Some((s, ..)) => format!(
             "replica is promoted, and commits of up to {s} s are lost (bound: {} s).",
@@ -70,7 +71,7 @@ fn outlook(panel: &Observers<'_>) -> Outlook {
         None => "replica is not promoted unless you ask for it.".into(),
     };
     let multi_az = fleet.instances.get(&fleet.primary).is_some_and(|i| i.shape.multi_az);
-    Outlook {
+    FailoverReadiness {
         words: format!(
             "If the primary is lost, {} {ours}",
             if multi_az { "RDS fails over to its Multi-AZ standby. If not, a" } else { "a" }
@@ -78,7 +79,7 @@ fn outlook(panel: &Observers<'_>) -> Outlook {
         may_fail: (acts && best.is_some()).into(),
         successor: best.map(|(.., name)| name.to_string()),
         at_risk_bytes: best.and_then(|(.., name)| lag_bytes(panel, name)).unwrap_or(0),
-        ..Outlook::default()
+        ..FailoverReadiness::default()
     }
 }
 
@@ -94,9 +95,9 @@ fn of_observers(panel: &Observers<'_>) -> Vec<Problem> {
         away.map(|(name, _)| problem("TAN0612", format!("{name} is unreachable"), advice)).collect();
     let zones = || voters().map(|(_, m)| &m.tags.zone).filter(|zone| !zone.is_empty());
     let is_needed =
-        |zone: &&String| !panel.is_majority(panel.seats() - zones().filter(|z| z == zone).count());
+        |zone: &&String| !panel.is_majority(panel.member_count() - zones().filter(|z| z == zone).count());
     let what = match zones().find(is_needed) {
-        _ if panel.seats() < OBSERVERS_MIN => {
+        _ if panel.member_count() < OBSERVERS_MIN => {
             format!("nothing is promoted unasked with fewer than {OBSERVERS_MIN} observers")
         }
         _ if !panel.is_majority(panel.heard.len()) => {
@@ -119,7 +120,7 @@ fn default_parameters(panel: &Observers<'_>) -> Vec<Problem> {
     let group = primary.shape.parameter_group.as_deref().unwrap_or_default();
     let lacking =
         panel.fleet.replicas().filter(|(_, replica)| replica.shape.lacks_parameters_of(&primary.shape));
-    let told = |(name, replica): (&NodeId, &Instance)| {
+    let told = |(name, replica): (&NodeId, &RdsInstance)| {
         problem(
             "TAN0907",
             format!(
@@ -134,7 +135,7 @@ fn default_parameters(panel: &Observers<'_>) -> Vec<Problem> {
     lacking.map(told).collect()
 }
 
-fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &Instance) -> Vec<Problem> {
+fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance) -> Vec<Problem> {
     let troubles: BTreeSet<&String> = panel.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
     let told = |trouble: &String| {
         let who = panel.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
@@ -174,9 +175,9 @@ fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &Instance) -> Vec
         .collect()
 }
 
-fn member(panel: &Observers<'_>, name: &NodeId, instance: &Instance, leads: bool) -> MemberStatus {
+fn member(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance, leads: bool) -> MemberStatus {
     let answer = panel.answer(name).map(|(answer, _)| answer);
-    let status = panel.said(name).map_or("not described", |(said, _)| &said.status);
+    let status = panel.aws_status(name).map_or("not described", |(said, _)| &said.status);
     let (standing, state) = match (instance.standing, answer) {
         (InstanceMembership::Deposed(_), _) => ("deposed", "quarantined"),
         (InstanceMembership::Orphan, _) => ("orphan", "quarantined"),

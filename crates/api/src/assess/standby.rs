@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster::report::{FROM_ARCHIVE, Report, ServerState};
-use cluster::standby_cluster::{SourceServer, Stage};
+use cluster::standby_cluster::{SourceServer, StandbyPhase};
 use cluster::{ClusterState, NodeId};
 
 use super::problems::problem;
@@ -50,7 +50,7 @@ pub(crate) fn amend(
         cluster: name.clone(),
         state: state_of(sight, fresh().any(|r| r.source.is_some())).to_string(),
         address: sight.map(|s| s.address.clone()),
-        promoting: follows.stage != Stage::Following,
+        promoting: follows.stage != StandbyPhase::Following,
     };
     Status { phase: "following".to_string(), degraded: false, source: Some(source), ..status }
 }

@@ -2,7 +2,7 @@
 
 use super::fixtures::{id, streaming};
 use super::*;
-use cluster::report::{Leading, ServerReport};
+use cluster::report::{LeaderReport, ServerReport};
 use cluster::{ActiveRule, SyncRule, Term};
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)
     state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
     let row = |(name, reply_age_ms): &(&str, u64)| streaming(id(name), Lsn::ZERO, *reply_age_ms);
     let standbys = replies.iter().map(row).collect();
-    let leading = Leading { writable: true, standbys, ..Leading::default() };
+    let leading = LeaderReport { writable: true, standbys, ..LeaderReport::default() };
     let report = Report { leading: Some(leading), ..Report::first(id("n1")) };
     (state, BTreeMap::from([(id("n1").node, (report, 0))]))
 }
@@ -89,11 +89,14 @@ fn nothing_is_promised_of_a_leader_that_runs_by_another_rule() {
     let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
     let leader = Member { incarnation: 1, state: MemberState::Voter, ..Member::default() };
     state.members.insert(id("n1").node, leader);
-    assert_ne!(status(&state, &reports, None, None).outlook, Outlook::unknown());
+    assert_ne!(status(&state, &reports, None, None).outlook, FailoverReadiness::unknown());
     let server = ServerReport { trouble: Some("TAN0420: …".into()), ..ServerReport::default() };
     reports.values_mut().for_each(|(report, _)| report.server = Some(server.clone()));
     let said = status(&state, &reports, None, None);
-    assert!(said.problems[0].what.contains("TAN0420") && said.outlook == Outlook::unknown(), "{said:?}");
+    assert!(
+        said.problems[0].what.contains("TAN0420") && said.outlook == FailoverReadiness::unknown(),
+        "{said:?}"
+    );
 }
 
 #[test]

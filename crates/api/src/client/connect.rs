@@ -22,7 +22,7 @@ const DEFAULT_PORT: u16 = 8008;
 
 /// How `http://` addresses of other hosts are reached. `https://` is always verified, and loopback is always plain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Trust {
+pub enum TlsTrust {
     /// TLS where it is offered, without verification, like libpq's `sslmode=prefer`.
     #[default]
     Prefer,
@@ -36,12 +36,12 @@ pub enum Trust {
     Plain,
 }
 
-impl Trust {
+impl TlsTrust {
     /// How a host verifies the API of other members.
     #[must_use]
-    pub fn of_host(host: &HostConfig) -> Trust {
+    pub fn of_host(host: &HostConfig) -> TlsTrust {
         let ca = host.tls.ca.clone();
-        if host.api.require_tls { Trust::Require(ca) } else { Trust::Verify(ca) }
+        if host.api.require_tls { TlsTrust::Require(ca) } else { TlsTrust::Verify(ca) }
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 /// Why there is no connection. Nothing has been sent.
-pub(super) enum Failure {
+pub(super) enum ConnectError {
     Unreachable,
     /// The server does not speak TLS.
     NoTls,
@@ -60,15 +60,15 @@ pub(super) enum Failure {
 
 /// A parsed address.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Endpoint {
+pub(super) struct AgentAddress {
     pub https: bool,
     host: String,
     port: u16,
 }
 
-impl Endpoint {
+impl AgentAddress {
     /// Parses `[http[s]://]host[:port][/]`. The error does not quote the text, which may hold a password.
-    pub fn parse(url: &str) -> Result<Endpoint, &'static str> {
+    pub fn parse(url: &str) -> Result<AgentAddress, &'static str> {
         let uri: Uri = url.trim().trim_end_matches('/').parse().map_err(|_| "it is not a URL")?;
         let (https, default_port) = match uri.scheme_str() {
             None => (false, DEFAULT_PORT),
@@ -87,7 +87,7 @@ impl Endpoint {
             None if authority.as_str() != authority.host() => return Err("its port is not a valid number"),
             port => port.unwrap_or(default_port),
         };
-        Ok(Endpoint { https, host: authority.host().to_string(), port })
+        Ok(AgentAddress { https, host: authority.host().to_string(), port })
     }
 
     /// `host:port`.
@@ -95,39 +95,39 @@ impl Endpoint {
         format!("{}:{}", self.host, self.port)
     }
 
-    pub async fn connect(&self, trust: &Trust) -> Result<Box<dyn Socket>, Failure> {
+    pub async fn connect(&self, trust: &TlsTrust) -> Result<Box<dyn Socket>, ConnectError> {
         let socket = self.dial().await?;
         let is_local = socket.peer_addr().is_ok_and(|peer| is_loopback(peer.ip()));
-        if !self.https && (is_local || *trust == Trust::Plain) {
+        if !self.https && (is_local || *trust == TlsTrust::Plain) {
             return Ok(Box::new(socket));
         }
         let (connector, host) = (self.connector(trust)?, self.host.trim_matches(['[', ']']));
-        let names_member = *trust != Trust::Prefer && *trust != Trust::Plain;
+        let names_member = *trust != TlsTrust::Prefer && *trust != TlsTrust::Plain;
         let mut secured = handshake(&connector, if names_member { MEMBER_NAME } else { host }, socket).await;
         // The certificate may be the operator's own, or that of a reverse proxy.
-        if names_member && matches!(secured, Err(Failure::Untrusted(_))) {
+        if names_member && matches!(secured, Err(ConnectError::Untrusted(_))) {
             secured = handshake(&connector, host, self.dial().await?).await;
         }
         match secured {
-            Err(Failure::NoTls) if !self.https && !matches!(trust, Trust::Require(_)) => {
+            Err(ConnectError::NoTls) if !self.https && !matches!(trust, TlsTrust::Require(_)) => {
                 Ok(Box::new(self.dial().await?))
             }
             secured => secured,
         }
     }
 
-    async fn dial(&self) -> Result<TcpStream, Failure> {
-        let socket = TcpStream::connect(self.authority()).await.map_err(|_| Failure::Unreachable)?;
-        socket.set_nodelay(true).map_err(|_| Failure::Unreachable)?;
+    async fn dial(&self) -> Result<TcpStream, ConnectError> {
+        let socket = TcpStream::connect(self.authority()).await.map_err(|_| ConnectError::Unreachable)?;
+        socket.set_nodelay(true).map_err(|_| ConnectError::Unreachable)?;
         Ok(socket)
     }
 
-    fn connector(&self, trust: &Trust) -> Result<TlsConnector, Failure> {
+    fn connector(&self, trust: &TlsTrust) -> Result<TlsConnector, ConnectError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let unverified = Arc::new(Unverified(provider.signature_verification_algorithms));
+        let unverified = Arc::new(AcceptAnyCertificate(provider.signature_verification_algorithms));
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| Failure::Untrusted(error.to_string()))?;
-        let builder = if self.https || matches!(trust, Trust::Verify(_) | Trust::Require(_)) {
+        let builder = builder.map_err(|error| ConnectError::Untrusted(error.to_string()))?;
+        let builder = if self.https || matches!(trust, TlsTrust::Verify(_) | TlsTrust::Require(_)) {
             builder.with_root_certificates(roots(trust)?)
         } else {
             builder.dangerous().with_custom_certificate_verifier(unverified)
@@ -142,16 +142,16 @@ pub fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
 
-fn roots(trust: &Trust) -> Result<RootCertStore, Failure> {
+fn roots(trust: &TlsTrust) -> Result<RootCertStore, ConnectError> {
     let mut roots = RootCertStore::empty();
-    if let Trust::PreferWith(file) | Trust::Verify(file) | Trust::Require(file) = trust {
-        let unusable = |why: String| Failure::Untrusted(format!("CA file '{}': {why}", file.display()));
+    if let TlsTrust::PreferWith(file) | TlsTrust::Verify(file) | TlsTrust::Require(file) = trust {
+        let unusable = |why: String| ConnectError::Untrusted(format!("CA file '{}': {why}", file.display()));
         let pem = text_file::read(file).map_err(|error| unusable(error.to_string()))?;
         if roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()).0 == 0 {
             return Err(unusable("it contains no certificate".into()));
         }
     }
-    if !matches!(trust, Trust::Verify(_) | Trust::Require(_)) {
+    if !matches!(trust, TlsTrust::Verify(_) | TlsTrust::Require(_)) {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     Ok(roots)
@@ -161,22 +161,22 @@ async fn handshake(
     connector: &TlsConnector,
     name: &str,
     socket: TcpStream,
-) -> Result<Box<dyn Socket>, Failure> {
+) -> Result<Box<dyn Socket>, ConnectError> {
     let name =
-        ServerName::try_from(name.to_string()).map_err(|error| Failure::Untrusted(error.to_string()))?;
+        ServerName::try_from(name.to_string()).map_err(|error| ConnectError::Untrusted(error.to_string()))?;
     let failure = |error: io::Error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidMessage(_)) => Failure::NoTls,
-        Some(other) => Failure::Untrusted(other.to_string()),
-        None => Failure::Unreachable,
+        Some(rustls::Error::InvalidMessage(_)) => ConnectError::NoTls,
+        Some(other) => ConnectError::Untrusted(other.to_string()),
+        None => ConnectError::Unreachable,
     };
     Ok(Box::new(connector.connect(name, socket).await.map_err(failure)?))
 }
 
 /// Accepts any certificate: the connection is then safe from eavesdropping, but not from impersonation.
 #[derive(Debug)]
-struct Unverified(WebPkiSupportedAlgorithms);
+struct AcceptAnyCertificate(WebPkiSupportedAlgorithms);
 
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -229,9 +229,9 @@ mod tests {
             ("", Err("it is not a URL")),
         ];
         for (url, expected) in cases {
-            let parsed = Endpoint::parse(url).map(|endpoint| (endpoint.https, endpoint.authority()));
+            let parsed = AgentAddress::parse(url).map(|endpoint| (endpoint.https, endpoint.authority()));
             assert_eq!(parsed, expected.map(|(https, authority)| (https, authority.to_string())), "{url}");
         }
-        assert!(Endpoint::parse("http://admin:secret@db1:8008").is_err());
+        assert!(AgentAddress::parse("http://admin:secret@db1:8008").is_err());
     }
 }

@@ -4,7 +4,7 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
 
-use crate::endpoints::{self, Endpoint, Role};
+use crate::endpoints::{self, AccessRole, Endpoint};
 use crate::requests::Problem;
 
 /// The whole document.
@@ -41,9 +41,9 @@ fn operation(endpoint: &Endpoint, schemas: &mut SchemaGenerator) -> Value {
         .query
         .map(|(name, schema)| json!({ "name": name, "in": "query", "schema": schema(schemas) }));
     let security = match endpoint.access {
-        Role::Anybody => json!([]),
-        Role::Reader => json!([{}, { "readToken": [] }, { "clusterToken": [] }]),
-        Role::Admin => json!([{ "clusterToken": [] }]),
+        AccessRole::Anybody => json!([]),
+        AccessRole::Reader => json!([{}, { "readToken": [] }, { "clusterToken": [] }]),
+        AccessRole::Admin => json!([{ "clusterToken": [] }]),
     };
     let content = json!({ endpoint.media_type: { "schema": (endpoint.response)(schemas) } });
     let mut operation = json!({

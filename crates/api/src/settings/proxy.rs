@@ -12,7 +12,7 @@ use toml::{Table, Value};
 use host_config::HostConfig;
 
 /// Dotted TOML keys and their values in TOML syntax.
-pub type Lines = BTreeMap<String, String>;
+pub type ProxySettings = BTreeMap<String, String>;
 
 /// Maximum size of the settings as text. They are part of the replicated state.
 pub const BYTES_MAX: usize = 32 * 1024;
@@ -25,8 +25,8 @@ const ANY: &str = "*";
 
 /// The settings of a new installation: a cluster, a playground, or a generated proxy configuration.
 #[must_use]
-pub fn recommended() -> Lines {
-    Lines::from([("pool.resolve_autocommit".to_string(), "true".to_string())])
+pub fn recommended() -> ProxySettings {
+    ProxySettings::from([("pool.resolve_autocommit".to_string(), "true".to_string())])
 }
 
 /// `recommended` as sections of a standalone proxy's configuration file.
@@ -43,7 +43,7 @@ pub fn file(host: &HostConfig) -> PathBuf {
 
 /// The settings as TOML, one per line.
 #[must_use]
-pub fn to_text(lines: &Lines) -> String {
+pub fn to_text(lines: &ProxySettings) -> String {
     lines.iter().map(|(key, value)| format!("{key} = {value}\n")).collect::<Vec<_>>().concat()
 }
 
@@ -51,7 +51,7 @@ pub fn to_text(lines: &Lines) -> String {
 ///
 /// # Errors
 /// The text is not valid TOML, is too long, or contains a password. The message does not quote it.
-pub fn from_text(text: &str) -> Result<Lines, String> {
+pub fn from_text(text: &str) -> Result<ProxySettings, String> {
     from_table(parse(text)?)
 }
 
@@ -59,8 +59,8 @@ pub fn from_text(text: &str) -> Result<Lines, String> {
 ///
 /// # Errors
 /// As for `from_text`, or an entry has no name or the name of another.
-pub(crate) fn from_table(mut table: Table) -> Result<Lines, String> {
-    let mut lines = Lines::new();
+pub(crate) fn from_table(mut table: Table) -> Result<ProxySettings, String> {
+    let mut lines = ProxySettings::new();
     for section in NAMED {
         for (name, entry) in entries(section, table.remove(section))? {
             let (path, before) = (format!("{section}.{}", quoted(&name)), lines.len());
@@ -81,7 +81,7 @@ pub(crate) fn from_table(mut table: Table) -> Result<Lines, String> {
 ///
 /// # Errors
 /// The lines are not in the stored form.
-pub fn to_config(lines: &Lines) -> Result<Table, String> {
+pub fn to_config(lines: &ProxySettings) -> Result<Table, String> {
     let mut table = parse(&to_text(lines))?;
     for section in NAMED {
         let named = |(name, mut entry): (String, Table)| {
@@ -103,7 +103,7 @@ pub fn to_config(lines: &Lines) -> Result<Table, String> {
 ///
 /// # Errors
 /// The key or the value is malformed, or as for `from_table`.
-pub fn set(lines: &mut Lines, key: &str, value: &str) -> Result<(), String> {
+pub fn set(lines: &mut ProxySettings, key: &str, value: &str) -> Result<(), String> {
     let path = components(key).ok_or_else(|| format!("'proxy.{key}' is not a valid setting name"))?;
     let mut table = parse(&to_text(lines))?;
     let had_databases = table.contains_key("database");
@@ -132,7 +132,7 @@ pub fn set(lines: &mut Lines, key: &str, value: &str) -> Result<(), String> {
 
 /// Whether only the databases that have an entry can be reached.
 #[must_use]
-pub(crate) fn restricts_databases(lines: &Lines) -> bool {
+pub(crate) fn restricts_databases(lines: &ProxySettings) -> bool {
     let table = parse(&to_text(lines)).unwrap_or_default();
     table.get("database").and_then(Value::as_table).is_some_and(|all| !all.contains_key(ANY))
 }
@@ -169,7 +169,7 @@ fn entries(section: &str, value: Option<Value>) -> Result<BTreeMap<String, Table
     Ok(all)
 }
 
-fn flatten(prefix: &str, table: Table, lines: &mut Lines) -> Result<(), String> {
+fn flatten(prefix: &str, table: Table, lines: &mut ProxySettings) -> Result<(), String> {
     for (key, value) in table {
         let path = format!("{prefix}{}", quoted(&key));
         if key.ends_with("password") {

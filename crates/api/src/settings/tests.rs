@@ -90,7 +90,7 @@ fn what_nobody_would_expect_is_remarked_on() {
 
 #[test]
 fn the_order_follows_from_the_limits() {
-    assert_eq!(Restart::new("max_connections", "200", "300").leader_first, Some(false));
-    assert_eq!(Restart::new("max_connections", "200", "100").leader_first, Some(true));
-    assert_eq!(Restart::new("shared_buffers", "200", "100").leader_first, None);
+    assert_eq!(RestartParameter::new("max_connections", "200", "300").leader_first, Some(false));
+    assert_eq!(RestartParameter::new("max_connections", "200", "100").leader_first, Some(true));
+    assert_eq!(RestartParameter::new("shared_buffers", "200", "100").leader_first, None);
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use agent::host::HostLayout;
-use agent::host::adopt::{self, Running};
+use agent::host::adopt::{self, RunningServer};
 use anyhow::Result;
 use cluster::NodeId;
 use serde_json::json;
@@ -45,7 +45,7 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let pgdata = args.pgdata.clone().map_or_else(adopt::find, Ok)?;
     let place = HostLayout { store: args.store.store()?, ..args.host.place(Some(&pgdata))? };
-    let running = Running::look(&pgdata)?;
+    let running = RunningServer::look(&pgdata)?;
     running.check(&place)?;
     let (first, left) = running.first_settings()?;
     let mut plan = takeover_plan(&running, &place);
@@ -66,7 +66,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     globals.print_text(&plan.join("\n"));
     globals.confirm("It is restarted now")?;
     // While somebody read that, another may have taken over.
-    let running = Running::look(&pgdata)?;
+    let running = RunningServer::look(&pgdata)?;
     running.unlogged_tables(args.discard_unlogged)?;
     let path = adopt::adopt(&running, &place, &args.cluster, &args.name, &first)?;
     hand_over_unit(&path)?;

@@ -5,12 +5,15 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use api::certificates::{Document, ForProxy, HALF_WAY, HostCertificate, RotateBody, SecretsBody, TrustedCa};
+use api::certificates::{
+    HostCertificate, MemberCertificates, ProxyCertificate, ROTATION_INCOMPLETE, RotateCertificatesBody,
+    RotateSecretsBody, TrustedCa,
+};
 use api::client::ClientError;
 use api::{Client, endpoints};
 use cluster::NodeId;
 use itertools::Itertools;
-use peers::certs::Issued;
+use peers::certs::IssuedCertificate;
 
 use crate::globals::Globals;
 use crate::output::{self, Clock, print_done};
@@ -60,7 +63,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             secrets(client, *keep_superuser, globals.json).await
         }
         Args::Rotate { authority, finish, .. } => {
-            let body = RotateBody { authority: *authority, finish: *finish };
+            let body = RotateCertificatesBody { authority: *authority, finish: *finish };
             let done = client.call(endpoints::rotate_certificates(&body)).await?;
             print_done(&done, globals.json)
         }
@@ -70,16 +73,17 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 
 /// What was begun goes on from where it is, so a leader that changes meanwhile is no reason to give up.
 async fn secrets(client: &Client, keep_superuser: bool, json: bool) -> Result<ExitCode> {
-    let (body, began) = (SecretsBody { keep_superuser }, Instant::now());
+    let (body, began) = (RotateSecretsBody { keep_superuser }, Instant::now());
     loop {
         match client.call(endpoints::rotate_secrets(&body)).await {
-            Err(ClientError::Refused(why)) if why.code == HALF_WAY && began.elapsed() < SECRETS_TIMEOUT => {}
+            Err(ClientError::Refused(why))
+                if why.code == ROTATION_INCOMPLETE && began.elapsed() < SECRETS_TIMEOUT => {}
             answer => return print_done(&answer?, json),
         }
     }
 }
 
-fn render(all: &Document, clock: &Clock) -> String {
+fn render(all: &MemberCertificates, clock: &Clock) -> String {
     let mut rows =
         vec![["member", "certificate ends", "signed by", "believes"].map(ToString::to_string).to_vec()];
     let short = |print: &str| print.chars().take(FINGERPRINT_LEN).collect::<String>();
@@ -110,7 +114,7 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     let given = client.call(endpoints::proxy_certificate(name)).await?;
     let unwritten = || format!("TAN0049: '{}' can't be written. Name a folder that can", folder.display());
     std::fs::create_dir_all(&folder).with_context(unwritten)?;
-    let issued = Issued { certificate: given.certificate.clone(), key: given.key.clone() };
+    let issued = IssuedCertificate { certificate: given.certificate.clone(), key: given.key.clone() };
     issued.save_as(&folder, "proxy")?;
     std::fs::write(folder.join("ca.crt"), &given.authorities).with_context(unwritten)?;
     std::fs::write(&config, text(&folder, &given)).with_context(unwritten)?;
@@ -121,7 +125,7 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     output::finish(json, &serde_json::json!({ "config": config }), &next)
 }
 
-fn text(folder: &std::path::Path, given: &ForProxy) -> String {
+fn text(folder: &std::path::Path, given: &ProxyCertificate) -> String {
     let recommended = || format!("\n{}", api::settings::proxy::recommended_sections());
     let rest = given.rds_ca.as_ref().map_or_else(recommended, |ca| {
         format!(
@@ -154,7 +158,10 @@ mod tests {
             by: "ab".repeat(32),
             ..HostCertificate::default()
         };
-        let all = Document::from([("n1".into(), Ok(one)), ("n2".into(), Err("it can't be reached".into()))]);
+        let all = MemberCertificates::from([
+            ("n1".into(), Ok(one)),
+            ("n2".into(), Err("it can't be reached".into())),
+        ]);
         let said = render(&all, &Clock::utc(1_797_000_000_000));
         assert!(said.contains("n1      2026-12-18        abababababab"), "{said}");
         assert!(
@@ -163,7 +170,8 @@ mod tests {
             "{said}"
         );
         let between = HostCertificate { replaces_secrets: true, ..HostCertificate::default() };
-        let said = render(&Document::from([("n3".into(), Ok(between))]), &Clock::utc(1_797_000_000_000));
+        let said =
+            render(&MemberCertificates::from([("n3".into(), Ok(between))]), &Clock::utc(1_797_000_000_000));
         assert!(said.contains("good still on n3"), "{said}");
     }
 }

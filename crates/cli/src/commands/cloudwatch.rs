@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use api::Status;
-use rds::{Aws, Datum};
+use rds::{Aws, CustomMetric};
 use serde_json::json;
 use tokio::time::MissedTickBehavior;
 
@@ -70,7 +70,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 /// A lag that is not known is left out, never told as 0.
-fn data(s: &Status) -> Vec<Datum> {
+fn data(s: &Status) -> Vec<CustomMetric> {
     let whole = [
         ("Writable", "None", f64::from(u8::from(s.writable))),
         ("Term", "Count", s.term as f64),
@@ -96,18 +96,18 @@ fn datum(
     cluster: &str,
     member: Option<&str>,
     (name, unit, value): (&'static str, &'static str, f64),
-) -> Datum {
+) -> CustomMetric {
     let dimensions = [("Cluster", cluster.into())].into_iter().chain(member.map(|m| ("Member", m.into())));
-    Datum { name, dimensions: dimensions.collect(), unit, value }
+    CustomMetric { name, dimensions: dimensions.collect(), unit, value }
 }
 
-fn render(data: &[Datum], args: &Args, json: bool) -> String {
+fn render(data: &[CustomMetric], args: &Args, json: bool) -> String {
     let dollars = data.len() as f64 * PRICES.0 + MONTH.div_duration_f64(args.every) * PRICES.1;
     let (namespace, every) = (&args.namespace, args.every.as_secs());
     if json {
         return json!({ "namespace": namespace, "every_seconds": every, "usd_a_month": dollars, "metrics": data, "dry_run": args.dry_run }).to_string();
     }
-    let row = |d: &Datum| {
+    let row = |d: &CustomMetric| {
         vec![
             d.dimensions.last().map(|(_, of)| of.clone()).unwrap_or_default(),
             d.name.into(),

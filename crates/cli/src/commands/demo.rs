@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use api::endpoints;
-use api::history::Entry;
+use api::history::HistoryEntry;
 use api::requests::SwitchoverBody;
 use checker::{History, gap};
-use drill::load::{CLIENTS, Load, prepare};
+use drill::load::{CLIENTS, WriteLoad, prepare};
 use drill::verdict::{Findings, examine};
-use playground::layout::{DEMO_MARK, Options, PlannedNode};
+use playground::layout::{ClusterOptions, DEMO_MARK, PlannedNode};
 use playground::{LocalCluster, fault};
 
 use crate::globals::Globals;
@@ -48,20 +48,20 @@ pub struct Args {
 
 struct Demo {
     stage: LocalCluster,
-    load: Load,
+    load: WriteLoad,
     json: bool,
     events: Vec<(&'static str, Duration, Duration)>,
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let began = Instant::now();
-    let options = Options {
+    let options = ClusterOptions {
         dir: args.dir.clone(),
         nodes: Some(args.nodes),
         wal_witness: args.wal_witness,
         base_port: Some(args.base_port),
         pg_bin: args.pg_bin.clone(),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
     globals.print_text(&format!("Making a cluster of {} nodes...", args.nodes));
     clear_away_former(&args.dir)?;
@@ -78,7 +78,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let url = stage.document().write_url;
     let no_writes = |e: String| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs");
     prepare(&url).await.map_err(no_writes)?;
-    let load = Load::start(&url, CLIENTS).map_err(no_writes)?;
+    let load = WriteLoad::start(&url, CLIENTS).map_err(no_writes)?;
     let mut demo = Demo { stage, load, json: globals.json, events: Vec::new() };
     demo.play().await?;
     let Demo { stage, load, events, .. } = demo;
@@ -185,7 +185,7 @@ fn report(
     history: &History,
     findings: &Findings,
     healed: bool,
-    entries: &[Entry],
+    entries: &[HistoryEntry],
     json: bool,
 ) -> bool {
     let gaps: Vec<(&str, u64)> =

@@ -7,19 +7,19 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::{Client, ClientError, endpoints};
-use doctor::{Diagnosis, Facts, Finding, Host, Level};
+use doctor::{ClusterFacts, Diagnosis, Finding, HostFacts, Severity};
 use tokio::task::JoinSet;
 
 use crate::globals::Globals;
 use crate::output::{self, now_ms};
 
 /// An agent examines itself for one at a time; so often it is asked for a turn.
-const ASKS_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 const BUSY: &str = "TAN0782";
 /// What an agent says that is older than this command.
 const UNKNOWN: &str = "TAN0614";
 /// It ran, and something would hurt.
-const HURTS: u8 = 3;
+const EXIT_RISK: u8 = 3;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -37,10 +37,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let diagnosis = doctor::examine(&gather(client).await?).except(&args.except);
     output::print(&if globals.json { serde_json::to_string(&diagnosis)? } else { render(&diagnosis) });
-    Ok(if diagnosis.hurts { ExitCode::from(HURTS) } else { ExitCode::SUCCESS })
+    Ok(if diagnosis.hurts { ExitCode::from(EXIT_RISK) } else { ExitCode::SUCCESS })
 }
 
-async fn gather(client: &Client) -> Result<Facts> {
+async fn gather(client: &Client) -> Result<ClusterFacts> {
     let before = client.current_status().await?;
     if before.rds.is_some() {
         anyhow::bail!(
@@ -52,7 +52,7 @@ async fn gather(client: &Client) -> Result<Facts> {
         let (name, agent) = (member.name.clone(), client.only(client.url_of(&member.api)));
         asked.spawn(async move { (name, ask(&agent).await) });
     }
-    let mut facts = Facts::default();
+    let mut facts = ClusterFacts::default();
     while let Some(answer) = asked.join_next().await {
         match answer? {
             (name, Ok(host)) => drop(facts.hosts.insert(name, host)),
@@ -64,13 +64,13 @@ async fn gather(client: &Client) -> Result<Facts> {
     Ok(facts)
 }
 
-async fn ask(client: &Client) -> Result<Host, ClientError> {
+async fn ask(client: &Client) -> Result<HostFacts, ClientError> {
     let mut asks = 1;
     loop {
         let sent_ms = now_ms();
         match client.get_public(endpoints::checkup()).await {
-            Ok(checkup) => return Ok(Host { checkup, sent_ms, received_ms: now_ms() }),
-            Err(ClientError::Refused(why)) if why.code == BUSY && asks < ASKS_MAX => asks += 1,
+            Ok(checkup) => return Ok(HostFacts { checkup, sent_ms, received_ms: now_ms() }),
+            Err(ClientError::Refused(why)) if why.code == BUSY && asks < ATTEMPTS_MAX => asks += 1,
             Err(why) => return Err(why),
         }
     }
@@ -89,7 +89,7 @@ fn reason(why: &ClientError) -> String {
 }
 
 fn render(diagnosis: &Diagnosis) -> String {
-    let hurting = diagnosis.findings.iter().filter(|f| f.level != Level::Remark).count();
+    let hurting = diagnosis.findings.iter().filter(|f| f.level != Severity::Remark).count();
     let found = match hurting {
         0 => "Nothing was found that would hurt".to_string(),
         1 => "One thing would hurt".to_string(),
@@ -110,9 +110,9 @@ fn render(diagnosis: &Diagnosis) -> String {
 
 fn finding(f: &Finding) -> String {
     let level = match f.level {
-        Level::Danger => "DANGER",
-        Level::Harm => "HARM",
-        Level::Remark => "remark",
+        Severity::Danger => "DANGER",
+        Severity::Harm => "HARM",
+        Severity::Remark => "remark",
     };
     let mut out = format!("\n{level} {}: {}.", f.code, f.what);
     if !f.then.is_empty() {

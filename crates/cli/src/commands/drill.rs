@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use api::Client;
-use api::checkup::shell_word;
-use drill::cluster::Survey;
+use api::diagnostics::shell_word;
+use drill::cluster::InitialState;
 use drill::plan::{CLIENTS_MAX, Fault, Plan, TIME_S_MAX};
 use drill::run::{PreparedDrill, leave};
 use drill::server::without_password;
-use drill::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
+use drill::{DrillError, DrillReport, Progress, TargetCluster, play, ready, report, suite};
 use itertools::Itertools;
 use playground::LocalCluster;
 use tokio::signal::unix::{SignalKind, signal};
@@ -143,7 +143,7 @@ async fn termination() {
 }
 
 /// Leaves nothing behind, unless it is told to end once more.
-async fn abort(cluster: &Cluster, table: &str) -> ExitCode {
+async fn abort(cluster: &TargetCluster, table: &str) -> ExitCode {
     eprintln!("\nbroken off; what was broken is being mended, 'tanist status' tells how far that is");
     let gone = tokio::select! {
         gone = leave(cluster, table) => gone,
@@ -167,7 +167,7 @@ fn can_be_written(args: &Args) -> Result<(), DrillError> {
     Ok(())
 }
 
-type Renderer = fn(&Outcome) -> String;
+type Renderer = fn(&DrillReport) -> String;
 
 /// Those that are asked for, and what goes into each.
 fn files(args: &Args) -> impl Iterator<Item = (&Path, Renderer)> {
@@ -194,7 +194,7 @@ fn wanted(args: &Args) -> Result<Plan, DrillError> {
 }
 
 /// The playground in its folder, unless another cluster was named.
-async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Cluster> {
+async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<TargetCluster> {
     // Whoever names agents of the playground means it too.
     let meant = |s: &LocalCluster| named.urls.iter().all(|u| s.client().urls.contains(u));
     let stage = match &args.dir {
@@ -213,10 +213,10 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Clu
             args.url.clone().ok_or(DrillError::NoWrites("this cluster is no playground".to_string()))?;
         let read_url = args.read_url.clone().unwrap_or_else(|| url.clone());
         let (direct_url, http) = (url.clone(), args.http.clone());
-        return Ok(Cluster { client: named, stage: None, direct_url, write_url: url, read_url, http });
+        return Ok(TargetCluster { client: named, stage: None, direct_url, write_url: url, read_url, http });
     };
     let document = stage.document();
-    Ok(Cluster {
+    Ok(TargetCluster {
         client: if own_token { Client { token: named.token, ..stage.client() } } else { stage.client() },
         stage: Some(stage),
         write_url: args.url.clone().unwrap_or(document.write_url),
@@ -230,9 +230,9 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Clu
 /// What will be hit, by whom it is now.
 fn hits(stand: &PreparedDrill) -> Vec<String> {
     let words = |step: &drill::plan::Step| {
-        let who = Survey::aim(&stand.survey.status, step).map_or(step.on.clone(), |m| m.name);
+        let who = InitialState::aim(&stand.survey.status, step).map_or(step.on.clone(), |m| m.name);
         let role = if step.on == "leader" { ", or whoever leads then" } else { "" };
-        format!("{}: {}{role}", step.title(), step.fault.words(&who))
+        format!("{}: {}{role}", step.title(), step.fault.describe(&who))
     };
     stand.plan.steps.iter().map(words).collect()
 }
@@ -270,8 +270,8 @@ fn confirm(stand: &PreparedDrill, yes: bool) -> Result<(), DrillError> {
 fn show(progress: &Progress) {
     let mut out = std::io::stdout().lock();
     let _ = match progress {
-        Progress::Begins(at, text) => write!(out, "{:>6.1} s  {text}", at.as_secs_f64()),
-        Progress::Ends(text) => writeln!(out, ": {text}"),
+        Progress::StepStarted(at, text) => write!(out, "{:>6.1} s  {text}", at.as_secs_f64()),
+        Progress::StepFinished(text) => writeln!(out, ": {text}"),
     };
     let _ = out.flush();
 }
@@ -280,7 +280,7 @@ fn gap(ms: u64) -> String {
     format!("{:.2} s", Duration::from_millis(ms).as_secs_f64())
 }
 
-fn conclude(o: &Outcome, page: Option<&Path>) {
+fn conclude(o: &DrillReport, page: Option<&Path>) {
     output::print("");
     let mut rows = vec![vec!["writes away for".to_string(), String::new(), "errors".to_string()]];
     rows.extend(o.steps.iter().map(|s| vec![format!("  {}", s.name), gap(s.gap_ms), s.errors.to_string()]));

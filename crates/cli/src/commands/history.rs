@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::history::Entry;
+use api::history::HistoryEntry;
 
 use crate::globals::Globals;
 use crate::output::{self, Clock, lasted, terminal};
@@ -59,7 +59,7 @@ struct Printer {
 }
 
 impl Printer {
-    fn lines(&mut self, entries: &[Entry], clock: &Clock) -> Vec<String> {
+    fn lines(&mut self, entries: &[HistoryEntry], clock: &Clock) -> Vec<String> {
         let mut lines = Vec::new();
         if self.date.is_none() && !entries.is_empty() {
             lines.push(clock.zone_note());
@@ -87,7 +87,7 @@ impl Printer {
 }
 
 /// Of the term that `rest` begins with. How long it lasted is told where its beginning was seen.
-fn heading(rest: &[Entry], seen: bool, clock: &Clock) -> String {
+fn heading(rest: &[HistoryEntry], seen: bool, clock: &Clock) -> String {
     let Some(first) = rest.first() else { return String::new() };
     let next = rest.iter().find(|e| e.term != first.term);
     match next {

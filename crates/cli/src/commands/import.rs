@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
-use neighbours::text::one_line;
+use integrations::text::one_line;
 
 use crate::globals::Globals;
 use crate::{output, patroni};

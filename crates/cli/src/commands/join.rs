@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use agent::host;
-use agent::host::adopt::{self, Running};
-use agent::token::Token;
+use agent::host::adopt::{self, RunningServer};
+use agent::token::JoinToken;
 use anyhow::Result;
 use serde_json::json;
 
@@ -39,7 +39,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let place = args.host.place(args.pgdata.as_deref())?;
     let (config, path) = match &args.pgdata {
         Some(pgdata) => {
-            let running = Running::look(pgdata)?;
+            let running = RunningServer::look(pgdata)?;
             globals.print_text(&takeover_plan(&running, &place).join("\n"));
             globals.confirm("It is restarted now")?;
             adopt::join(&running, &place, &token).await?
@@ -53,7 +53,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     output::finish(globals.json, &json!({ "config": path, "start": start }), &text)
 }
 
-fn token(given: &str) -> Result<Token> {
+fn token(given: &str) -> Result<JoinToken> {
     let mut text = given.to_string();
     if given == "-" {
         text.clear();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use api::operations::MaintenanceBody;
-use api::requests::Done;
+use api::requests::CommandOutcome;
 use api::{Client, Status, endpoints};
 use cluster::NodeId;
 
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 /// Waits until whatever is done to the member hurts nobody.
-async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<Done> {
+async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<CommandOutcome> {
     let began = Instant::now();
     while began.elapsed() < BEGIN_LIMIT {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -66,7 +66,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<Done> {
         if free && (now.writable || now.source.is_some()) {
             let said =
                 format!("maintenance of {node} has begun: it may be stopped, and nothing waits for it");
-            return Ok(Done { said, term: now.term, dry_run: false });
+            return Ok(CommandOutcome { said, term: now.term, dry_run: false });
         }
         if !free && !is_underway(&now, node) {
             let events = client.history_since(0).await.unwrap_or_default();

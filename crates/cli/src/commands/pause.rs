@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::endpoints;
-use api::operations::WhenBody;
+use api::operations::ScheduleBody;
 
 use crate::args::{WhenArgs, duration_ms};
 use crate::globals::Globals;
@@ -21,6 +21,6 @@ pub struct Args {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let body = WhenBody { at_ms: args.when.at, for_ms: args.lasts };
+    let body = ScheduleBody { at_ms: args.when.at, for_ms: args.lasts };
     print_done(&client.call(endpoints::pause(&body)).await?, globals.json)
 }

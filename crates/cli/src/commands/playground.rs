@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use cluster::Durability;
-use host_config::store::Store;
+use host_config::store::StoreSection;
 use itertools::Itertools;
-use playground::layout::{DEMO_MARK, Options, PlannedNode};
+use playground::layout::{ClusterOptions, DEMO_MARK, PlannedNode};
 use playground::{LocalCluster, PlaygroundError};
 use strum::VariantNames;
 
@@ -41,7 +41,7 @@ pub enum Args {
         isolate: bool,
         /// Where the cluster state is kept: embedded, or etcd=URL[,URL…].
         #[arg(long, value_name = "STORE")]
-        store: Option<Store>,
+        store: Option<StoreSection>,
     },
     /// The same document again.
     Status(DirArgs),
@@ -79,7 +79,7 @@ pub struct DirArgs {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     match args {
         Args::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
-            let options = Options {
+            let options = ClusterOptions {
                 dir: at.dir.clone(),
                 nodes: *nodes,
                 wal_witness: *wal_witness,
@@ -117,7 +117,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             match LocalCluster::open(&at.dir) {
                 Ok(stage) => stage.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
-                Err(_) if LocalCluster::clear_away(&at.dir, *wipe)? => {}
+                Err(_) if LocalCluster::clean_up(&at.dir, *wipe)? => {}
                 Err(why) => return Err(why.into()),
             }
             if globals.json {

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use agent::host::HostError::NotToRelease;
-use agent::host::release::{Plain, Release};
+use agent::host::release::{HostRelease, UnmanagedServer};
 use anyhow::Result;
-use api::operations::WhenBody;
+use api::operations::ScheduleBody;
 use api::requests::TagsBody;
 use api::status::{MemberStatus, Status};
 use api::{Client, endpoints};
@@ -39,8 +39,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let host = HostConfig::load(&config)?;
     let to = args.to.as_ref().map(std::path::absolute).transpose()?;
     let client = api::Client { token: Some(client::token(&host.token_file)?), ..client::of_host(&host) };
-    let look = async || -> Result<(Release, Status, bool)> {
-        let release = Release::look(&host, &config, to.as_deref()).await?;
+    let look = async || -> Result<(HostRelease, Status, bool)> {
+        let release = HostRelease::inspect(&host, &config, to.as_deref()).await?;
         let status = client.current_status().await?;
         let primary = release.server.as_ref().is_some_and(|s| !s.is_standby());
         may_go(&status, host.name.as_str(), primary).map_err(NotToRelease)?;
@@ -67,14 +67,14 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     let server = release.server.as_ref();
     if globals.json {
-        let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(Plain::unit));
+        let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(UnmanagedServer::unit));
         let document = json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit });
         output::print(&document.to_string());
     } else if !args.dry_run {
         output::print(&format!(
             "\n{} is released. {}",
             host.name,
-            match server.map(Plain::is_standby) {
+            match server.map(UnmanagedServer::is_standby) {
                 Some(false) =>
                     "Its PostgreSQL runs as the primary. Now 'tanist release' on every other host.",
                 Some(true) => "Its PostgreSQL streams.",
@@ -115,7 +115,7 @@ fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
 /// The pause keeps the streams as they are; the tags hold even if somebody ends it.
 async fn forbid_failover(client: &Client, status: &Status) -> Result<()> {
     if !status.paused {
-        client.call(endpoints::pause(&WhenBody::default())).await?;
+        client.call(endpoints::pause(&ScheduleBody::default())).await?;
     }
     let tags = TagsBody { no_failover: Some(true), ..TagsBody::default() };
     for standby in successors(status) {
@@ -128,7 +128,7 @@ fn successors(status: &Status) -> impl Iterator<Item = &MemberStatus> {
     status.members.iter().filter(|m| m.role == "standby" && !m.tags.contains_key("no_failover"))
 }
 
-fn plan(server: Option<&Plain>, status: &Status) -> Vec<String> {
+fn plan(server: Option<&UnmanagedServer>, status: &Status) -> Vec<String> {
     let Some(server) = server else { return vec!["This witness ends.".into()] };
     let mut plan = vec![
         format!("PostgreSQL is restarted once, on the same port. Its data is moved to {}.", server.pgdata.display()),

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use api::history::Entry;
+use api::history::HistoryEntry;
 use api::operations::RestartBody;
-use api::requests::Done;
+use api::requests::CommandOutcome;
 use api::{Client, endpoints};
 use cluster::{NodeId, Reason};
 
@@ -63,7 +63,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 /// Follows a restart to its end, and tells each step as it happens.
-async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<Done> {
+async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<CommandOutcome> {
     let (began, mut news) = (Instant::now(), Instant::now());
     let (mut asked, mut done) = (BTreeSet::new(), BTreeSet::new());
     let mut last = String::new();
@@ -94,7 +94,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         }
         let names = done.into_iter().collect::<Vec<String>>().join(", ");
         let said = format!("restarted {names} in {}", output::span(output::millis(began.elapsed())));
-        return Ok(Done { said, term: now.term, dry_run: false });
+        return Ok(CommandOutcome { said, term: now.term, dry_run: false });
     }
     bail!(
         "TAN0047: nothing has been heard of the restart for {NEWS_LIMIT:?}. It may go on; 'tanist status' tells"
@@ -102,7 +102,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
 }
 
 /// Whose server an event says was restarted.
-fn whose_restart(entry: &Entry) -> Option<String> {
+fn whose_restart(entry: &HistoryEntry) -> Option<String> {
     let name = entry.what.strip_prefix("the server of ")?.split(' ').next()?;
     let node = NodeId::new(name).ok()?;
     (entry.what == Reason::Restarted(node).to_string()).then(|| name.to_string())
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn only_a_restart_that_was_done_counts() {
-        let entry = |what: &str| Entry { what: what.to_string(), ..Entry::default() };
+        let entry = |what: &str| HistoryEntry { what: what.to_string(), ..HistoryEntry::default() };
         assert_eq!(whose_restart(&entry("the server of n2 was restarted")), Some("n2".to_string()));
         assert_eq!(whose_restart(&entry("the servers of n1, n2 are to be restarted")), None);
         assert_eq!(whose_restart(&entry("the server of n2 was killed")), None);

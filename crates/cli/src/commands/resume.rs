@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::endpoints;
-use api::operations::WhenBody;
+use api::operations::ScheduleBody;
 
 use crate::args::WhenArgs;
 use crate::globals::Globals;
@@ -14,6 +14,6 @@ pub type Args = WhenArgs;
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let body = WhenBody { at_ms: args.at, for_ms: None };
+    let body = ScheduleBody { at_ms: args.at, for_ms: None };
     print_done(&client.call(endpoints::resume(&body)).await?, globals.json)
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use guard::GuardConfig;
 use guard::unit::Unit;
-use guard::vip::Floating;
+use guard::vip::VipConfig;
 use host_config::HostConfig;
 
 use crate::client::CONFIG;
@@ -50,7 +50,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let agent = command(&["agent", "--config"]);
     let trial = command(&["run", "--check", "--config"]);
     let pgdata = agent::pgdata(&config);
-    let floating = config.virtual_ip.as_ref().map(|v| Floating {
+    let floating = config.virtual_ip.as_ref().map(|v| VipConfig {
         interface: v.interface.clone(),
         addresses: v.addresses.iter().map(|net| net.0).collect(),
     });

@@ -8,11 +8,11 @@ mod hba;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use api::settings::{self, Body, Document, Restart, Taken};
+use api::settings::{self, RestartParameter, SettingsBody, SettingsDocument, SettingsOutcome};
 use api::{Client, endpoints};
 use cluster::Settings;
 use cluster::policy::CATCH_ALL_OFF;
-use postgres::config::hba::File;
+use postgres::config::hba::AuthFileKind;
 
 use self::assign::assign;
 use self::editor::edited;
@@ -161,12 +161,14 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             print_result(&put(client, wanted, now.since, *change).await?, globals.json)?;
         }
         Args::Hba(args) => hba(client, &now, args, globals.json).await?,
-        Args::Ident { command } => lines(client, &now, File::Ident, command.as_ref(), globals.json).await?,
+        Args::Ident { command } => {
+            lines(client, &now, AuthFileKind::Ident, command.as_ref(), globals.json).await?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(now: &Document) {
+fn show(now: &SettingsDocument) {
     output::print(settings::to_text(&now.settings, now.since).trim_end());
     for (node, why) in &now.proxies_pending {
         output::print(&format!("# Proxy of {node}: {} (TAN0631)", why.replace('\n', " ")));
@@ -174,7 +176,7 @@ fn show(now: &Document) {
 }
 
 /// An agent of an older version would silently drop the settings that it does not know.
-fn check_level(now: &Document, wanted: &Settings) -> Result<()> {
+fn check_level(now: &SettingsDocument, wanted: &Settings) -> Result<()> {
     match wanted.level().filter(|level| *level > now.level) {
         Some(level) => bail!(
             "TAN0130: proxy settings, turning off the catch-all, and '@' at the start of a word in a rule require protocol level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
@@ -188,12 +190,12 @@ async fn put(
     settings: Settings,
     from: u64,
     change: ChangeArgs,
-) -> Result<Taken, api::ClientError> {
-    let body = Body { settings, from: Some(from), dry_run: change.dry_run };
+) -> Result<SettingsOutcome, api::ClientError> {
+    let body = SettingsBody { settings, from: Some(from), dry_run: change.dry_run };
     client.call(endpoints::set_settings(&body)).await
 }
 
-async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Result<()> {
+async fn hba(client: &Client, now: &SettingsDocument, args: &HbaArgs, json: bool) -> Result<()> {
     match &args.command {
         None if json && !args.all => output::print(&serde_json::to_string(&now.settings.hba)?),
         None => {
@@ -201,7 +203,7 @@ async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Res
             all.retain(|line| !json || !line.starts_with('#'));
             output::print(&if json { serde_json::to_string(&all)? } else { all.join("\n") });
         }
-        Some(HbaCommand::Line(command)) => lines(client, now, File::Hba, Some(command), json).await?,
+        Some(HbaCommand::Line(command)) => lines(client, now, AuthFileKind::Hba, Some(command), json).await?,
         Some(HbaCommand::CatchAll { on, change }) => {
             let mut wanted = now.settings.clone();
             wanted.hba.retain(|line| line != CATCH_ALL_OFF);
@@ -219,13 +221,13 @@ async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Res
 /// Shows, adds or removes lines of one of the two files.
 async fn lines(
     client: &Client,
-    now: &Document,
-    file: File,
+    now: &SettingsDocument,
+    file: AuthFileKind,
     command: Option<&LineCommand>,
     json: bool,
 ) -> Result<()> {
     let mut wanted = now.settings.clone();
-    let lines = if file == File::Hba { &mut wanted.hba } else { &mut wanted.ident };
+    let lines = if file == AuthFileKind::Hba { &mut wanted.hba } else { &mut wanted.ident };
     let mut warning = None;
     let change = match command {
         None if json => {
@@ -243,7 +245,7 @@ async fn lines(
             }
             let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
             let at = if *first { 0 } else { end };
-            warning = hba::shadowed(&lines[..at], &line).filter(|_| file == File::Hba);
+            warning = hba::shadowed(&lines[..at], &line).filter(|_| file == AuthFileKind::Hba);
             lines.insert(at, line);
             *change
         }
@@ -265,7 +267,7 @@ async fn lines(
     print_result(&taken, json)
 }
 
-fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
+fn of_revision(now: &SettingsDocument, revision: u64) -> Result<&Settings> {
     let known = now.old.iter().map(|old| (old.since, &old.settings));
     match known.chain([(now.since, &now.settings)]).find(|(since, _)| *since == revision) {
         Some((_, settings)) => Ok(settings),
@@ -275,7 +277,7 @@ fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
     }
 }
 
-fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<ExitCode> {
+fn diff(now: &SettingsDocument, with: Option<&str>, json: bool) -> Result<ExitCode> {
     let changes = match with.map(|with| (with, with.parse::<u64>())) {
         None => now.old.last().map(|old| old.settings.all_differences(&now.settings)).unwrap_or_default(),
         Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
@@ -291,7 +293,7 @@ fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<ExitCode> {
 }
 
 /// Newest first.
-fn history(now: &Document) {
+fn history(now: &SettingsDocument) {
     let clock = Clock::local();
     let mut rows = vec![["REVISION", "SINCE", "BY", "CHANGED"].map(ToString::to_string).to_vec()];
     let next =
@@ -307,7 +309,7 @@ fn history(now: &Document) {
     output::print(&output::table(&rows));
 }
 
-fn print_result(taken: &Taken, json: bool) -> Result<()> {
+fn print_result(taken: &SettingsOutcome, json: bool) -> Result<()> {
     if json {
         output::print(&serde_json::to_string(taken)?);
         return Ok(());
@@ -320,7 +322,7 @@ fn print_result(taken: &Taken, json: bool) -> Result<()> {
     }
     if !taken.restart.is_empty() {
         output::print("PostgreSQL takes these only when it starts, so they wait for a restart:");
-        output::print(settings::restart_words(&taken.restart).trim_end());
+        output::print(settings::describe_restart(&taken.restart).trim_end());
         output::print(advice(&taken.restart));
     }
     if !taken.proxy_restart.is_empty() {
@@ -334,7 +336,7 @@ fn print_result(taken: &Taken, json: bool) -> Result<()> {
 }
 
 /// How to restart for them: limits that rise and limits that fall take opposite orders.
-fn advice(restart: &[Restart]) -> &'static str {
+fn advice(restart: &[RestartParameter]) -> &'static str {
     let has = |order| restart.iter().any(|r| r.leader_first == Some(order));
     if has(true) && has(false) { "'tanist restart', twice, does it." } else { "'tanist restart' does it." }
 }

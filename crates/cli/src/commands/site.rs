@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use api::requests::{Done, SwitchoverBody, TagsBody};
+use api::requests::{CommandOutcome, SwitchoverBody, TagsBody};
 use api::status::MemberStatus;
 use api::{Client, ClientError, Status, endpoints};
 use cluster::NodeId;
@@ -139,7 +139,7 @@ async fn exchange(
     let what = format!("{} become the first site, {} the second", names(&second), names(&first));
     if dry_run {
         let said = format!("it would be done: {what}");
-        return print_done(&Done { said, term: before.term, dry_run }, json);
+        return print_done(&CommandOutcome { said, term: before.term, dry_run }, json);
     }
     let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
     let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
@@ -157,7 +157,7 @@ async fn exchange(
         retire(client, &m.name).await?;
     }
     set(client, carrier, &moving(Vec::new())).await?;
-    print_done(&Done { said: format!("{}; {what}", done.said), ..done }, json)
+    print_done(&CommandOutcome { said: format!("{}; {what}", done.said), ..done }, json)
 }
 
 /// Why these could not be the first site, where it takes `needed` servers to lead and acknowledge.
@@ -182,10 +182,10 @@ fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<St
 }
 
 /// One of `second` leads, if none does yet.
-async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<Done> {
+async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<CommandOutcome> {
     if let Some(m) = second.iter().find(|m| m.role == "leader") {
         let said = format!("{} leads there already", m.name);
-        return Ok(Done { said, term: before.term, dry_run: false });
+        return Ok(CommandOutcome { said, term: before.term, dry_run: false });
     }
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };

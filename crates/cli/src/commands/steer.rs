@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use host_config::ConfigError;
-use neighbours::{Address, Standing, Steered, Topology, dns, haproxy, pgbouncer};
-use proxy::Follower;
+use integrations::{Address, IntegrationHandle, MemberEndpoint, Topology, dns, haproxy, pgbouncer};
+use proxy::TopologySubscriber;
 use proxy::config::Cluster;
 use proxy::file_mode::{NOT_OWNER, OTHERS, open_to};
-use proxy::merge::{Merged, ROUTES_AGE_MAX};
-use route::routes::{Role, RouteMember};
+use proxy::merge::{MergedRoutes, ROUTES_AGE_MAX};
+use route::routes::{RouteMember, RouteRole};
 use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -40,7 +40,7 @@ pub struct Args {
 /// Whom to tell, and of which cluster.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Config {
+struct SteerConfig {
     cluster: ClusterSource,
     haproxy: Option<haproxy::Backend>,
     pgbouncer: Option<pgbouncer::PgBouncer>,
@@ -67,19 +67,20 @@ impl ClusterSource {
     }
 }
 
-impl Config {
-    fn load(path: &Path) -> Result<Config, ConfigError> {
+impl SteerConfig {
+    fn load(path: &Path) -> Result<SteerConfig, ConfigError> {
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
         let file = File::open(path).map_err(unreadable)?;
         let text = text_file::read(path).map_err(unreadable)?;
         let wrong = |why: String| ConfigError::wrong(path, why);
-        let config: Config = toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
+        let config: SteerConfig =
+            toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
         let secret = text.contains("password");
         let open = open_to(&file, OTHERS).map_err(unreadable)?;
         if let Some(mode) = open.filter(|_| secret) {
             return Err(wrong(format!("it holds a password, and its mode is {mode}: make it 0600")));
         }
-        let Config { cluster: _, haproxy, pgbouncer, dns, dns_update } = &config;
+        let SteerConfig { cluster: _, haproxy, pgbouncer, dns, dns_update } = &config;
         if haproxy.is_none() && pgbouncer.is_none() && dns.is_none() && dns_update.is_none() {
             return Err(wrong(
                 "it names none of [haproxy], [pgbouncer], [dns] and [dns_update]: there is nobody to tell"
@@ -94,7 +95,7 @@ impl Config {
     }
 
     /// Where the name server is told things, and the key for it.
-    fn name_server(&self) -> Result<Option<(dns::DnsUpdate, dns::Key)>, ConfigError> {
+    fn name_server(&self) -> Result<Option<(dns::DnsUpdate, dns::TsigKey)>, ConfigError> {
         let Some(update) = &self.dns_update else { return Ok(None) };
         let path = &update.key_file;
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
@@ -105,7 +106,7 @@ impl Config {
                 format!("it is a key, and its mode is {mode}: make it 0600"),
             ));
         }
-        let key = dns::Key::parse(&text_file::read(path).map_err(unreadable)?);
+        let key = dns::TsigKey::parse(&text_file::read(path).map_err(unreadable)?);
         Ok(Some((update.clone(), key.map_err(|why| ConfigError::wrong(path, why))?)))
     }
 }
@@ -113,30 +114,31 @@ impl Config {
 /// Tells them until it is told to end.
 pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     log_to_stderr();
-    let config = Config::load(&args.config)?;
+    let config = SteerConfig::load(&args.config)?;
     let name_server = config.name_server()?;
     let cluster = config.cluster.cluster()?;
     let sockets = match &config.dns {
-        Some(dns) => Some(dns::Sockets::bind(dns).await?),
+        Some(dns) => Some(dns::DnsSockets::bind(dns).await?),
         None => None,
     };
     let identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key)?;
-    let follower = Follower::start(identity.clone(), &cluster.agents);
+    let follower = TopologySubscriber::start(identity.clone(), &cluster.agents);
     let (tell, scene) = watch::channel(Topology::default());
-    let drained = Steered::board();
+    let drained = IntegrationHandle::board();
     let mut told = drained.subscribe();
     let mut tasks = JoinSet::new();
     if let Some(haproxy) = config.haproxy {
-        tasks.spawn(haproxy::steer(haproxy, Steered::new("haproxy", scene.clone(), &drained)));
+        tasks.spawn(haproxy::steer(haproxy, IntegrationHandle::new("haproxy", scene.clone(), &drained)));
     }
     if let Some(pgbouncer) = config.pgbouncer {
-        tasks.spawn(pgbouncer::steer(pgbouncer, Steered::new("pgbouncer", scene.clone(), &drained)));
+        tasks
+            .spawn(pgbouncer::steer(pgbouncer, IntegrationHandle::new("pgbouncer", scene.clone(), &drained)));
     }
     if let Some((dns, sockets)) = config.dns.zip(sockets) {
-        tasks.spawn(dns::serve(dns, sockets, Steered::new("dns", scene.clone(), &drained)));
+        tasks.spawn(dns::serve(dns, sockets, IntegrationHandle::new("dns", scene.clone(), &drained)));
     }
     if let Some((to, key)) = name_server {
-        tasks.spawn(dns::update(to, key, Steered::new("name server", scene, &drained)));
+        tasks.spawn(dns::update(to, key, IntegrationHandle::new("name server", scene, &drained)));
     }
     let (mut end, mut routes) = (signal(SignalKind::terminate())?, follower.routes());
     // Counted apart from what is heard: that is news more often than this.
@@ -147,12 +149,12 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
             _ = tokio::signal::ctrl_c() => break,
             changed = routes.changed() => {
                 changed?;
-                let now = as_scene(&routes.borrow_and_update());
+                let now = to_topology(&routes.borrow_and_update());
                 tell.send_if_modified(|scene| std::mem::replace(scene, now.clone()) != now);
             }
             changed = told.changed() => {
                 changed?;
-                follower.set_drained(neighbours::all_drained(&told.borrow_and_update()));
+                follower.set_drained(integrations::all_drained(&told.borrow_and_update()));
             }
             _ = renewal.tick() => drop(identity.refresh()),
         }
@@ -162,12 +164,12 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn as_scene(merged: &Merged) -> Topology {
+fn to_topology(merged: &MergedRoutes) -> Topology {
     let leader = merged.leader.as_ref();
-    let data = merged.members.iter().filter(|m| matches!(m.role, Role::Leader | Role::Standby));
+    let data = merged.members.iter().filter(|m| matches!(m.role, RouteRole::Leader | RouteRole::Standby));
     let standing = |m: &RouteMember| {
-        let readable = m.role == Role::Standby && m.streaming && !m.maintenance && !m.unreachable;
-        Some(Standing { name: m.name.to_string(), postgres: Address::parse(&m.postgres)?, readable })
+        let readable = m.role == RouteRole::Standby && m.streaming && !m.maintenance && !m.unreachable;
+        Some(MemberEndpoint { name: m.name.to_string(), postgres: Address::parse(&m.postgres)?, readable })
     };
     Topology {
         cluster: merged.cluster.clone(),
@@ -188,7 +190,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let load = |text: &str| {
             std::fs::write(file.path(), format!("\u{feff}cluster = '/proxy.toml'\n{text}")).unwrap();
-            Config::load(file.path()).map_err(|e| e.to_string())
+            SteerConfig::load(file.path()).map_err(|e| e.to_string())
         };
         load("pgbouncer = { file = '/a', console = 'password=hush' }").unwrap();
         for text in ["pgbouncer = 'password=hush'", "pgbouncer.console = 'password=hush"] {

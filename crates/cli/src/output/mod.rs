@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use api::requests::Done;
+use api::requests::CommandOutcome;
 use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
@@ -44,7 +44,7 @@ pub fn finish(json: bool, document: &impl Serialize, text: &str) -> Result<ExitC
 }
 
 /// Prints the result of a mutating request, as text or JSON.
-pub fn print_done(done: &Done, json: bool) -> Result<ExitCode> {
+pub fn print_done(done: &CommandOutcome, json: bool) -> Result<ExitCode> {
     finish(json, done, &format!("{}.", done.said))
 }
 

@@ -12,7 +12,7 @@ use crate::output::{Clock, sentence};
 /// Nobody acknowledges what the leader commits (errors/TAN0626.md).
 const UNACKNOWLEDGED: &str = "TAN0626";
 /// No writes are taken (errors/TAN0610.md): the first answer says so already.
-const SAID_FIRST: &str = "TAN0610";
+const HEADLINE_CODE: &str = "TAN0610";
 
 /// Whether writes are taken, who leads, since when.
 pub fn headline(s: &Status, clock: &Clock) -> String {
@@ -99,7 +99,7 @@ pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
 
 /// Who is in front, and how its clients fare.
 pub fn proxy(p: &ProxyStatus) -> String {
-    format!("proxy {} ({}): {}", p.name, p.listens, p.words())
+    format!("proxy {} ({}): {}", p.name, p.listens, p.describe())
 }
 
 /// A problem: what is wrong, unless the first answer has said it, and what to do.
@@ -108,7 +108,7 @@ pub fn problem(s: &Status, p: &Problem) -> (Option<String>, String) {
     // Names keep their letters.
     let named = s.members.iter().any(|m| m.name == first);
     let what = if named { format!("{}.", p.what) } else { sentence(&p.what) };
-    (Some(what).filter(|_| p.code != SAID_FIRST), format!("{} ({})", sentence(&p.advice), p.code))
+    (Some(what).filter(|_| p.code != HEADLINE_CODE), format!("{} ({})", sentence(&p.advice), p.code))
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use integrations::text::one_line;
 use itertools::Itertools;
-use neighbours::text::one_line;
 use serde_json::{Map, Value};
 
 use super::secrets;
@@ -74,21 +74,21 @@ pub fn truth(value: &Value) -> Option<bool> {
 
 /// Why a configuration can't be imported.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ImportError {
     /// The cause, with its line if that is known.
     pub why: String,
     /// Whether the cause is in the dynamic configuration rather than in the host's.
     pub in_dynamic: bool,
 }
 
-impl From<String> for Refusal {
-    fn from(why: String) -> Refusal {
-        Refusal { why, in_dynamic: false }
+impl From<String> for ImportError {
+    fn from(why: String) -> ImportError {
+        ImportError { why, in_dynamic: false }
     }
 }
 
 /// A host's file laid over the cluster's dynamic configuration, as Patroni does.
-pub struct Document {
+pub struct MergedConfig {
     rest: Value,
     /// Where each key is set, for messages, and whether that is in the dynamic configuration.
     places: BTreeMap<String, (String, bool)>,
@@ -100,9 +100,9 @@ pub struct Document {
     notes: Vec<String>,
 }
 
-impl Document {
+impl MergedConfig {
     /// `dynamic` takes the place of `bootstrap.dcs`.
-    pub fn new(mut file: Configuration, mut dynamic: Option<Configuration>) -> Document {
+    pub fn new(mut file: Configuration, mut dynamic: Option<Configuration>) -> MergedConfig {
         file.fold_parameters("postgresql.parameters");
         file.fold_parameters("bootstrap.dcs.postgresql.parameters");
         dynamic.iter_mut().for_each(|dynamic| dynamic.fold_parameters("postgresql.parameters"));
@@ -122,7 +122,7 @@ impl Document {
             found.filter(|found| !public.iter().flatten().contains(found)).sorted().dedup().collect();
         let (left_out, notes) = (Vec::new(), Vec::new());
         let mut it =
-            Document { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };
+            MergedConfig { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };
         let mut first = it.take("bootstrap.dcs", |v| v.is_object().then(|| v.clone()));
         match (&dynamic, &first) {
             (Some(_), Some(_)) => it.leave("bootstrap.dcs", "--dynamic takes its place"),
@@ -147,12 +147,12 @@ impl Document {
     }
 
     /// A refusal of the value at `key`, with its line.
-    pub fn wrong(&self, key: &str, problem: &str) -> Refusal {
+    pub fn wrong(&self, key: &str, problem: &str) -> ImportError {
         // A key that an alias brought in has the line of its parent.
         let mut paths = std::iter::successors(Some(key), |path| Some(path.rsplit_once('.')?.0));
         match paths.find_map(|path| self.places.get(path)) {
             Some((place, in_dynamic)) => {
-                Refusal { why: format!("{place}: {key} {problem}"), in_dynamic: *in_dynamic }
+                ImportError { why: format!("{place}: {key} {problem}"), in_dynamic: *in_dynamic }
             }
             None => format!("{key} {problem}").into(),
         }

@@ -7,7 +7,7 @@ use api::status::MemberStatus;
 use cluster::policy::has_catch_all;
 use cluster::{Durability, Settings};
 use host_config::HostConfig;
-use neighbours::text::{self, one_line};
+use integrations::text::{self, one_line};
 use os::is_loopback;
 use postgres::config::hba::rejections;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
     let mut left = Vec::new();
     let (addresses, server) = (config.addresses(), config.postgres.as_ref());
     // Patroni takes no name for every address but this one.
-    let api = host_config::each(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
+    let api = host_config::split_addresses(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
     let encrypted = server.is_some_and(|p| p.listen.iter().any(|host| !is_loopback(host)));
     let mut all = json!({
         "scope": config.cluster,

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use agent::host::{HostLayout, Ports};
-use api::checkup::shell_word;
+use api::diagnostics::shell_word;
 use cluster::NodeId;
 use cluster::command::Kind;
 use host_config::{HostConfig, check_address, host_port};
 use itertools::Itertools;
 use serde_json::Value;
 
-use super::document::{Document, Refusal, scalar, truth};
+use super::document::{ImportError, MergedConfig, scalar, truth};
 use super::replica::replica;
 
 /// The longest name of a member.
@@ -18,7 +18,7 @@ const NAME_BYTES_MAX: usize = 40;
 const NO_ADDRESS: &str = "is not a valid host:port";
 
 /// Takes the host's configuration out of the document.
-pub fn config(document: &mut Document) -> Result<HostConfig, Refusal> {
+pub fn config(document: &mut MergedConfig) -> Result<HostConfig, ImportError> {
     let scope = required(document, "scope", "is not a name", |v| scalar(v).filter(|s| !s.is_empty()))?;
     let key =
         if !document.has("name") && document.has("postgresql.name") { "postgresql.name" } else { "name" };
@@ -58,7 +58,7 @@ pub fn config(document: &mut Document) -> Result<HostConfig, Refusal> {
 }
 
 /// Carries over TLS for the API, and says which of Patroni's restrictions are lost.
-fn api_access(document: &mut Document, config: &mut HostConfig) {
+fn api_access(document: &mut MergedConfig, config: &mut HostConfig) {
     let is_set = |value: &Value| !value.is_null() && truth(value) != Some(false) && value != "none";
     let restrictions = ["restapi.verify_client", "restapi.allowlist", "restapi.allowlist_include_members"];
     if restrictions.iter().any(|key| is_set(document.get(key))) {
@@ -78,11 +78,11 @@ fn api_access(document: &mut Document, config: &mut HostConfig) {
 }
 
 fn required<T>(
-    document: &mut Document,
+    document: &mut MergedConfig,
     key: &str,
     problem: &str,
     read: impl FnOnce(&Value) -> Option<T>,
-) -> Result<T, Refusal> {
+) -> Result<T, ImportError> {
     if !document.has(key) {
         return Err(format!("{key} is missing; PATRONI_* environment variables are not read").into());
     }
@@ -90,7 +90,7 @@ fn required<T>(
 }
 
 /// A member's name for any name of Patroni's. The same name always gives the same result.
-fn node(name: &str, document: &mut Document) -> NodeId {
+fn node(name: &str, document: &mut MergedConfig) -> NodeId {
     NodeId::new(name).unwrap_or_else(|_| {
         let plain = name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         let mut plain = plain.trim_matches('-').to_string();
@@ -123,7 +123,7 @@ fn hosts_and_port(value: &Value, usual: u16) -> Option<(Vec<String>, u16)> {
     Some((hosts.split(',').map(host).collect::<Option<_>>()?, port))
 }
 
-fn address(document: &mut Document, listen: &[String], ports: Ports) -> Result<String, Refusal> {
+fn address(document: &mut MergedConfig, listen: &[String], ports: Ports) -> Result<String, ImportError> {
     let mut address = None;
     let given =
         ["postgresql.connect_address", "restapi.connect_address"].into_iter().find(|key| document.has(key));
@@ -145,7 +145,7 @@ fn address(document: &mut Document, listen: &[String], ports: Ports) -> Result<S
     })
 }
 
-fn bin_dir(document: &mut Document) -> PathBuf {
+fn bin_dir(document: &mut MergedConfig) -> PathBuf {
     let given = document.text("postgresql.bin_dir").filter(|dir| !dir.is_empty());
     given.map(PathBuf::from).unwrap_or_else(|| {
         document.note("postgresql.bin_dir is not set, so bin_dir is /usr/bin. Change it if PostgreSQL's programs are elsewhere");
@@ -154,14 +154,14 @@ fn bin_dir(document: &mut Document) -> PathBuf {
 }
 
 /// A shell splits the line and finds the program, as Patroni does; `arguments`: what it is told.
-fn hook(document: &mut Document, key: &str, arguments: &str) -> Vec<String> {
+fn hook(document: &mut MergedConfig, key: &str, arguments: &str) -> Vec<String> {
     let Some(line) = document.command(key) else { return Vec::new() };
     document.note(&format!("{key} runs as the agent's user, and is killed after hooks.limit_s"));
     ["/bin/sh", "-c", &format!("exec {line}{arguments}"), "sh"].map(String::from).into()
 }
 
 /// Whether a tag, or else a priority of 0 or less, excludes the member; and that priority.
-fn exclusion(document: &mut Document, tag: &str, priority: &str) -> (bool, Option<i32>) {
+fn exclusion(document: &mut MergedConfig, tag: &str, priority: &str) -> (bool, Option<i32>) {
     let priority = document.take(priority, |v| scalar(v)?.parse::<i32>().ok());
     let value = document.take(tag, |v| Some(v.clone()));
     let excluded = match &value {
@@ -176,7 +176,7 @@ fn exclusion(document: &mut Document, tag: &str, priority: &str) -> (bool, Optio
 }
 
 /// They are agreed, not configured, so they become a command.
-fn tags(document: &mut Document, name: &NodeId) {
+fn tags(document: &mut MergedConfig, name: &NodeId) {
     let (never, priority) = exclusion(document, "tags.nofailover", "tags.failover_priority");
     let (no_sync, sync_priority) = exclusion(document, "tags.nosync", "tags.sync_priority");
     if sync_priority.is_some_and(|priority| priority > 1) {

@@ -21,7 +21,7 @@ mod yaml;
 
 pub use source::Configuration;
 
-use document::{Document, Refusal};
+use document::{ImportError, MergedConfig};
 
 /// What a `patroni.yml` comes to.
 #[derive(Debug, serde::Serialize)]
@@ -37,8 +37,8 @@ pub struct Import {
 }
 
 /// Translates a host's file; `dynamic` is what `patronictl show-config` printed.
-pub fn import(file: Configuration, dynamic: Option<Configuration>) -> Result<Import, Refusal> {
-    let mut document = Document::new(file, dynamic);
+pub fn import(file: Configuration, dynamic: Option<Configuration>) -> Result<Import, ImportError> {
+    let mut document = MergedConfig::new(file, dynamic);
     let config = host::config(&mut document)?;
     config.check()?;
     let settings = settings::settings(&mut document)?;

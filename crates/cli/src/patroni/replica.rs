@@ -1,9 +1,9 @@
 //! Patroni's `create_replica_methods` and `restore_command`, as `[replica]`.
 
-use host_config::replica::{Method, Replica};
+use host_config::replica::{ReplicaMethod, ReplicaSection};
 use serde_json::Value;
 
-use super::document::{Document, SECRET, scalar, truth};
+use super::document::{MergedConfig, SECRET, scalar, truth};
 use super::secrets;
 
 /// Options of a restore that we give ourselves, or that `archive-get` would refuse.
@@ -24,8 +24,8 @@ const OF_RESTORE: [&str; 11] = [
 const RATE_MB_MAX: u32 = 1024;
 
 /// Takes the section out of the document.
-pub fn replica(document: &mut Document, scope: &str) -> Replica {
-    let mut replica = Replica::default();
+pub fn replica(document: &mut MergedConfig, scope: &str) -> ReplicaSection {
+    let mut replica = ReplicaSection::default();
     let names = document.list("postgresql.create_replica_methods");
     let names = names.or_else(|| document.list("postgresql.create_replica_method")).unwrap_or_default();
     let mut methods = Vec::new();
@@ -51,13 +51,13 @@ pub fn replica(document: &mut Document, scope: &str) -> Replica {
 }
 
 fn method(
-    document: &mut Document,
+    document: &mut MergedConfig,
     name: &str,
     scope: &str,
-    replica: &mut Replica,
-) -> Result<Method, &'static str> {
+    replica: &mut ReplicaSection,
+) -> Result<ReplicaMethod, &'static str> {
     if name == "basebackup" {
-        return Ok(Method::Basebackup);
+        return Ok(ReplicaMethod::Basebackup);
     }
     let key = format!("postgresql.{name}");
     let line = document.command(&format!("{key}.command")).ok_or("it has no command that can be taken")?;
@@ -71,7 +71,7 @@ fn method(
                 "the newest backup is restored, into an empty folder",
             );
         }
-        return Ok(Method::Pgbackrest);
+        return Ok(ReplicaMethod::Pgbackrest);
     }
     if bare {
         return Err(
@@ -92,7 +92,7 @@ fn method(
             None => document.leave(&format!("{key}.{option}"), "Tanist has nothing that stands for it"),
         }
     }
-    Ok(Method::Command)
+    Ok(ReplicaMethod::Command)
 }
 
 /// Program and options of a line that is nothing but `pgbackrest --option=value … restore`.
@@ -105,7 +105,7 @@ fn pgbackrest(line: &str) -> Option<Vec<String>> {
 }
 
 /// The `max-rate` among the options of `pg_basebackup`, which are a mapping or a list; 0 without one.
-pub fn rate_mb(document: &mut Document) -> u32 {
+pub fn rate_mb(document: &mut MergedConfig) -> u32 {
     let all =
         document.take("postgresql.basebackup", |v| Some(v.as_array().cloned().unwrap_or(vec![v.clone()])));
     let pairs = |option: Value| match option {

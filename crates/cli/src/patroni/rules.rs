@@ -1,22 +1,24 @@
 //! Translates `pg_hba` and `pg_ident`, so that no client is admitted whom Patroni's rules turn away.
 
 use cluster::policy::{CATCH_ALL_OFF, has_catch_all};
-use postgres::config::hba::{CLIENT_CERTIFICATES, File, LINES_MAX, Rule, is_include, rejections};
+use postgres::config::hba::{
+    AuthFileKind, CLIENT_CERTIFICATES, LINES_MAX, ServerHbaRule, is_include, rejections,
+};
 use serde_json::Value;
 
-use super::document::{Document, Refusal, SECRET};
+use super::document::{ImportError, MergedConfig, SECRET};
 use super::secrets;
 
 const FORM: &str = "TYPE DATABASE USER [ADDRESS] METHOD";
 
-pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
-    let mut rules = lines(document, "postgresql.pg_hba", File::Hba)?;
+pub fn hba(document: &mut MergedConfig) -> Result<Vec<String>, ImportError> {
+    let mut rules = lines(document, "postgresql.pg_hba", AuthFileKind::Hba)?;
     if rules.is_some() || document.has_dynamic {
         if document.take("bootstrap.pg_hba", |_| Some(())).is_some() {
             document.leave("bootstrap.pg_hba", "Patroni used it only when it created the cluster");
         }
     } else {
-        rules = lines(document, "bootstrap.pg_hba", File::Hba)?;
+        rules = lines(document, "bootstrap.pg_hba", AuthFileKind::Hba)?;
         if rules.is_some() {
             document.note("hba comes from bootstrap.pg_hba, which Patroni used only when it created the cluster. Compare it with the server's pg_hba.conf");
         }
@@ -26,12 +28,13 @@ pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
         return Ok(Vec::new());
     };
     let own = rules.iter().take_while(|line| *line != CATCH_ALL_OFF);
-    let parsed: Vec<Rule> = own.clone().filter_map(|line| Rule::parse(line)).collect();
-    if parsed.iter().any(Rule::needs_certificate) {
+    let parsed: Vec<ServerHbaRule> = own.clone().filter_map(|line| ServerHbaRule::parse(line)).collect();
+    if parsed.iter().any(ServerHbaRule::needs_certificate) {
         document.note(CLIENT_CERTIFICATES);
     }
-    let rejects_all = |rule: Rule| rule.method == "reject" && rule.covers("hostssl all all 0.0.0.0/0 reject");
-    if let Some(line) = own.clone().find(|line| Rule::parse(line).is_some_and(rejects_all)) {
+    let rejects_all =
+        |rule: ServerHbaRule| rule.method == "reject" && rule.covers("hostssl all all 0.0.0.0/0 reject");
+    if let Some(line) = own.clone().find(|line| ServerHbaRule::parse(line).is_some_and(rejects_all)) {
         document.note(&format!("'{line}' rejects all remaining clients, proxies included. Add rules for the proxies' addresses before it"));
     }
     // PostgreSQL rejects a client that no rule matches, whereas Tanist's catch-all would admit it.
@@ -46,11 +49,11 @@ pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
     Ok(rules)
 }
 
-pub fn ident(document: &mut Document) -> Result<Vec<String>, Refusal> {
-    Ok(lines(document, "postgresql.pg_ident", File::Ident)?.unwrap_or_default())
+pub fn ident(document: &mut MergedConfig) -> Result<Vec<String>, ImportError> {
+    Ok(lines(document, "postgresql.pg_ident", AuthFileKind::Ident)?.unwrap_or_default())
 }
 
-fn too_many(document: &Document, key: &str) -> Refusal {
+fn too_many(document: &MergedConfig, key: &str) -> ImportError {
     document.wrong(
         key,
         &format!(
@@ -60,7 +63,11 @@ fn too_many(document: &Document, key: &str) -> Refusal {
 }
 
 /// The usable lines of a list; `None` if it is missing or empty, in which case Patroni leaves the file alone.
-fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<String>>, Refusal> {
+fn lines(
+    document: &mut MergedConfig,
+    key: &str,
+    file: AuthFileKind,
+) -> Result<Option<Vec<String>>, ImportError> {
     let items = match document.take(key, |value| Some(value.clone())) {
         None => return Ok(None),
         Some(Value::Array(items)) if items.is_empty() => return Ok(None),
@@ -90,7 +97,12 @@ fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<St
 }
 
 /// The line itself, or what replaces it; `None` if it can be neither imported nor left out safely.
-fn translate(document: &mut Document, at: &str, mut line: &str, file: File) -> Option<Vec<String>> {
+fn translate(
+    document: &mut MergedConfig,
+    at: &str,
+    mut line: &str,
+    file: AuthFileKind,
+) -> Option<Vec<String>> {
     if let Some(rule) = secrets::without_secret_comment(line) {
         document.leave(&format!("the comment in {at}"), SECRET);
         line = rule;
@@ -98,18 +110,19 @@ fn translate(document: &mut Document, at: &str, mut line: &str, file: File) -> O
     if line.is_empty() {
         return Some(Vec::new());
     }
-    let Err(why) = (if file == File::Hba && secrets::in_rule(line) { Err(SECRET) } else { file.fits(line) })
+    let Err(why) =
+        (if file == AuthFileKind::Hba && secrets::in_rule(line) { Err(SECRET) } else { file.fits(line) })
     else {
         return Some(vec![line.to_string()]);
     };
     document.leave(at, why);
-    if file == File::Hba && is_include(line) {
+    if file == AuthFileKind::Hba && is_include(line) {
         document.note(&format!("{at} includes rules that are not known here, so hba rejects every client that no earlier rule matches. Replace the item with the included rules and import again, before you replace the cluster's settings"));
         let rejections =
             ["local all,replication all reject", "host replication all all reject", CATCH_ALL_OFF];
         return Some(rejections.map(String::from).into());
     }
-    let rules = if file == File::Hba { rejections(line)? } else { Vec::new() };
+    let rules = if file == AuthFileKind::Hba { rejections(line)? } else { Vec::new() };
     for rule in &rules {
         document.note(&format!("'{rule}' replaces {at}, so that its clients do not reach a weaker rule"));
     }

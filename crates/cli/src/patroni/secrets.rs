@@ -1,6 +1,6 @@
 //! Tells values that may hold a password. In doubt one does: it is then named, and copied by hand.
 
-use postgres::config::hba::Rule;
+use postgres::config::hba::ServerHbaRule;
 use serde_json::Value;
 use text_file::hba::split_comment;
 
@@ -66,7 +66,7 @@ pub fn in_rule(line: &str) -> bool {
     let in_option = |(name, value): (&str, &str)| {
         is_name(name) || value.split_once("://").is_some_and(|(_, url)| in_url(url))
     };
-    match Rule::parse(line).filter(|rule| rule.options.iter().all(|option| option.contains('='))) {
+    match ServerHbaRule::parse(line).filter(|rule| rule.options.iter().all(|option| option.contains('='))) {
         Some(rule) => rule.options.iter().filter_map(|option| option.split_once('=')).any(in_option),
         None => in_command(split_comment(line).0, &[]),
     }

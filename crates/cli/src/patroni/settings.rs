@@ -4,11 +4,11 @@ use cluster::{Durability, Settings};
 use postgres::config::parameters;
 use serde_json::{Map, Value};
 
-use super::document::{Document, Refusal, SECRET, scalar, truth};
+use super::document::{ImportError, MergedConfig, SECRET, scalar, truth};
 use super::{replica, rules, secrets};
 
 /// Takes the cluster's settings out of the document.
-pub fn settings(document: &mut Document) -> Result<Settings, Refusal> {
+pub fn settings(document: &mut MergedConfig) -> Result<Settings, ImportError> {
     for key in ["postgresql.use_pg_rewind", "postgresql.use_slots"] {
         document.take(key, |value| truth(value).filter(|used| *used));
     }
@@ -43,10 +43,10 @@ pub fn settings(document: &mut Document) -> Result<Settings, Refusal> {
 }
 
 fn durability(
-    document: &mut Document,
+    document: &mut MergedConfig,
     parameters: &Map<String, Value>,
     settings: &mut Settings,
-) -> Result<(), Refusal> {
+) -> Result<(), ImportError> {
     let is_quorum = |v: &Value| v.as_str().is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"));
     let mode = document.take("synchronous_mode", |v| if is_quorum(v) { Some(true) } else { truth(v) });
     let strict = document.take("synchronous_mode_strict", truth);

@@ -5,7 +5,7 @@ use api::status::MemberStatus;
 use cluster::Durability;
 use cluster::policy::CATCH_ALL_OFF;
 use host_config::HostConfig;
-use host_config::replica::Method;
+use host_config::replica::ReplicaMethod;
 
 use super::{Configuration, Import, export, import};
 
@@ -22,7 +22,10 @@ fn what_is_printed_is_read_back_and_means_the_same() {
     let found = sample(None);
     let host: HostConfig = toml::from_str(&found.host).unwrap();
     assert_eq!((host.name.as_str(), host.addresses().postgres.as_str()), ("db-2", "10.0.0.2:5433"));
-    assert_eq!(host.replica.methods, [Method::Pgbackrest, Method::Command, Method::Basebackup]);
+    assert_eq!(
+        host.replica.methods,
+        [ReplicaMethod::Pgbackrest, ReplicaMethod::Command, ReplicaMethod::Basebackup]
+    );
     assert_eq!(host.replica.pgbackrest, ["/usr/bin/pgbackrest", "--stanza=shop"]);
     assert_eq!(host.replica.command[4..], ["--scope=shop", "--retries=2"]);
     assert_eq!(host.hooks.on_role_change[2], "exec tell --loud \"$@\"");

@@ -20,14 +20,14 @@ const REPARSE_BYTES_MAX: usize = 2 << 20;
 
 /// A YAML document that is a mapping.
 #[derive(Debug, Default)]
-pub struct Source {
+pub struct YamlDocument {
     pub value: Map<String, Value>,
     /// The line of each key, by its path with dots.
     pub lines: BTreeMap<String, usize>,
 }
 
 /// Parses one document.
-pub fn parse(text: &str) -> Result<Source, String> {
+pub fn parse(text: &str) -> Result<YamlDocument, String> {
     let mut text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut reparsed = 0;
     loop {
@@ -40,7 +40,7 @@ pub fn parse(text: &str) -> Result<Source, String> {
             lines: BTreeMap::new(),
         };
         let why = match loader.document() {
-            Ok(Value::Object(value)) => return Ok(Source { value, lines: loader.lines }),
+            Ok(Value::Object(value)) => return Ok(YamlDocument { value, lines: loader.lines }),
             Ok(Value::Null) => return Err("the file is empty".to_string()),
             Ok(_) => return Err("the file is not a YAML mapping of keys to values".to_string()),
             Err(why) => format!("line {}: {why}", loader.line),

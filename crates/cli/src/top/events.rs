@@ -3,14 +3,14 @@
 use ratatui::text::Line;
 
 use super::line::{ACCENT, FAINT, LineExt, PLAIN, styled};
-use super::state::State;
+use super::state::TopState;
 use crate::output;
 
 /// From this width on the term has a column of its own.
 const WITH_TERM: usize = 76;
 
 /// A heading, and events in as many lines as there are.
-pub fn rows(state: &State, width: usize, tall: usize) -> Vec<Line<'static>> {
+pub fn rows(state: &TopState, width: usize, tall: usize) -> Vec<Line<'static>> {
     let Some(room) = tall.checked_sub(1).filter(|r| *r > 0) else { return Vec::new() };
     let all = state.events.len();
     let scroll = state.scroll.min(all.saturating_sub(1));

@@ -14,7 +14,7 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::Widget;
 
 use super::line::{ACCENT, ALARM, FAINT, LineExt, PLAIN, STRONG, paragraph, styled};
-use super::state::State;
+use super::state::TopState;
 use super::{events, metrics, servers};
 use crate::output::summary;
 
@@ -31,7 +31,7 @@ const PROBLEMS_MAX: usize = 3;
 const OPERATIONS_MAX: usize = 3;
 
 /// Draws the state in at most `height` rows of `width` columns.
-pub fn frame(state: &State, width: usize, height: usize) -> Buffer {
+pub fn frame(state: &TopState, width: usize, height: usize) -> Buffer {
     let lines = layout(state, width, height);
     let area = Rect::new(0, 0, width as u16, lines.len() as u16);
     let mut buffer = Buffer::empty(area);
@@ -45,7 +45,7 @@ pub fn text(frame: &Buffer) -> Vec<String> {
     frame.content.chunks(frame.area.width.into()).map(row).collect()
 }
 
-fn layout(state: &State, width: usize, height: usize) -> Vec<Line<'static>> {
+fn layout(state: &TopState, width: usize, height: usize) -> Vec<Line<'static>> {
     if width < WIDTH_MIN || height < HEIGHT_MIN {
         return vec![styled("too small: 40x8 at least", PLAIN)];
     }
@@ -69,7 +69,7 @@ fn layout(state: &State, width: usize, height: usize) -> Vec<Line<'static>> {
 
 /// All but the foot; `None` if too little would be left for what happened.
 fn body(
-    state: &State,
+    state: &TopState,
     status: &Status,
     width: usize,
     room: usize,
@@ -102,7 +102,7 @@ fn body(
 }
 
 /// The first two answers, and what is wrong.
-fn answers(state: &State, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
+fn answers(state: &TopState, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
     let (clock, mut lines) = (&state.clock, Vec::new());
     if compaction < 2 {
         let now = format!("{} {} ", clock.time(clock.now_ms), clock.zone(clock.now_ms));
@@ -152,7 +152,7 @@ fn problems(status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>>
 }
 
 /// What is asked or was said, and the keys.
-fn footer(state: &State, width: usize) -> Vec<Line<'static>> {
+fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     if let Some(prompt) = &state.prompt {
         lines.extend(paragraph(prompt, width, 4, STRONG));

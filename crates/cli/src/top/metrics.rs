@@ -3,19 +3,19 @@
 use ratatui::text::Line;
 
 use super::line::{ACCENT, LineExt, PLAIN};
-use super::rates::Point;
-use super::state::State;
+use super::rates::RateSample;
+use super::state::TopState;
 use crate::output::{self, sparkline};
 
 /// From this width on two measures share a line.
 const TWO_ABREAST: usize = 76;
 /// Before the sparkline: name and figure.
 const LABEL: usize = 10;
-const FIGURE: usize = 10;
+const VALUE_WIDTH: usize = 10;
 
-type Measure = (&'static str, fn(&Point) -> Option<f64>, fn(f64) -> String);
+type Metric = (&'static str, fn(&RateSample) -> Option<f64>, fn(f64) -> String);
 
-const MEASURES: [Measure; 4] = [
+const MEASURES: [Metric; 4] = [
     ("commits", |p| p.commits, |v| format!("{} /s", count(v))),
     ("rows read", |p| p.reads, |v| format!("{} /s", count(v))),
     ("WAL", |p| p.wal, wal),
@@ -23,7 +23,7 @@ const MEASURES: [Measure; 4] = [
 ];
 
 /// Its lines: all four measures, fewer where lines are short.
-pub fn measures(state: &State, width: usize, compaction: u8) -> Vec<Line<'static>> {
+pub fn measures(state: &TopState, width: usize, compaction: u8) -> Vec<Line<'static>> {
     let abreast = if width >= TWO_ABREAST { 2 } else { 1 };
     let rows = match (compaction, abreast) {
         (0 | 1, 1) => 4,
@@ -32,13 +32,13 @@ pub fn measures(state: &State, width: usize, compaction: u8) -> Vec<Line<'static
         _ => 0,
     };
     let each = (width - 1) / abreast;
-    let one = |line: Line<'static>, (name, value, format): &Measure| {
+    let one = |line: Line<'static>, (name, value, format): &Metric| {
         let now = state.rates.points.back().and_then(value).map_or("-".to_string(), *format);
         let history = state.rates.points.iter().map(value);
-        let room = each.saturating_sub(LABEL + FIGURE + 4);
+        let room = each.saturating_sub(LABEL + VALUE_WIDTH + 4);
         line.append(" ", PLAIN)
             .cell(name, LABEL, ACCENT)
-            .number(&now, FIGURE, PLAIN)
+            .number(&now, VALUE_WIDTH, PLAIN)
             .append(&sparkline(history, room, state.plain), ACCENT)
             .append(" ", PLAIN)
     };

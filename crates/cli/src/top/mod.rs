@@ -1,6 +1,6 @@
 //! `top`: the dashboard in a terminal.
 //!
-//! `poll` queries the agents, `frame` draws the `State` into a ratatui buffer as a pure function, and
+//! `poll` queries the agents, `frame` draws the `TopState` into a ratatui buffer as a pure function, and
 //! `screen` owns the terminal and sends it what changed. `run` is the event loop.
 
 mod events;

@@ -6,31 +6,31 @@
 
 use std::time::Duration;
 
-use api::history::Entry;
-use api::requests::Notice;
+use api::history::HistoryEntry;
+use api::requests::DrillProgress;
 use api::{Client, ClientError, Status, endpoints};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::rates::VitalsByName;
+use super::rates::StatsByName;
 
 /// Between two rounds of questions.
 pub const ROUND: Duration = Duration::from_secs(1);
 /// Longest that a member may take to say what it measures.
-const VITALS_LIMIT: Duration = Duration::from_millis(800);
+const STATS_TIMEOUT: Duration = Duration::from_millis(800);
 /// Rounds that may wait to be shown.
 const ROUNDS_MAX: usize = 4;
 const AGENTS_MAX: usize = 64;
 
 /// What one round of questions brought.
 #[derive(Debug)]
-pub struct Round {
+pub struct PollResult {
     pub status: Result<Status, ClientError>,
     /// Events that are new.
-    pub events: Vec<Entry>,
-    pub vitals: VitalsByName,
-    pub drill: Option<Notice>,
+    pub events: Vec<HistoryEntry>,
+    pub vitals: StatsByName,
+    pub drill: Option<DrillProgress>,
 }
 
 /// Whom to ask, and what is known already.
@@ -47,7 +47,7 @@ impl Poller {
     }
 
     /// Rounds without end, until nobody takes them.
-    pub fn start(mut self) -> mpsc::Receiver<Round> {
+    pub fn start(mut self) -> mpsc::Receiver<PollResult> {
         let (to, rounds) = mpsc::channel(ROUNDS_MAX);
         tokio::spawn(async move {
             let mut next = tokio::time::interval(ROUND);
@@ -63,11 +63,11 @@ impl Poller {
     }
 
     /// Asks everybody once.
-    pub async fn round(&mut self) -> Round {
+    pub async fn round(&mut self) -> PollResult {
         let status = self.client.current_status().await;
         // Without an answer to the first question the others would only take time.
         let Ok(known) = &status else {
-            return Round { status, events: Vec::new(), vitals: VitalsByName::new(), drill: None };
+            return PollResult { status, events: Vec::new(), vitals: StatsByName::new(), drill: None };
         };
         self.learn(known);
         let drill = self.client.call(endpoints::show_drill());
@@ -78,7 +78,7 @@ impl Poller {
         );
         let events = events.unwrap_or_default();
         self.revision = events.last().map_or(self.revision, |e| e.revision);
-        Round { status, events, vitals, drill: drill.unwrap_or_default() }
+        PollResult { status, events, vitals, drill: drill.unwrap_or_default() }
     }
 
     /// Where every agent is.
@@ -94,13 +94,13 @@ impl Poller {
 }
 
 /// What each member says of itself; nothing of those that do not answer.
-async fn measure(client: &Client, members: &[String]) -> VitalsByName {
+async fn measure(client: &Client, members: &[String]) -> StatsByName {
     let mut asked = JoinSet::new();
     for url in members {
         let one = client.only(url.clone());
-        asked.spawn(async move { timeout(VITALS_LIMIT, one.get_public(endpoints::vitals())).await });
+        asked.spawn(async move { timeout(STATS_TIMEOUT, one.get_public(endpoints::vitals())).await });
     }
-    let mut all = VitalsByName::new();
+    let mut all = StatsByName::new();
     while let Some(done) = asked.join_next().await {
         if let Ok(Ok(Ok(vitals))) = done {
             all.insert(vitals.node.clone(), vitals);

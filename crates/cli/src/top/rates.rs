@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::Vitals;
-use api::vitals::Server;
+use api::NodeStats;
+use api::node_stats::ServerStats;
 
 /// Most points kept: more than the widest terminal shows.
 pub const POINTS_MAX: usize = 240;
 
 /// What each member measured last, by name.
-pub type VitalsByName = BTreeMap<String, Vitals>;
+pub type StatsByName = BTreeMap<String, NodeStats>;
 
 /// The cluster at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Point {
+pub struct RateSample {
     /// Transactions that the leader committed, a second.
     pub commits: Option<f64>,
     /// Rows that queries fetched on all servers, a second.
@@ -30,19 +30,20 @@ pub struct Point {
 /// Points, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Rates {
-    last: VitalsByName,
+    last: StatsByName,
     /// What was made of them.
-    pub points: VecDeque<Point>,
+    pub points: VecDeque<RateSample>,
 }
 
 impl Rates {
     /// Takes what members measured now, while `leader` leads.
-    pub fn take(&mut self, now: VitalsByName, leader: Option<&str>) {
-        let grown = |node: &str, count: fn(&Server) -> u64| rate(self.last.get(node)?, now.get(node)?, count);
+    pub fn take(&mut self, now: StatsByName, leader: Option<&str>) {
+        let grown =
+            |node: &str, count: fn(&ServerStats) -> u64| rate(self.last.get(node)?, now.get(node)?, count);
         let of_leader = |count| leader.and_then(|l| grown(l, count));
         let reads: Vec<f64> = now.keys().filter_map(|node| grown(node, |s| s.rows_read)).collect();
         let server = leader.and_then(|l| now.get(l)).and_then(|v| v.server.as_ref());
-        let point = Point {
+        let point = RateSample {
             commits: of_leader(|s| s.commits),
             reads: (!reads.is_empty()).then(|| reads.iter().sum()),
             wal: of_leader(|s| s.wal_bytes),
@@ -56,13 +57,13 @@ impl Rates {
     }
 
     /// What `node` measured last.
-    pub fn of(&self, node: &str) -> Option<&Vitals> {
+    pub fn of(&self, node: &str) -> Option<&NodeStats> {
         self.last.get(node)
     }
 }
 
 /// Growth of a counter, a second; `None` if it began anew.
-fn rate(old: &Vitals, new: &Vitals, count: fn(&Server) -> u64) -> Option<f64> {
+fn rate(old: &NodeStats, new: &NodeStats, count: fn(&ServerStats) -> u64) -> Option<f64> {
     let (before, after) = (old.server.as_ref()?, new.server.as_ref()?);
     let passed_ms = new.at_ms.checked_sub(old.at_ms).filter(|ms| *ms > 0)?;
     let grown = count(after).checked_sub(count(before))?;
@@ -73,9 +74,12 @@ fn rate(old: &Vitals, new: &Vitals, count: fn(&Server) -> u64) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn vitals(at_ms: u64, commits: u64) -> VitalsByName {
-        let server = Some(Server { commits, sessions: 4, ..Server::default() });
-        BTreeMap::from([("n1".into(), Vitals { node: "n1".into(), at_ms, server, ..Vitals::default() })])
+    fn vitals(at_ms: u64, commits: u64) -> StatsByName {
+        let server = Some(ServerStats { commits, sessions: 4, ..ServerStats::default() });
+        BTreeMap::from([(
+            "n1".into(),
+            NodeStats { node: "n1".into(), at_ms, server, ..NodeStats::default() },
+        )])
     }
 
     #[test]
@@ -84,11 +88,11 @@ mod tests {
         rates.take(vitals(1_000, 100), Some("n1"));
         rates.take(vitals(3_000, 500), Some("n1"));
         rates.take(vitals(4_000, 7), Some("n1"));
-        rates.take(VitalsByName::new(), Some("n1"));
+        rates.take(StatsByName::new(), Some("n1"));
         rates.take(vitals(5_000, 9), None);
         let commits: Vec<Option<f64>> = rates.points.iter().map(|p| p.commits).collect();
         assert_eq!(commits, [None, Some(200.0), None, None, None], "{:?}", rates.points);
         assert_eq!(rates.points[0].sessions, Some(4.0));
-        assert_eq!(rates.points[3], Point::default());
+        assert_eq!(rates.points[3], RateSample::default());
     }
 }

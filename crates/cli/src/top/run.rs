@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use api::operations::WhenBody;
+use api::operations::ScheduleBody;
 use api::requests::SwitchoverBody;
 use api::{Client, endpoints};
 use tokio::signal::unix::{SignalKind, signal};
@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use super::frame::{frame, text};
-use super::poll::{Poller, ROUND, Round};
+use super::poll::{PollResult, Poller, ROUND};
 use super::screen::{self, Key, Screen};
-use super::state::State;
+use super::state::TopState;
 use crate::output::{self, Clock, sentence, terminal};
 
 /// Events that one key passes, and a page of them.
@@ -28,16 +28,16 @@ const REPLIES_MAX: usize = 4;
 
 /// What a key may ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Action {
+enum KeyAction {
     Switchover,
     Pause,
     Resume,
 }
 
 /// What came of asking.
-enum Reply {
+enum ActionReply {
     /// It would be done so.
-    DryRun(Action, String),
+    DryRun(KeyAction, String),
     /// It was done, or refused.
     Done(String),
 }
@@ -49,7 +49,7 @@ pub async fn run(client: Client) -> Result<ExitCode> {
             "TAN0020: there is no terminal here that 'tanist top' could draw on. 'tanist top --once' prints one frame as text"
         );
     }
-    let state = State::new(Clock::local(), screen::is_plain());
+    let state = TopState::new(Clock::local(), screen::is_plain());
     let mut top = Top { client, state, pending: None, message_ms: 0, replies: mpsc::channel(REPLIES_MAX) };
     top.live(&mut Screen::take()?).await?;
     Ok(ExitCode::SUCCESS)
@@ -57,7 +57,7 @@ pub async fn run(client: Client) -> Result<ExitCode> {
 
 /// One frame as text. Rates take two looks.
 pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
-    let mut state = State::new(Clock::local(), screen::is_plain());
+    let mut state = TopState::new(Clock::local(), screen::is_plain());
     state.keys = false;
     let mut poller = Poller::new(client);
     let first = poller.round().await;
@@ -85,7 +85,7 @@ pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
 }
 
 /// Puts news into the scene.
-fn take(state: &mut State, round: Round) {
+fn take(state: &mut TopState, round: PollResult) {
     state.clock = state.clock.tick();
     match round.status {
         Ok(status) => {
@@ -105,12 +105,12 @@ fn take(state: &mut State, round: Round) {
 
 struct Top {
     client: Client,
-    state: State,
+    state: TopState,
     /// What `y` would do.
-    pending: Option<Action>,
+    pending: Option<KeyAction>,
     /// When the last words were said, Unix milliseconds: what was under way then may be done.
     message_ms: u64,
-    replies: (mpsc::Sender<Reply>, mpsc::Receiver<Reply>),
+    replies: (mpsc::Sender<ActionReply>, mpsc::Receiver<ActionReply>),
 }
 
 impl Top {
@@ -158,13 +158,13 @@ impl Top {
             (Key::Escape, None) if self.state.help => self.state.help = false,
             (Key::Escape | Key::Letter('q'), None) => return false,
             (Key::Letter('?' | 'h'), None) => self.state.help = !self.state.help,
-            (Key::Letter('s'), None) => self.begin(Action::Switchover, true),
+            (Key::Letter('s'), None) => self.begin(KeyAction::Switchover, true),
             (Key::Letter('p'), None) if paused => {
-                self.ask(Action::Resume, "Automatic failover goes on again.")
+                self.ask(KeyAction::Resume, "Automatic failover goes on again.")
             }
             (Key::Letter('p'), None) => {
                 self.ask(
-                    Action::Pause,
+                    KeyAction::Pause,
                     "Automatic failover stops: if the leader fails, writes stay away until somebody acts.",
                 );
             }
@@ -183,38 +183,38 @@ impl Top {
         (self.state.message, self.message_ms) = (Some(what.to_string()), self.state.clock.now_ms);
     }
 
-    fn ask(&mut self, action: Action, what: &str) {
+    fn ask(&mut self, action: KeyAction, what: &str) {
         self.pending = Some(action);
         self.state.prompt = Some(format!("{what} Do it?"));
     }
 
     /// Sends it on its way, as a rehearsal or for real; the answer comes to `on_reply`.
-    fn begin(&mut self, action: Action, dry_run: bool) {
+    fn begin(&mut self, action: KeyAction, dry_run: bool) {
         self.show_message("Asking the agent.");
         let (client, to) = (self.client.clone(), self.replies.0.clone());
         tokio::spawn(async move {
             let done = match action {
-                Action::Switchover => {
+                KeyAction::Switchover => {
                     let body = SwitchoverBody { dry_run, ..SwitchoverBody::default() };
                     client.call(endpoints::switchover(&body)).await
                 }
-                Action::Pause => client.call(endpoints::pause(&WhenBody::default())).await,
-                Action::Resume => client.call(endpoints::resume(&WhenBody::default())).await,
+                KeyAction::Pause => client.call(endpoints::pause(&ScheduleBody::default())).await,
+                KeyAction::Resume => client.call(endpoints::resume(&ScheduleBody::default())).await,
             };
             let reply = match done {
-                Ok(done) if dry_run => Reply::DryRun(action, sentence(&done.said)),
-                Ok(done) => Reply::Done(sentence(&done.said)),
-                Err(why) => Reply::Done(format!("{why}.")),
+                Ok(done) if dry_run => ActionReply::DryRun(action, sentence(&done.said)),
+                Ok(done) => ActionReply::Done(sentence(&done.said)),
+                Err(why) => ActionReply::Done(format!("{why}.")),
             };
             let _ = to.send(reply).await;
         });
     }
 
-    fn on_reply(&mut self, reply: Reply) {
+    fn on_reply(&mut self, reply: ActionReply) {
         self.state.message = None;
         match reply {
-            Reply::DryRun(action, what) => self.ask(action, &what),
-            Reply::Done(what) => self.show_message(&what),
+            ActionReply::DryRun(action, what) => self.ask(action, &what),
+            ActionReply::Done(what) => self.show_message(&what),
         }
     }
 }

@@ -6,7 +6,7 @@ use ratatui::style::Style;
 use ratatui::text::Line;
 
 use super::line::{ACCENT, FAINT, LineExt, PLAIN, STRONG, paragraph, styled};
-use super::state::State;
+use super::state::TopState;
 use crate::output::{self, summary};
 
 /// Blocks of the longest bar.
@@ -29,7 +29,7 @@ struct Columns {
 }
 
 /// A heading and a row for each member.
-pub fn table(state: &State, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
+pub fn table(state: &TopState, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
     let widest = |word: fn(&MemberStatus) -> &String| {
         status.members.iter().map(|m| word(m).chars().count()).max().unwrap_or(0)
     };
@@ -85,7 +85,7 @@ fn heading(c: &Columns) -> Line<'static> {
     line
 }
 
-fn row(state: &State, c: &Columns, m: &MemberStatus) -> Line<'static> {
+fn row(state: &TopState, c: &Columns, m: &MemberStatus) -> Line<'static> {
     let leads = m.role == "leader";
     let style = if leads { STRONG } else { PLAIN };
     let mark = if leads { " > " } else { "   " };
@@ -114,7 +114,7 @@ fn row(state: &State, c: &Columns, m: &MemberStatus) -> Line<'static> {
 }
 
 /// What the member measures of itself.
-fn vitals(state: &State, line: Line<'static>, m: &MemberStatus, style: Style) -> Line<'static> {
+fn vitals(state: &TopState, line: Line<'static>, m: &MemberStatus, style: Style) -> Line<'static> {
     let vitals = state.rates.of(&m.name);
     let sessions =
         vitals.and_then(|v| v.server.as_ref()).map(|s| format!("{}/{}", s.sessions, s.sessions_max));

@@ -1,8 +1,8 @@
 //! What `top` knows of the cluster and of the user's input.
 
 use api::Status;
-use api::history::Entry;
-use api::requests::Notice;
+use api::history::HistoryEntry;
+use api::requests::DrillProgress;
 
 use super::rates::Rates;
 use crate::output::Clock;
@@ -12,7 +12,7 @@ pub const STALE_MS: u64 = 4_000;
 
 /// All that a frame shows.
 #[derive(Clone, Debug)]
-pub struct State {
+pub struct TopState {
     pub clock: Clock,
     /// What was told last, and when it was, Unix milliseconds.
     pub status: Option<Status>,
@@ -20,9 +20,9 @@ pub struct State {
     /// Why nobody was heard yet.
     pub error: String,
     /// What happened, oldest first.
-    pub events: Vec<Entry>,
+    pub events: Vec<HistoryEntry>,
     pub rates: Rates,
-    pub drill: Option<Notice>,
+    pub drill: Option<DrillProgress>,
     /// So many of the newest events are scrolled past.
     pub scroll: usize,
     /// The keys are explained.
@@ -37,10 +37,10 @@ pub struct State {
     pub keys: bool,
 }
 
-impl State {
+impl TopState {
     /// Nothing is known yet.
-    pub fn new(clock: Clock, plain: bool) -> State {
-        State {
+    pub fn new(clock: Clock, plain: bool) -> TopState {
+        TopState {
             updated_ms: clock.now_ms,
             clock,
             status: None,

@@ -3,33 +3,33 @@
 use std::collections::BTreeMap;
 
 use api::Status;
-use api::vitals::{Server, Vitals};
+use api::node_stats::{NodeStats, ServerStats};
 use ratatui::buffer::Buffer;
 
 use super::frame::{frame, text};
 use super::line::{ACCENT, ALARM, FAINT, PLAIN, STRONG, styled};
 use super::screen::{changes, remove_colour};
-use super::state::{STALE_MS, State};
+use super::state::{STALE_MS, TopState};
 use crate::fixtures::{AT, events, healthy, one_away};
 use crate::output::Clock;
 
-fn state(status: Status) -> State {
-    let mut state = State::new(Clock::utc(AT), false);
+fn state(status: Status) -> TopState {
+    let mut state = TopState::new(Clock::utc(AT), false);
     (state.status, state.events) = (Some(status), events());
     for second in 0..20 {
-        let server = |lead: u64| Server {
+        let server = |lead: u64| ServerStats {
             commits: second * second * 40 * lead,
             rows_read: second * 1_500,
             wal_bytes: second * 300_000 * lead,
             sessions: 12,
             sessions_max: 100,
-            ..Server::default()
+            ..ServerStats::default()
         };
-        let vitals = |node: &str, lead| Vitals {
+        let vitals = |node: &str, lead| NodeStats {
             node: node.into(),
             at_ms: second * 1_000,
             server: Some(server(lead)),
-            ..Vitals::default()
+            ..NodeStats::default()
         };
         let vitals = BTreeMap::from([("n2".into(), vitals("n2", 1)), ("n3".into(), vitals("n3", 0))]);
         state.rates.take(vitals, Some("n2"));
@@ -37,7 +37,7 @@ fn state(status: Status) -> State {
     state
 }
 
-fn drawn(state: &State, width: usize, height: usize) -> String {
+fn drawn(state: &TopState, width: usize, height: usize) -> String {
     let lines = text(&frame(state, width, height));
     assert_eq!(lines.len(), height);
     assert!(lines.iter().all(|l| l.chars().count() <= width));
@@ -82,7 +82,7 @@ fn blind_it_says_since_when() {
     state.updated_ms = AT - STALE_MS - 1_000;
     let said = drawn(&state, 80, 24);
     assert!(said.contains("No agent answers since 14:03:17, for 5 s."), "{said}");
-    let quiet = drawn(&State::new(Clock::utc(AT), false), 80, 24);
+    let quiet = drawn(&TopState::new(Clock::utc(AT), false), 80, 24);
     assert!(quiet.starts_with(" Asking the agents."), "{quiet}");
 }
 

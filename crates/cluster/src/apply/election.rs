@@ -1,9 +1,9 @@
 //! The term change: `BeginTerm`, `Elect`, `Opened`.
 
-use super::eligibility::check_fit;
+use super::eligibility::check_eligible;
 use super::trigger;
 use crate::command::{Change, Command};
-use crate::history::reason::{MissingEvidence, NotShown, Reason};
+use crate::history::reason::{MissingEvidence, Reason, UnprovenCondition};
 use crate::member::MemberState;
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
@@ -12,13 +12,18 @@ use crate::protocol::election::{Election, Opening, Phase, Trigger};
 use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::query::recruited::{is_valid, of_unknown_end, recruited, relied_upon};
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::{MemberId, Term};
 
-pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Trigger) -> Result<(), Refused> {
+pub(super) fn begin(
+    s: &mut ClusterState,
+    c: &Command,
+    term: Term,
+    trigger: &Trigger,
+) -> Result<(), CommandRefusal> {
     if term != s.ctl.term.next() {
-        return Err(Refused::WrongTerm { asked: term, current: s.ctl.term });
+        return Err(CommandRefusal::WrongTerm { asked: term, current: s.ctl.term });
     }
     trigger::check(s, trigger)?;
     let old_leader = s.ctl.leader.as_ref().map(|m| m.node.clone());
@@ -38,17 +43,21 @@ pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Tri
     Ok(())
 }
 
-pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<(), Refused> {
-    if asked == s.ctl.term { Ok(()) } else { Err(Refused::WrongTerm { asked, current: s.ctl.term }) }
+pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<(), CommandRefusal> {
+    if asked == s.ctl.term { Ok(()) } else { Err(CommandRefusal::WrongTerm { asked, current: s.ctl.term }) }
 }
 
-pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot) -> Result<(), Refused> {
+pub(super) fn begin_and_elect(
+    s: &mut ClusterState,
+    c: &Command,
+    ballot: &Ballot,
+) -> Result<(), CommandRefusal> {
     if s.ctl.phase != Phase::Open || s.ctl.target.is_none() {
-        return Err(Refused::NoSwitchover);
+        return Err(CommandRefusal::NoSwitchover);
     }
     let resigned = |e: &&Evidence| s.ctl.leader.as_ref() == Some(&e.member);
     let Some(old) = ballot.evidence.iter().find(resigned) else {
-        return Err(Refused::NoTrigger("the leader has not handed over".into()));
+        return Err(CommandRefusal::NoTrigger("the leader has not handed over".into()));
     };
     let trigger = Trigger::HandedOver { leader: old.member.clone(), term: old.resigned };
     let named = s.ctl.target.as_ref().and_then(|t| t.to.clone());
@@ -57,13 +66,18 @@ pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot
     elect(s, c, ballot, true)
 }
 
-pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool) -> Result<(), Refused> {
+pub(super) fn elect(
+    s: &mut ClusterState,
+    c: &Command,
+    b: &Ballot,
+    planned: bool,
+) -> Result<(), CommandRefusal> {
     check_term(s, b.term)?;
     if s.ctl.phase != Phase::Revoking {
-        return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
+        return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
     if b.tli.0 != s.tli_next {
-        return Err(Refused::WrongTimeline { asked: b.tli.0, next: s.tli_next });
+        return Err(CommandRefusal::WrongTimeline { asked: b.tli.0, next: s.tli_next });
     }
     if !planned {
         check_pause(s, &b.leader)?;
@@ -104,34 +118,34 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
 
 /// C-13: while paused, only the leader that was may lead again, unless an
 /// operator asked for this term.
-fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<(), Refused> {
+fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<(), CommandRefusal> {
     let again = s.ctl.leader.as_ref().is_none_or(|l| l == candidate);
     if s.ctl.paused && !s.ctl.asked && !again {
         let why = "automatic failover is paused, and only the leader that was may lead again";
-        return Err(Refused::unfit(&candidate.node, why));
+        return Err(CommandRefusal::unfit(&candidate.node, why));
     }
     Ok(())
 }
 
 /// The candidate is fit, its evidence valid, and it reaches all that is needed.
-fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Position, Refused> {
+fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Position, CommandRefusal> {
     let node = &b.leader.node;
     if s.member(&b.leader).is_none() {
-        return Err(Refused::StaleIncarnation(b.leader.clone()));
+        return Err(CommandRefusal::StaleIncarnation(b.leader.clone()));
     }
-    check_fit(s, node, s.ctl.preferred.as_ref() == Some(node))?;
-    let needed = recruited(s, b.term, &b.evidence).map_err(Refused::NotRecruited)?;
+    check_eligible(s, node, s.ctl.preferred.as_ref() == Some(node))?;
+    let needed = recruited(s, b.term, &b.evidence).map_err(CommandRefusal::NotRecruited)?;
     let own = b.evidence.iter().find(|e| e.member == b.leader && is_valid(s, b.term, e));
     let Some(Evidence { position: Some(base), lineage, .. }) = own else {
-        return Err(Refused::unfit(node, "its own position is not known for this term"));
+        return Err(CommandRefusal::unfit(node, "its own position is not known for this term"));
     };
     if lineage.timeline != b.parent_tli {
-        return Err(Refused::unfit(node, "it is on another timeline"));
+        return Err(CommandRefusal::unfit(node, "it is on another timeline"));
     }
     if *base < needed && !on(Mutant::CandidateBehind) {
         let rule = s.rules.last().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
-        let what = NotShown::Reached;
-        return Err(Refused::NotRecruited(MissingEvidence {
+        let what = UnprovenCondition::Reached;
+        return Err(CommandRefusal::NotRecruited(MissingEvidence {
             term: needed.term,
             rule,
             leader: node.clone(),
@@ -146,8 +160,8 @@ pub(super) fn check_opening_rule(
     s: &ClusterState,
     leader: &MemberId,
     rule: &SyncRule,
-) -> Result<(), Refused> {
-    let bad = |why: &'static str| Err(Refused::BadRule { rule: rule.clone(), why: why.into() });
+) -> Result<(), CommandRefusal> {
+    let bad = |why: &'static str| Err(CommandRefusal::BadRule { rule: rule.clone(), why: why.into() });
     if rule.names(leader) {
         return bad("a leader does not acknowledge its own commits");
     }
@@ -181,32 +195,35 @@ pub(super) fn push_rule(s: &mut ClusterState, leader: &MemberId, rule: SyncRule)
     s.rules.push(ActiveRule { term, leader: leader.clone(), sub, rule, mode });
 }
 
-pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
+pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), CommandRefusal> {
     let Change::Opened { term, sysid, timeline, switch_lsn, next_xid, sub } = &c.change else {
-        return Err(Refused::NothingToDo("not an opening".into()));
+        return Err(CommandRefusal::NothingToDo("not an opening".into()));
     };
     check_term(s, *term)?;
     if s.ctl.phase != Phase::Elected {
-        return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
+        return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
     // Not a later life of the one that was elected: that disk is empty.
     if !s.ctl.leader.as_ref().is_some_and(|l| l.node == c.by && s.member(l).is_some()) {
-        return Err(Refused::NotLeader(*term));
+        return Err(CommandRefusal::NotLeader(*term));
     }
     if !s.own_rules().any(|r| r.sub == *sub) {
-        return Err(Refused::WrongRule(*sub));
+        return Err(CommandRefusal::WrongRule(*sub));
     }
     if s.sysid != 0 && s.sysid != *sysid {
-        return Err(Refused::unfit(&c.by, "its database has another system identifier"));
+        return Err(CommandRefusal::unfit(&c.by, "its database has another system identifier"));
     }
     let Some(e) = s.elections.last_mut().filter(|e| e.term == *term) else {
-        return Err(Refused::NotLeader(*term));
+        return Err(CommandRefusal::NotLeader(*term));
     };
     if e.tli != *timeline {
-        return Err(Refused::WrongTimeline { asked: timeline.0, next: e.tli.0 });
+        return Err(CommandRefusal::WrongTimeline { asked: timeline.0, next: e.tli.0 });
     }
     if !e.admits_switch(*switch_lsn) {
-        return Err(Refused::unfit(&c.by, "its timeline begins before the position that it was elected on"));
+        return Err(CommandRefusal::unfit(
+            &c.by,
+            "its timeline begins before the position that it was elected on",
+        ));
     }
     e.opened = Some(Opening { switch_lsn: *switch_lsn, next_xid: *next_xid });
     s.sysid = *sysid;

@@ -1,14 +1,14 @@
 //! Checks whether a member may become the primary.
 
 use crate::member::{Kind, MemberState};
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
 /// Whether `node` may lead at all. An operator may name one that is tagged.
-pub(super) fn check_fit(s: &ClusterState, node: &NodeId, named: bool) -> Result<(), Refused> {
-    let unfit = |why: &'static str| Err(Refused::unfit(node, why));
-    let Some(m) = s.members.get(node) else { return Err(Refused::NoSuchNode(node.clone())) };
+pub(super) fn check_eligible(s: &ClusterState, node: &NodeId, named: bool) -> Result<(), CommandRefusal> {
+    let unfit = |why: &'static str| Err(CommandRefusal::unfit(node, why));
+    let Some(m) = s.members.get(node) else { return Err(CommandRefusal::NoSuchNode(node.clone())) };
     if m.kind != Kind::Data {
         return unfit("it is a witness and has no database");
     }

@@ -4,7 +4,7 @@ use super::operations::current_member;
 use crate::command::Command;
 use crate::history::reason::Reason;
 use crate::member::{Addresses, Invitation};
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
@@ -13,7 +13,7 @@ pub(super) fn invite(
     c: &Command,
     node: &NodeId,
     ticket: &Invitation,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     let m = current_member(s, node)?;
     m.ticket = Some(ticket.clone());
     s.note(c, Reason::Invited(node.clone()));
@@ -27,8 +27,8 @@ pub(super) fn redeem(
     node: &NodeId,
     sha256: &str,
     addresses: &Addresses,
-) -> Result<(), Refused> {
-    let bad = |why: &'static str| Err(Refused::BadTicket { node: node.clone(), why: why.into() });
+) -> Result<(), CommandRefusal> {
+    let bad = |why: &'static str| Err(CommandRefusal::BadTicket { node: node.clone(), why: why.into() });
     let m = current_member(s, node)?;
     match &m.ticket {
         None => return bad("no token of its name is open: each is good once"),
@@ -36,7 +36,7 @@ pub(super) fn redeem(
         Some(t) if c.at_ms > t.until_ms => return bad("it has expired"),
         Some(_) => (m.ticket, m.redeemed_at) = (None, addresses.peers.clone()),
     }
-    if m.has_seat() && !addresses.peers.is_empty() {
+    if m.has_membership() && !addresses.peers.is_empty() {
         m.addresses = addresses.clone();
     }
     s.note(c, Reason::Redeemed(node.clone()));

@@ -14,7 +14,7 @@ use crate::policy::Settings;
 use crate::protocol::election::{Election, Phase};
 use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::{ClusterState, FIRST_LEVEL};
 use crate::types::{MemberId, NodeId, Position, StoreId, Term, Timeline};
 
@@ -26,8 +26,8 @@ fn registered(r: &Registration) -> Member {
     Member { kind, addresses, tags, ..Member::default() }
 }
 
-fn member_mut<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
-    s.members.get_mut(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))
+fn member_mut<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, CommandRefusal> {
+    s.members.get_mut(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))
 }
 
 /// The cluster begins, with a seat for whoever claims it.
@@ -38,16 +38,16 @@ pub(super) fn claim(
     settings: &Settings,
     members: &BTreeMap<NodeId, Registration>,
     store: u64,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if s.exists() && !on(Mutant::SecondClaim) {
-        return Err(Refused::ClusterExists(s.cluster.clone()));
+        return Err(CommandRefusal::ClusterExists(s.cluster.clone()));
     }
-    settings.check().map_err(|why| Refused::BadSettings(why.to_string()))?;
+    settings.check().map_err(|why| CommandRefusal::BadSettings(why.to_string()))?;
     if !members.contains_key(&c.by) {
-        return Err(Refused::NoSuchNode(c.by.clone()));
+        return Err(CommandRefusal::NoSuchNode(c.by.clone()));
     }
     if members.len() > MEMBERS_MAX {
-        return Err(Refused::BadSettings("too many members".to_string()));
+        return Err(CommandRefusal::BadSettings("too many members".to_string()));
     }
     s.cluster = cluster.to_string();
     (s.settings, s.settings_since) = (settings.clone(), s.revision);
@@ -63,10 +63,10 @@ pub(super) fn claim(
 
 /// C-16, O-13: the claim is term 1's election, completed by `Opened`. Term 1
 /// opens timeline 2, because every opening is a promotion, the first one too.
-pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
+pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), CommandRefusal> {
     let leader = MemberId::new(c.by.clone(), 1);
     if s.member(&leader).is_none_or(|m| m.kind != Kind::Data) {
-        return Err(Refused::unfit(&c.by, "it is a witness and has no database"));
+        return Err(CommandRefusal::unfit(&c.by, "it is a witness and has no database"));
     }
     s.ctl.phase = Phase::Elected;
     s.ctl.leader = Some(leader.clone());
@@ -87,8 +87,8 @@ pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), Ref
 
 /// Term 1 grows from `initdb`'s timeline, or from that of a database which was there before. Of such a one
 /// others may be left that somebody promotes by hand: the next number is theirs.
-pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Result<(), Refused> {
-    let beyond = || Refused::BadSettings("its database has run out of timelines".to_string());
+pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Result<(), CommandRefusal> {
+    let beyond = || CommandRefusal::BadSettings("its database has run out of timelines".to_string());
     let (parent, step) = adopted.map_or((INITDB_TIMELINE, 1), |parent| (parent, TIMELINE_STRIDE));
     let tli = parent.0.checked_add(step).filter(|_| parent.0 > 0).ok_or_else(beyond)?;
     s.tli_next = tli.checked_add(TIMELINE_STRIDE).ok_or_else(beyond)?;
@@ -98,18 +98,23 @@ pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Resu
     Ok(())
 }
 
-pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registration) -> Result<(), Refused> {
+pub(super) fn add(
+    s: &mut ClusterState,
+    c: &Command,
+    node: &NodeId,
+    r: &Registration,
+) -> Result<(), CommandRefusal> {
     let old = s.members.get(node);
     if old.is_some_and(|m| m.state != MemberState::Removed) {
-        return Err(Refused::MemberExists(node.clone()));
+        return Err(CommandRefusal::MemberExists(node.clone()));
     }
     if old.is_none() && s.members.len() >= MEMBERS_MAX {
-        return Err(Refused::BadSettings("too many members".to_string()));
+        return Err(CommandRefusal::BadSettings("too many members".to_string()));
     }
     let mut member = registered(r);
     if let Some(fleet) = &s.rds {
         if fleet.instances.contains_key(node) {
-            return Err(Refused::MemberExists(node.clone()));
+            return Err(CommandRefusal::MemberExists(node.clone()));
         }
         member.kind = Kind::Witness;
     }
@@ -119,28 +124,28 @@ pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registra
     Ok(())
 }
 
-pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), Refused> {
+pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), CommandRefusal> {
     if s.is_led_by(node) {
-        return Err(Refused::LeaderStays(node.clone()));
+        return Err(CommandRefusal::LeaderStays(node.clone()));
     }
-    let id = s.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
+    let id = s.member_id(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))?;
     if s.rds.is_some() && !s.members.iter().any(|(other, m)| other != node && m.votes()) {
-        return Err(Refused::NothingToDo("the last observer is stopped, not taken out".into()));
+        return Err(CommandRefusal::NothingToDo("the last observer is stopped, not taken out".into()));
     }
     // The leader of a rule that no later term has overcome may be needed too:
     // its log can be the only other proof of what was acknowledged.
     let in_rules = s.is_needed(&id);
     if s.members.get(node).is_some_and(|m| m.kind == Kind::Data) && s.is_alone(node) {
-        return Err(Refused::NoCandidate(
+        return Err(CommandRefusal::NoCandidate(
             "it is the last data node, and nobody could lead without it".into(),
         ));
     }
     let m = member_mut(s, node)?;
     if m.state == MemberState::Removed {
-        return Err(Refused::NothingToDo("it was taken out before".into()));
+        return Err(CommandRefusal::NothingToDo("it was taken out before".into()));
     }
     if in_rules && m.leaving {
-        return Err(Refused::StillInRule(id));
+        return Err(CommandRefusal::StillInRule(id));
     }
     if in_rules {
         m.leaving = true;
@@ -160,11 +165,11 @@ pub(super) fn join(
     node: &NodeId,
     addresses: &Addresses,
     nonce: u64,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     let raft_id = s.raft_id_next;
     let m = current_member(s, node)?;
     if m.raft_id != 0 && m.nonce == nonce {
-        return Err(Refused::NothingToDo("it has joined by that request".into()));
+        return Err(CommandRefusal::NothingToDo("it has joined by that request".into()));
     }
     renew(m);
     (m.raft_id, m.nonce) = (raft_id, nonce);
@@ -187,13 +192,17 @@ fn renew(m: &mut Member) {
     };
 }
 
-pub(super) fn reincarnate(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<(), Refused> {
+pub(super) fn reincarnate(
+    s: &mut ClusterState,
+    c: &Command,
+    member: &MemberId,
+) -> Result<(), CommandRefusal> {
     let m = member_mut(s, &member.node)?;
     if m.incarnation != member.incarnation {
-        return Err(Refused::StaleIncarnation(member.clone()));
+        return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
     if m.state != MemberState::WrittenOff {
-        return Err(Refused::BadMemberState { member: member.clone(), to: "somebody new".into() });
+        return Err(CommandRefusal::BadMemberState { member: member.clone(), to: "somebody new".into() });
     }
     renew(m);
     let incarnation = m.incarnation;
@@ -207,15 +216,15 @@ pub(super) fn set_state(
     member: &MemberId,
     to: &MemberState,
     attached: Term,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if s.member(member).is_none() {
-        return Err(Refused::StaleIncarnation(member.clone()));
+        return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
     if s.ctl.phase != Phase::Revoking && s.ctl.leader.as_ref() == Some(member) {
-        return Err(Refused::LeaderStays(member.node.clone()));
+        return Err(CommandRefusal::LeaderStays(member.node.clone()));
     }
     if matches!(to, MemberState::Clone) && s.is_bound(member, attached) {
-        return Err(Refused::StillInRule(member.clone()));
+        return Err(CommandRefusal::StillInRule(member.clone()));
     }
     // Where an older rule still counts, one that it concerns is not believed again
     // before the term has opened; another may be the one that the opening waits for.
@@ -223,12 +232,12 @@ pub(super) fn set_state(
     let early = s.ctl.phase != Phase::Open && s.rules.iter().any(concerned);
     if matches!(to, MemberState::Voter) && (early || s.ctl.phase == Phase::Revoking) && s.standby().is_none()
     {
-        return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
+        return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
     let m = member_mut(s, &member.node)?;
     // A witness has no copy that could be made anew.
     if !may_become(&m.state, to) || m.kind == Kind::Witness {
-        return Err(Refused::BadMemberState { member: member.clone(), to: to.to_string().into() });
+        return Err(CommandRefusal::BadMemberState { member: member.clone(), to: to.to_string().into() });
     }
     if matches!(to, MemberState::Catchup) {
         m.reinit = false;
@@ -250,16 +259,16 @@ fn may_become(from: &MemberState, to: &MemberState) -> bool {
     }
 }
 
-pub(super) fn reinit(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), Refused> {
+pub(super) fn reinit(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), CommandRefusal> {
     if s.is_led_by(node) {
-        return Err(Refused::LeaderStays(node.clone()));
+        return Err(CommandRefusal::LeaderStays(node.clone()));
     }
     let m = member_mut(s, node)?;
     if m.kind == Kind::Witness {
-        return Err(Refused::NothingToDo("a witness has no database".into()));
+        return Err(CommandRefusal::NothingToDo("a witness has no database".into()));
     }
     if m.incarnation == 0 || m.state == MemberState::Removed {
-        return Err(Refused::NoSuchNode(node.clone()));
+        return Err(CommandRefusal::NoSuchNode(node.clone()));
     }
     m.reinit = true;
     s.note(c, Reason::ReinitAsked(node.clone()));

@@ -16,14 +16,14 @@ use crate::member::{Kind, Member, MemberState};
 use crate::policy::Durability;
 use crate::protocol::election::Phase;
 use crate::protocol::lineage::TIMELINE_STRIDE;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::{MemberId, NodeId, StoreId};
 
 /// Terms, rules and seats that are left out for each member before the founder, by name.
-const NUMBERS_APART: u64 = 1000;
+const NUMBER_GAP: u64 = 1000;
 /// The same of timelines, for so many elections: few, as a promotion lays a small file for each.
-pub(crate) const TIMELINES_APART: u32 = 16 * TIMELINE_STRIDE;
+pub(crate) const TIMELINE_GAP: u32 = 16 * TIMELINE_STRIDE;
 
 impl ClusterState {
     /// The state with which `by` founds the store `id`: a term is due to begin, `dead` are
@@ -36,33 +36,33 @@ impl ClusterState {
     /// # Errors
     /// `NoCluster`, `NoSuchNode`, `CandidateUnfit` where `by` is among the dead, `NoCandidate`
     /// where nobody would be left who may lead.
-    pub fn refounded(
+    pub fn with_new_store(
         &self,
         by: &NodeId,
         dead: &BTreeSet<NodeId>,
         at_ms: u64,
         id: u64,
-    ) -> Result<ClusterState, Refused> {
+    ) -> Result<ClusterState, CommandRefusal> {
         if !self.exists() {
-            return Err(Refused::NoCluster);
+            return Err(CommandRefusal::NoCluster);
         }
-        let seated = |n: &&NodeId| self.members.get(*n).is_some_and(Member::has_seat);
+        let seated = |n: &&NodeId| self.members.get(*n).is_some_and(Member::has_membership);
         if let Some(unknown) = dead.iter().chain([by]).find(|n| !seated(n)) {
-            return Err(Refused::NoSuchNode(unknown.clone()));
+            return Err(CommandRefusal::NoSuchNode(unknown.clone()));
         }
         if dead.contains(by) {
-            return Err(Refused::unfit(by, "it can't declare itself dead"));
+            return Err(CommandRefusal::unfit(by, "it can't declare itself dead"));
         }
         if !self.members.iter().any(|(n, m)| m.is_data_voter() && !dead.contains(n)) {
             let why = "no data node would be left whose copy can be believed";
-            return Err(Refused::NoCandidate(why.into()));
+            return Err(CommandRefusal::NoCandidate(why.into()));
         }
         let mut next = self.clone();
         next.revision = self.revision.saturating_add(1);
         next.store = StoreId { generation: self.store.generation.saturating_add(1), id };
-        next.move_on(by);
+        next.advance_counters(by);
         next.contested = None;
-        next.bury(dead);
+        next.remove_dead_members(dead);
         next.turn_round(dead);
         next.free_survivors(by);
         next.renumber_survivors();
@@ -73,12 +73,12 @@ impl ClusterState {
     }
 
     /// Beyond all numbers that the old group, or another founder, may give out.
-    fn move_on(&mut self, by: &NodeId) {
+    fn advance_counters(&mut self, by: &NodeId) {
         let before = self.members.keys().take_while(|n| *n != by).count();
         // A rival may be in any of the ranges that were left out for the founding before.
         let place = before + 1 + if self.contested.is_some() { self.members.len() } else { 0 };
-        let apart = NUMBERS_APART.saturating_mul(u64::try_from(place).unwrap_or(u64::MAX));
-        let timelines = TIMELINES_APART.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX));
+        let apart = NUMBER_GAP.saturating_mul(u64::try_from(place).unwrap_or(u64::MAX));
+        let timelines = TIMELINE_GAP.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX));
         self.ctl.term.0 = self.ctl.term.0.saturating_add(apart).saturating_add(1);
         self.sub_next = self.sub_next.saturating_add(apart);
         self.raft_id_next = self.raft_id_next.saturating_add(apart);
@@ -87,7 +87,7 @@ impl ClusterState {
 
     /// Every life of theirs that a rule still speaks of, and the present one. Without a seat
     /// they count for no majority, and may ask for one as somebody new.
-    fn bury(&mut self, dead: &BTreeSet<NodeId>) {
+    fn remove_dead_members(&mut self, dead: &BTreeSet<NodeId>) {
         let lives: BTreeSet<MemberId> = self.needed().filter(|m| dead.contains(&m.node)).cloned().collect();
         let present: BTreeSet<MemberId> = dead.iter().filter_map(|n| self.member_id(n)).collect();
         self.ctl.written_off.extend(lives.into_iter().chain(present));
@@ -106,7 +106,7 @@ impl ClusterState {
         if self.members.values().any(of_the_first) {
             return;
         }
-        for m in self.members.values_mut().filter(|m| m.has_seat()) {
+        for m in self.members.values_mut().filter(|m| m.has_membership()) {
             (m.tags.no_vote, m.tags.upstream) = (false, None);
         }
         for node in dead {
@@ -146,7 +146,7 @@ impl ClusterState {
 
     fn renumber_survivors(&mut self) {
         let mut next = self.raft_id_next;
-        for m in self.members.values_mut().filter(|m| m.has_seat()) {
+        for m in self.members.values_mut().filter(|m| m.has_membership()) {
             m.raft_id = next;
             next = next.saturating_add(1);
         }

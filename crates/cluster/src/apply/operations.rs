@@ -11,9 +11,9 @@ use crate::command::Command;
 use crate::history::incident::Incident;
 use crate::history::reason::Reason;
 use crate::member::{Kind, Member, MemberState, Tags};
-use crate::plan::{Plan, Task};
+use crate::plan::{ScheduledTask, Task};
 use crate::policy::Durability;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::{MemberId, NodeId, StoreId, StoreRelation};
 
@@ -22,42 +22,53 @@ pub const DELAY_MAX_S: u32 = 24 * 86_400;
 /// Longest name of a zone.
 const ZONE_BYTES_MAX: usize = 40;
 
-pub(super) fn current_member<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
+pub(super) fn current_member<'a>(
+    s: &'a mut ClusterState,
+    node: &NodeId,
+) -> Result<&'a mut Member, CommandRefusal> {
     let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
-    found.ok_or_else(|| Refused::NoSuchNode(node.clone()))
+    found.ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))
 }
 
 /// Refuses to take `node` out of commits where `quorum` could not be kept without it.
-fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<(), Refused> {
+fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<(), CommandRefusal> {
     let (left, acks) = (s.left_without(node), s.settings.acks);
     let counts = s.members.get(node).is_some_and(Member::is_wal_voter);
     if counts && s.settings.durability == Durability::Quorum && left < acks as usize {
-        return Err(Refused::RuleBroken { node: node.clone(), left, acks });
+        return Err(CommandRefusal::RuleBroken { node: node.clone(), left, acks });
     }
     Ok(())
 }
 
-pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &Tags) -> Result<(), Refused> {
+pub(super) fn set_tags(
+    s: &mut ClusterState,
+    c: &Command,
+    node: &NodeId,
+    tags: &Tags,
+) -> Result<(), CommandRefusal> {
     check_tags(s, node, tags)?;
     let old = current_member(s, node)?.tags.clone();
     if old == *tags {
-        return Err(Refused::NothingToDo("it is tagged so already".into()));
+        return Err(CommandRefusal::NothingToDo("it is tagged so already".into()));
     }
     if s.is_led_by(node) && (tags.no_vote || tags.delay_s > 0 || tags.upstream.is_some()) {
-        return Err(Refused::LeaderStays(node.clone()));
+        return Err(CommandRefusal::LeaderStays(node.clone()));
     }
     if !s.is_led_by(node) && !tags.acknowledges() {
         must_be_kept(s, node)?;
     }
     let zoned = has_zones(s);
     current_member(s, node)?.tags = tags.clone();
-    let leads = |m: &Member| m.kind == Kind::Data && m.has_seat() && m.tags.leads();
+    let leads = |m: &Member| m.kind == Kind::Data && m.has_membership() && m.tags.leads();
     if old.leads() && !tags.leads() && s.rds.is_none() && !s.members.values().any(leads) {
-        return Err(Refused::BadTags { node: node.clone(), why: "nobody would be left who may lead".into() });
+        return Err(CommandRefusal::BadTags {
+            node: node.clone(),
+            why: "nobody would be left who may lead".into(),
+        });
     }
     if zoned && !has_zones(s) {
         let why = "commits wait for another zone, and there would be none".into();
-        return Err(Refused::BadTags { node: node.clone(), why });
+        return Err(CommandRefusal::BadTags { node: node.clone(), why });
     }
     s.note(c, Reason::TagsChanged { node: node.clone(), tags: tags.clone() });
     Ok(())
@@ -69,8 +80,8 @@ pub(super) fn has_zones(s: &ClusterState) -> bool {
     !strict || s.ctl.leader.as_ref().is_none_or(|l| s.has_other_zone(&l.node))
 }
 
-fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Refused> {
-    let bad = |why: &'static str| Err(Refused::BadTags { node: node.clone(), why: why.into() });
+fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), CommandRefusal> {
+    let bad = |why: &'static str| Err(CommandRefusal::BadTags { node: node.clone(), why: why.into() });
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if tags.zone.len() > ZONE_BYTES_MAX || !tags.zone.chars().all(plain) {
         return bad("a zone is named with up to 40 letters, digits, dashes, dots and underscores");
@@ -96,7 +107,12 @@ fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Refuse
     bad("its upstreams form a circle")
 }
 
-pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: bool) -> Result<(), Refused> {
+pub(super) fn maintain(
+    s: &mut ClusterState,
+    c: &Command,
+    node: &NodeId,
+    on: bool,
+) -> Result<(), CommandRefusal> {
     if current_member(s, node)?.maintenance == on {
         // Of a leader it waits until another has taken over: that is called off as well.
         let begins = Task::Maintain { node: node.clone(), on: true };
@@ -104,10 +120,10 @@ pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: boo
             return plans::unplan(s, c, id, None);
         }
         let why = if on { "it is under maintenance already" } else { "it is not under maintenance" };
-        return Err(Refused::NothingToDo(why.into()));
+        return Err(CommandRefusal::NothingToDo(why.into()));
     }
     if on && s.is_led_by(node) {
-        return Err(Refused::LeaderStays(node.clone()));
+        return Err(CommandRefusal::LeaderStays(node.clone()));
     }
     if on {
         must_be_kept(s, node)?;
@@ -127,19 +143,19 @@ pub(super) fn restart(
     servers: &BTreeMap<NodeId, u32>,
     leader_first: bool,
     anyway: bool,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if s.members.values().any(|m| m.restart.is_some()) {
-        return Err(Refused::NothingToDo(
+        return Err(CommandRefusal::NothingToDo(
             "a restart is under way already; 'restart --cancel' ends it".into(),
         ));
     }
     if servers.is_empty() {
-        return Err(Refused::NothingToDo("no server was named".into()));
+        return Err(CommandRefusal::NothingToDo("no server was named".into()));
     }
     for (node, pid) in servers {
         let m = current_member(s, node)?;
         if m.kind != Kind::Data {
-            return Err(Refused::NothingToDo("a witness has no server".into()));
+            return Err(CommandRefusal::NothingToDo("a witness has no server".into()));
         }
         m.restart = Some(*pid);
     }
@@ -148,26 +164,30 @@ pub(super) fn restart(
     Ok(())
 }
 
-pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<(), Refused> {
+pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<(), CommandRefusal> {
     if s.member(member).is_none() {
-        return Err(Refused::StaleIncarnation(member.clone()));
+        return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
     if current_member(s, &member.node)?.restart.take().is_none() {
-        return Err(Refused::NothingToDo("nobody asked for its restart".into()));
+        return Err(CommandRefusal::NothingToDo("nobody asked for its restart".into()));
     }
     s.note(c, Reason::Restarted(member.node.clone()));
     Ok(())
 }
 
-pub(super) fn cancel_restart(s: &mut ClusterState, c: &Command, why: Option<&str>) -> Result<(), Refused> {
+pub(super) fn cancel_restart(
+    s: &mut ClusterState,
+    c: &Command,
+    why: Option<&str>,
+) -> Result<(), CommandRefusal> {
     let asked = s.members.iter_mut().filter_map(|(n, m)| m.restart.take().map(|_| n.clone()));
     let nodes: Vec<NodeId> = asked.collect();
     if nodes.is_empty() {
         // Then those that were to come are meant.
-        let restart = |p: &&Plan| matches!(p.task, Task::Restart { .. });
+        let restart = |p: &&ScheduledTask| matches!(p.task, Task::Restart { .. });
         let planned: Vec<u64> = s.plans.iter().filter(restart).map(|p| p.id).collect();
         if planned.is_empty() {
-            return Err(Refused::NothingToDo("no restart is under way or planned".into()));
+            return Err(CommandRefusal::NothingToDo("no restart is under way or planned".into()));
         }
         return planned.into_iter().try_for_each(|id| plans::unplan(s, c, id, None));
     }
@@ -175,16 +195,16 @@ pub(super) fn cancel_restart(s: &mut ClusterState, c: &Command, why: Option<&str
     Ok(())
 }
 
-pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
+pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<(), CommandRefusal> {
     s.reloads = s.reloads.saturating_add(1);
     s.note(c, Reason::ReloadAsked);
     Ok(())
 }
 
 /// Nothing is agreed on any more from here on, but for a new founding by an operator.
-pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<(), Refused> {
-    if s.store.judge(rival) != StoreRelation::Rival {
-        return Err(Refused::NothingToDo("that store is no rival of this one".into()));
+pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<(), CommandRefusal> {
+    if s.store.relation_to(rival) != StoreRelation::Rival {
+        return Err(CommandRefusal::NothingToDo("that store is no rival of this one".into()));
     }
     s.contested = Some(rival);
     s.note(c, Reason::Contested { own: s.store, rival });
@@ -193,9 +213,9 @@ pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Resu
 
 /// Never back: what was agreed on a higher level stays. Also a build that does not know the
 /// level agrees to it, as everybody must judge alike; it takes no part from then on.
-pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(), Refused> {
+pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(), CommandRefusal> {
     if level <= s.level {
-        return Err(Refused::NothingToDo("the cluster is on that level".into()));
+        return Err(CommandRefusal::NothingToDo("the cluster is on that level".into()));
     }
     s.level = level;
     s.note(c, Reason::Raised { level });
@@ -203,9 +223,9 @@ pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(),
 }
 
 /// Several agents may see the same incident, and a command may be repeated: it is recorded once.
-pub(super) fn record(s: &mut ClusterState, c: &Command, incident: &Incident) -> Result<(), Refused> {
+pub(super) fn record(s: &mut ClusterState, c: &Command, incident: &Incident) -> Result<(), CommandRefusal> {
     if s.has_recorded(incident) {
-        return Err(Refused::NothingToDo("the history has that entry already".into()));
+        return Err(CommandRefusal::NothingToDo("the history has that entry already".into()));
     }
     s.note(c, Reason::Incident(incident.clone()));
     Ok(())

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::ToString;
 
-use super::eligibility::check_fit;
+use super::eligibility::check_eligible;
 use super::operations::has_zones;
 use super::plans;
 use crate::command::Command;
@@ -12,7 +12,7 @@ use crate::member::{Kind, Member, MemberState};
 use crate::plan::Task;
 use crate::policy::{Durability, Settings};
 use crate::protocol::election::Phase;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::{ClusterState, OLD_SETTINGS_MAX, OldSettings, Switchover};
 use crate::types::{MemberId, NodeId};
 
@@ -21,12 +21,12 @@ pub(super) fn switchover(
     c: &Command,
     to: Option<&NodeId>,
     at_ms: Option<u64>,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if s.ctl.phase != Phase::Open {
-        return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
+        return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
     if s.ctl.target.is_some() {
-        return Err(Refused::SwitchoverPlanned);
+        return Err(CommandRefusal::SwitchoverPlanned);
     }
     match to {
         Some(node) => check_successor(s, node)?,
@@ -39,60 +39,62 @@ pub(super) fn switchover(
 
 /// Only one that may acknowledge is sure to have everything; with nobody in
 /// the rule, any voter will do, for the handing-over proves completeness.
-fn check_successor(s: &ClusterState, node: &NodeId) -> Result<(), Refused> {
-    check_fit(s, node, true)?;
+fn check_successor(s: &ClusterState, node: &NodeId) -> Result<(), CommandRefusal> {
+    check_eligible(s, node, true)?;
     if s.is_led_by(node) {
         // It hands over to itself, which starts its server anew.
         if s.next_restart() == Some(node) {
             return Ok(());
         }
-        return Err(Refused::unfit(node, "it leads already"));
+        return Err(CommandRefusal::unfit(node, "it leads already"));
     }
     let named = |m: &MemberId| s.newest_rule().is_none_or(|r| r.rule.is_leader_only() || r.rule.names(m));
     match s.member_id(node) {
         Some(id) if named(&id) => Ok(()),
-        Some(_) | None => Err(Refused::unfit(node, "it is not in the commit rule now")),
+        Some(_) | None => Err(CommandRefusal::unfit(node, "it is not in the commit rule now")),
     }
 }
 
-fn check_any_successor(s: &ClusterState) -> Result<(), Refused> {
-    let fit = |n: &NodeId| check_successor(s, n).is_ok() && check_fit(s, n, false).is_ok();
+fn check_any_successor(s: &ClusterState) -> Result<(), CommandRefusal> {
+    let fit = |n: &NodeId| check_successor(s, n).is_ok() && check_eligible(s, n, false).is_ok();
     if s.members.keys().any(fit) {
         return Ok(());
     }
-    let lone =
-        !s.members.values().any(|m| m.kind == Kind::Data && m.has_seat() && m.state != MemberState::Voter);
+    let lone = !s
+        .members
+        .values()
+        .any(|m| m.kind == Kind::Data && m.has_membership() && m.state != MemberState::Voter);
     let why = if lone { "no other data node may lead" } else { "no other data node is caught up" };
-    Err(Refused::NoCandidate(why.into()))
+    Err(CommandRefusal::NoCandidate(why.into()))
 }
 
 /// The leader names the successor of a switchover that named none.
-pub(super) fn aim(s: &mut ClusterState, c: &Command, to: &NodeId) -> Result<(), Refused> {
+pub(super) fn aim(s: &mut ClusterState, c: &Command, to: &NodeId) -> Result<(), CommandRefusal> {
     if s.ctl.leader.as_ref().is_none_or(|l| l.node != c.by) || s.ctl.phase != Phase::Open {
-        return Err(Refused::NotLeader(s.ctl.term));
+        return Err(CommandRefusal::NotLeader(s.ctl.term));
     }
     check_successor(s, to)?;
     match &mut s.ctl.target {
         Some(target) if target.to.is_none() => target.to = Some(to.clone()),
-        Some(_) => return Err(Refused::SwitchoverPlanned),
-        None => return Err(Refused::NoSwitchover),
+        Some(_) => return Err(CommandRefusal::SwitchoverPlanned),
+        None => return Err(CommandRefusal::NoSwitchover),
     }
     s.note(c, Reason::SwitchoverAsked { to: Some(to.clone()), at_ms: None });
     Ok(())
 }
 
-pub(super) fn cancel(s: &mut ClusterState, c: &Command, why: &str) -> Result<(), Refused> {
+pub(super) fn cancel(s: &mut ClusterState, c: &Command, why: &str) -> Result<(), CommandRefusal> {
     if s.ctl.target.take().is_none() {
-        return Err(Refused::NoSwitchover);
+        return Err(CommandRefusal::NoSwitchover);
     }
     s.note(c, Reason::SwitchoverCancelled(why.to_string()));
     Ok(())
 }
 
-pub(super) fn pause(s: &mut ClusterState, c: &Command, paused: bool) -> Result<(), Refused> {
+pub(super) fn pause(s: &mut ClusterState, c: &Command, paused: bool) -> Result<(), CommandRefusal> {
     if s.ctl.paused == paused {
         let why = if paused { "it is paused already" } else { "it is not paused" };
-        return Err(Refused::NothingToDo(why.into()));
+        return Err(CommandRefusal::NothingToDo(why.into()));
     }
     s.ctl.paused = paused;
     if !paused {
@@ -107,32 +109,33 @@ pub(super) fn settings(
     c: &Command,
     settings: &Settings,
     from: Option<u64>,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if from.is_some_and(|from| from != s.settings_since) {
-        return Err(Refused::StaleSettings);
+        return Err(CommandRefusal::StaleSettings);
     }
-    settings.check().map_err(|why| Refused::BadSettings(why.to_string()))?;
+    settings.check().map_err(|why| CommandRefusal::BadSettings(why.to_string()))?;
     // A leader that is cut off holds its lease by the timing that it last saw.
     let leased = s.rules.iter().any(|r| r.mode == Durability::Async);
     if leased && settings.timing.async_wait_ms < s.settings.timing.async_wait_ms {
         let why = "async_wait can't be shortened while commits are acknowledged by lease; \
                    choose another durability first";
-        return Err(Refused::BadSettings(why.to_string()));
+        return Err(CommandRefusal::BadSettings(why.to_string()));
     }
     // Nor does anybody know what was granted by the times before.
     let (new, old) = (&settings.timing, &s.settings.timing);
     if new.grant_ms < old.grant_ms || new.grant_wait_ms < old.grant_wait_ms {
-        return Err(Refused::BadSettings("grant and grant_wait can't be shortened".to_string()));
+        return Err(CommandRefusal::BadSettings("grant and grant_wait can't be shortened".to_string()));
     }
     // More than there are would be as good as all of them, and let nobody go any more.
-    let acknowledge = |m: &&Member| m.kind.keeps_wal() && m.has_seat() && !m.leaving && m.tags.acknowledges();
+    let acknowledge =
+        |m: &&Member| m.kind.keeps_wal() && m.has_membership() && !m.leaving && m.tags.acknowledges();
     let most = s.members.values().filter(acknowledge).count().saturating_sub(1);
     if settings.acks > s.settings.acks && settings.acks as usize > most {
         let why = format!("acks is {}, and only {most} standbys could acknowledge", settings.acks);
-        return Err(Refused::BadSettings(why));
+        return Err(CommandRefusal::BadSettings(why));
     }
     if s.settings == *settings {
-        return Err(Refused::NothingToDo("these settings are in force".into()));
+        return Err(CommandRefusal::NothingToDo("these settings are in force".into()));
     }
     let what = s.settings.differences(settings);
     while s.old_settings.len() >= OLD_SETTINGS_MAX {
@@ -146,7 +149,7 @@ pub(super) fn settings(
     if !before && !has_zones(s) {
         let why = "across_zones needs a standby in another zone than the leader's; \
                    'tanist member set NODE --zone ZONE' says where one stands";
-        return Err(Refused::BadSettings(why.to_string()));
+        return Err(CommandRefusal::BadSettings(why.to_string()));
     }
     s.note(c, Reason::SettingsChanged { what });
     Ok(())

@@ -5,14 +5,14 @@ use alloc::string::ToString;
 use crate::command::{Change, Command};
 use crate::history::reason::Reason;
 use crate::member::MemberState;
-use crate::plan::{PLANS_MAX, Plan, Task};
-use crate::refused::Refused;
+use crate::plan::{PLANS_MAX, ScheduledTask, Task};
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
-pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<(), Refused> {
+pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<(), CommandRefusal> {
     if s.plans.len() >= PLANS_MAX {
-        return Err(Refused::NothingToDo("there are 32 plans already; cancel one first".into()));
+        return Err(CommandRefusal::NothingToDo("there are 32 plans already; cancel one first".into()));
     }
     let known = |n: &NodeId| s.members.get(n).is_some_and(|m| m.state != MemberState::Removed);
     let unknown = match task {
@@ -21,10 +21,10 @@ pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -
         Task::Reload | Task::Pause | Task::Resume => None,
     };
     if let Some(node) = unknown {
-        return Err(Refused::NoSuchNode(node.clone()));
+        return Err(CommandRefusal::NoSuchNode(node.clone()));
     }
     s.plan_next = s.plan_next.saturating_add(1);
-    let plan = Plan { id: s.plan_next, at_ms, task: task.clone() };
+    let plan = ScheduledTask { id: s.plan_next, at_ms, task: task.clone() };
     s.plans.push(plan.clone());
     s.note(c, Reason::Planned(plan));
     Ok(())
@@ -35,8 +35,8 @@ pub(super) fn unplan(
     c: &Command,
     id: u64,
     outcome: Option<&str>,
-) -> Result<(), Refused> {
-    let plan = strike(s, id)?;
+) -> Result<(), CommandRefusal> {
+    let plan = remove_plan(s, id)?;
     // What does not begin does not end either.
     let end = match &plan.task {
         Task::Pause => Some(Task::Resume),
@@ -58,14 +58,21 @@ pub(super) fn forget_end(s: &mut ClusterState, begins: &Task, ends: &Task) {
     s.plans.retain(|p| p.task != *ends || next.is_some_and(|next| next < p.at_ms));
 }
 
-fn strike(s: &mut ClusterState, id: u64) -> Result<Plan, Refused> {
-    let Some(at) = s.plans.iter().position(|p| p.id == id) else { return Err(Refused::NoSuchPlan(id)) };
+fn remove_plan(s: &mut ClusterState, id: u64) -> Result<ScheduledTask, CommandRefusal> {
+    let Some(at) = s.plans.iter().position(|p| p.id == id) else {
+        return Err(CommandRefusal::NoSuchPlan(id));
+    };
     Ok(s.plans.remove(at))
 }
 
 /// What is refused then is struck off all the same: its time has come and gone.
-pub(super) fn carry_out(s: &mut ClusterState, c: &Command, id: u64, change: &Change) -> Result<(), Refused> {
-    let plan = strike(s, id)?;
+pub(super) fn carry_out(
+    s: &mut ClusterState,
+    c: &Command,
+    id: u64,
+    change: &Change,
+) -> Result<(), CommandRefusal> {
+    let plan = remove_plan(s, id)?;
     let mut done = s.clone();
     let outcome = match done.change(&Command { change: change.clone(), ..c.clone() }) {
         Ok(()) => {

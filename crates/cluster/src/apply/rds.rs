@@ -4,11 +4,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::command::{Change, Command};
-use crate::fleet::step::{RdsAction, RdsRequest, Step};
-use crate::fleet::{Fleet, INSTANCES_MAX, Instance, InstanceMembership, OBSERVERS_MIN, Shape};
+use crate::fleet::step::{FleetChange, RdsAction, RdsRequest};
+use crate::fleet::{Fleet, INSTANCES_MAX, InstanceMembership, InstanceSpec, OBSERVERS_MIN, RdsInstance};
 use crate::history::reason::Reason;
 use crate::protocol::election::Phase;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
@@ -21,69 +21,76 @@ pub(super) fn admits(change: &Change) -> bool {
 }
 
 /// Term 1 is open at once: the primary was there before us.
-pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<(), Refused> {
-    fleet.policy.check().map_err(Refused::BadSettings)?;
+pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<(), CommandRefusal> {
+    fleet.policy.check().map_err(CommandRefusal::BadSettings)?;
     s.settings.durability = crate::policy::Durability::Async;
     s.rds = Some(Box::new(fleet.clone()));
     enter(s, c, Phase::Open);
-    s.note(c, Reason::Rds(Box::new(Step::Open(fleet.primary.clone()))));
+    s.note(c, Reason::Rds(Box::new(FleetChange::Open(fleet.primary.clone()))));
     Ok(())
 }
 
-pub(super) fn step(s: &mut ClusterState, c: &Command, revision: u64, step: &Step) -> Result<(), Refused> {
+pub(super) fn step(
+    s: &mut ClusterState,
+    c: &Command,
+    revision: u64,
+    step: &FleetChange,
+) -> Result<(), CommandRefusal> {
     let mut fleet =
-        s.rds.take().ok_or_else(|| Refused::NothingToDo("this cluster is not over RDS".into()))?;
+        s.rds.take().ok_or_else(|| CommandRefusal::NothingToDo("this cluster is not over RDS".into()))?;
     if revision.saturating_add(1) != s.revision {
-        return Err(Refused::NothingToDo("the cluster has changed meanwhile, so look again".into()));
+        return Err(CommandRefusal::NothingToDo("the cluster has changed meanwhile, so look again".into()));
     }
     match (step, s.ctl.phase) {
-        (Step::Revoke { missed_by, .. }, Phase::Open) => {
+        (FleetChange::Revoke { missed_by, .. }, Phase::Open) => {
             let voters = || s.members.iter().filter(|(_, m)| m.votes());
             let (seats, votes) = (voters().count(), voters().filter(|(n, _)| missed_by.contains(n)).count());
             if s.ctl.paused || seats < OBSERVERS_MIN || votes * 2 <= seats {
-                return Err(Refused::NoTrigger("it is paused, or too few observers miss the primary".into()));
+                return Err(CommandRefusal::NoTrigger(
+                    "it is paused, or too few observers miss the primary".into(),
+                ));
             }
             enter(s, c, Phase::Revoking);
         }
-        (Step::Ask { to, any_loss }, phase) if phase != Phase::Elected || *any_loss => {
+        (FleetChange::Ask { to, any_loss }, phase) if phase != Phase::Elected || *any_loss => {
             enter(s, c, Phase::Revoking);
             (s.ctl.asked, s.ctl.preferred) = (true, to.clone());
             (fleet.any_loss, fleet.candidate) = (*any_loss, None);
         }
-        (Step::Elect { candidate, loss_ms }, Phase::Revoking) => {
+        (FleetChange::Elect { candidate, loss_ms }, Phase::Revoking) => {
             must_be_fit(s, &fleet, candidate, *loss_ms)?;
             (fleet.candidate, fleet.tries) = (Some(candidate.clone()), 0);
             enter(s, c, Phase::Elected);
         }
-        (Step::Try, Phase::Elected) => count_try(&mut fleet),
-        (Step::Reinstate, Phase::Revoking) => reinstate(s, c, &mut fleet),
-        (Step::Depose, Phase::Elected) => depose(s, &mut fleet),
-        (Step::Abandon(_), Phase::Elected) => {
+        (FleetChange::Try, Phase::Elected) => count_try(&mut fleet),
+        (FleetChange::Reinstate, Phase::Revoking) => reinstate(s, c, &mut fleet),
+        (FleetChange::Depose, Phase::Elected) => depose(s, &mut fleet),
+        (FleetChange::Abandon(_), Phase::Elected) => {
             enter(s, c, Phase::Revoking);
             fleet.any_loss = false;
         }
-        (Step::Open(name), Phase::Revoking) if *name == fleet.primary && !fleet.is_deposed() => {
+        (FleetChange::Open(name), Phase::Revoking) if *name == fleet.primary && !fleet.is_deposed() => {
             enter(s, c, Phase::Open);
         }
-        (Step::Open(name), Phase::Elected) if fleet.candidate.as_ref() == Some(name) => {
+        (FleetChange::Open(name), Phase::Elected) if fleet.candidate.as_ref() == Some(name) => {
             succeed(s, &mut fleet, name);
             enter(s, c, Phase::Open);
         }
-        (Step::Survey(all), _) if all.contains_key(&fleet.primary) && all.len() <= INSTANCES_MAX => {
+        (FleetChange::Survey(all), _) if all.contains_key(&fleet.primary) && all.len() <= INSTANCES_MAX => {
             fleet.instances = all.clone();
         }
-        (Step::Set(policy), _) => {
-            policy.check().map_err(Refused::BadSettings)?;
+        (FleetChange::Set(policy), _) => {
+            policy.check().map_err(CommandRefusal::BadSettings)?;
             fleet.policy = policy.clone();
         }
-        (Step::Ordered(order), _) => note_accepted(&mut fleet, order),
-        (_, phase) => return Err(Refused::WrongPhase { term: s.ctl.term, phase }),
+        (FleetChange::Ordered(order), _) => note_accepted(&mut fleet, order),
+        (_, phase) => return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase }),
     }
     if s.ctl.phase == Phase::Open {
         (fleet.opened, fleet.candidate, fleet.any_loss) = (s.ctl.term, None, false);
     }
     s.rds = Some(fleet);
-    if !matches!(step, Step::Survey(_)) {
+    if !matches!(step, FleetChange::Survey(_)) {
         s.note(c, Reason::Rds(Box::new(step.clone())));
     }
     Ok(())
@@ -99,7 +106,12 @@ fn enter(s: &mut ClusterState, c: &Command, phase: Phase) {
     (s.ctl.phase, s.ctl.since_ms) = (phase, c.at_ms);
 }
 
-fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u64>) -> Result<(), Refused> {
+fn must_be_fit(
+    s: &ClusterState,
+    fleet: &Fleet,
+    name: &NodeId,
+    loss_ms: Option<u64>,
+) -> Result<(), CommandRefusal> {
     let why = if !fleet.replicas().any(|(replica, _)| replica == name) {
         "it is no replica of the primary"
     } else if !fleet.any_loss && loss_ms.is_none_or(|ms| ms > fleet.policy.loss_bound_ms) {
@@ -109,7 +121,7 @@ fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u
     } else {
         return Ok(());
     };
-    Err(Refused::unfit(name, why))
+    Err(CommandRefusal::unfit(name, why))
 }
 
 fn note_accepted(fleet: &mut Fleet, order: &RdsRequest) {
@@ -157,8 +169,13 @@ fn succeed(s: &ClusterState, fleet: &mut Fleet, name: &NodeId) {
             InstanceMembership::Deposed(_) if *other == fleet.primary => {}
             InstanceMembership::Deposed(_) | InstanceMembership::Orphan => continue,
         }
-        let (id, shape) = (old.id.successor(s.ctl.term), Shape { zone, ..old.shape.clone() });
-        wanted.push(Instance { id, shape, standing: InstanceMembership::Wanted, ..Instance::default() });
+        let (id, shape) = (old.id.successor(s.ctl.term), InstanceSpec { zone, ..old.shape.clone() });
+        wanted.push(RdsInstance {
+            id,
+            shape,
+            standing: InstanceMembership::Wanted,
+            ..RdsInstance::default()
+        });
     }
     wanted.into_iter().for_each(|instance| fleet.add(instance, &s.members));
     fleet.primary = name.clone();

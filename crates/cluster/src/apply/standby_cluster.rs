@@ -7,8 +7,8 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use super::election::{check_opening_rule, check_term, push_rule};
-use super::eligibility::check_fit;
-use crate::apply::new_store::TIMELINES_APART;
+use super::eligibility::check_eligible;
+use crate::apply::new_store::TIMELINE_GAP;
 use crate::command::{Change, Command, StandbyChange};
 use crate::history::reason::Reason;
 use crate::member::MemberState;
@@ -16,23 +16,25 @@ use crate::protocol::ballot::Evidence;
 use crate::protocol::election::{Election, Phase};
 use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::SyncRule;
-use crate::refused::Refused;
-use crate::standby_cluster::{Follows, Point, Promoted, PromotionOrder, Source, Stage, StandbyEvent};
-use crate::state::{ClusterState, Control};
+use crate::refused::CommandRefusal;
+use crate::standby_cluster::{
+    Follows, Promoted, PromotionOrder, Source, StandbyEvent, StandbyPhase, WalPoint,
+};
+use crate::state::{ClusterState, Leadership};
 use crate::types::{Position, Term, Timeline};
 
 /// Refuses what would name a leader, or takes one.
-pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), Refused> {
+pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), CommandRefusal> {
     let Some(follows) = &s.follows else { return Ok(()) };
     let planned = matches!(change, Change::Switchover { .. } | Change::Plan { .. });
     let elects = matches!(change, Change::BeginTerm { .. } | Change::Elect(_) | Change::BeginAndElect(_));
-    if planned || (elects && follows.stage != Stage::Demoting) {
-        return Err(Refused::Follows(follows.source.cluster.clone()));
+    if planned || (elects && follows.stage != StandbyPhase::Demoting) {
+        return Err(CommandRefusal::Follows(follows.source.cluster.clone()));
     }
     Ok(())
 }
 
-pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> Result<(), Refused> {
+pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> Result<(), CommandRefusal> {
     match step {
         StandbyChange::Begin { claim, source } => begin(s, c, claim, source),
         StandbyChange::Follow { term, source, rewinds_below } => {
@@ -51,13 +53,13 @@ pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> R
 /// Each stage has a term of its own, so that what was promised or cut in one counts in no other.
 fn next_term(s: &mut ClusterState, c: &Command) {
     let (term, paused, coordinator) = (s.ctl.term.next(), s.ctl.paused, Some(c.by.clone()));
-    s.ctl = Control { term, paused, coordinator, since_ms: c.at_ms, ..Control::default() };
+    s.ctl = Leadership { term, paused, coordinator, since_ms: c.at_ms, ..Leadership::default() };
     s.rules.clear();
 }
 
-fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<(), Refused> {
+fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<(), CommandRefusal> {
     if !matches!(claim, Change::Claim { .. }) {
-        return Err(Refused::NothingToDo("not a claim".into()));
+        return Err(CommandRefusal::NothingToDo("not a claim".into()));
     }
     s.change(&Command { at_ms: c.at_ms, by: c.by.clone(), change: claim.clone() })?;
     s.elections.clear();
@@ -65,7 +67,7 @@ fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> 
     if let Some(founder) = s.members.get_mut(&c.by) {
         founder.state = MemberState::Clone;
     }
-    let (stage, last_write) = (Stage::Following, None);
+    let (stage, last_write) = (StandbyPhase::Following, None);
     s.follows =
         Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below: Timeline(0) }));
     follow(s, c, source, Timeline(0))
@@ -76,18 +78,18 @@ fn follow(
     c: &Command,
     source: &Source,
     rewinds_below: Timeline,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if source.sysid != s.sysid || source.sysid == 0 {
-        return Err(Refused::OtherDatabase { ours: s.sysid, theirs: source.sysid });
+        return Err(CommandRefusal::OtherDatabase { ours: s.sysid, theirs: source.sysid });
     }
     if s.ctl.target.is_some() {
-        return Err(Refused::SwitchoverPlanned);
+        return Err(CommandRefusal::SwitchoverPlanned);
     }
     let (stage, last_write, rewinds_below) = match s.standby() {
-        Some(before) => (Stage::Following, before.last_write, rewinds_below.max(before.rewinds_below)),
-        None => (Stage::Demoting, None, rewinds_below),
+        Some(before) => (StandbyPhase::Following, before.last_write, rewinds_below.max(before.rewinds_below)),
+        None => (StandbyPhase::Demoting, None, rewinds_below),
     };
-    if stage == Stage::Following {
+    if stage == StandbyPhase::Following {
         next_term(s, c);
     }
     s.follows = Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below }));
@@ -97,16 +99,17 @@ fn follow(
 
 /// The leader of an open term has all that was ever acknowledged, and its resignation blocks every
 /// rule (C-3): so the rules may go.
-fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), Refused> {
+fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), CommandRefusal> {
     let term = s.ctl.term;
     if !s.is_demoting() || s.ctl.phase != Phase::Open {
-        return Err(Refused::WrongPhase { term, phase: s.ctl.phase });
+        return Err(CommandRefusal::WrongPhase { term, phase: s.ctl.phase });
     }
     let resigned = s.ctl.leader.as_ref() == Some(&leader.member) && leader.resigned >= term;
-    let end = leader.position.filter(|p| resigned && p.term == term).ok_or(Refused::NotLeader(term))?;
+    let end =
+        leader.position.filter(|p| resigned && p.term == term).ok_or(CommandRefusal::NotLeader(term))?;
     if let Some(follows) = &mut s.follows {
-        follows.stage = Stage::Following;
-        follows.last_write = Some(Point { timeline: leader.lineage.timeline, lsn: end.lsn });
+        follows.stage = StandbyPhase::Following;
+        follows.last_write = Some(WalPoint { timeline: leader.lineage.timeline, lsn: end.lsn });
     }
     s.members.values_mut().for_each(|m| m.restart = None);
     next_term(s, c);
@@ -114,27 +117,37 @@ fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), R
     Ok(())
 }
 
-fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<(), Refused> {
-    let follows = s.follows.as_mut().filter(|f| f.stage != Stage::Demoting);
-    follows.ok_or(Refused::NothingToDo("this is no standby cluster".into()))?.stage = Stage::Promoting(order);
+fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<(), CommandRefusal> {
+    let follows = s.follows.as_mut().filter(|f| f.stage != StandbyPhase::Demoting);
+    follows.ok_or(CommandRefusal::NothingToDo("this is no standby cluster".into()))?.stage =
+        StandbyPhase::Promoting(order);
     next_term(s, c);
     s.note(c, Reason::Standby(StandbyEvent::Asked));
     Ok(())
 }
 
-fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule) -> Result<(), Refused> {
+fn take_over(
+    s: &mut ClusterState,
+    c: &Command,
+    said: &Evidence,
+    rule: &SyncRule,
+) -> Result<(), CommandRefusal> {
     let (term, leader, parent_tli) = (s.ctl.term, &said.member, said.lineage.timeline);
     let reopens = s.standby().is_some_and(|f| f.reopens(parent_tli));
-    let Some(Follows { source, stage: Stage::Promoting(order), .. }) = s.follows.take().map(|f| *f) else {
-        return Err(Refused::NoTrigger("nobody has asked for a promotion".into()));
+    let Some(Follows { source, stage: StandbyPhase::Promoting(order), .. }) = s.follows.take().map(|f| *f)
+    else {
+        return Err(CommandRefusal::NoTrigger("nobody has asked for a promotion".into()));
     };
     check_term(s, said.promise)?;
-    s.member(leader).ok_or_else(|| Refused::StaleIncarnation(leader.clone()))?;
-    check_fit(s, &leader.node, false)?;
+    s.member(leader).ok_or_else(|| CommandRefusal::StaleIncarnation(leader.clone()))?;
+    check_eligible(s, &leader.node, false)?;
     check_opening_rule(s, leader, rule)?;
-    let enough = |lsn: &_| order.least <= Point { timeline: parent_tli, lsn: *lsn };
+    let enough = |lsn: &_| order.least <= WalPoint { timeline: parent_tli, lsn: *lsn };
     let Some(lsn) = said.position.map(|p| p.lsn).filter(enough) else {
-        return Err(Refused::unfit(&leader.node, "it has less WAL than the operator was told would be kept"));
+        return Err(CommandRefusal::unfit(
+            &leader.node,
+            "it has less WAL than the operator was told would be kept",
+        ));
     };
     // The odd distance from our own timeline is the other cluster's to take.
     let tli = if reopens { Timeline(s.tli_next) } else { timeline_after(parent_tli, s.tli_next) };
@@ -165,5 +178,5 @@ fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule
 /// The source may live on and elect. Its timelines go up by two, so at an odd distance none of ours is
 /// ever one of them; and far enough on that ours is still the later one when it comes back.
 fn timeline_after(parent: Timeline, tli_next: u32) -> Timeline {
-    Timeline(parent.0.saturating_add(tli_next.saturating_sub(parent.0).max(TIMELINES_APART) | 1))
+    Timeline(parent.0.saturating_add(tli_next.saturating_sub(parent.0).max(TIMELINE_GAP) | 1))
 }

@@ -10,7 +10,7 @@ use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::election::Phase;
 use crate::protocol::sync_rule::SyncRule;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::{Lsn, MemberId, NodeId, Term};
 
@@ -21,18 +21,18 @@ pub(super) fn begin(
     from_sub: u64,
     rule: &SyncRule,
     agreed_by: &BTreeSet<NodeId>,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     let leader = check_leads(s, c, term)?;
     if s.own_rules().count() != 1 {
         return Err(bad(rule, "another change of the commit rule is under way"));
     }
     let Some((from, mode)) = s.own_rules().find(|r| r.sub == from_sub).map(|r| (r.rule.clone(), r.mode))
     else {
-        return Err(Refused::WrongRule(from_sub));
+        return Err(CommandRefusal::WrongRule(from_sub));
     };
     // A leader alone also goes from one promise to another: C-3 blocks it by its mode.
     if from == *rule && (mode == s.settings.durability || !rule.is_leader_only()) {
-        return Err(Refused::NothingToDo("that rule is in force".into()));
+        return Err(CommandRefusal::NothingToDo("that rule is in force".into()));
     }
     if !from.is_elementary_to(rule) {
         return Err(bad(
@@ -47,18 +47,18 @@ pub(super) fn begin(
     Ok(())
 }
 
-fn bad(rule: &SyncRule, why: &'static str) -> Refused {
-    Refused::BadRule { rule: rule.clone(), why: why.into() }
+fn bad(rule: &SyncRule, why: &'static str) -> CommandRefusal {
+    CommandRefusal::BadRule { rule: rule.clone(), why: why.into() }
 }
 
-fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId, Refused> {
+fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId, CommandRefusal> {
     check_term(s, term)?;
     if s.ctl.phase == Phase::Revoking {
-        return Err(Refused::WrongPhase { term, phase: s.ctl.phase });
+        return Err(CommandRefusal::WrongPhase { term, phase: s.ctl.phase });
     }
     match &s.ctl.leader {
         Some(leader) if leader.node == c.by && s.member(leader).is_some() => Ok(leader.clone()),
-        Some(_) | None => Err(Refused::NotLeader(term)),
+        Some(_) | None => Err(CommandRefusal::NotLeader(term)),
     }
 }
 
@@ -68,7 +68,7 @@ fn check_members(
     leader: &MemberId,
     from: &SyncRule,
     rule: &SyncRule,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if rule.names(leader) {
         return Err(bad(rule, "a leader does not acknowledge its own commits"));
     }
@@ -92,7 +92,7 @@ fn check_agreed(
     from: &SyncRule,
     rule: &SyncRule,
     agreed_by: &BTreeSet<NodeId>,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     let over = |id: &MemberId| {
         let gone = s.member(id).is_none_or(|m| m.reinit || !m.is_wal_voter());
         gone || !s.counts_for(&leader.node, &id.node)
@@ -105,7 +105,7 @@ fn check_agreed(
     let enough = rule.acks() as usize >= acks_min.min(left);
     let mut dropped = from.standbys().difference(rule.standbys());
     let another =
-        agreed_by.iter().any(|n| *n != leader.node && s.members.get(n).is_some_and(Member::has_seat));
+        agreed_by.iter().any(|n| *n != leader.node && s.members.get(n).is_some_and(Member::has_membership));
     if another || s.settings.durability == Durability::Async || (enough && dropped.all(over)) {
         Ok(())
     } else {
@@ -120,14 +120,14 @@ pub(super) fn end(
     keep: u64,
     drop: u64,
     lsn: Lsn,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     check_leads(s, c, term)?;
     let own = |sub: u64| s.own_rules().any(|r| r.sub == sub);
     if keep == drop || !own(drop) {
-        return Err(Refused::WrongRule(drop));
+        return Err(CommandRefusal::WrongRule(drop));
     }
     let Some(kept) = s.own_rules().find(|r| r.sub == keep).map(|r| r.rule.clone()) else {
-        return Err(Refused::WrongRule(keep));
+        return Err(CommandRefusal::WrongRule(keep));
     };
     if keep < drop && !on(Mutant::EndBackwards) {
         return Err(bad(&kept, "a change goes only forward: the newer may be in force already"));

@@ -2,21 +2,21 @@
 
 use alloc::collections::BTreeSet;
 
-use super::eligibility::check_fit;
+use super::eligibility::check_eligible;
 use crate::member::{Kind, Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::election::{Phase, Trigger};
 use crate::protocol::sync_rule::ActiveRule;
-use crate::refused::Refused;
+use crate::refused::CommandRefusal;
 use crate::state::ClusterState;
 use crate::types::{MemberId, NodeId};
 
 /// C-13, and O-3 for terms that don't open.
-pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<(), Refused> {
+pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<(), CommandRefusal> {
     let recruits = s.ctl.phase == Phase::Revoking;
     match trigger {
-        Trigger::HandedOver { .. } if s.ctl.target.is_none() => Err(Refused::NoSwitchover),
+        Trigger::HandedOver { .. } if s.ctl.target.is_none() => Err(CommandRefusal::NoSwitchover),
         Trigger::Resigned { .. } | Trigger::HandedOver { .. } if recruits => {
             Err(no_trigger("nobody leads who could resign"))
         }
@@ -39,13 +39,13 @@ pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<(), Refused> 
     }
 }
 
-fn no_trigger(why: &'static str) -> Refused {
-    Refused::NoTrigger(why.into())
+fn no_trigger(why: &'static str) -> CommandRefusal {
+    CommandRefusal::NoTrigger(why.into())
 }
 
 /// A pre-vote counts only if those who miss the leader could carry an election;
 /// else it would cut a working leader off for nothing (C-24).
-fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<(), Refused> {
+fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<(), CommandRefusal> {
     let speaks = |n: &&NodeId| s.members.get(*n).is_some_and(Member::votes) && !s.is_led_by(n);
     let ids: BTreeSet<MemberId> = by.iter().filter(speaks).filter_map(|n| s.member_id(n)).collect();
     if !ids.iter().any(|m| s.member(m).is_some_and(|m| m.kind == Kind::Data)) {
@@ -71,42 +71,44 @@ fn check_operator(
     s: &ClusterState,
     to: Option<&NodeId>,
     accept_loss: &BTreeSet<NodeId>,
-) -> Result<(), Refused> {
+) -> Result<(), CommandRefusal> {
     if let Some(node) = to {
-        check_fit(s, node, true)?;
+        check_eligible(s, node, true)?;
         if accept_loss.contains(node) {
-            return Err(Refused::unfit(node, "it is declared dead in the same breath"));
+            return Err(CommandRefusal::unfit(node, "it is declared dead in the same breath"));
         }
     }
-    let known = |n: &&NodeId| s.members.get(*n).is_some_and(Member::has_seat);
+    let known = |n: &&NodeId| s.members.get(*n).is_some_and(Member::has_membership);
     if let Some(unknown) = accept_loss.iter().find(|n| !known(n)) {
-        return Err(Refused::NoSuchNode(unknown.clone()));
+        return Err(CommandRefusal::NoSuchNode(unknown.clone()));
     }
     // Whoever is declared dead is banned, so somebody who may lead has to be left.
     let banned = |n: &NodeId| accept_loss.contains(n) && bans(s, n);
-    let may_lead = |n: &NodeId| check_fit(s, n, true).is_ok() && !banned(n);
+    let may_lead = |n: &NodeId| check_eligible(s, n, true).is_ok() && !banned(n);
     if accept_loss.is_empty() || s.members.keys().any(may_lead) {
         Ok(())
     } else {
-        Err(Refused::NoCandidate("all who could lead are declared dead, so everything would be lost".into()))
+        Err(CommandRefusal::NoCandidate(
+            "all who could lead are declared dead, so everything would be lost".into(),
+        ))
     }
 }
 
 /// The lives of `node` that a rule still speaks of, as a standby or as its leader.
-fn lives_in_rules(s: &ClusterState, node: &NodeId) -> BTreeSet<MemberId> {
+fn incarnations_in_rules(s: &ClusterState, node: &NodeId) -> BTreeSet<MemberId> {
     s.needed().filter(|m| m.node == *node).cloned().collect()
 }
 
 /// Whether declaring `node` dead bans its current life. Say n1's disk was replaced
 /// while it led: then n1_1 is what is lost, and n1_2, which is well, is not banned.
 fn bans(s: &ClusterState, node: &NodeId) -> bool {
-    let lives = lives_in_rules(s, node);
+    let lives = incarnations_in_rules(s, node);
     lives.is_empty() || s.member_id(node).is_some_and(|id| lives.contains(&id))
 }
 
 pub(super) fn write_off(s: &mut ClusterState, dead: &BTreeSet<NodeId>) {
     for node in dead {
-        let (lives, bans) = (lives_in_rules(s, node), bans(s, node));
+        let (lives, bans) = (incarnations_in_rules(s, node), bans(s, node));
         s.ctl.written_off.extend(lives);
         if !bans {
             continue;

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Instance, InstanceId};
+use super::{InstanceId, RdsInstance};
 use crate::types::{Lsn, NodeId, Term};
 
 /// Our word for the status of an instance that RDS does not know.
@@ -18,10 +18,10 @@ pub const EXCLUDE_TAG: &str = "tanist:exclude";
 
 /// What `DescribeDBInstances` says of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Description {
+pub struct InstanceDescription {
     /// Name, endpoint and shape.
     #[serde(flatten)]
-    pub instance: Instance,
+    pub instance: RdsInstance,
     /// Its ARN.
     pub arn: String,
     /// `DBInstanceStatus`. A string, as Amazon adds new ones.
@@ -51,7 +51,7 @@ pub struct Description {
 /// One observer's part of its report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Observation {
+pub struct FleetObservation {
     /// The term in which it was made.
     pub term: Term,
     /// Of each instance.

@@ -7,12 +7,12 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Instance, InstanceId, Policy, Shape};
+use super::{InstanceId, InstanceSpec, Policy, RdsInstance};
 use crate::types::NodeId;
 
 /// A change of a `Fleet`. It holds for one revision of the state, so of several observers one succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum FleetChange {
     /// Proxies let go of the primary, and hold their clients.
     Revoke {
         /// The observers that it does not answer: a majority.
@@ -45,7 +45,7 @@ pub enum Step {
     /// This one takes writes: the candidate, or while revoking the primary.
     Open(NodeId),
     /// The instances, as RDS has them now.
-    Survey(BTreeMap<NodeId, Instance>),
+    Survey(BTreeMap<NodeId, RdsInstance>),
     /// Another policy.
     Set(Policy),
     /// RDS has accepted this; only for the history.
@@ -65,7 +65,7 @@ pub struct RdsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RdsAction {
     /// Make it a read replica of this source: an identifier, or in another region an ARN.
-    Create(String, Shape),
+    Create(String, InstanceSpec),
     /// Make it a primary, with backups of so many days: without any it can have no replicas.
     Promote(i32),
     /// Delete it, without a last snapshot: a read replica can have none.
@@ -104,18 +104,18 @@ impl fmt::Display for RdsRequest {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for FleetChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Revoke { missed_by, silent_ms } => {
+            FleetChange::Revoke { missed_by, silent_ms } => {
                 let who: Vec<&str> = missed_by.iter().map(NodeId::as_str).collect();
                 write!(f, "the primary did not answer {} for {silent_ms} ms", who.join(", "))
             }
-            Step::Ask { any_loss: true, .. } => {
+            FleetChange::Ask { any_loss: true, .. } => {
                 f.write_str("an operator asked for a failover, whatever it loses")
             }
-            Step::Ask { .. } => f.write_str("an operator asked for a failover"),
-            Step::Elect { candidate, loss_ms } => {
+            FleetChange::Ask { .. } => f.write_str("an operator asked for a failover"),
+            FleetChange::Elect { candidate, loss_ms } => {
                 write!(f, "{candidate} is to be promoted, and ")?;
                 match loss_ms {
                     Some(0) => f.write_str("has all that went through a proxy"),
@@ -123,18 +123,20 @@ impl fmt::Display for Step {
                     None => f.write_str("what it lacks is not known"),
                 }
             }
-            Step::Try => f.write_str("RDS is asked for the promotion"),
-            Step::Depose => f.write_str("RDS has begun the promotion, and the old primary is given up"),
-            Step::Reinstate => {
+            FleetChange::Try => f.write_str("RDS is asked for the promotion"),
+            FleetChange::Depose => {
+                f.write_str("RDS has begun the promotion, and the old primary is given up")
+            }
+            FleetChange::Reinstate => {
                 f.write_str("the old primary may lead again, once it has its name and security groups back")
             }
-            Step::Abandon(why) => write!(f, "the promotion was abandoned: {why}"),
-            Step::Open(primary) => write!(f, "{primary} takes writes"),
-            Step::Survey(_) => f.write_str("the instances have changed"),
-            Step::Set(policy) => {
+            FleetChange::Abandon(why) => write!(f, "the promotion was abandoned: {why}"),
+            FleetChange::Open(primary) => write!(f, "{primary} takes writes"),
+            FleetChange::Survey(_) => f.write_str("the instances have changed"),
+            FleetChange::Set(policy) => {
                 write!(f, "the policy was set, with a loss bound of {} s", policy.loss_bound_ms / 1000)
             }
-            Step::Ordered(order) => write!(f, "RDS was told to {order}"),
+            FleetChange::Ordered(order) => write!(f, "RDS was told to {order}"),
         }
     }
 }

@@ -14,7 +14,7 @@ pub const INCIDENT_LEVEL: u32 = 2;
 /// What is affected. Each subject has at most one open incident.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Subject {
+pub enum IncidentSubject {
     /// The primary acknowledges no commits.
     Writes,
     /// This standby receives no WAL.
@@ -27,7 +27,7 @@ pub enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incident {
     /// What is affected.
-    pub subject: Subject,
+    pub subject: IncidentSubject,
     /// The cause, as first seen.
     pub why: String,
     /// When it began, Unix milliseconds. Its beginning and its end carry the same value.
@@ -43,15 +43,15 @@ impl fmt::Display for Incident {
         let why = &self.why;
         let Some(ended_ms) = self.ended_ms else {
             return match &self.subject {
-                Subject::Writes => write!(f, "outage: {why}"),
-                Subject::Standby(node) => write!(f, "standby {node} lost: {why}"),
-                Subject::Proxies => write!(f, "outage for clients: {why}"),
+                IncidentSubject::Writes => write!(f, "outage: {why}"),
+                IncidentSubject::Standby(node) => write!(f, "standby {node} lost: {why}"),
+                IncidentSubject::Proxies => write!(f, "outage for clients: {why}"),
             };
         };
         match &self.subject {
-            Subject::Writes => f.write_str("outage ended: writes resumed")?,
-            Subject::Standby(node) => write!(f, "standby {node} is back")?,
-            Subject::Proxies => f.write_str("outage for clients ended")?,
+            IncidentSubject::Writes => f.write_str("outage ended: writes resumed")?,
+            IncidentSubject::Standby(node) => write!(f, "standby {node} is back")?,
+            IncidentSubject::Proxies => f.write_str("outage for clients ended")?,
         }
         let seconds = ended_ms.saturating_sub(self.began_ms).div_ceil(1000);
         write!(f, " after {seconds} s (cause: {why})")?;

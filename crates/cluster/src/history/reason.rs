@@ -10,10 +10,10 @@ use core::fmt;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::step::Step;
+use crate::fleet::step::FleetChange;
 use crate::history::incident::Incident;
 use crate::member::Tags;
-use crate::plan::Plan;
+use crate::plan::ScheduledTask;
 use crate::policy::{Durability, redact};
 use crate::protocol::election::Trigger;
 use crate::protocol::sync_rule::SyncRule;
@@ -108,7 +108,7 @@ pub enum Reason {
     /// And on again.
     Resumed,
     /// A step of a cluster over RDS.
-    Rds(Box<Step>),
+    Rds(Box<FleetChange>),
     /// Settings changed.
     SettingsChanged {
         /// Which, and how.
@@ -147,11 +147,11 @@ pub enum Reason {
     /// Every server reads its configuration again.
     ReloadAsked,
     /// Something is to be done later.
-    Planned(Plan),
+    Planned(ScheduledTask),
     /// A plan is over.
     Unplanned {
         /// Which.
-        plan: Plan,
+        plan: ScheduledTask,
         /// How it went; `None`: an operator called it off.
         outcome: Option<String>,
     },
@@ -323,12 +323,12 @@ pub struct MissingEvidence {
     /// Its leader, whose own resignation would cover it too.
     pub leader: NodeId,
     /// What is not shown yet.
-    pub what: NotShown,
+    pub what: UnprovenCondition,
 }
 
 /// Which half of C-3 is not shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
-pub enum NotShown {
+pub enum UnprovenCondition {
     /// That nothing more can be acknowledged.
     #[display("could still acknowledge")]
     Blocked,

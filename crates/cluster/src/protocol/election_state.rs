@@ -31,7 +31,7 @@ pub struct ElectionState {
     /// Whether that server was shut down cleanly, so that its WAL is complete.
     pub resigned_clean: bool,
     /// We asked PostgreSQL to promote in this term; never twice in one.
-    pub promoting: Option<Promoting>,
+    pub promoting: Option<PendingPromotion>,
     /// The newest term to whose leader we ever attached (O-8).
     pub attached: Term,
     /// The newest commit rule that we put in force, vowed before we did: an older one
@@ -42,12 +42,12 @@ pub struct ElectionState {
     /// Why our position may not be believed, until an operator says otherwise.
     pub quarantine: Option<String>,
     /// The directory is being rewritten: unusable until that has finished.
-    pub rebuilding: Option<Rebuild>,
+    pub rebuilding: Option<RebuildMethod>,
 }
 
 /// "We asked PostgreSQL to promote."
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promoting {
+pub struct PendingPromotion {
     /// In which term.
     pub term: Term,
     /// The first transaction id that this term may hand out (C-17); 0 if unknown.
@@ -57,7 +57,7 @@ pub struct Promoting {
 /// How a data directory is being rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Rebuild {
+pub enum RebuildMethod {
     /// By `pg_rewind`, in place.
     Rewind,
     /// By a new base backup.

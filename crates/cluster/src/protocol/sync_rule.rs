@@ -35,8 +35,8 @@ struct RawRule {
 }
 
 impl TryFrom<RawRule> for SyncRule {
-    type Error = Unsatisfiable;
-    fn try_from(raw: RawRule) -> Result<SyncRule, Unsatisfiable> {
+    type Error = UnsatisfiableRule;
+    fn try_from(raw: RawRule) -> Result<SyncRule, UnsatisfiableRule> {
         SyncRule::new(raw.standbys, raw.acks)
     }
 }
@@ -44,7 +44,7 @@ impl TryFrom<RawRule> for SyncRule {
 /// A rule that asks for more acknowledgements than it names standbys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a commit rule can't wait for {acks} acknowledgements from {standbys} standbys")]
-pub struct Unsatisfiable {
+pub struct UnsatisfiableRule {
     acks: u32,
     standbys: usize,
 }
@@ -53,13 +53,13 @@ impl SyncRule {
     /// `ANY acks (standbys)`; any set with `acks == 0` becomes the leader-only rule.
     ///
     /// # Errors
-    /// `Unsatisfiable` when `acks` exceeds the number of standbys.
-    pub fn new(standbys: BTreeSet<MemberId>, acks: u32) -> Result<SyncRule, Unsatisfiable> {
+    /// `UnsatisfiableRule` when `acks` exceeds the number of standbys.
+    pub fn new(standbys: BTreeSet<MemberId>, acks: u32) -> Result<SyncRule, UnsatisfiableRule> {
         if acks == 0 {
             return Ok(SyncRule::leader_only());
         }
         if acks as usize > standbys.len() {
-            return Err(Unsatisfiable { acks, standbys: standbys.len() });
+            return Err(UnsatisfiableRule { acks, standbys: standbys.len() });
         }
         Ok(SyncRule { standbys, acks })
     }

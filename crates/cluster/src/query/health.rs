@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use crate::protocol::election::Phase;
 use crate::protocol::sync_rule::SyncRule;
-use crate::report::{Leading, Report, ServerState, StandbyProgress};
+use crate::report::{LeaderReport, Report, ServerState, StandbyProgress};
 use crate::state::ClusterState;
 use crate::types::{Lsn, MemberId, NodeId, Time};
 
@@ -68,7 +68,7 @@ impl Stalls {
 }
 
 /// The position up to which commits are released.
-fn acknowledged(state: &ClusterState, leading: &Leading) -> Option<Lsn> {
+fn acknowledged(state: &ClusterState, leading: &LeaderReport) -> Option<Lsn> {
     let rule = &state.newest_rule()?.rule;
     let applied = state.settings.parameters.get("synchronous_commit").is_some_and(|v| v == "remote_apply");
     let position = |p: &StandbyProgress| if applied { p.replay } else { p.flush };
@@ -79,7 +79,7 @@ fn acknowledged(state: &ClusterState, leading: &Leading) -> Option<Lsn> {
 
 /// Why no commit can be acknowledged, if too few synchronous standbys reply to the primary.
 #[must_use]
-pub fn missing_acknowledgements(state: &ClusterState, leading: &Leading) -> Option<String> {
+pub fn missing_acknowledgements(state: &ClusterState, leading: &LeaderReport) -> Option<String> {
     let replies = |m: &&MemberId| leading.hears(m, state.settings.timing.shrink_ms);
     let acked = |r: &SyncRule| r.is_acked_by(r.standbys().iter().filter(replies));
     let rule = &state.newest_rule().filter(|_| !state.own_rules().any(|r| acked(&r.rule)))?.rule;

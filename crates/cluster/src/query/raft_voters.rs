@@ -34,7 +34,7 @@ pub fn next_change(
     if !state.exists() {
         return None;
     }
-    let members = state.members.values().filter(|m| m.has_seat());
+    let members = state.members.values().filter(|m| m.has_membership());
     let wanted: Vec<u64> = members.map(|m| m.raft_id).collect();
     let present = || voters.iter().chain(learners).copied();
     if let Some(gone) = present().find(|id| !wanted.contains(id)) {

@@ -19,7 +19,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::history::reason::{MissingEvidence, NotShown};
+use crate::history::reason::{MissingEvidence, UnprovenCondition};
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
@@ -43,11 +43,11 @@ pub fn recruited(
     let mut needed = state.own_elections().first().filter(|_| inherits).map(|e| e.base).unwrap_or_default();
     let skipped = if on(Mutant::NewestRuleOnly) { state.rules.len().saturating_sub(1) } else { 0 };
     for rule in state.rules.iter().skip(skipped) {
-        let case = Case { state, term, evidence, rule };
+        let case = RuleEvidence { state, term, evidence, rule };
         if !case.is_blocked() {
-            return Err(case.missing(NotShown::Blocked));
+            return Err(case.missing(UnprovenCondition::Blocked));
         }
-        let least = case.discovered().ok_or_else(|| case.missing(NotShown::Discovered))?;
+        let least = case.discovered().ok_or_else(|| case.missing(UnprovenCondition::Discovered))?;
         needed = needed.max(least);
     }
     Ok(needed)
@@ -91,18 +91,18 @@ pub(crate) fn relied_upon(
 
 /// Whose rule of async ran out by time, with its end not known: a loss there may be.
 pub(crate) fn of_unknown_end(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Option<MemberId> {
-    let mut cases = state.rules.iter().rev().map(|rule| Case { state, term, evidence, rule });
+    let mut cases = state.rules.iter().rev().map(|rule| RuleEvidence { state, term, evidence, rule });
     cases.find(|c| c.time_fenced() && c.shown().is_none()).map(|c| c.rule.leader.clone())
 }
 
-struct Case<'a> {
+struct RuleEvidence<'a> {
     state: &'a ClusterState,
     term: Term,
     evidence: &'a [Evidence],
     rule: &'a ActiveRule,
 }
 
-impl Case<'_> {
+impl RuleEvidence<'_> {
     fn is_blocked(&self) -> bool {
         let promised = self.evidence.iter().filter(|e| e.promise == self.term).map(|e| &e.member);
         let gone = self.state.ctl.written_off.iter();
@@ -198,7 +198,7 @@ impl Case<'_> {
         self.evidence.iter().filter(|e| is_valid(self.state, self.term, e))
     }
 
-    fn missing(&self, what: NotShown) -> MissingEvidence {
+    fn missing(&self, what: UnprovenCondition) -> MissingEvidence {
         MissingEvidence {
             term: self.rule.term,
             rule: self.rule.rule.clone(),

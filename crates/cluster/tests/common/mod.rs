@@ -6,8 +6,8 @@ use cluster::command::{
 };
 use cluster::lineage::Branch;
 use cluster::{
-    ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Refused, Settings, SyncRule, Term,
-    Timeline,
+    ClusterState, CommandRefusal, Durability, Lineage, Lsn, MemberId, NodeId, Position, Settings, SyncRule,
+    Term, Timeline,
 };
 
 pub fn node(name: &str) -> NodeId {
@@ -23,7 +23,7 @@ pub fn rule(names: &[&str], acks: u32) -> SyncRule {
         .expect("tests ask for rules that can be kept")
 }
 
-pub fn ask(s: &ClusterState, by: &str, change: Change) -> Result<ClusterState, Refused> {
+pub fn ask(s: &ClusterState, by: &str, change: Change) -> Result<ClusterState, CommandRefusal> {
     s.apply(&Command { at_ms: 0, by: node(by), change })
 }
 
@@ -118,7 +118,7 @@ pub fn on_term_1() -> Lineage {
 }
 
 /// What a member promised to `promise`, with WAL of term 1 up to `lsn`, reports.
-pub fn says(name: &str, promise: u64, lsn: u64) -> Evidence {
+pub fn evidence_from(name: &str, promise: u64, lsn: u64) -> Evidence {
     Evidence {
         member: member(name),
         promise: Term(promise),
@@ -141,6 +141,6 @@ pub fn elect(s: &ClusterState, leader: &str, evidence: Vec<Evidence>, rule: Sync
     })
 }
 
-pub fn code(r: Result<ClusterState, Refused>) -> &'static str {
+pub fn code(r: Result<ClusterState, CommandRefusal>) -> &'static str {
     r.map_or_else(|e| e.code(), |_| "accepted")
 }

@@ -1,10 +1,10 @@
 //! Whether the agents' API protects the cluster's token.
 
 use crate::facts::names;
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// Agents that accept the token without TLS, or cannot use their configured files.
-pub fn unprotected(facts: &Facts) -> Vec<Finding> {
+pub fn unprotected(facts: &ClusterFacts) -> Vec<Finding> {
     let unusable = facts.hosts.iter().filter_map(|(name, host)| {
         let why = host.checkup.file_problem.as_ref()?;
         Some(Finding::harm(
@@ -34,10 +34,10 @@ mod tests {
 
     #[test]
     fn plain_tokens_and_unusable_files_are_reported() {
-        let plain = |on| move |f: &mut Facts| f.host("n2").checkup.plain_tokens = on;
+        let plain = |on| move |f: &mut ClusterFacts| f.host("n2").checkup.plain_tokens = on;
         fires(unprotected, "TAN0677", plain(true), plain(false));
         let problem =
-            |on: bool| move |f: &mut Facts| f.host("n2").checkup.file_problem = on.then(String::new);
+            |on: bool| move |f: &mut ClusterFacts| f.host("n2").checkup.file_problem = on.then(String::new);
         fires(unprotected, "TAN0679", problem(true), problem(false));
     }
 }

@@ -1,15 +1,15 @@
 //! The archive: whether it works, whether it goes on when another member leads, and
 //! whether there is one.
 
-use crate::facts::Member;
-use crate::{Facts, Finding};
+use crate::facts::MemberFacts;
+use crate::{ClusterFacts, Finding};
 
-fn archives(m: &Member<'_>) -> bool {
+fn archives(m: &MemberFacts<'_>) -> bool {
     m.next("archive_mode").is_some_and(|v| !matches!(v.as_str(), "off" | "false" | "no" | "0"))
 }
 
 /// An archive that takes nothing: WAL piles up on the leader.
-pub fn failing(facts: &Facts) -> Vec<Finding> {
+pub fn failing(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader().filter(archives) else { return Vec::new() };
     let archiver = &leader.server.archiver;
     let (what, fix) = if !archiver.has_command {
@@ -31,12 +31,12 @@ pub fn failing(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Standbys that would not archive once they lead.
-pub fn ends(facts: &Facts) -> Vec<Finding> {
+pub fn ends(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader().filter(archives) else { return Vec::new() };
-    let silent = |m: &Member<'_>| {
+    let silent = |m: &MemberFacts<'_>| {
         !archives(m) || (leader.server.archiver.has_command && !m.server.archiver.has_command)
     };
-    let finding = |m: Member<'_>| {
+    let finding = |m: MemberFacts<'_>| {
         let lacks = if archives(&m) { "no archive_command" } else { "archive_mode = off" };
         Finding::harm(
             "TAN0773",
@@ -52,7 +52,7 @@ pub fn ends(facts: &Facts) -> Vec<Finding> {
 }
 
 /// No archive at all, which may be meant.
-pub fn none(facts: &Facts) -> Vec<Finding> {
+pub fn none(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader().filter(|m| !archives(m)) else { return Vec::new() };
     vec![Finding::remark(
         "TAN0774",
@@ -69,9 +69,9 @@ mod tests {
 
     #[test]
     fn an_archive_that_fails_is_found() {
-        let fails = |f: &mut Facts, is: bool| f.server("n1").archiver.failing = is;
+        let fails = |f: &mut ClusterFacts, is: bool| f.server("n1").archiver.failing = is;
         fires(failing, "TAN0772", |f| fails(f, true), |f| fails(f, false));
-        let command = |f: &mut Facts, is: bool| f.server("n1").archiver.has_command = is;
+        let command = |f: &mut ClusterFacts, is: bool| f.server("n1").archiver.has_command = is;
         fires(failing, "TAN0772", |f| command(f, false), |f| command(f, true));
     }
 
@@ -83,7 +83,7 @@ mod tests {
             |f| f.set("n2", "archive_mode", "off"),
             |f| f.set("n2", "archive_mode", "always"),
         );
-        let command = |f: &mut Facts, is: bool| f.server("n3").archiver.has_command = is;
+        let command = |f: &mut ClusterFacts, is: bool| f.server("n3").archiver.has_command = is;
         fires(ends, "TAN0773", |f| command(f, false), |f| command(f, true));
     }
 
@@ -95,6 +95,6 @@ mod tests {
             |f| f.set("n1", "archive_mode", "off"),
             |f| f.set("n1", "archive_mode", "on"),
         );
-        assert_eq!(found[0].level, crate::Level::Remark);
+        assert_eq!(found[0].level, crate::Severity::Remark);
     }
 }

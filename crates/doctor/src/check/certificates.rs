@@ -1,20 +1,20 @@
 //! Certificates that end, as agents believe nobody without one, and rotations that did not.
 
-use api::checkup::Checkup;
+use api::diagnostics::Diagnostics;
 use api::units::span;
 
 use crate::facts::names;
-use crate::{Facts, Finding, Host, Level};
+use crate::{ClusterFacts, Finding, HostFacts, Severity};
 
 const MONTH_MS: u64 = 30 * 86_400_000;
 const WEEK_MS: u64 = 7 * 86_400_000;
 
 /// Members whose certificate ends within a month.
-pub fn ending(facts: &Facts) -> Vec<Finding> {
-    let finding = |(name, host): (&String, &Host)| {
+pub fn ending(facts: &ClusterFacts) -> Vec<Finding> {
+    let finding = |(name, host): (&String, &HostFacts)| {
         let left = host.checkup.certificate_ends_ms?.saturating_sub(host.checkup.answered_ms);
         let when = if left == 0 { "has ended".to_string() } else { format!("ends in {}", span(left)) };
-        let level = if left < WEEK_MS { Level::Danger } else { Level::Harm };
+        let level = if left < WEEK_MS { Severity::Danger } else { Severity::Harm };
         let fix = match left {
             0 => format!("'tanist member add {name}', then 'tanist join --renew' there"),
             _ => "'tanist certs rotate', with --authority if 'tanist certs show' says that it is that one"
@@ -35,8 +35,8 @@ pub fn ending(facts: &Facts) -> Vec<Finding> {
 }
 
 /// A rotation that was begun and not finished: what it was to shut out still gets in.
-pub fn half_rotated(facts: &Facts) -> Vec<Finding> {
-    let finding = |is_half_way: &dyn Fn(&Checkup) -> bool, old: &str, fix: &str| {
+pub fn half_rotated(facts: &ClusterFacts) -> Vec<Finding> {
+    let finding = |is_half_way: &dyn Fn(&Diagnostics) -> bool, old: &str, fix: &str| {
         let hosts = facts.hosts.iter().filter(|(_, host)| is_half_way(&host.checkup));
         let hosts: Vec<&str> = hosts.map(|(name, _)| name.as_str()).collect();
         (!hosts.is_empty()).then(|| {
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_rotation_is_finished() {
-        let set = |f: &mut Facts, half_way| {
+        let set = |f: &mut ClusterFacts, half_way| {
             f.host("n1").checkup.authorities = [("new".to_string(), true)].into();
             // As a witness, which has no key.
             let believed = ["new", "old"].into_iter().take(1 + usize::from(half_way));
@@ -77,11 +77,11 @@ mod tests {
 
     #[test]
     fn a_certificate_is_renewed_in_time() {
-        let ends = |f: &mut Facts, days: u64| {
+        let ends = |f: &mut ClusterFacts, days: u64| {
             let c = &mut f.host("n2").checkup;
             c.certificate_ends_ms = Some(c.answered_ms + days * 86_400_000);
         };
-        for (days, level) in [(20, Level::Harm), (3, Level::Danger), (0, Level::Danger)] {
+        for (days, level) in [(20, Severity::Harm), (3, Severity::Danger), (0, Severity::Danger)] {
             let found = fires(ending, "TAN0776", |f| ends(f, days), |f| ends(f, 365));
             assert_eq!((found[0].level, found[0].fix.contains("--renew")), (level, days == 0));
         }

@@ -5,12 +5,12 @@
 
 use api::units::span;
 
-use crate::{Facts, Finding, Host};
+use crate::{ClusterFacts, Finding, HostFacts};
 
 const APART_MS_MIN: i64 = 1_000;
 
 /// How far a member's clock is ahead of the asker's, in milliseconds, and by how much that may be wrong.
-fn ahead(host: &Host) -> Option<(i64, i64)> {
+fn ahead(host: &HostFacts) -> Option<(i64, i64)> {
     let ms = |t: u64| i64::try_from(t).ok();
     let (sent, received) = (ms(host.sent_ms)?, ms(host.received_ms)?);
     let (asked, answered) = (ms(host.checkup.asked_ms)?, ms(host.checkup.answered_ms)?);
@@ -18,12 +18,12 @@ fn ahead(host: &Host) -> Option<(i64, i64)> {
 }
 
 /// Members whose clock is apart from the leader's.
-pub fn apart(facts: &Facts) -> Vec<Finding> {
+pub fn apart(facts: &ClusterFacts) -> Vec<Finding> {
     let leader = facts.hosts.iter().find(|(name, _)| facts.leads(name)).or(facts.hosts.iter().next());
     let Some((leader, Some((base, doubt)))) = leader.map(|(name, host)| (name, ahead(host))) else {
         return Vec::new();
     };
-    let finding = |(name, host): (&String, &Host)| {
+    let finding = |(name, host): (&String, &HostFacts)| {
         let (own, own_doubt) = ahead(host)?;
         let surely = (own - base).abs() - doubt - own_doubt;
         let way = if own > base { "ahead of" } else { "behind" };
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_apart_is_found_and_a_slow_answer_is_none() {
-        let shift = |f: &mut Facts, ms: u64| {
+        let shift = |f: &mut ClusterFacts, ms: u64| {
             let c = &mut f.host("n3").checkup;
             (c.asked_ms, c.answered_ms) = (1_000_020 + ms, 1_000_080 + ms);
         };

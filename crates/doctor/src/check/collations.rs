@@ -1,11 +1,11 @@
 //! Text that sorts differently than when its indexes were built: a lookup by such an
 //! index misses rows, and a unique one lets duplicates in.
 
-use api::checkup::{Collation, Database};
+use api::diagnostics::{Collation, DatabaseDiagnostics};
 
-use crate::facts::Member;
+use crate::facts::MemberFacts;
 use crate::finding::identifier;
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// Before PostgreSQL 16, `REINDEX DATABASE` also locks the system catalogs, which blocks logins and can deadlock with
 /// other sessions. Their indexes do not depend on a collation's version.
@@ -14,7 +14,7 @@ const REINDEX_USER_TABLES: &str = "DO $$ DECLARE t regclass; BEGIN FOR t IN SELE
     LOOP EXECUTE format('REINDEX TABLE %s', t); COMMIT; END LOOP; END $$";
 
 /// Databases on members whose libraries are of another version than is recorded.
-pub fn changed(facts: &Facts) -> Vec<Finding> {
+pub fn changed(facts: &ClusterFacts) -> Vec<Finding> {
     let leader = facts.leader();
     // What the leader mends is mended everywhere: the record is replicated.
     let at_leader = |database: &str, c: &Collation| {
@@ -38,7 +38,7 @@ fn named(c: &Collation) -> &str {
     if c.name.is_empty() { "its own collation" } else { &c.name }
 }
 
-fn here(leader: &Member<'_>, d: &Database) -> Finding {
+fn here(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Finding {
     let name = identifier(&d.name);
     let refresh = d.collations.iter().map(|c| match c.name.as_str() {
         "" => format!("ALTER DATABASE {name} REFRESH COLLATION VERSION"),
@@ -64,7 +64,7 @@ fn here(leader: &Member<'_>, d: &Database) -> Finding {
     .run(leader.name, leader.sql(&d.name, &statements))
 }
 
-fn there(m: &Member<'_>, d: &Database, c: &Collation) -> Finding {
+fn there(m: &MemberFacts<'_>, d: &DatabaseDiagnostics, c: &Collation) -> Finding {
     Finding::danger(
         "TAN0767",
         format!(
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn what_changed_everywhere_is_mended_once_on_the_leader() {
-        let all = |f: &mut Facts, collations: Vec<Collation>| {
+        let all = |f: &mut ClusterFacts, collations: Vec<Collation>| {
             for n in ["n1", "n2", "n3"] {
                 f.server(n).databases[0].collations.clone_from(&collations);
             }

@@ -1,15 +1,15 @@
 //! Who is told "committed" before a standby has it, though the cluster promises otherwise.
 
-use api::checkup::CommitOverride;
+use api::diagnostics::CommitOverride;
 
-use crate::facts::Member;
+use crate::facts::MemberFacts;
 use crate::finding::identifier;
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 const NAME: &str = "synchronous_commit";
 
 /// Roles, databases and members that have set `synchronous_commit` below `on`.
-pub fn weakened(facts: &Facts) -> Vec<Finding> {
+pub fn weakened(facts: &ClusterFacts) -> Vec<Finding> {
     if facts.status.durability == "async" {
         return Vec::new();
     }
@@ -23,7 +23,7 @@ fn is_weak(value: &str) -> bool {
     !matches!(value.to_ascii_lowercase().as_str(), "on" | "true" | "yes" | "1" | "remote_apply")
 }
 
-fn by_name(leader: &Member<'_>, found: &CommitOverride) -> Finding {
+fn by_name(leader: &MemberFacts<'_>, found: &CommitOverride) -> Finding {
     let CommitOverride { role, database, value } = found;
     let (who, statement) = match (role.as_str(), database.as_str()) {
         ("", "") => ("every role".to_string(), "ROLE ALL".to_string()),
@@ -43,7 +43,7 @@ fn by_name(leader: &Member<'_>, found: &CommitOverride) -> Finding {
     .run(leader.name, leader.sql("postgres", &[format!("ALTER {statement} RESET {NAME}")]))
 }
 
-fn by_server(m: &Member<'_>) -> Finding {
+fn by_server(m: &MemberFacts<'_>) -> Finding {
     let value = m.next(NAME).unwrap_or_default();
     let file = m.setting(NAME).map_or("", |s| &s.file);
     let found = Finding::danger(

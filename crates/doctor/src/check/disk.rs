@@ -4,8 +4,8 @@
 
 use api::units::bytes;
 
-use crate::facts::Member;
-use crate::{Facts, Finding, Level};
+use crate::facts::MemberFacts;
+use crate::{ClusterFacts, Finding, Severity};
 
 const KEEP: &str = "max_slot_wal_keep_size";
 const MB: u64 = 1 << 20;
@@ -13,11 +13,11 @@ const MB: u64 = 1 << 20;
 const KEEP_MB_MIN: u64 = 64;
 
 /// Members whose `pg_wal` may outgrow what is free.
-pub fn room(facts: &Facts) -> Vec<Finding> {
+pub fn room(facts: &ClusterFacts) -> Vec<Finding> {
     facts.members().filter_map(|m| outgrown(&m)).collect()
 }
 
-fn outgrown(m: &Member<'_>) -> Option<Finding> {
+fn outgrown(m: &MemberFacts<'_>) -> Option<Finding> {
     let free = m.checkup.free_bytes?;
     let interval = m.setting("max_wal_size")?.running.parse::<u64>().ok()? * MB;
     // Before PostgreSQL 13 nothing could bound it.
@@ -26,7 +26,7 @@ fn outgrown(m: &Member<'_>) -> Option<Finding> {
     let most = u64::try_from(keep).ok().map(|keep| (keep * MB).saturating_add(interval));
     let (level, what) = match most {
         _ if free < interval.saturating_sub(now) => (
-            Level::Danger,
+            Severity::Danger,
             format!(
                 "{} has {} free, and WAL takes up to {} between checkpoints",
                 m.name,
@@ -36,18 +36,18 @@ fn outgrown(m: &Member<'_>) -> Option<Finding> {
         ),
         // Nothing mends it, so it must not keep the doctor from ever being content.
         None if m.setting(KEEP).is_none() => (
-            Level::Remark,
+            Severity::Remark,
             format!(
                 "before PostgreSQL 13 nothing bounds the WAL that {} keeps for a member that is away",
                 m.name
             ),
         ),
         None => (
-            Level::Harm,
+            Severity::Harm,
             format!("nothing bounds the WAL that {} keeps for a member that is away ({KEEP} = -1)", m.name),
         ),
         Some(most) if most.saturating_sub(now) > free => (
-            Level::Harm,
+            Severity::Harm,
             format!(
                 "{} may keep {} of WAL for a member that is away, has {} now, and {} are free",
                 m.name,
@@ -72,7 +72,7 @@ fn outgrown(m: &Member<'_>) -> Option<Finding> {
         fix,
     );
     let fits = ((free + now) / 2).saturating_sub(interval) / MB;
-    let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Level::Danger;
+    let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Severity::Danger;
     Some(if can { found.run(m.name, m.set(&format!("SET {KEEP} = '{fits}MB'"))) } else { found })
 }
 
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::sample::fires;
 
-    fn keep(facts: &mut Facts, mb: &str) {
+    fn keep(facts: &mut ClusterFacts, mb: &str) {
         facts.server("n1").settings.get_mut(KEEP).unwrap().running = mb.to_string();
     }
 
@@ -90,7 +90,7 @@ mod tests {
         let mut facts = crate::sample::healthy();
         facts.server("n1").settings.remove(KEEP);
         let found = room(&facts);
-        assert!(found[0].level == Level::Remark && !format!("{found:?}").contains(KEEP), "{found:?}");
+        assert!(found[0].level == Severity::Remark && !format!("{found:?}").contains(KEEP), "{found:?}");
     }
 
     #[test]
@@ -106,8 +106,8 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_almost_full_is_a_danger() {
-        let free = |f: &mut Facts, n: u64| f.host("n3").checkup.free_bytes = Some(n);
+        let free = |f: &mut ClusterFacts, n: u64| f.host("n3").checkup.free_bytes = Some(n);
         let found = fires(room, "TAN0763", |f| free(f, 100 << 20), |f| free(f, 100 << 30));
-        assert_eq!((found[0].level, found[0].command.as_ref()), (Level::Danger, None));
+        assert_eq!((found[0].level, found[0].command.as_ref()), (Severity::Danger, None));
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::facts::names;
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// One finding for each extension, with everybody who lacks it.
-pub fn missing(facts: &Facts) -> Vec<Finding> {
+pub fn missing(facts: &ClusterFacts) -> Vec<Finding> {
     let mut lacking: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for m in facts.members() {
         for d in &m.server.databases {

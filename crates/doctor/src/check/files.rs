@@ -1,12 +1,12 @@
 //! What keeps a server from starting again, though it runs now.
 
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// Lines that PostgreSQL refuses.
-pub fn errors(facts: &Facts) -> Vec<Finding> {
+pub fn errors(facts: &ClusterFacts) -> Vec<Finding> {
     let each = facts.members().flat_map(|m| m.server.file_errors.iter().map(move |e| (m, e)));
-    let finding = |(m, e): (crate::facts::Member<'_>, &api::checkup::FileError)| {
-        let file = api::checkup::shell_word(&e.file);
+    let finding = |(m, e): (crate::facts::MemberFacts<'_>, &api::diagnostics::ConfigFileError)| {
+        let file = api::diagnostics::shell_word(&e.file);
         let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
         Finding::danger(
             "TAN0755",
@@ -20,10 +20,10 @@ pub fn errors(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Libraries that are to be loaded and are not there.
-pub fn libraries(facts: &Facts) -> Vec<Finding> {
+pub fn libraries(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "shared_preload_libraries";
     let each = facts.members().flat_map(|m| m.server.missing_libraries.iter().map(move |l| (m, l)));
-    let finding = |(m, library): (crate::facts::Member<'_>, &String)| {
+    let finding = |(m, library): (crate::facts::MemberFacts<'_>, &String)| {
         let found = Finding::danger(
             "TAN0756",
             format!("{} has no library '{library}', which its {NAME} names", m.name),
@@ -39,11 +39,12 @@ pub fn libraries(facts: &Facts) -> Vec<Finding> {
 mod tests {
     use super::*;
     use crate::sample::fires_with;
-    use api::checkup::FileError;
+    use api::diagnostics::ConfigFileError;
 
     #[test]
     fn a_line_that_postgresql_refuses_is_put_out_of_force() {
-        let error = FileError { file: "/pgdata/postgresql.conf".into(), line: 7, why: "unrecognized".into() };
+        let error =
+            ConfigFileError { file: "/pgdata/postgresql.conf".into(), line: 7, why: "unrecognized".into() };
         let found = fires_with(errors, "TAN0755", |f| &mut f.server("n2").file_errors, error);
         let command = found[0].command.as_ref().unwrap();
         assert!(command.starts_with("sed -i '7s/^/# /' /pgdata/postgresql.conf"), "{command}");

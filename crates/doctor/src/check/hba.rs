@@ -1,18 +1,18 @@
 //! Who may log in here and not there: rules that somebody wrote into one member's `pg_hba.conf`.
 
-use crate::facts::Member;
-use crate::{Facts, Finding};
+use crate::facts::MemberFacts;
+use crate::{ClusterFacts, Finding};
 
 /// Members whose file has more than Tanist writes into it.
-pub fn foreign(facts: &Facts) -> Vec<Finding> {
+pub fn foreign(facts: &ClusterFacts) -> Vec<Finding> {
     facts.members().filter(|m| !m.checkup.foreign_hba.is_empty()).map(|m| added(&m)).collect()
 }
 
-fn added(m: &Member<'_>) -> Finding {
+fn added(m: &MemberFacts<'_>) -> Finding {
     let lines = &m.checkup.foreign_hba;
     let rules: Vec<String> = lines.iter().map(|l| format!("line {}, '{}'", l.line, l.rule)).collect();
     let out: String = lines.iter().map(|l| format!(" -e '{}s/^/# /'", l.line)).collect();
-    let file = api::checkup::shell_word(lines.first().map_or("", |l| &l.file));
+    let file = api::diagnostics::shell_word(lines.first().map_or("", |l| &l.file));
     let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
     Finding::harm(
         "TAN0770",
@@ -27,7 +27,7 @@ fn added(m: &Member<'_>) -> Finding {
 mod tests {
     use super::*;
     use crate::sample::fires;
-    use api::checkup::HbaFileRule;
+    use api::diagnostics::HbaFileRule;
 
     #[test]
     fn a_rule_of_one_member_alone_is_taken_out() {

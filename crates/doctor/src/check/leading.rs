@@ -1,11 +1,12 @@
 //! Settings that matter once a member leads, and that nobody misses before.
 
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// Settings without which a crash or a rewind leaves a damaged database.
-pub fn whole(facts: &Facts) -> Vec<Finding> {
-    let off = |m: &crate::facts::Member<'_>, name: &str| m.setting(name).is_some_and(|s| s.running == "off");
-    let finding = |m: crate::facts::Member<'_>| {
+pub fn whole(facts: &ClusterFacts) -> Vec<Finding> {
+    let off =
+        |m: &crate::facts::MemberFacts<'_>, name: &str| m.setting(name).is_some_and(|s| s.running == "off");
+    let finding = |m: crate::facts::MemberFacts<'_>| {
         let mut names: Vec<&str> = ["fsync", "full_page_writes"].into_iter().filter(|n| off(&m, n)).collect();
         if off(&m, "wal_log_hints") && off(&m, "data_checksums") {
             names.push("wal_log_hints");
@@ -23,10 +24,10 @@ pub fn whole(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Servers that would lead and refuse every write: nobody notices that on a standby.
-pub fn read_only(facts: &Facts) -> Vec<Finding> {
+pub fn read_only(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "default_transaction_read_only";
     let is_on = |value: String| matches!(value.as_str(), "on" | "t" | "true" | "y" | "yes" | "1");
-    let finding = |m: crate::facts::Member<'_>| {
+    let finding = |m: crate::facts::MemberFacts<'_>| {
         let file = m.setting(NAME).map_or("", |s| &s.file);
         let found = Finding::danger(
             "TAN0781",
@@ -43,11 +44,11 @@ pub fn read_only(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Logical decoding that works here and would not there.
-pub fn wal_level(facts: &Facts) -> Vec<Finding> {
+pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "wal_level";
-    let logical = |m: &crate::facts::Member<'_>| m.next(NAME).is_some_and(|v| v == "logical");
+    let logical = |m: &crate::facts::MemberFacts<'_>| m.next(NAME).is_some_and(|v| v == "logical");
     let Some(leader) = facts.leader().filter(logical) else { return Vec::new() };
-    let finding = |m: crate::facts::Member<'_>| {
+    let finding = |m: crate::facts::MemberFacts<'_>| {
         Finding::harm(
             "TAN0783",
             format!("{} has wal_level = logical and {} has not", leader.name, m.name),
@@ -69,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_server_that_does_not_make_wal_whole_is_found() {
-        let turn = |f: &mut Facts, name: &str, value: &str| {
+        let turn = |f: &mut ClusterFacts, name: &str, value: &str| {
             f.server("n2").settings.get_mut(name).unwrap().running = value.to_string();
         };
         fires(
@@ -78,7 +79,7 @@ mod tests {
             |f| turn(f, "full_page_writes", "off"),
             |f| turn(f, "full_page_writes", "on"),
         );
-        let no_hints = |f: &mut Facts| {
+        let no_hints = |f: &mut ClusterFacts| {
             turn(f, "wal_log_hints", "off");
             turn(f, "data_checksums", "off");
         };
@@ -94,7 +95,7 @@ mod tests {
 
     #[test]
     fn logical_decoding_must_go_on_elsewhere() {
-        let all = |f: &mut Facts| ["n2", "n3"].iter().for_each(|n| f.set(n, "wal_level", "logical"));
+        let all = |f: &mut ClusterFacts| ["n2", "n3"].iter().for_each(|n| f.set(n, "wal_level", "logical"));
         let found = fires(wal_level, "TAN0783", |f| f.set("n1", "wal_level", "logical"), all);
         assert_eq!(found.len(), 2);
     }

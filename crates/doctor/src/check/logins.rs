@@ -1,15 +1,15 @@
 //! Passwords that would not work the other way round: a stream that runs was let in
 //! long ago, and only its next login tells whether it would be again.
 
-use api::checkup::Login;
+use api::diagnostics::LoginAttempt;
 
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// Logins that were tried and refused.
-pub fn logins(facts: &Facts) -> Vec<Finding> {
+pub fn logins(facts: &ClusterFacts) -> Vec<Finding> {
     // A server that its own agent can't reach either is no matter of passwords.
     let up = |at: &str| facts.members().any(|m| m.name == at);
-    let tried: Vec<(&str, &Login)> = facts
+    let tried: Vec<(&str, &LoginAttempt)> = facts
         .hosts
         .iter()
         .flat_map(|(from, host)| host.checkup.logins.iter().map(move |l| (from.as_str(), l)))
@@ -23,7 +23,7 @@ pub fn logins(facts: &Facts) -> Vec<Finding> {
     passwords.chain(others.filter_map(|(from, l)| refused(from, l))).collect()
 }
 
-fn passwords(facts: &Facts, role: &str, tried: &[(&str, &Login)]) -> Vec<Finding> {
+fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) -> Vec<Finding> {
     let of_role = || tried.iter().filter(|(_, l)| l.role == role);
     let file = format!("{}.pass", role.trim_start_matches("tanist_"));
     // What one member alone has tried does not tell whose password is the wrong one.
@@ -55,7 +55,7 @@ fn passwords(facts: &Facts, role: &str, tried: &[(&str, &Login)]) -> Vec<Finding
 }
 
 /// No member's password fits: it was changed in the database.
-fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
+fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Finding> {
     let found = Finding::danger(
         "TAN0753",
         format!(
@@ -65,7 +65,7 @@ fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
         "give the role its password back",
     );
     let Some(leader) = facts.leader() else { return vec![found] };
-    let path = api::checkup::shell_word(&format!("{}/{file}", leader.checkup.secrets));
+    let path = api::diagnostics::shell_word(&format!("{}/{file}", leader.checkup.secrets));
     // Read by psql itself: a password has no place in arguments, and none in the server's log. And it waits for
     // no standby: after a failover there is none that could log in.
     let lines = [
@@ -75,12 +75,12 @@ fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
             .to_string(),
         format!("ALTER ROLE {role} PASSWORD :'p';"),
     ];
-    let lines = lines.map(|l| api::checkup::shell_word(&l)).join(" ");
+    let lines = lines.map(|l| api::diagnostics::shell_word(&l)).join(" ");
     vec![found.run(leader.name, format!("printf '%s\\n' {lines} | {} -d postgres", leader.checkup.psql))]
 }
 
 /// A login that was refused, with the server's own words.
-fn refused(from: &str, login: &Login) -> Option<Finding> {
+fn refused(from: &str, login: &LoginAttempt) -> Option<Finding> {
     let why = login.refused.as_ref()?;
     let at = &login.at;
     Some(Finding::danger(
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::sample::fires;
 
-    fn refuse(facts: &mut Facts, from: &str, at: &str, why: Option<&str>, wrong_password: bool) {
+    fn refuse(facts: &mut ClusterFacts, from: &str, at: &str, why: Option<&str>, wrong_password: bool) {
         for l in &mut facts.host(from).checkup.logins {
             if l.at == at && l.role == "tanist_replication" {
                 (l.refused, l.wrong_password) = (why.map(ToString::to_string), wrong_password);
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_password_that_was_changed_in_the_database_is_given_back_there() {
-        let all = |f: &mut Facts, why: Option<&str>| {
+        let all = |f: &mut ClusterFacts, why: Option<&str>| {
             ALL.iter().for_each(|(from, at)| refuse(f, from, at, why, why.is_some()));
         };
         let found = fires(logins, "TAN0753", |f| all(f, Some("no")), |f| all(f, None));
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_member_with_another_password_is_named() {
-        let one = |f: &mut Facts, why: Option<&str>| {
+        let one = |f: &mut ClusterFacts, why: Option<&str>| {
             ["n1", "n2"].iter().for_each(|at| refuse(f, "n3", at, why, why.is_some()));
         };
         let found = fires(logins, "TAN0753", |f| one(f, Some("no")), |f| one(f, None));

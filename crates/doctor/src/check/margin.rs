@@ -1,16 +1,16 @@
 //! Whether anybody may fail at all: what `status` shows already, and what is left to lose.
 
 use crate::facts::names;
-use crate::{Facts, Finding, Level};
+use crate::{ClusterFacts, Finding, Severity};
 
 /// What is wrong now. The code is the one of `status`.
-pub fn known(facts: &Facts) -> Vec<Finding> {
+pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |p: &api::requests::Problem| {
         let (level, then) = match p.code.as_str() {
-            "TAN0612" => (Level::Harm, "It can neither take over nor acknowledge a commit."),
-            "TAN0613" => (Level::Danger, "When the leader fails, nobody takes over."),
-            "TAN0621" => (Level::Harm, "It can't help in a failover before it has joined."),
-            _ => (Level::Danger, ""),
+            "TAN0612" => (Severity::Harm, "It can neither take over nor acknowledge a commit."),
+            "TAN0613" => (Severity::Danger, "When the leader fails, nobody takes over."),
+            "TAN0621" => (Severity::Harm, "It can't help in a failover before it has joined."),
+            _ => (Severity::Danger, ""),
         };
         Finding::new(&p.code, level, &p.what, then, &p.advice)
     };
@@ -18,7 +18,7 @@ pub fn known(facts: &Facts) -> Vec<Finding> {
 }
 
 /// A leader without an heir.
-pub fn successor(facts: &Facts) -> Vec<Finding> {
+pub fn successor(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = &facts.status.leader else { return Vec::new() };
     let standbys: Vec<&str> = facts.followers().map(|m| m.name.as_str()).collect();
     let barred = |m: &&api::status::MemberStatus| m.tags.get("no_failover").is_some_and(|v| v == "true");
@@ -44,7 +44,7 @@ fn are(all: &[&str]) -> String {
 }
 
 /// A store that needs everybody who is left.
-pub fn voters(facts: &Facts) -> Vec<Finding> {
+pub fn voters(facts: &ClusterFacts) -> Vec<Finding> {
     let seats = || facts.status.members.iter().filter(|m| m.votes());
     let away: Vec<&str> = seats().filter(|m| m.state == "unreachable").map(|m| m.name.as_str()).collect();
     let (all, heard) = (seats().count(), seats().count() - away.len());
@@ -66,7 +66,7 @@ pub fn voters(facts: &Facts) -> Vec<Finding> {
 }
 
 /// A commit rule that needs everybody it names, where the two above have nothing to say.
-pub fn acknowledgements(facts: &Facts) -> Vec<Finding> {
+pub fn acknowledgements(facts: &ClusterFacts) -> Vec<Finding> {
     let s = &facts.status;
     // An agent that foretells nothing is older than the forecast.
     // While failover is paused it foretells nothing of the rule, and that is a finding of its own.
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_second_site_is_no_voter_to_spare() {
-        let far = |f: &mut Facts| {
+        let far = |f: &mut ClusterFacts| {
             let mut far = f.status.members[2].clone();
             far.tags.insert("no_vote".to_string(), "true".to_string());
             f.status.members.extend([far.clone(), far]);
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn somebody_must_be_able_to_lead() {
-        let tag = |f: &mut Facts, value: &str| {
+        let tag = |f: &mut ClusterFacts, value: &str| {
             for m in &mut f.status.members[1..] {
                 m.tags.insert("no_failover".to_string(), value.to_string());
             }
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_store_must_do_without_one() {
-        let away = |f: &mut Facts| f.status.members[2].state = "unreachable".to_string();
+        let away = |f: &mut ClusterFacts| f.status.members[2].state = "unreachable".to_string();
         fires(voters, "TAN0751", away, |f| f.status.members[2].state = "streaming".to_string());
         let witness = crate::sample::healthy().status.members[2].clone();
         let found = fires(
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn commits_must_do_without_one() {
-        let catching_up = |f: &mut Facts| {
+        let catching_up = |f: &mut ClusterFacts| {
             f.status.outlook.may_fail = 0;
             f.status.members[2].state = "catching-up".to_string();
         };

@@ -1,63 +1,63 @@
 //! Settings of which a standby needs as much as its leader (PostgreSQL's documentation,
 //! "Hot Standby", administrator's overview), and settings that wait for a restart.
 
-use api::checkup::LIMITS;
+use api::diagnostics::LIMITS;
 
-use crate::facts::{Member, names};
-use crate::{Facts, Finding};
+use crate::facts::{MemberFacts, names};
+use crate::{ClusterFacts, Finding};
 
 /// What a member has of one setting: now, and after its next start.
-struct Has<'a> {
-    member: Member<'a>,
+struct MemberSetting<'a> {
+    member: MemberFacts<'a>,
     now: u32,
     next: u32,
 }
 
 /// That a member has less than another one.
-struct Lack<'a> {
-    member: Member<'a>,
+struct SettingShortfall<'a> {
+    member: MemberFacts<'a>,
     has: u32,
     /// The one with the most.
-    top: Member<'a>,
+    top: MemberFacts<'a>,
     needs: u32,
     /// Its files give it enough already.
     restart_does: bool,
 }
 
-impl<'a> Has<'a> {
-    fn of(member: Member<'a>, name: &str) -> Option<Has<'a>> {
+impl<'a> MemberSetting<'a> {
+    fn of(member: MemberFacts<'a>, name: &str) -> Option<MemberSetting<'a>> {
         let setting = member.setting(name)?;
-        Some(Has { member, now: setting.running.parse().ok()?, next: setting.next.parse().ok()? })
+        Some(MemberSetting { member, now: setting.running.parse().ok()?, next: setting.next.parse().ok()? })
     }
 
     /// Raised on all and restarted nowhere yet is well; lowered on all is not: a standby that starts
     /// with less than the leader still has does not come up.
-    fn lacks(&self, other: &Has<'a>) -> Option<Lack<'a>> {
+    fn lacks(&self, other: &MemberSetting<'a>) -> Option<SettingShortfall<'a>> {
         let later = other.now.max(other.next);
         let (has, needs) = if self.now < other.now { (self.now, other.now) } else { (self.next, later) };
         let (member, top, restart_does) = (self.member, other.member, self.next >= later);
-        (has < needs).then_some(Lack { member, has, top, needs, restart_does })
+        (has < needs).then_some(SettingShortfall { member, has, top, needs, restart_does })
     }
 
-    fn lacks_most(&self, all: &[Has<'a>]) -> Option<Lack<'a>> {
+    fn lacks_most(&self, all: &[MemberSetting<'a>]) -> Option<SettingShortfall<'a>> {
         let others = all.iter().filter(|o| o.member.name != self.member.name);
         others.filter_map(|o| self.lacks(o)).max_by_key(|l| l.needs)
     }
 }
 
 /// Members that have less than another.
-pub fn uneven(facts: &Facts) -> Vec<Finding> {
+pub fn uneven(facts: &ClusterFacts) -> Vec<Finding> {
     LIMITS.iter().flat_map(|name| uneven_in(facts, name)).collect()
 }
 
-fn uneven_in(facts: &Facts, name: &str) -> Vec<Finding> {
-    let all: Vec<Has<'_>> = facts.members().filter_map(|m| Has::of(m, name)).collect();
+fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Finding> {
+    let all: Vec<MemberSetting<'_>> = facts.members().filter_map(|m| MemberSetting::of(m, name)).collect();
     let lacks = all.iter().filter_map(|has| has.lacks_most(&all));
     // A leader that is replaced starts again before it follows anybody.
     let lacks = lacks.filter(|l| !(l.restart_does && facts.leads(l.member.name)));
-    let lacks: Vec<Lack<'_>> = lacks.collect();
+    let lacks: Vec<SettingShortfall<'_>> = lacks.collect();
     // Who went a way of its own is to come back, be it the one with less or the one with more.
-    let own = |l: &&Lack<'_>| !l.restart_does && l.member.has_own(name);
+    let own = |l: &&SettingShortfall<'_>| !l.restart_does && l.member.has_own(name);
     if lacks.iter().any(|l| own(&l)) {
         return lacks.iter().filter(own).map(|l| less(name, l)).collect();
     }
@@ -67,7 +67,7 @@ fn uneven_in(facts: &Facts, name: &str) -> Vec<Finding> {
     }
 }
 
-fn less(name: &str, l: &Lack<'_>) -> Finding {
+fn less(name: &str, l: &SettingShortfall<'_>) -> Finding {
     let (member, top) = (l.member.name, l.top.name);
     let fix = if l.restart_does {
         format!("restart 'tanist run' on {member}: its files give it enough already")
@@ -86,7 +86,7 @@ fn less(name: &str, l: &Lack<'_>) -> Finding {
     if can { found.run(member, l.member.reset(name)) } else { found }
 }
 
-fn higher(name: &str, most: &Lack<'_>, lacks: &[Lack<'_>]) -> Finding {
+fn higher(name: &str, most: &SettingShortfall<'_>, lacks: &[SettingShortfall<'_>]) -> Finding {
     let others: Vec<&str> = lacks.iter().map(|l| l.member.name).collect();
     let (others, member) = (names(&others), most.top.name);
     Finding::danger(
@@ -99,12 +99,12 @@ fn higher(name: &str, most: &Lack<'_>, lacks: &[Lack<'_>]) -> Finding {
 }
 
 /// Settings that the next start changes, where no other check has more to say of them.
-pub fn pending(facts: &Facts) -> Vec<Finding> {
-    let told = |m: &Member<'_>, name: &str| {
+pub fn pending(facts: &ClusterFacts) -> Vec<Finding> {
+    let told = |m: &MemberFacts<'_>, name: &str| {
         let libraries = name == "shared_preload_libraries" && !m.server.missing_libraries.is_empty();
         libraries || (LIMITS.contains(&name) && !uneven_in(facts, name).is_empty())
     };
-    let finding = |m: Member<'_>| {
+    let finding = |m: MemberFacts<'_>| {
         let waiting = m.server.settings.iter().filter(|(name, s)| s.pending && !told(&m, name));
         let waiting: Vec<&str> = waiting.map(|(name, _)| name.as_str()).collect();
         (!waiting.is_empty()).then(|| {
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::sample::fires;
 
-    fn same(facts: &mut Facts) {
+    fn same(facts: &mut ClusterFacts) {
         ["n1", "n2", "n3"].iter().for_each(|n| facts.set(n, "max_connections", "200"));
     }
 
@@ -175,17 +175,18 @@ mod tests {
 
     #[test]
     fn one_that_was_lowered_everywhere_keeps_standbys_from_starting() {
-        let lower = |f: &mut Facts| ["n1", "n2", "n3"].iter().for_each(|n| f.set(n, "max_connections", "50"));
+        let lower =
+            |f: &mut ClusterFacts| ["n1", "n2", "n3"].iter().for_each(|n| f.set(n, "max_connections", "50"));
         fires(uneven, "TAN0754", lower, same);
     }
 
     #[test]
     fn a_change_that_waits_is_a_remark() {
-        let wait = |f: &mut Facts, waits: bool| {
+        let wait = |f: &mut ClusterFacts, waits: bool| {
             f.server("n1").settings.get_mut("wal_level").unwrap().pending = waits;
         };
         let found = fires(pending, "TAN0777", |f| wait(f, true), |f| wait(f, false));
-        assert_eq!(found[0].level, crate::Level::Remark);
+        assert_eq!(found[0].level, crate::Severity::Remark);
         let mut facts = crate::sample::healthy();
         facts.set("n2", "max_connections", "50");
         facts.server("n2").settings.get_mut("max_connections").unwrap().pending = true;

@@ -1,10 +1,10 @@
 //! Whether a proxy would bring clients to the next leader.
 
 use crate::facts::names;
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// No proxy follows the cluster: there is none, or it has died.
-pub fn absent(facts: &Facts) -> Vec<Finding> {
+pub fn absent(facts: &ClusterFacts) -> Vec<Finding> {
     let proxied = facts.hosts.values().any(|h| !h.checkup.proxies.is_empty());
     let Some(leader) = facts.leader().filter(|_| !proxied) else {
         return Vec::new();
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn clients_without_a_proxy_are_told_of() {
-        let alone = |f: &mut Facts| {
+        let alone = |f: &mut ClusterFacts| {
             f.hosts.values_mut().for_each(|h| h.checkup.proxies.clear());
             f.server("n1").clients.insert("10.0.0.9".into(), 12);
         };
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn a_proxy_that_has_died_is_missed_though_nobody_is_connected() {
-        let dead = |f: &mut Facts| f.hosts.values_mut().for_each(|h| h.checkup.proxies.clear());
+        let dead = |f: &mut ClusterFacts| f.hosts.values_mut().for_each(|h| h.checkup.proxies.clear());
         fires(absent, "TAN0780", dead, |f| f.host("n2").checkup.proxies.push("proxy-1".into()));
     }
 }

@@ -1,31 +1,31 @@
 //! Replication slots: those that lose what they keep, those that keep it for nobody,
 //! and those that no failover carries over.
 
-use api::checkup::Slot;
+use api::diagnostics::SlotDiagnostics;
 use api::units::bytes;
 
-use crate::facts::Member;
+use crate::facts::MemberFacts;
 use crate::finding::literal;
-use crate::{Facts, Finding};
+use crate::{ClusterFacts, Finding};
 
 /// The slots of members, which their agents look after, begin so.
 const OURS: &str = "tanist_";
 
-fn drop_it(m: &Member<'_>, slot: &Slot) -> String {
+fn drop_it(m: &MemberFacts<'_>, slot: &SlotDiagnostics) -> String {
     m.sql("postgres", &[format!("SELECT pg_drop_replication_slot({})", literal(&slot.name))])
 }
 
 /// The member that streams through a slot.
-fn owner<'a>(facts: &'a Facts, slot: &Slot) -> Option<&'a str> {
+fn owner<'a>(facts: &'a ClusterFacts, slot: &SlotDiagnostics) -> Option<&'a str> {
     let begins = |name: &str| slot.name.starts_with(&format!("{OURS}{}_", name.replace('-', "_")));
     facts.status.members.iter().map(|m| m.name.as_str()).find(|name| begins(name))
 }
 
 /// Slots on the leader that have lost WAL, or are about to.
-pub fn at_risk(facts: &Facts) -> Vec<Finding> {
+pub fn at_risk(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
-    let risky = |s: &&Slot| matches!(s.wal_status.as_str(), "unreserved" | "lost");
-    let finding = |s: &Slot| {
+    let risky = |s: &&SlotDiagnostics| matches!(s.wal_status.as_str(), "unreserved" | "lost");
+    let finding = |s: &SlotDiagnostics| {
         let lost = s.wal_status == "lost";
         let what = if lost {
             format!("slot {} on {} has lost WAL that its reader needs", s.name, leader.name)
@@ -52,15 +52,16 @@ pub fn at_risk(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Slots of others that keep WAL and that nobody reads from.
-pub fn unused(facts: &Facts) -> Vec<Finding> {
+pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
     let each = facts.members().flat_map(|m| m.server.slots.iter().map(move |s| (m, s)));
     // A standby's logical slots may be copies of the leader's.
-    let original = |s: &Slot| facts.leader().is_none_or(|l| l.server.slots.iter().any(|o| o.name == s.name));
-    let idle = |(m, s): &(Member<'_>, &Slot)| {
+    let original =
+        |s: &SlotDiagnostics| facts.leader().is_none_or(|l| l.server.slots.iter().any(|o| o.name == s.name));
+    let idle = |(m, s): &(MemberFacts<'_>, &SlotDiagnostics)| {
         let keeps = s.wal_status != "lost" && s.retained_bytes > 0;
         !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name) || !original(s))
     };
-    let finding = |(m, s): (Member<'_>, &Slot)| {
+    let finding = |(m, s): (MemberFacts<'_>, &SlotDiagnostics)| {
         Finding::harm(
             "TAN0758",
             format!(
@@ -81,22 +82,23 @@ pub fn unused(facts: &Facts) -> Vec<Finding> {
 const FAILOVER_SLOTS_SINCE: u32 = 170_000;
 
 /// Logical slots that some standby has no copy of.
-pub fn logical(facts: &Facts) -> Vec<Finding> {
+pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
-    let lacking = |s: &Slot| -> Vec<&str> {
-        let has_copy = |m: &Member<'_>| m.server.slots.iter().any(|o| o.logical && o.name == s.name);
-        let is_delayed =
-            |m: &Member<'_>| facts.followers().any(|f| f.name == m.name && f.tags.contains_key("delay_s"));
+    let lacking = |s: &SlotDiagnostics| -> Vec<&str> {
+        let has_copy = |m: &MemberFacts<'_>| m.server.slots.iter().any(|o| o.logical && o.name == s.name);
+        let is_delayed = |m: &MemberFacts<'_>| {
+            facts.followers().any(|f| f.name == m.name && f.tags.contains_key("delay_s"))
+        };
         facts.standbys().filter(|m| !has_copy(m) && !is_delayed(m)).map(|m| m.name).collect()
     };
-    let copied = |s: &Slot| facts.standbys().next().is_some() && lacking(s).is_empty();
+    let copied = |s: &SlotDiagnostics| facts.standbys().next().is_some() && lacking(s).is_empty();
     let by_restart = leader.server.version < FAILOVER_SLOTS_SINCE;
     let fix = if by_restart {
         "restart the standbys, which then keep a copy of it; drop it if nobody needs it"
     } else {
         "have it made with failover = true, so that the standbys keep a copy of it; drop it if nobody needs it"
     };
-    let finding = |s: &Slot| {
+    let finding = |s: &SlotDiagnostics| {
         let found = Finding::harm(
             "TAN0759",
             format!("logical slot {} is on {} alone", s.name, leader.name),
@@ -117,8 +119,8 @@ mod tests {
     use super::*;
     use crate::sample::{fires, fires_with};
 
-    fn slot(name: &str, wal_status: &str, logical: bool) -> Slot {
-        Slot {
+    fn slot(name: &str, wal_status: &str, logical: bool) -> SlotDiagnostics {
+        SlotDiagnostics {
             name: name.into(),
             wal_status: wal_status.into(),
             logical,
@@ -127,7 +129,7 @@ mod tests {
         }
     }
 
-    fn slots(f: &mut Facts) -> &mut Vec<Slot> {
+    fn slots(f: &mut ClusterFacts) -> &mut Vec<SlotDiagnostics> {
         &mut f.server("n1").slots
     }
 
@@ -149,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_logical_slot_is_safe_once_every_standby_has_it() {
-        let copy = |f: &mut Facts| {
+        let copy = |f: &mut ClusterFacts| {
             ["n2", "n3"].iter().for_each(|n| f.server(n).slots.push(slot("cdc", "reserved", true)));
         };
         fires(logical, "TAN0759", |f| slots(f).push(slot("cdc", "reserved", true)), copy);

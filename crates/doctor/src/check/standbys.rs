@@ -2,8 +2,8 @@
 
 use api::units::{bytes, span};
 
-use crate::facts::Member;
-use crate::{Facts, Finding};
+use crate::facts::MemberFacts;
+use crate::{ClusterFacts, Finding};
 
 /// Behind by less is nothing to speak of: four segments.
 const BEHIND_BYTES_MIN: u64 = 64 << 20;
@@ -11,8 +11,8 @@ const BEHIND_BYTES_MIN: u64 = 64 << 20;
 const BEHIND_MS_MIN: u64 = 10_000;
 
 /// Somebody stopped its replay.
-pub fn paused(facts: &Facts) -> Vec<Finding> {
-    let finding = |m: Member<'_>| {
+pub fn paused(facts: &ClusterFacts) -> Vec<Finding> {
+    let finding = |m: MemberFacts<'_>| {
         let backlog = bytes(m.server.replay_backlog_bytes);
         Finding::harm(
             "TAN0765",
@@ -26,7 +26,7 @@ pub fn paused(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Far behind at both looks, and no nearer at the second.
-pub fn behind(facts: &Facts) -> Vec<Finding> {
+pub fn behind(facts: &ClusterFacts) -> Vec<Finding> {
     let is_paused = |name: &str| facts.standbys().any(|m| m.name == name && m.server.replay_paused);
     let lags = |now: Option<u64>, before: Option<u64>, least: u64| {
         now.zip(before).filter(|(now, before)| *before >= least && now >= before).map(|(now, _)| now)
@@ -58,17 +58,17 @@ mod tests {
 
     #[test]
     fn a_paused_replay_is_resumed() {
-        let pause = |f: &mut Facts, is: bool| f.server("n2").replay_paused = is;
+        let pause = |f: &mut ClusterFacts, is: bool| f.server("n2").replay_paused = is;
         fires(paused, "TAN0765", |f| pause(f, true), |f| pause(f, false));
     }
 
     #[test]
     fn one_that_does_not_get_nearer_can_not_keep_up() {
-        let lag = |f: &mut Facts, before: u64, now: u64| {
+        let lag = |f: &mut ClusterFacts, before: u64, now: u64| {
             (f.before.members[1].lag_bytes, f.status.members[1].lag_bytes) = (Some(before), Some(now));
         };
         fires(behind, "TAN0766", |f| lag(f, 100 << 20, 120 << 20), |f| lag(f, 100 << 20, 50 << 20));
-        let late = |f: &mut Facts, ms: u64| {
+        let late = |f: &mut ClusterFacts, ms: u64| {
             (f.before.members[2].replay_lag_ms, f.status.members[2].replay_lag_ms) = (Some(ms), Some(ms));
         };
         fires(behind, "TAN0766", |f| late(f, 30_000), |f| late(f, 900));

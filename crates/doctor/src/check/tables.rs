@@ -1,12 +1,12 @@
 //! What the next leader has not, or has and can't let go: unlogged tables, prepared
 //! transactions, and work that has been open for long.
 
-use api::checkup::{Database, Prepared, Transaction};
+use api::diagnostics::{DatabaseDiagnostics, OpenTransaction, PreparedTransaction};
 use api::units::span;
 
 use crate::facts::names;
 use crate::finding::literal;
-use crate::{Facts, Finding, Level};
+use crate::{ClusterFacts, Finding, Severity};
 
 /// A coordinator ends what it has prepared within moments.
 const PREPARED_MS_MIN: u64 = 1_000;
@@ -16,9 +16,9 @@ const IDLE_MS_MIN: u64 = 300_000;
 const BUSY_MS_MIN: u64 = 3_600_000;
 
 /// Tables that are empty after a failover or a restart.
-pub fn unlogged(facts: &Facts) -> Vec<Finding> {
+pub fn unlogged(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
-    let finding = |d: &Database| {
+    let finding = |d: &DatabaseDiagnostics| {
         let statements: Vec<String> =
             d.unlogged.iter().map(|t| format!("ALTER TABLE {t} SET LOGGED")).collect();
         Finding::harm(
@@ -33,9 +33,9 @@ pub fn unlogged(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Prepared transactions that nobody ends.
-pub fn prepared(facts: &Facts) -> Vec<Finding> {
+pub fn prepared(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
-    let finding = |p: &Prepared| {
+    let finding = |p: &PreparedTransaction| {
         let gid = literal(&p.gid);
         Finding::harm(
             "TAN0762",
@@ -53,12 +53,12 @@ pub fn prepared(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Transactions that have been open for long: a failover ends them.
-pub fn open(facts: &Facts) -> Vec<Finding> {
+pub fn open(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
-    let finding = |t: &Transaction| {
+    let finding = |t: &OpenTransaction| {
         let least = if t.idle { IDLE_MS_MIN } else { BUSY_MS_MIN };
         (t.age_ms >= least).then(|| {
-            let (level, does) = if t.idle { (Level::Harm, "waits for its client") } else { (Level::Remark, "works") };
+            let (level, does) = if t.idle { (Severity::Harm, "waits for its client") } else { (Severity::Remark, "works") };
             let (role, pid) = (&t.role, t.pid);
             let found = Finding::new(
                 "TAN0778",
@@ -92,14 +92,14 @@ mod tests {
 
     #[test]
     fn a_prepared_transaction_that_was_left_is_ended() {
-        let left = Prepared { gid: "order-7".into(), database: "app".into(), age_ms: 3_600_000 };
+        let left = PreparedTransaction { gid: "order-7".into(), database: "app".into(), age_ms: 3_600_000 };
         fires_with(prepared, "TAN0762", |f| &mut f.server("n1").prepared, left);
     }
 
     #[test]
     fn a_forgotten_transaction_is_ended_and_a_busy_one_is_told_of() {
-        let long = |idle: bool| Transaction { pid: 42, role: "app".into(), idle, age_ms: 7_200_000 };
-        for (idle, level) in [(true, Level::Harm), (false, Level::Remark)] {
+        let long = |idle: bool| OpenTransaction { pid: 42, role: "app".into(), idle, age_ms: 7_200_000 };
+        for (idle, level) in [(true, Severity::Harm), (false, Severity::Remark)] {
             let found = fires_with(open, "TAN0778", |f| &mut f.server("n1").transactions, long(idle));
             assert_eq!((found[0].level, found[0].command.is_some()), (level, idle));
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::facts::names;
-use crate::{Facts, Finding, Level};
+use crate::{ClusterFacts, Finding, Severity};
 
 /// Who has which, where there is more than one.
 fn differing<'a>(all: impl Iterator<Item = (&'a str, String)>) -> Option<String> {
@@ -19,7 +19,7 @@ fn printed(version: u32) -> String {
 }
 
 /// Servers of different releases, and servers whose files were replaced below them.
-pub fn postgres(facts: &Facts) -> Vec<Finding> {
+pub fn postgres(facts: &ClusterFacts) -> Vec<Finding> {
     let running = differing(facts.members().map(|m| (m.name, printed(m.server.version))));
     let differ = running.map(|each| {
         Finding::remark(
@@ -43,7 +43,7 @@ pub fn postgres(facts: &Facts) -> Vec<Finding> {
 }
 
 /// The versions of the programs that keep the cluster state.
-pub fn agents_and_etcd(facts: &Facts) -> Vec<Finding> {
+pub fn agents_and_etcd(facts: &ClusterFacts) -> Vec<Finding> {
     let etcd =
         facts.status.etcd.iter().flat_map(|etcd| &etcd.versions).filter_map(|version| etcd_bug(version));
     agents(facts).into_iter().chain(etcd).collect()
@@ -61,13 +61,13 @@ fn etcd_bug(version: &str) -> Option<Finding> {
     };
     let (level, bug, then) = if series == (3, 5) && patch <= 2 {
         (
-            Level::Danger,
+            Severity::Danger,
             "can lose committed writes in a crash",
             "A failover could then elect a member that lacks acknowledged commits.",
         )
     } else {
         (
-            Level::Harm,
+            Severity::Harm,
             "can return stale data after its process was paused",
             "A replaced primary could then renew its lease for a short time.",
         )
@@ -77,7 +77,7 @@ fn etcd_bug(version: &str) -> Option<Finding> {
 }
 
 /// Agents of different versions.
-fn agents(facts: &Facts) -> Vec<Finding> {
+fn agents(facts: &ClusterFacts) -> Vec<Finding> {
     let found = differing(facts.hosts.iter().map(|(name, h)| (name.as_str(), h.checkup.agent.clone())));
     let finding = |each: String| {
         Finding::remark(
@@ -106,7 +106,7 @@ mod tests {
             },
         );
         assert!(found[0].what.contains("15.19"), "{found:?}");
-        let upgrade = |f: &mut Facts, names: &[&str]| {
+        let upgrade = |f: &mut ClusterFacts, names: &[&str]| {
             for n in names {
                 f.server(n).version = 150_019;
                 f.host(n).checkup.programs = Some(150_019);
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn etcd_releases_with_known_bugs_are_reported() {
-        let run = |f: &mut Facts, version: &str| {
+        let run = |f: &mut ClusterFacts, version: &str| {
             f.status.etcd.get_or_insert_default().versions = vec![version.into()]
         };
         for (bad, good) in
@@ -125,12 +125,12 @@ mod tests {
         {
             fires(agents_and_etcd, "TAN0221", |f| run(f, bad), |f| run(f, good));
         }
-        assert_eq!(etcd_bug("3.5.2").map(|finding| finding.level), Some(Level::Danger));
+        assert_eq!(etcd_bug("3.5.2").map(|finding| finding.level), Some(Severity::Danger));
     }
 
     #[test]
     fn agents_are_to_be_of_one_version() {
-        let version = |f: &mut Facts, v: &str| f.host("n3").checkup.agent = v.to_string();
+        let version = |f: &mut ClusterFacts, v: &str| f.host("n3").checkup.agent = v.to_string();
         fires(agents, "TAN0775", |f| version(f, "0.2.0"), |f| version(f, "0.1.0"));
     }
 }

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, Response, StatusCode};
 
-use super::records::{Records, Refusal};
+use super::records::{RecordError, RecordStore};
 
 /// Longest body of a write.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -19,10 +19,10 @@ pub const KEY_BYTES_MAX: usize = 255;
 /// Under which name a client sends it.
 pub const KEY_HEADER: &str = "idempotency-key";
 
-type Answer = Response<Full<Bytes>>;
+type HttpResponse = Response<Full<Bytes>>;
 
 /// Answers one request; what goes wrong is an answer too.
-pub async fn answer(records: &Records, request: Request<Incoming>) -> Answer {
+pub async fn answer(records: &RecordStore, request: Request<Incoming>) -> HttpResponse {
     let path = request.uri().path().to_string();
     let key = path.strip_prefix("/api/").filter(|k| !k.is_empty());
     let key = key.map(|k| percent_encoding::percent_decode_str(k).decode_utf8_lossy());
@@ -47,7 +47,7 @@ pub async fn answer(records: &Records, request: Request<Incoming>) -> Answer {
     said.unwrap_or_else(|why| failed(&why))
 }
 
-async fn write(records: &Records, request: Request<Incoming>) -> Answer {
+async fn write(records: &RecordStore, request: Request<Incoming>) -> HttpResponse {
     let key = match request.headers().get(KEY_HEADER).map(|k| k.to_str()) {
         // Each write without a key is one of its own.
         None => random(),
@@ -82,14 +82,14 @@ fn random() -> String {
 }
 
 /// Always as long as the longest id: ApacheBench compares lengths.
-fn done(name: &str, id: i64) -> Answer {
+fn done(name: &str, id: i64) -> HttpResponse {
     json(StatusCode::OK, format!(r#"{{"{name}":"{id:020}"}}"#))
 }
 
-fn failed(why: &Refusal) -> Answer {
+fn failed(why: &RecordError) -> HttpResponse {
     let status = match why {
-        Refusal::Late(_) => StatusCode::SERVICE_UNAVAILABLE,
-        Refusal::Sql(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        RecordError::Late(_) => StatusCode::SERVICE_UNAVAILABLE,
+        RecordError::Sql(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
     let mut answer = problem(status, why.code(), &why.what(), why.advice());
     if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -98,16 +98,16 @@ fn failed(why: &Refusal) -> Answer {
     answer
 }
 
-fn refuse(status: StatusCode, what: &str) -> Answer {
+fn refuse(status: StatusCode, what: &str) -> HttpResponse {
     problem(status, "TAN0025", what, "GET /api reads, POST /api writes, GET /api/KEY looks for one write")
 }
 
-fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Answer {
+fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> HttpResponse {
     let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
     json(status, serde_json::to_string(&body).unwrap_or_default())
 }
 
-fn json(status: StatusCode, body: String) -> Answer {
+fn json(status: StatusCode, body: String) -> HttpResponse {
     let mut answer = Response::new(Full::from(body + "\n"));
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

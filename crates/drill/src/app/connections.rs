@@ -9,42 +9,42 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_postgres::{Client, Error, Statement};
 
-use crate::server::Server;
+use crate::server::ConnectTarget;
 
 /// Connections that are opened at once. A login costs a server more than most statements: all at once they would
 /// take so long that they time out.
 const LOGINS_MAX: usize = 3;
 
 /// One connection and its statements.
-pub struct Connection {
+pub struct AppConnection {
     pub client: Client,
     pub statements: Vec<Statement>,
 }
 
 /// Those that nobody uses now, and a place for each that there may be.
-pub struct Connections {
-    pub(super) server: Server,
+pub struct ConnectionPool {
+    pub(super) server: ConnectTarget,
     sql: &'static [&'static str],
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<Vec<AppConnection>>,
     places: Semaphore,
     logins: Semaphore,
 }
 
 /// A connection that somebody uses. Dropped it is closed; `give_back` keeps it.
-pub struct Taken<'a> {
-    pub connection: Connection,
-    from: &'a Connections,
+pub struct BorrowedConnection<'a> {
+    pub connection: AppConnection,
+    from: &'a ConnectionPool,
     _place: SemaphorePermit<'a>,
 }
 
-impl Connections {
+impl ConnectionPool {
     /// Up to `most` to the server at `url`, each with `sql` prepared.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn to(url: &str, most: usize, sql: &'static [&'static str]) -> Result<Connections, String> {
-        Ok(Connections {
-            server: Server::new(url)?,
+    pub fn to(url: &str, most: usize, sql: &'static [&'static str]) -> Result<ConnectionPool, String> {
+        Ok(ConnectionPool {
+            server: ConnectTarget::new(url)?,
             sql,
             idle: Mutex::default(),
             places: Semaphore::new(most.max(1)),
@@ -56,7 +56,7 @@ impl Connections {
     ///
     /// # Errors
     /// PostgreSQL's own words.
-    pub async fn take(&self) -> Result<Option<Taken<'_>>, Error> {
+    pub async fn take(&self) -> Result<Option<BorrowedConnection<'_>>, Error> {
         let place = self.places.acquire().await.expect("it is never closed");
         let mut connection = self.idle();
         if connection.is_none() {
@@ -67,26 +67,26 @@ impl Connections {
                 connection = self.open().await?;
             }
         }
-        Ok(connection.map(|connection| Taken { connection, from: self, _place: place }))
+        Ok(connection.map(|connection| BorrowedConnection { connection, from: self, _place: place }))
     }
 
-    fn idle(&self) -> Option<Connection> {
+    fn idle(&self) -> Option<AppConnection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|c| !c.client.is_closed());
         idle.pop()
     }
 
-    async fn open(&self) -> Result<Option<Connection>, Error> {
+    async fn open(&self) -> Result<Option<AppConnection>, Error> {
         let Some(client) = self.server.connect().await else { return Ok(None) };
         let mut statements = Vec::with_capacity(self.sql.len());
         for sql in self.sql {
             statements.push(client.prepare(sql).await?);
         }
-        Ok(Some(Connection { client, statements }))
+        Ok(Some(AppConnection { client, statements }))
     }
 }
 
-impl Taken<'_> {
+impl BorrowedConnection<'_> {
     /// Nothing went wrong on it: the next may have it.
     pub fn give_back(self) {
         self.from.idle.lock().unwrap_or_else(PoisonError::into_inner).push(self.connection);

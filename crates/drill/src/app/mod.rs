@@ -19,13 +19,13 @@ use answers::answer;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use records::Records;
+use records::RecordStore;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 pub(crate) use answers::KEY_HEADER;
-pub use records::Refusal;
+pub use records::RecordError;
 pub(crate) use records::TABLE;
 
 /// Most clients at once; more wait to be accepted.
@@ -55,13 +55,13 @@ pub enum AppError {
     Url(String),
     /// The cluster.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] RecordError),
 }
 
 /// An application that listens, with its table made.
 pub struct App {
     listener: TcpListener,
-    records: Arc<Records>,
+    records: Arc<RecordStore>,
 }
 
 impl App {
@@ -70,7 +70,7 @@ impl App {
     /// # Errors
     /// `AppError`; the table stays where it was made.
     pub async fn open(url: &str, listen: &str, connections: usize) -> Result<App, AppError> {
-        let records = Records::at(url, connections).map_err(AppError::Url)?;
+        let records = RecordStore::at(url, connections).map_err(AppError::Url)?;
         let unheard =
             |e: std::io::Error| AppError::Listen { address: listen.to_string(), why: e.to_string() };
         let listener = TcpListener::bind(listen).await.map_err(unheard)?;
@@ -113,7 +113,7 @@ impl App {
 /// One client, until it hangs up. Its place is free once its last request has ended.
 async fn client(
     stream: TcpStream,
-    records: Arc<Records>,
+    records: Arc<RecordStore>,
     mut ended: watch::Receiver<bool>,
     place: Arc<OwnedSemaphorePermit>,
 ) {

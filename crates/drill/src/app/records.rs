@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Error, Row};
 
-use super::connections::Connections;
+use super::connections::ConnectionPool;
 
 /// Where writes are.
 pub const TABLE: &str = "tanist_app";
@@ -39,7 +39,7 @@ const WRITE: usize = 2;
 
 /// Why something was not done, or is not known to be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RecordError {
     /// Nobody did it in time.
     #[error("TAN0023: {}. {}", self.what(), self.advice())]
     Late(String),
@@ -48,91 +48,95 @@ pub enum Refusal {
     Sql(String),
 }
 
-impl Refusal {
+impl RecordError {
     /// Under which `errors/` explains it.
     pub fn code(&self) -> &'static str {
         match self {
-            Refusal::Late(_) => "TAN0023",
-            Refusal::Sql(_) => "TAN0024",
+            RecordError::Late(_) => "TAN0023",
+            RecordError::Sql(_) => "TAN0024",
         }
     }
 
     /// What happened.
     pub fn what(&self) -> String {
         match self {
-            Refusal::Late(why) => {
+            RecordError::Late(why) => {
                 format!("the database did not do it within {} s: {why}", WAIT_LIMIT.as_secs())
             }
-            Refusal::Sql(why) => format!("PostgreSQL refused: {why}"),
+            RecordError::Sql(why) => format!("PostgreSQL refused: {why}"),
         }
     }
 
     /// What to do.
     pub fn advice(&self) -> &'static str {
         match self {
-            Refusal::Late(_) => {
+            RecordError::Late(_) => {
                 "Look with 'tanist status'; a write may be sent again under its Idempotency-Key"
             }
-            Refusal::Sql(_) => "Look at the user's rights and at PostgreSQL's log",
+            RecordError::Sql(_) => "Look at the user's rights and at PostgreSQL's log",
         }
     }
 }
 
 /// The table, through a few connections.
-pub struct Records {
-    connections: Connections,
+pub struct RecordStore {
+    connections: ConnectionPool,
 }
 
-impl Records {
+impl RecordStore {
     /// In the database at `url`.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn at(url: &str, connections: usize) -> Result<Records, String> {
-        Ok(Records { connections: Connections::to(url, connections, SQL)? })
+    pub fn at(url: &str, connections: usize) -> Result<RecordStore, String> {
+        Ok(RecordStore { connections: ConnectionPool::to(url, connections, SQL)? })
     }
 
     /// Makes the table where there is none.
     ///
     /// # Errors
     /// At once where nobody will ever let us in; else after the usual time.
-    pub async fn prepare(&self) -> Result<(), Refusal> {
+    pub async fn prepare(&self) -> Result<(), RecordError> {
         let (server, end) = (&self.connections.server, Instant::now() + WAIT_LIMIT);
         if let Some(why) = server.refusal().await {
-            return Err(Refusal::Sql(why));
+            return Err(RecordError::Sql(why));
         }
         loop {
-            let client = server.reach(WAIT_LIMIT).await.map_err(Refusal::Late)?;
+            let client = server.reach(WAIT_LIMIT).await.map_err(RecordError::Late)?;
             match client.batch_execute(MAKE).await {
                 Ok(()) => return Ok(()),
                 Err(e) if Instant::now() < end && (is_passing(&e) || is_made_by_another(&e)) => {}
-                Err(e) => return Err(Refusal::Sql(words(&e))),
+                Err(e) => return Err(RecordError::Sql(error_message(&e))),
             }
             tokio::time::sleep(AGAIN).await;
         }
     }
 
     /// The number of the newest write; 0 before the first.
-    pub async fn newest(&self) -> Result<i64, Refusal> {
-        let row = self.ask(NEWEST, &[]).await?;
+    pub async fn newest(&self) -> Result<i64, RecordError> {
+        let row = self.query_with_retry(NEWEST, &[]).await?;
         Ok(row.map_or(0, |r| r.get(0)))
     }
 
     /// The number of the write under `key`.
-    pub async fn find(&self, key: &str) -> Result<Option<i64>, Refusal> {
-        Ok(self.ask(FIND, &[&key]).await?.map(|r| r.get(0)))
+    pub async fn find(&self, key: &str) -> Result<Option<i64>, RecordError> {
+        Ok(self.query_with_retry(FIND, &[&key]).await?.map(|r| r.get(0)))
     }
 
     /// Writes `body` under `key`, once, however often it is asked for; `None` if that key was used for another body.
     ///
     /// # Errors
-    /// `Refusal`; after `Late` it may have been done.
-    pub async fn write(&self, key: &str, body: &[u8]) -> Result<Option<i64>, Refusal> {
-        Ok(self.ask(WRITE, &[&key, &body]).await?.map(|r| r.get(0)))
+    /// `RecordError`; after `Late` it may have been done.
+    pub async fn write(&self, key: &str, body: &[u8]) -> Result<Option<i64>, RecordError> {
+        Ok(self.query_with_retry(WRITE, &[&key, &body]).await?.map(|r| r.get(0)))
     }
 
     /// One statement, tried again while what stops it passes.
-    async fn ask(&self, which: usize, values: &[&(dyn ToSql + Sync)]) -> Result<Option<Row>, Refusal> {
+    async fn query_with_retry(
+        &self,
+        which: usize,
+        values: &[&(dyn ToSql + Sync)],
+    ) -> Result<Option<Row>, RecordError> {
         let end = Instant::now() + WAIT_LIMIT;
         let mut last = "every connection is busy, or none can be had".to_string();
         while Instant::now() < end {
@@ -140,13 +144,13 @@ impl Records {
             match timeout_at(until, self.once(which, values)).await {
                 Ok(Ok(Some(row))) => return Ok(row),
                 Ok(Ok(None)) => {}
-                Ok(Err(e)) if is_passing(&e) => last = words(&e),
-                Ok(Err(e)) => return Err(Refusal::Sql(words(&e))),
+                Ok(Err(e)) if is_passing(&e) => last = error_message(&e),
+                Ok(Err(e)) => return Err(RecordError::Sql(error_message(&e))),
                 Err(_) => last = "no answer came".to_string(),
             }
             tokio::time::sleep(AGAIN).await;
         }
-        Err(Refusal::Late(last))
+        Err(RecordError::Late(last))
     }
 
     /// One try; `None` if nobody can be reached.
@@ -171,6 +175,6 @@ fn is_made_by_another(e: &Error) -> bool {
     matches!(e.code().map(|c| c.code()), Some("23505" | "42P07" | "42710"))
 }
 
-fn words(e: &Error) -> String {
+fn error_message(e: &Error) -> String {
     e.as_db_error().map_or_else(|| e.to_string(), |d| format!("{} ({})", d.message(), d.code().code()))
 }

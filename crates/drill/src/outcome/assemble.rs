@@ -5,25 +5,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::Status;
-use api::history::Entry;
+use api::history::HistoryEntry;
 use api::times::millis;
 use checker::{CommitOutcome, History, gap};
 use nix::sys::resource::{UsageWho, getrusage};
 
 use super::statistics::{errors, latency_of, slices};
 use super::verify::{MemberFindings, stale};
-use super::{CloseUp, Environment, Errors, Event, LeftOut, Outcome, Overhead, Played};
-use crate::cluster::Cluster;
+use super::{
+    ClusterEvent, DetailWindow, DrillReport, Environment, Overhead, RequestErrors, SkippedStep, StepResult,
+};
+use crate::cluster::TargetCluster;
 use crate::plan::Plan;
 use crate::server::without_password;
-use crate::traffic::request::{Kind, Request};
+use crate::traffic::request::{RequestKind, RequestRecord};
 use crate::traffic::writes;
 
 /// What is shown before and behind a gap at least.
 const AROUND_MS: f64 = 400.0;
 /// Writes are away when none was acknowledged for so long, and for so many times the usual.
-const AWAY_MIN: Duration = Duration::from_millis(500);
-const AWAY_MEANS: u32 = 10;
+const DOWNTIME_MIN: Duration = Duration::from_millis(500);
+const DOWNTIME_MEAN_GAPS: u32 = 10;
 /// In milliseconds.
 const SECOND: f64 = 1000.0;
 
@@ -36,17 +38,17 @@ pub struct Recording {
     /// Processor time of this process meanwhile.
     pub cpu: Duration,
     /// What clients were told, in the order of its end.
-    pub requests: Vec<Request>,
+    pub requests: Vec<RequestRecord>,
     /// What members hold.
     pub members: Vec<MemberFindings>,
     /// What the cluster says happened.
-    pub events: Vec<Entry>,
+    pub events: Vec<HistoryEntry>,
     /// Version of the server.
     pub postgres: String,
     /// Whether the cluster was whole in the end.
     pub healed: bool,
     /// Steps that could be done by all that was known before, and were not.
-    pub undone: Vec<LeftOut>,
+    pub undone: Vec<SkippedStep>,
 }
 
 /// Processor time that this process has used.
@@ -61,13 +63,13 @@ pub fn cpu_time() -> Duration {
 
 /// The whole document, but for the command and the terms.
 pub fn assemble(
-    cluster: &Cluster,
+    cluster: &TargetCluster,
     status: &Status,
     plan: Plan,
     recording: Recording,
-    mut steps: Vec<Played>,
-    mut left_out: Vec<LeftOut>,
-) -> Outcome {
+    mut steps: Vec<StepResult>,
+    mut left_out: Vec<SkippedStep>,
+) -> DrillReport {
     let close_ups = measure(&mut steps, &recording);
     let count = |fate| recording.requests.iter().filter(|r| r.fate == fate).count() as u64;
     let history = writes(&recording.requests);
@@ -85,15 +87,15 @@ pub fn assemble(
         recording.undone.iter().map(|u| format!("{} was not done: {}", u.name, u.why)).collect();
     left_out.extend(recording.undone.iter().cloned());
     let earlier = i64::try_from(recording.began_ms).unwrap_or(i64::MAX);
-    let event = |e: &Entry| {
+    let event = |e: &HistoryEntry| {
         let at_ms = i64::try_from(e.at_ms).unwrap_or(i64::MAX) - earlier;
-        Event { at_ms, term: e.term, by: e.by.clone(), what: e.what.clone() }
+        ClusterEvent { at_ms, term: e.term, by: e.by.clone(), what: e.what.clone() }
     };
-    let mut outcome = Outcome {
+    let mut outcome = DrillReport {
         acknowledged: history.with(CommitOutcome::Acknowledged).count() as u64,
         lost: recording.members.iter().map(|m| m.lost as u64).max().unwrap_or(0),
         gaps_ms,
-        errors: Errors {
+        errors: RequestErrors {
             unknown: count(CommitOutcome::Unknown),
             failed: count(CommitOutcome::Failed),
             by_code: errors(&recording.requests),
@@ -104,19 +106,19 @@ pub fn assemble(
         steps,
         left_out,
         answered: count(CommitOutcome::Acknowledged),
-        write_latency: latency_of(&recording.requests, |k| matches!(k, Kind::Write(_))),
-        read_latency: latency_of(&recording.requests, |k| matches!(k, Kind::Read { .. })),
+        write_latency: latency_of(&recording.requests, |k| matches!(k, RequestKind::Write(_))),
+        read_latency: latency_of(&recording.requests, |k| matches!(k, RequestKind::Read { .. })),
         stale: stale(&recording.requests),
         environment: environment(cluster, status, &recording.postgres),
         overhead: overhead(&recording),
         events: recording.events.iter().map(event).filter(|e| e.at_ms >= 0).collect(),
-        away: away(&recording.requests, recording.took),
+        away: downtime_periods(&recording.requests, recording.took),
         slices: slices(&recording.requests, recording.took),
         members: recording.members,
         requests: recording.requests,
         plan,
         close_ups,
-        ..Outcome::default()
+        ..DrillReport::default()
     };
     outcome.misses = misses(&outcome);
     outcome.misses.extend(undone);
@@ -131,7 +133,7 @@ fn gap_of_load(history: &History, took: Duration) -> u64 {
 }
 
 /// Each step's gap and errors, until the next began; and what is drawn of it.
-fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
+fn measure(steps: &mut [StepResult], recording: &Recording) -> Vec<DetailWindow> {
     let history = writes(&recording.requests);
     let ends: Vec<u64> = steps.iter().skip(1).map(|s| s.at_ms).chain([millis(recording.took)]).collect();
     let mut close_ups = Vec::new();
@@ -140,7 +142,7 @@ fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
         let (begin, until) = gap::widest(&history, from, to);
         step.gap_at_ms = millis(begin);
         step.gap_ms = millis(until.saturating_sub(begin));
-        let within = |r: &&Request| r.ended >= from && r.ended < to;
+        let within = |r: &&RequestRecord| r.ended >= from && r.ended < to;
         let bad = recording.requests.iter().filter(within).filter(|r| !r.is_acknowledged());
         step.errors = bad.count() as u64;
         close_ups.push(close_up(&recording.requests, from, (begin, until)));
@@ -149,21 +151,21 @@ fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
 }
 
 /// Every such time, not only the longest of a step.
-fn away(requests: &[Request], took: Duration) -> Vec<(u64, u64)> {
+fn downtime_periods(requests: &[RequestRecord], took: Duration) -> Vec<(u64, u64)> {
     let good = requests.iter().filter(|r| r.is_acknowledged_write());
     let mut moments: Vec<Duration> = good.map(|r| r.ended).filter(|at| *at < took).collect();
     if moments.is_empty() {
         return vec![(0, millis(took))];
     }
     let mean = took / u32::try_from(moments.len()).unwrap_or(u32::MAX);
-    let long = AWAY_MIN.max(mean * AWAY_MEANS);
+    let long = DOWNTIME_MIN.max(mean * DOWNTIME_MEAN_GAPS);
     moments.push(took);
     // Until the first, clients were still coming in.
     let pairs = moments.windows(2).map(|w| (w[0], w[1]));
     pairs.filter(|(a, b)| b.saturating_sub(*a) >= long).map(|(a, b)| (millis(a), millis(b))).collect()
 }
 
-fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -> CloseUp {
+fn close_up(requests: &[RequestRecord], struck: Duration, gap: (Duration, Duration)) -> DetailWindow {
     let ms = |d: Duration| d.as_secs_f64() * SECOND;
     let (begin, end) = (ms(gap.0), ms(gap.1));
     let around = ((end - begin) * 0.6).max(AROUND_MS);
@@ -171,10 +173,10 @@ fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -
     let near = begin - ms(struck) < (end - begin) * 3.0 + AROUND_MS * 4.0;
     let first = if near { ms(struck).min(begin) } else { begin };
     let window_ms = ((first - around).max(0.0), end + around);
-    let inside = |r: &&Request| (window_ms.0..=window_ms.1).contains(&ms(r.ended));
+    let inside = |r: &&RequestRecord| (window_ms.0..=window_ms.1).contains(&ms(r.ended));
     let shown = requests.iter().filter(inside);
     let written = shown.clone().filter(|r| r.is_acknowledged_write());
-    CloseUp {
+    DetailWindow {
         window_ms,
         gap_ms: (begin, end),
         writes: written.map(|r| (ms(r.ended), ms(r.ended.saturating_sub(r.sent)))).collect(),
@@ -183,7 +185,7 @@ fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -
 }
 
 /// What was not as it has to be, in words.
-fn misses(o: &Outcome) -> Vec<String> {
+fn misses(o: &DrillReport) -> Vec<String> {
     let mut all = Vec::new();
     let limits = &o.plan.limits;
     if o.acknowledged == 0 {
@@ -230,7 +232,7 @@ fn overhead(recording: &Recording) -> Overhead {
     }
 }
 
-fn environment(cluster: &Cluster, status: &Status, postgres: &str) -> Environment {
+fn environment(cluster: &TargetCluster, status: &Status, postgres: &str) -> Environment {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_string();
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let (host, kernel) = (read("/proc/sys/kernel/hostname"), read("/proc/sys/kernel/osrelease"));
@@ -254,24 +256,25 @@ mod tests {
     #[test]
     fn writes_are_away_when_the_load_does_not_explain_it() {
         let ms = Duration::from_millis;
-        let write = |at| Request {
+        let write = |at| RequestRecord {
             client: 0,
-            kind: Kind::Write(at),
+            kind: RequestKind::Write(at),
             sent: ms(at),
             ended: ms(at),
             fate: CommitOutcome::Acknowledged,
             code: *b"00000",
         };
-        let busy: Vec<Request> = (0..200).map(|i| write(i * 5 + if i > 99 { 600 } else { 0 })).collect();
-        assert_eq!(away(&busy, ms(1600)), [(495, 1100)]);
-        let slow: Vec<Request> = (0..10).map(|i| write(i * 500)).collect();
-        assert!(away(&slow, ms(5000)).is_empty());
-        assert_eq!(away(&[], ms(5000)), [(0, 5000)]);
+        let busy: Vec<RequestRecord> =
+            (0..200).map(|i| write(i * 5 + if i > 99 { 600 } else { 0 })).collect();
+        assert_eq!(downtime_periods(&busy, ms(1600)), [(495, 1100)]);
+        let slow: Vec<RequestRecord> = (0..10).map(|i| write(i * 500)).collect();
+        assert!(downtime_periods(&slow, ms(5000)).is_empty());
+        assert_eq!(downtime_periods(&[], ms(5000)), [(0, 5000)]);
     }
 
     #[test]
     fn a_verdict_says_which_limit_was_missed() {
-        let mut o = Outcome { acknowledged: 10, ..Outcome::default() };
+        let mut o = DrillReport { acknowledged: 10, ..DrillReport::default() };
         assert!(misses(&o).is_empty());
         o.gaps_ms.insert("node".into(), 1500);
         o.plan.limits.max_gap_s = Some(2.0);

@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::monitor::Sample;
-use crate::outcome::statistics::{Latency, Slice};
-use crate::outcome::verify::{MemberFindings, Stale};
+use crate::monitor::LeaderSample;
+use crate::outcome::statistics::{Latency, TimeSlice};
+use crate::outcome::verify::{MemberFindings, StaleReads};
 use crate::plan::{Plan, Step};
-use crate::traffic::request::Request;
+use crate::traffic::request::RequestRecord;
 
 /// The document.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Outcome {
+pub struct DrillReport {
     /// `pass` or `fail`.
     pub verdict: &'static str,
     /// Limits that were not met, and invariants that were broken, in words.
@@ -29,7 +29,7 @@ pub struct Outcome {
     /// By step: the longest time without an acknowledged write, milliseconds.
     pub gaps_ms: BTreeMap<String, u64>,
     /// Requests that were not answered as they should be.
-    pub errors: Errors,
+    pub errors: RequestErrors,
     /// The cluster was whole again in the end.
     pub healed: bool,
     /// When the load began, Unix milliseconds.
@@ -37,9 +37,9 @@ pub struct Outcome {
     /// For how long it ran, milliseconds.
     pub took_ms: u64,
     /// What was broken, in order.
-    pub steps: Vec<Played>,
+    pub steps: Vec<StepResult>,
     /// What was not, and why.
-    pub left_out: Vec<LeftOut>,
+    pub left_out: Vec<SkippedStep>,
     /// Requests that were answered.
     pub answered: u64,
     /// Of writes.
@@ -49,7 +49,7 @@ pub struct Outcome {
     /// What each member held in the end.
     pub members: Vec<MemberFindings>,
     /// How old what reads showed was.
-    pub stale: Stale,
+    pub stale: StaleReads,
     /// What was played.
     pub plan: Plan,
     /// Where.
@@ -59,24 +59,24 @@ pub struct Outcome {
     /// The command that does it again.
     pub again: String,
     /// Who led, from when on.
-    pub terms: Vec<Sample>,
+    pub terms: Vec<LeaderSample>,
     /// What the cluster says happened, and why.
-    pub events: Vec<Event>,
+    pub events: Vec<ClusterEvent>,
     /// When no write was acknowledged for longer than the load explains: from and to, milliseconds since it began.
     pub away: Vec<(u64, u64)>,
     /// The load over time.
-    pub slices: Vec<Slice>,
+    pub slices: Vec<TimeSlice>,
     /// Moments of acknowledged writes around each gap: for the drawing only.
     #[serde(skip)]
-    pub close_ups: Vec<CloseUp>,
+    pub close_ups: Vec<DetailWindow>,
     /// What clients were told: too many for this document.
     #[serde(skip)]
-    pub requests: Vec<Request>,
+    pub requests: Vec<RequestRecord>,
 }
 
 /// Requests that were not answered as they should be.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Errors {
+pub struct RequestErrors {
     /// Nobody knows whether they were done.
     pub unknown: u64,
     /// They were refused.
@@ -85,7 +85,7 @@ pub struct Errors {
     pub by_code: BTreeMap<String, u64>,
 }
 
-impl Errors {
+impl RequestErrors {
     /// All of them.
     #[must_use]
     pub fn total(&self) -> u64 {
@@ -95,7 +95,7 @@ impl Errors {
 
 /// One step, as it went.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Played {
+pub struct StepResult {
     pub name: String,
     /// What was done, in words.
     pub what: String,
@@ -117,21 +117,21 @@ pub struct Played {
 
 /// A step that was not done.
 #[derive(Clone, Debug, Serialize)]
-pub struct LeftOut {
+pub struct SkippedStep {
     pub name: String,
     pub why: String,
 }
 
-impl LeftOut {
+impl SkippedStep {
     /// A step, and why it is left out.
-    pub fn new(step: &Step, why: &str) -> LeftOut {
-        LeftOut { name: step.title(), why: why.to_string() }
+    pub fn new(step: &Step, why: &str) -> SkippedStep {
+        SkippedStep { name: step.title(), why: why.to_string() }
     }
 }
 
 /// One line of the cluster's history.
 #[derive(Clone, Debug, Serialize)]
-pub struct Event {
+pub struct ClusterEvent {
     /// When, milliseconds since the load began, by the cluster's clock.
     pub at_ms: i64,
     pub term: u64,
@@ -170,7 +170,7 @@ pub struct Overhead {
 
 /// Acknowledged writes around the gap of one step.
 #[derive(Clone, Debug, Default)]
-pub struct CloseUp {
+pub struct DetailWindow {
     /// Where it begins and ends, milliseconds since the load began.
     pub window_ms: (f64, f64),
     /// The gap within.

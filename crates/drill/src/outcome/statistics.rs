@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::times::millis;
 use serde::Serialize;
 
-use crate::traffic::request::{Kind, Request};
+use crate::traffic::request::{RequestKind, RequestRecord};
 
 /// Slices of a drill's time, at most.
 pub const SLICES: u32 = 240;
@@ -38,13 +38,13 @@ fn latency(mut all: Vec<Duration>) -> Latency {
 }
 
 /// Of all requests that were answered and that `counts` chooses.
-pub fn latency_of(requests: &[Request], counts: impl Fn(&Kind) -> bool) -> Latency {
+pub fn latency_of(requests: &[RequestRecord], counts: impl Fn(&RequestKind) -> bool) -> Latency {
     let good = requests.iter().filter(|r| r.is_acknowledged() && counts(&r.kind));
     latency(good.map(|r| r.ended.saturating_sub(r.sent)).collect())
 }
 
 /// Requests that were not answered as they should be, by SQLSTATE.
-pub fn errors(requests: &[Request]) -> BTreeMap<String, u64> {
+pub fn errors(requests: &[RequestRecord]) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
     for r in requests.iter().filter(|r| !r.is_acknowledged()) {
         *all.entry(String::from_utf8_lossy(&r.code).into_owned()).or_default() += 1;
@@ -54,7 +54,7 @@ pub fn errors(requests: &[Request]) -> BTreeMap<String, u64> {
 
 /// What a slice of time saw.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Slice {
+pub struct TimeSlice {
     /// When it began, milliseconds since the load did.
     pub at_ms: u64,
     /// Acknowledged writes a second.
@@ -68,7 +68,7 @@ pub struct Slice {
 }
 
 /// The whole time in slices of one length; requests must be in the order of their end.
-pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
+pub fn slices(requests: &[RequestRecord], total: Duration) -> Vec<TimeSlice> {
     let width = (total / SLICES).max(SLICE_MIN);
     // What is left over belongs to the last: a short slice would show a rate that nobody saw.
     let count = u32::try_from(total.as_nanos() / width.as_nanos()).unwrap_or(SLICES).max(1);
@@ -78,14 +78,14 @@ pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
         let first = requests.partition_point(|r| r.ended < from);
         let mine = &requests[first..requests.partition_point(|r| r.ended < to)];
         let seconds = to.saturating_sub(from).as_secs_f64().max(0.001);
-        let good = |wanted: fn(&Kind) -> bool| {
+        let good = |wanted: fn(&RequestKind) -> bool| {
             let count = mine.iter().filter(|r| r.is_acknowledged() && wanted(&r.kind)).count();
             f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds
         };
         let (writes, reads) =
-            (good(|k| matches!(k, Kind::Write(_))), good(|k| matches!(k, Kind::Read { .. })));
-        let answered = mine.iter().any(Request::is_acknowledged);
-        all.push(Slice {
+            (good(|k| matches!(k, RequestKind::Write(_))), good(|k| matches!(k, RequestKind::Read { .. })));
+        let answered = mine.iter().any(RequestRecord::is_acknowledged);
+        all.push(TimeSlice {
             at_ms: millis(from),
             writes,
             reads,
@@ -101,10 +101,17 @@ mod tests {
     use super::*;
     use checker::CommitOutcome;
 
-    fn write(at: u64, took: u64, fate: CommitOutcome) -> Request {
+    fn write(at: u64, took: u64, fate: CommitOutcome) -> RequestRecord {
         let ms = Duration::from_millis;
         let code = if fate == CommitOutcome::Acknowledged { *b"00000" } else { *b"57P01" };
-        Request { client: 0, kind: Kind::Write(at), sent: ms(at - took), ended: ms(at), fate, code }
+        RequestRecord {
+            client: 0,
+            kind: RequestKind::Write(at),
+            sent: ms(at - took),
+            ended: ms(at),
+            fate,
+            code,
+        }
     }
 
     #[test]

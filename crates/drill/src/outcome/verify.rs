@@ -9,16 +9,16 @@ use checker::History;
 use checker::invariant::{ack_durable, no_resurrect};
 use serde::Serialize;
 
-use crate::cluster::{Cluster, LOOK};
+use crate::cluster::{LOOK, TargetCluster};
 use crate::load::row_key;
-use crate::server::Server;
-use crate::traffic::request::{Kind, Request};
-use crate::traffic::transport::words;
+use crate::server::ConnectTarget;
+use crate::traffic::request::{RequestKind, RequestRecord};
+use crate::traffic::transport::error_message;
 use crate::traffic::writes;
 use crate::verdict::CATCH_UP_LIMIT;
 
 /// A client's row: whose and which.
-type Key = (u32, u64);
+type RowKey = (u32, u64);
 
 /// What a member holds, and how that differs from what clients were told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -48,7 +48,7 @@ impl MemberFindings {
 
 /// Reads that did not show all that their client knew to be written: what a standby may do.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Stale {
+pub struct StaleReads {
     /// Reads that were answered.
     pub reads: usize,
     /// Those that were behind.
@@ -59,10 +59,10 @@ pub struct Stale {
 
 /// Reads every member back by `ask`, giving each time to catch up.
 pub async fn read_back(
-    cluster: &Cluster,
+    cluster: &TargetCluster,
     status: &Status,
     ask: &str,
-    requests: &[Request],
+    requests: &[RequestRecord],
 ) -> Vec<MemberFindings> {
     let history = writes(requests);
     let mut all = Vec::new();
@@ -82,14 +82,14 @@ pub async fn read_back(
 }
 
 /// What a server holds, in the order in which it was written.
-async fn rows(url: &str, ask: &str) -> Result<Vec<Key>, String> {
-    let client = Server::new(url)?.connect().await.ok_or("its server can't be reached")?;
-    let rows = client.query(ask, &[]).await.map_err(|e| words(&e))?;
+async fn rows(url: &str, ask: &str) -> Result<Vec<RowKey>, String> {
+    let client = ConnectTarget::new(url)?.connect().await.ok_or("its server can't be reached")?;
+    let rows = client.query(ask, &[]).await.map_err(|e| error_message(&e))?;
     Ok(rows.iter().filter_map(row_key).collect())
 }
 
-fn compare(history: &History, rows: &[Key]) -> MemberFindings {
-    let held: BTreeSet<Key> = rows.iter().copied().collect();
+fn compare(history: &History, rows: &[RowKey]) -> MemberFindings {
+    let held: BTreeSet<RowKey> = rows.iter().copied().collect();
     let mut last: BTreeMap<u32, u64> = BTreeMap::new();
     let mut reordered = 0;
     for (client, seq) in rows {
@@ -108,15 +108,15 @@ fn compare(history: &History, rows: &[Key]) -> MemberFindings {
 }
 
 /// How old what reads showed was: since the first write that one lacked had been acknowledged.
-pub fn stale(requests: &[Request]) -> Stale {
-    let written = |r: &Request| match r.kind {
-        Kind::Write(seq) if r.is_acknowledged() => Some(((r.client, seq), r.ended)),
-        Kind::Write(_) | Kind::Read { .. } | Kind::Connect => None,
+pub fn stale(requests: &[RequestRecord]) -> StaleReads {
+    let written = |r: &RequestRecord| match r.kind {
+        RequestKind::Write(seq) if r.is_acknowledged() => Some(((r.client, seq), r.ended)),
+        RequestKind::Write(_) | RequestKind::Read { .. } | RequestKind::Connect => None,
     };
-    let acknowledged: BTreeMap<Key, Duration> = requests.iter().filter_map(written).collect();
-    let mut found = Stale::default();
+    let acknowledged: BTreeMap<RowKey, Duration> = requests.iter().filter_map(written).collect();
+    let mut found = StaleReads::default();
     for r in requests.iter().filter(|r| r.is_acknowledged()) {
-        let Kind::Read { known, seen } = r.kind else { continue };
+        let RequestKind::Read { known, seen } = r.kind else { continue };
         found.reads += 1;
         if seen >= known {
             continue;
@@ -134,18 +134,18 @@ mod tests {
     use super::*;
     use checker::CommitOutcome;
 
-    fn request(kind: Kind, at: u64, fate: CommitOutcome) -> Request {
+    fn request(kind: RequestKind, at: u64, fate: CommitOutcome) -> RequestRecord {
         let ms = Duration::from_millis;
-        Request { client: 1, kind, sent: ms(at), ended: ms(at + 1), fate, code: *b"00000" }
+        RequestRecord { client: 1, kind, sent: ms(at), ended: ms(at + 1), fate, code: *b"00000" }
     }
 
     #[test]
     fn what_a_member_lacks_or_has_too_much_of_is_counted() {
         let all = [
-            request(Kind::Write(1), 0, CommitOutcome::Acknowledged),
-            request(Kind::Write(2), 10, CommitOutcome::Acknowledged),
-            request(Kind::Write(3), 20, CommitOutcome::Failed),
-            request(Kind::Write(4), 30, CommitOutcome::Unknown),
+            request(RequestKind::Write(1), 0, CommitOutcome::Acknowledged),
+            request(RequestKind::Write(2), 10, CommitOutcome::Acknowledged),
+            request(RequestKind::Write(3), 20, CommitOutcome::Failed),
+            request(RequestKind::Write(4), 30, CommitOutcome::Unknown),
         ];
         let history = writes(&all);
         let clean = compare(&history, &[(1, 1), (1, 2)]);
@@ -159,14 +159,15 @@ mod tests {
 
     #[test]
     fn an_old_read_is_as_old_as_the_first_write_that_it_lacks() {
-        let read = |known, seen, at| request(Kind::Read { known, seen }, at, CommitOutcome::Acknowledged);
+        let read =
+            |known, seen, at| request(RequestKind::Read { known, seen }, at, CommitOutcome::Acknowledged);
         let all = [
-            request(Kind::Write(1), 0, CommitOutcome::Acknowledged),
-            request(Kind::Write(2), 10, CommitOutcome::Acknowledged),
+            request(RequestKind::Write(1), 0, CommitOutcome::Acknowledged),
+            request(RequestKind::Write(2), 10, CommitOutcome::Acknowledged),
             read(2, 2, 20),
             read(2, 1, 31),
             read(2, 0, 41),
         ];
-        assert_eq!(stale(&all), Stale { reads: 3, behind: 2, worst_ms: 40 });
+        assert_eq!(stale(&all), StaleReads { reads: 3, behind: 2, worst_ms: 40 });
     }
 }

@@ -8,8 +8,8 @@ use std::fmt::Write;
 use itertools::Itertools;
 
 use super::{escape, number, span};
-use crate::outcome::Outcome;
-use crate::outcome::statistics::{Latency, Slice};
+use crate::outcome::DrillReport;
+use crate::outcome::statistics::{Latency, TimeSlice};
 
 /// The whole drawing.
 const WIDTH: f64 = 1120.0;
@@ -28,7 +28,7 @@ const ERRORS: (f64, f64) = (414.0, 34.0);
 const GAP_MS: u64 = 100;
 
 /// The drawing, as SVG.
-pub fn ribbon(o: &Outcome) -> String {
+pub fn ribbon(o: &DrillReport) -> String {
     let total = number(o.took_ms.max(1));
     let x = |ms: f64| LEFT + (RIGHT - LEFT) * (ms / total).clamp(0.0, 1.0);
     let mut out = format!(
@@ -47,7 +47,7 @@ pub fn ribbon(o: &Outcome) -> String {
 }
 
 /// A band behind everything for as long as the cluster was not whole, and a number on top.
-fn faults(o: &Outcome, x: &dyn Fn(f64) -> f64) -> String {
+fn faults(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
     let (top, bottom) = (30.0, ERRORS.0 + ERRORS.1);
     let mut out = String::new();
     for (i, step) in (1..).zip(&o.steps) {
@@ -72,7 +72,7 @@ fn label(y: f64, text: &str) -> String {
     format!("<text class=\"side\" x=\"{}\" y=\"{y:.1}\">{text}</text>\n", LEFT - 10.0)
 }
 
-fn leaders(o: &Outcome, x: &dyn Fn(f64) -> f64) -> String {
+fn leaders(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
     let (top, height) = LEADERS;
     let mut out = label(top + height / 2.0 + 4.0, "leads");
     let names: Vec<&str> = o.terms.iter().filter_map(|l| l.leader.as_deref()).sorted().dedup().collect();
@@ -108,7 +108,7 @@ fn leaders(o: &Outcome, x: &dyn Fn(f64) -> f64) -> String {
 }
 
 /// Whether writes were acknowledged: a line that breaks where they were not.
-fn writable(o: &Outcome, x: &dyn Fn(f64) -> f64) -> String {
+fn writable(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
     let (top, height) = WRITABLE;
     let mut out = label(top + height + 1.0, "writes");
     let _ = write!(
@@ -151,17 +151,18 @@ fn heading(top: f64, text: &str) -> String {
 }
 
 /// The middle of a slice; the last may be shorter.
-fn middle(all: &[Slice], i: usize, total: f64) -> f64 {
+fn middle(all: &[TimeSlice], i: usize, total: f64) -> f64 {
     let from = number(all[i].at_ms);
     f64::midpoint(from, all.get(i + 1).map_or(total, |next| number(next.at_ms)))
 }
 
-fn rates(all: &[Slice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
+fn rates(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     let (top, height) = RATE;
     let most = round_up(all.iter().map(|s| s.writes + s.reads).fold(1.0, f64::max));
     let y = |rate: f64| top + height * (1.0 - rate / most);
-    let line = |value: &dyn Fn(&Slice) -> f64| {
-        let point = |(i, s): (usize, &Slice)| format!("{:.1} {:.1}", x(middle(all, i, total)), y(value(s)));
+    let line = |value: &dyn Fn(&TimeSlice) -> f64| {
+        let point =
+            |(i, s): (usize, &TimeSlice)| format!("{:.1} {:.1}", x(middle(all, i, total)), y(value(s)));
         all.iter().enumerate().map(point).join("L")
     };
     let (writes, both) = (line(&|s| s.writes), line(&|s| s.writes + s.reads));
@@ -179,7 +180,7 @@ fn rates(all: &[Slice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
 }
 
 /// On a scale of tens: a failover is a thousand times slower than a commit.
-fn latencies(all: &[Slice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
+fn latencies(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     let (top, height) = LATENCY;
     let values = || all.iter().filter_map(|s| s.latency);
     let high = values().map(|l| l.p99_ms).fold(1.0, f64::max).log10().ceil().max(1.0);
@@ -217,7 +218,7 @@ fn latencies(all: &[Slice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     )
 }
 
-fn errors(all: &[Slice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
+fn errors(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     let (top, height) = ERRORS;
     let most = all.iter().map(|s| s.errors).max().unwrap_or(0);
     let sum: u64 = all.iter().map(|s| s.errors).sum();

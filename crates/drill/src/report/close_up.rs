@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use super::{number, span};
-use crate::outcome::{CloseUp, Played};
+use crate::outcome::{DetailWindow, StepResult};
 
 const WIDTH: f64 = 540.0;
 const HEIGHT: f64 = 118.0;
@@ -16,7 +16,7 @@ const SLOWEST: f64 = 4.0;
 const DRAWN_MAX: usize = 1500;
 
 /// The drawing, as SVG.
-pub fn close_up(c: &CloseUp, step: &Played) -> String {
+pub fn close_up(c: &DetailWindow, step: &StepResult) -> String {
     let (from, to) = c.window_ms;
     let long = (to - from).max(1.0);
     let x = |ms: f64| (WIDTH - 2.0) * ((ms - from) / long).clamp(0.0, 1.0) + 1.0;

@@ -3,11 +3,11 @@
 use std::fmt::Write;
 
 use super::{escape, number};
-use crate::outcome::Outcome;
+use crate::outcome::DrillReport;
 
 /// The document.
 #[must_use]
-pub fn junit(o: &Outcome) -> String {
+pub fn junit(o: &DrillReport) -> String {
     let mut cases = Vec::new();
     for step in &o.steps {
         let mine = format!("{}: ", step.name);

@@ -89,7 +89,7 @@ fn number(n: u64) -> f64 {
 mod tests {
     use super::*;
     use crate::outcome::verify::MemberFindings;
-    use crate::outcome::{Event, LeftOut, Outcome, Played};
+    use crate::outcome::{ClusterEvent, DrillReport, SkippedStep, StepResult};
 
     #[test]
     fn figures_read_well() {
@@ -108,13 +108,13 @@ mod tests {
     #[test]
     fn a_report_is_whole_without_anything_else_and_believes_no_text() {
         let evil = "<script>alert(1)</script>";
-        let outcome = Outcome {
+        let outcome = DrillReport {
             verdict: "pass",
             took_ms: 10_000,
-            steps: vec![Played { name: evil.into(), gap_ms: 100, ..Played::default() }],
-            left_out: vec![LeftOut { name: "clock".into(), why: evil.into() }],
-            events: vec![Event { at_ms: 5, term: 2, by: "n1".into(), what: evil.into() }],
-            ..Outcome::default()
+            steps: vec![StepResult { name: evil.into(), gap_ms: 100, ..StepResult::default() }],
+            left_out: vec![SkippedStep { name: "clock".into(), why: evil.into() }],
+            events: vec![ClusterEvent { at_ms: 5, term: 2, by: "n1".into(), what: evil.into() }],
+            ..DrillReport::default()
         };
         let html = page(&outcome);
         assert!(!html.contains("<script") && !html.contains("src=") && !html.contains("url("), "{html}");
@@ -125,8 +125,11 @@ mod tests {
 
     #[test]
     fn a_member_that_was_not_read_back_is_no_proof() {
-        let mut outcome =
-            Outcome { acknowledged: 10, members: vec![MemberFindings::default()], ..Outcome::default() };
+        let mut outcome = DrillReport {
+            acknowledged: 10,
+            members: vec![MemberFindings::default()],
+            ..DrillReport::default()
+        };
         assert!(page(&outcome).contains("each read back on every member"));
         outcome.members[0].unread = Some("it is away".into());
         let html = page(&outcome);

@@ -3,22 +3,22 @@
 use checker::CommitOutcome;
 use serde_json::json;
 
-use crate::outcome::Outcome;
-use crate::traffic::request::{Kind, Request};
+use crate::outcome::DrillReport;
+use crate::traffic::request::{RequestKind, RequestRecord};
 
 /// In the order of their ends. Times are microseconds since the load began; docs/drill.md has the fields.
 #[must_use]
-pub fn operations(outcome: &Outcome) -> String {
+pub fn operations(outcome: &DrillReport) -> String {
     outcome.requests.iter().map(|request| line(request) + "\n").collect()
 }
 
-fn line(r: &Request) -> String {
+fn line(r: &RequestRecord) -> String {
     let mut line = match r.kind {
-        Kind::Write(row) => json!({ "kind": "write", "row": row }),
-        Kind::Read { known, seen } => {
+        RequestKind::Write(row) => json!({ "kind": "write", "row": row }),
+        RequestKind::Read { known, seen } => {
             json!({ "kind": "read", "known": known, "seen": r.is_acknowledged().then_some(seen) })
         }
-        Kind::Connect => json!({ "kind": "connect" }),
+        RequestKind::Connect => json!({ "kind": "connect" }),
     };
     line["client"] = json!(r.client);
     (line["sent_us"], line["ended_us"]) = (json!(r.sent.as_micros()), json!(r.ended.as_micros()));

@@ -7,7 +7,7 @@ use super::chart::ribbon;
 use super::close_up::close_up;
 use super::{count, escape, number, span};
 use crate::outcome::statistics::Latency;
-use crate::outcome::{Event, Outcome};
+use crate::outcome::{ClusterEvent, DrillReport};
 use crate::plan::{Limits, Traffic};
 
 const STYLE: &str = include_str!("style.css");
@@ -16,7 +16,7 @@ const EVENTS_MAX: usize = 400;
 
 /// The whole page.
 #[must_use]
-pub fn page(o: &Outcome) -> String {
+pub fn page(o: &DrillReport) -> String {
     let title = escape(&o.plan.name);
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
@@ -36,7 +36,7 @@ pub fn page(o: &Outcome) -> String {
 }
 
 /// What has to be known, in one sentence and four figures.
-fn head(o: &Outcome) -> String {
+fn head(o: &DrillReport) -> String {
     let pass = o.verdict == "pass";
     // What was not read back may be lost there.
     let read = o.members.iter().all(|m| m.unread.is_none());
@@ -84,7 +84,7 @@ fn head(o: &Outcome) -> String {
     out + "</dl>\n</header>\n"
 }
 
-fn figure(o: &Outcome) -> String {
+fn figure(o: &DrillReport) -> String {
     format!(
         "<figure id=\"ribbon\">\n<div class=\"scroll\">{}</div>\n<figcaption>Each number is a fault; the shaded time behind it lasts until \
          the cluster was whole again. <i class=\"red\"></i> No write was acknowledged: each fault's longest time, and any other above half a second.</figcaption>\n</figure>\n",
@@ -93,7 +93,7 @@ fn figure(o: &Outcome) -> String {
 }
 
 /// Each fault: its gap from close by, and what the cluster says of it.
-fn faults(o: &Outcome) -> String {
+fn faults(o: &DrillReport) -> String {
     if o.steps.is_empty() {
         return String::new();
     }
@@ -120,8 +120,9 @@ fn faults(o: &Outcome) -> String {
             n = i + 1,
         );
         let until = step.whole_ms.unwrap_or(o.took_ms);
-        let within = |e: &&Event| u64::try_from(e.at_ms).is_ok_and(|at| (step.at_ms..=until).contains(&at));
-        let phases: Vec<&Event> = o.events.iter().filter(within).collect();
+        let within =
+            |e: &&ClusterEvent| u64::try_from(e.at_ms).is_ok_and(|at| (step.at_ms..=until).contains(&at));
+        let phases: Vec<&ClusterEvent> = o.events.iter().filter(within).collect();
         if !phases.is_empty() {
             out += "<details open><summary>What the cluster did, and why</summary><ol class=\"phases\">";
             for e in phases {
@@ -135,7 +136,7 @@ fn faults(o: &Outcome) -> String {
     out + "</div>\n</section>\n"
 }
 
-fn findings(o: &Outcome) -> String {
+fn findings(o: &DrillReport) -> String {
     let mut out = "<section>\n<h2>What the checker found</h2>\n<div class=\"scroll\"><table>\n<tr><th>member<th class=\"n\">rows<th class=\"n\">lost\
                    <th class=\"n\">twice<th class=\"n\">out of order<th class=\"n\">refused, yet there</tr>\n"
         .to_string();
@@ -190,7 +191,7 @@ fn findings(o: &Outcome) -> String {
     out + "</section>\n"
 }
 
-fn events(o: &Outcome) -> String {
+fn events(o: &DrillReport) -> String {
     if o.events.is_empty() {
         return String::new();
     }
@@ -208,11 +209,11 @@ fn events(o: &Outcome) -> String {
     out + "</ol>\n</details>\n</section>\n"
 }
 
-fn plan(o: &Outcome) -> String {
+fn plan(o: &DrillReport) -> String {
     let mut out = format!(
         "<section>\n<h2>The plan</h2>\n<p>{}</p>\n<p>{}</p>\n",
         escape(&o.plan.about),
-        escape(&asked(&o.plan.load))
+        escape(&describe_traffic(&o.plan.load))
     );
     let _ = writeln!(out, "<p>{}</p>", escape(&limits(&o.plan.limits)));
     if !o.left_out.is_empty() {
@@ -225,7 +226,7 @@ fn plan(o: &Outcome) -> String {
     out + "</section>\n"
 }
 
-fn asked(t: &Traffic) -> String {
+fn describe_traffic(t: &Traffic) -> String {
     let rate = if t.rate == 0 {
         "as fast as they were answered".to_string()
     } else {
@@ -248,7 +249,7 @@ fn limits(l: &Limits) -> String {
     )
 }
 
-fn place(o: &Outcome) -> String {
+fn place(o: &DrillReport) -> String {
     let e = &o.environment;
     let row = |name: &str, value: &str| format!("<div><dt>{name}</dt><dd>{}</dd></div>\n", escape(value));
     let load = format!("{:.1} % of one core, {} MB", o.overhead.cpu_share * 100.0, o.overhead.memory_mb);

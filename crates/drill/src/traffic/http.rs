@@ -19,54 +19,54 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// Where an application listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct HttpEndpoint {
     /// `host:port`.
     host: String,
 }
 
-pub struct Connection {
+pub struct HttpConnection {
     host: String,
     sender: SendRequest<Full<Bytes>>,
 }
 
-impl Endpoint {
+impl HttpEndpoint {
     /// The site at `http://host:port`, also with the `/api` that `tanist app` prints.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn new(url: &str) -> Result<Endpoint, String> {
+    pub fn new(url: &str) -> Result<HttpEndpoint, String> {
         let host = url.strip_prefix("http://").map(|h| h.trim_end_matches('/')).unwrap_or_default();
         let host = host.strip_suffix("/api").unwrap_or(host);
         host_config::check_address(host).map_err(|why| format!("'{url}' is no http://host:port: {why}"))?;
-        Ok(Endpoint { host: host.to_string() })
+        Ok(HttpEndpoint { host: host.to_string() })
     }
 
     /// Connects; `None` if nobody listens.
-    pub async fn connect(&self) -> Option<Connection> {
+    pub async fn connect(&self) -> Option<HttpConnection> {
         let stream = TcpStream::connect(&self.host).await.ok()?;
         let _ = stream.set_nodelay(true);
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         // Its error is the one that the next request gets.
         tokio::spawn(async move { drop(connection.await) });
-        Some(Connection { host: self.host.clone(), sender })
+        Some(HttpConnection { host: self.host.clone(), sender })
     }
 }
 
-impl Connection {
+impl HttpConnection {
     pub async fn write(&mut self, key: &str) -> (CommitOutcome, [u8; 5]) {
-        self.ask(Method::POST, "/api", key).await
+        self.round_trip(Method::POST, "/api", key).await
     }
 
     /// Whether something is there under `key`.
     pub async fn find(&mut self, key: &str) -> (bool, CommitOutcome, [u8; 5]) {
-        match self.ask(Method::GET, &format!("/api/{key}"), key).await {
+        match self.round_trip(Method::GET, &format!("/api/{key}"), key).await {
             // That nothing is there is an answer.
             (_, code) if code == code_of(StatusCode::NOT_FOUND) => (false, CommitOutcome::Acknowledged, code),
             (fate, code) => (fate == CommitOutcome::Acknowledged, fate, code),
         }
     }
 
-    async fn ask(&mut self, method: Method, path: &str, key: &str) -> (CommitOutcome, [u8; 5]) {
+    async fn round_trip(&mut self, method: Method, path: &str, key: &str) -> (CommitOutcome, [u8; 5]) {
         let request =
             Request::builder().method(method).uri(path).header("host", &self.host).header(KEY_HEADER, key);
         let request = request.body(Full::default()).expect("its parts are plain");
@@ -100,10 +100,14 @@ mod tests {
     #[test]
     fn a_site_is_a_host_and_a_port() {
         for right in ["http://127.0.0.1:8090", "http://127.0.0.1:8090/", "http://127.0.0.1:8090/api"] {
-            assert_eq!(Endpoint::new(right), Ok(Endpoint { host: "127.0.0.1:8090".to_string() }), "{right}");
+            assert_eq!(
+                HttpEndpoint::new(right),
+                Ok(HttpEndpoint { host: "127.0.0.1:8090".to_string() }),
+                "{right}"
+            );
         }
         for wrong in ["", "127.0.0.1:8090", "https://a:1", "http://a", "http://a:1/x"] {
-            assert!(Endpoint::new(wrong).is_err(), "{wrong}");
+            assert!(HttpEndpoint::new(wrong).is_err(), "{wrong}");
         }
         assert_eq!(&code_of(StatusCode::SERVICE_UNAVAILABLE), b"H-503");
     }

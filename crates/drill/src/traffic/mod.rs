@@ -16,8 +16,8 @@ use checker::{CommitOutcome, History, Operation, gap};
 use tokio::task::JoinHandle;
 
 use crate::plan::Traffic;
-use crate::traffic::request::{Kind, REQUEST_LIMIT, Request, SILENT};
-use crate::traffic::transport::{Connection, Transport};
+use crate::traffic::request::{REQUEST_LIMIT, RequestKind, RequestRecord, SILENT};
+use crate::traffic::transport::{Transport, TransportConnection};
 
 /// Before a client that could not connect tries again.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -25,10 +25,10 @@ const AGAIN: Duration = Duration::from_millis(50);
 const STOP_SEEN: Duration = Duration::from_millis(500);
 
 /// Clients at work.
-pub struct Load {
+pub struct TrafficLoad {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
-    books: Vec<Arc<Mutex<Vec<Request>>>>,
+    books: Vec<Arc<Mutex<Vec<RequestRecord>>>>,
     tasks: Vec<JoinHandle<()>>,
     /// When they began, from which everything counts.
     pub began: Instant,
@@ -36,8 +36,8 @@ pub struct Load {
     pub whole: Instant,
 }
 
-impl Load {
-    pub fn start(transport: &Transport, traffic: &Traffic) -> Load {
+impl TrafficLoad {
+    pub fn start(transport: &Transport, traffic: &Traffic) -> TrafficLoad {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
         let every =
@@ -61,7 +61,7 @@ impl Load {
             tasks.push(tokio::spawn(requester.run()));
         }
         let whole = began + Duration::from_secs_f64(traffic.ramp_s + every);
-        Load { stop, answered, books, tasks, began, whole }
+        TrafficLoad { stop, answered, books, tasks, began, whole }
     }
 
     /// Requests that were answered so far.
@@ -71,35 +71,36 @@ impl Load {
 
     /// The longest time without an acknowledged write since a moment, until now.
     pub fn gap_since(&self, from: Duration) -> Duration {
-        let recent = |b: &Arc<Mutex<Vec<Request>>>| {
+        let recent = |b: &Arc<Mutex<Vec<RequestRecord>>>| {
             let book = b.lock().unwrap_or_else(PoisonError::into_inner);
             book.iter().rev().take_while(|r| r.ended >= from).copied().collect::<Vec<_>>()
         };
-        let recent: Vec<Request> = self.books.iter().flat_map(recent).collect();
+        let recent: Vec<RequestRecord> = self.books.iter().flat_map(recent).collect();
         gap::longest(&writes(&recent), from, self.began.elapsed())
     }
 
     /// Stops the clients and gives what they were told, in the order of its end.
-    pub async fn finish(self) -> Vec<Request> {
+    pub async fn finish(self) -> Vec<RequestRecord> {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
             // One that hangs is left: what it wrote is in its book, or was never answered.
             let _ = tokio::time::timeout(REQUEST_LIMIT, task).await;
         }
-        let copy = |b: &Arc<Mutex<Vec<Request>>>| b.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut all: Vec<Request> = self.books.iter().flat_map(copy).collect();
+        let copy =
+            |b: &Arc<Mutex<Vec<RequestRecord>>>| b.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all: Vec<RequestRecord> = self.books.iter().flat_map(copy).collect();
         all.sort_by_key(|r| r.ended);
         all
     }
 }
 
 /// The writes, as the checker takes them.
-pub fn writes(requests: &[Request]) -> History {
-    let write = |r: &Request| match r.kind {
-        Kind::Write(seq) => {
+pub fn writes(requests: &[RequestRecord]) -> History {
+    let write = |r: &RequestRecord| match r.kind {
+        RequestKind::Write(seq) => {
             Some(Operation { client: r.client, seq, sent: r.sent, ended: r.ended, fate: r.fate })
         }
-        Kind::Read { .. } | Kind::Connect => None,
+        RequestKind::Read { .. } | RequestKind::Connect => None,
     };
     History { operations: requests.iter().filter_map(write).collect() }
 }
@@ -112,13 +113,14 @@ struct Requester {
     read_share: f64,
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
-    book: Arc<Mutex<Vec<Request>>>,
+    book: Arc<Mutex<Vec<RequestRecord>>>,
     began: Instant,
 }
 
 impl Requester {
     async fn run(self) {
-        let (mut writing, mut reading): (Option<Connection>, Option<Connection>) = (None, None);
+        let (mut writing, mut reading): (Option<TransportConnection>, Option<TransportConnection>) =
+            (None, None);
         let (mut seq, mut known, mut share) = (0, 0, 0.0);
         let mut next = self.began + self.first;
         while !self.stop.load(Ordering::Relaxed) {
@@ -137,7 +139,7 @@ impl Requester {
                 *connection = self.transport.enter(reads).await;
             }
             let Some(open) = connection else {
-                self.note(Kind::Connect, sent, CommitOutcome::Failed, SILENT);
+                self.note(RequestKind::Connect, sent, CommitOutcome::Failed, SILENT);
                 tokio::time::sleep(AGAIN).await;
                 continue;
             };
@@ -150,16 +152,16 @@ impl Requester {
             };
             self.note(kind, sent, fate, code);
             match (fate, kind) {
-                (CommitOutcome::Acknowledged, Kind::Write(seq)) => known = seq,
-                (CommitOutcome::Acknowledged, Kind::Read { .. } | Kind::Connect) => {}
+                (CommitOutcome::Acknowledged, RequestKind::Write(seq)) => known = seq,
+                (CommitOutcome::Acknowledged, RequestKind::Read { .. } | RequestKind::Connect) => {}
                 (CommitOutcome::Failed | CommitOutcome::Unknown, _) => *connection = None,
             }
         }
     }
 
-    fn note(&self, kind: Kind, sent: Duration, fate: CommitOutcome, code: [u8; 5]) {
+    fn note(&self, kind: RequestKind, sent: Duration, fate: CommitOutcome, code: [u8; 5]) {
         let ended = self.began.elapsed();
-        let request = Request { client: self.number, kind, sent, ended, fate, code };
+        let request = RequestRecord { client: self.number, kind, sent, ended, fate, code };
         self.book.lock().unwrap_or_else(PoisonError::into_inner).push(request);
         if fate == CommitOutcome::Acknowledged {
             self.answered.fetch_add(1, Ordering::Relaxed);

@@ -8,9 +8,9 @@ use checker::CommitOutcome;
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct RequestRecord {
     pub client: u32,
-    pub kind: Kind,
+    pub kind: RequestKind,
     /// When it was sent, since the load began.
     pub sent: Duration,
     /// When its fate was known.
@@ -20,18 +20,18 @@ pub struct Request {
     pub code: [u8; 5],
 }
 
-impl Request {
+impl RequestRecord {
     pub fn is_acknowledged(&self) -> bool {
         self.fate == CommitOutcome::Acknowledged
     }
 
     pub fn is_acknowledged_write(&self) -> bool {
-        self.is_acknowledged() && matches!(self.kind, Kind::Write(_))
+        self.is_acknowledged() && matches!(self.kind, RequestKind::Write(_))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RequestKind {
     /// The client's row of this number.
     Write(u64),
     /// How far its rows are: the last that was acknowledged, and the last that was seen.

@@ -7,12 +7,12 @@ use checker::CommitOutcome;
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::http::{self, Endpoint};
-use super::request::{Kind, REQUEST_LIMIT, SILENT};
+use super::http::{self, HttpEndpoint};
+use super::request::{REQUEST_LIMIT, RequestKind, SILENT};
 use crate::app::TABLE;
-use crate::cluster::Cluster;
-use crate::load::{Timed, commit_outcome};
-use crate::server::Server;
+use crate::cluster::TargetCluster;
+use crate::load::{TimedResult, commit_outcome};
+use crate::server::ConnectTarget;
 
 /// A client that is neither let in nor refused for so long has an error.
 const LET_IN_LIMIT: Duration = Duration::from_secs(10);
@@ -26,21 +26,21 @@ const SEEN: u32 = 6;
 /// The way of one drill, whose rows nobody else's are mistaken for.
 #[derive(Clone)]
 pub struct Transport {
-    writer: Server,
-    reader: Server,
+    writer: ConnectTarget,
+    reader: ConnectTarget,
     /// Its table, or what its keys in the application's table begin with.
     name: String,
-    endpoint: Option<Endpoint>,
+    endpoint: Option<HttpEndpoint>,
 }
 
-/// A request, its outcome and its error code, as `Request` records them.
-type Reply = (Kind, CommitOutcome, [u8; 5]);
+/// A request, its outcome and its error code, as `RequestRecord` records them.
+type Reply = (RequestKind, CommitOutcome, [u8; 5]);
 
-pub enum Connection {
+pub enum TransportConnection {
     /// To a server, or a proxy.
     Sql(Client),
     /// To an application.
-    Http(http::Connection),
+    Http(http::HttpConnection),
 }
 
 impl Transport {
@@ -48,11 +48,11 @@ impl Transport {
     ///
     /// # Errors
     /// What is wrong with a URL.
-    pub fn to(cluster: &Cluster, name: String) -> Result<Transport, String> {
-        let endpoint = cluster.http.as_deref().map(Endpoint::new).transpose()?;
+    pub fn to(cluster: &TargetCluster, name: String) -> Result<Transport, String> {
+        let endpoint = cluster.http.as_deref().map(HttpEndpoint::new).transpose()?;
         Ok(Transport {
-            writer: Server::new(&cluster.write_url)?,
-            reader: Server::new(&cluster.read_url)?,
+            writer: ConnectTarget::new(&cluster.write_url)?,
+            reader: ConnectTarget::new(&cluster.read_url)?,
             name,
             endpoint,
         })
@@ -69,12 +69,12 @@ impl Transport {
             None => {
                 let made = self.make_table(&client).await;
                 if made.is_err() {
-                    self.clear_away().await;
+                    self.clean_up().await;
                 }
                 made?;
             }
         }
-        Ok(client.query_one("SHOW server_version", &[]).await.map_err(|e| words(&e))?.get(0))
+        Ok(client.query_one("SHOW server_version", &[]).await.map_err(|e| error_message(&e))?.get(0))
     }
 
     async fn make_table(&self, client: &Client) -> Result<(), String> {
@@ -83,13 +83,13 @@ impl Transport {
             "CREATE TABLE {table} (n bigserial, client int NOT NULL, seq bigint NOT NULL); \
              CREATE INDEX ON {table} (client, seq)"
         );
-        client.batch_execute(&make).await.map_err(|e| words(&e))?;
+        client.batch_execute(&make).await.map_err(|e| error_message(&e))?;
         let (began, mut seen) = (Instant::now(), 0);
         while seen < SEEN {
             let client = self.reader.reach(REQUEST_LIMIT).await?;
             match client.batch_execute(&format!("SELECT max(seq) FROM {table}")).await {
                 Ok(()) => seen += 1,
-                Err(e) if began.elapsed() > REQUEST_LIMIT => return Err(words(&e)),
+                Err(e) if began.elapsed() > REQUEST_LIMIT => return Err(error_message(&e)),
                 Err(_) => tokio::time::sleep(AGAIN).await,
             }
         }
@@ -97,7 +97,7 @@ impl Transport {
     }
 
     /// One write through the application must be in this cluster: else the drill would judge another.
-    async fn try_out(&self, endpoint: &Endpoint, client: &Client) -> Result<(), String> {
+    async fn try_out(&self, endpoint: &HttpEndpoint, client: &Client) -> Result<(), String> {
         let key = self.key(0, 0);
         let mut connection = endpoint.connect().await.ok_or("no application listens there")?;
         let answered = timeout(REQUEST_LIMIT, connection.write(&key)).await;
@@ -105,7 +105,7 @@ impl Transport {
             return Err("the application did not take a write: POST /api with an Idempotency-Key".to_string());
         }
         let find = format!("SELECT 1 FROM {TABLE} WHERE key = $1");
-        let found = client.query_opt(&find, &[&key]).await.map_err(|e| words(&e))?;
+        let found = client.query_opt(&find, &[&key]).await.map_err(|e| error_message(&e))?;
         let elsewhere = "what the application writes is not in this cluster's database";
         found.map(drop).ok_or_else(|| elsewhere.to_string())
     }
@@ -128,7 +128,7 @@ impl Transport {
     }
 
     /// Takes away what the load has written; whether it is gone.
-    pub async fn clear_away(&self) -> bool {
+    pub async fn clean_up(&self) -> bool {
         let name = &self.name;
         let clear = match self.endpoint {
             Some(_) => format!("DELETE FROM {TABLE} WHERE starts_with(key, '{name}-')"),
@@ -140,46 +140,50 @@ impl Transport {
 
     /// A connection for one who reads, or writes. A refusal is an answer; silence is none yet, as a proxy may hold
     /// whoever comes.
-    pub async fn enter(&self, reads: bool) -> Option<Connection> {
+    pub async fn enter(&self, reads: bool) -> Option<TransportConnection> {
         if let Some(endpoint) = &self.endpoint {
-            return timeout(LET_IN_LIMIT, endpoint.connect()).await.ok().flatten().map(Connection::Http);
+            return timeout(LET_IN_LIMIT, endpoint.connect())
+                .await
+                .ok()
+                .flatten()
+                .map(TransportConnection::Http);
         }
         let (server, began) = (if reads { &self.reader } else { &self.writer }, Instant::now());
         loop {
             let asked = Instant::now();
             let client = server.connect().await;
             if client.is_some() || asked.elapsed() < SILENCE || began.elapsed() > LET_IN_LIMIT {
-                return client.map(Connection::Sql);
+                return client.map(TransportConnection::Sql);
             }
         }
     }
 
     /// Writes row `seq` of a client.
-    pub async fn write(&self, connection: &mut Connection, client: u32, seq: u64) -> Reply {
+    pub async fn write(&self, connection: &mut TransportConnection, client: u32, seq: u64) -> Reply {
         let (fate, code) = match connection {
-            Connection::Http(connection) => {
+            TransportConnection::Http(connection) => {
                 let asked = timeout(REQUEST_LIMIT, connection.write(&self.key(client, seq))).await;
                 asked.unwrap_or((CommitOutcome::Unknown, SILENT))
             }
-            Connection::Sql(connection) => {
+            TransportConnection::Sql(connection) => {
                 let insert = format!("INSERT INTO {} (client, seq) VALUES ({client}, {seq})", self.name);
                 outcome_and_code(&timeout(REQUEST_LIMIT, connection.batch_execute(&insert)).await)
             }
         };
-        (Kind::Write(seq), fate, code)
+        (RequestKind::Write(seq), fate, code)
     }
 
     /// Asks how far a client's rows are, of which `known` was acknowledged.
-    pub async fn read(&self, connection: &mut Connection, client: u32, known: u64) -> Reply {
+    pub async fn read(&self, connection: &mut TransportConnection, client: u32, known: u64) -> Reply {
         let (seen, fate, code) = match connection {
-            Connection::Http(connection) => {
+            TransportConnection::Http(connection) => {
                 let asked = timeout(REQUEST_LIMIT, connection.find(&self.key(client, known))).await;
                 let (found, fate, code) = asked.unwrap_or((false, CommitOutcome::Unknown, SILENT));
                 (if found { known } else { known.saturating_sub(1) }, fate, code)
             }
-            Connection::Sql(connection) => self.newest(connection, client).await,
+            TransportConnection::Sql(connection) => self.newest(connection, client).await,
         };
-        (Kind::Read { known, seen }, fate, code)
+        (RequestKind::Read { known, seen }, fate, code)
     }
 
     async fn newest(&self, connection: &Client, client: u32) -> (u64, CommitOutcome, [u8; 5]) {
@@ -196,11 +200,11 @@ impl Transport {
 }
 
 /// The server's sentence rather than "db error".
-pub(crate) fn words(e: &tokio_postgres::Error) -> String {
+pub(crate) fn error_message(e: &tokio_postgres::Error) -> String {
     e.as_db_error().map_or_else(|| e.to_string(), |d| d.message().to_string())
 }
 
-fn outcome_and_code<T>(done: &Timed<T>) -> (CommitOutcome, [u8; 5]) {
+fn outcome_and_code<T>(done: &TimedResult<T>) -> (CommitOutcome, [u8; 5]) {
     let code = match done {
         Ok(Ok(_)) => Some(*b"00000"),
         Ok(Err(e)) => e.code().and_then(|code| code.code().as_bytes().try_into().ok()),

@@ -48,7 +48,7 @@ impl Pace {
 
     /// Whether a heartbeat is due: in step with the leader's, where there is one to hear.
     #[must_use]
-    pub fn must_speak(&self) -> bool {
+    pub fn must_report(&self) -> bool {
         if self.leads || self.led >= self.beat * 2 {
             return self.silent + JUST >= self.beat;
         }
@@ -70,11 +70,11 @@ mod tests {
 
     #[test]
     fn whoever_follows_speaks_with_the_leader() {
-        assert!(!pace(false, 74, 0).must_speak(), "not twice for one heartbeat");
-        assert!(pace(false, 148, 1).must_speak());
-        assert!(!pace(false, 160, 160).must_speak(), "the leader is about to");
-        assert!(pace(false, 170, 170).must_speak(), "by itself, if the leader does not");
-        assert!(pace(false, 146, 400).must_speak(), "with nobody to hear, at its own pace");
+        assert!(!pace(false, 74, 0).must_report(), "not twice for one heartbeat");
+        assert!(pace(false, 148, 1).must_report());
+        assert!(!pace(false, 160, 160).must_report(), "the leader is about to");
+        assert!(pace(false, 170, 170).must_report(), "by itself, if the leader does not");
+        assert!(pace(false, 146, 400).must_report(), "with nobody to hear, at its own pace");
     }
 
     #[test]
@@ -82,10 +82,10 @@ mod tests {
         for silent in 0..300 {
             let leader = pace(true, silent, 9_999);
             let at = ms(silent) + leader.next_turn();
-            assert!(leader.must_speak() || at <= ms(150), "the leader, {silent} ms after its word");
+            assert!(leader.must_report() || at <= ms(150), "the leader, {silent} ms after its word");
             let follower = pace(false, silent, silent.min(149));
             let at = ms(silent) + follower.next_turn();
-            assert!(follower.must_speak() || at <= ms(170), "a follower, {silent} ms after its word");
+            assert!(follower.must_report() || at <= ms(170), "a follower, {silent} ms after its word");
         }
     }
 

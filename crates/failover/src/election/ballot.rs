@@ -12,7 +12,7 @@ use core::time::Duration;
 use cluster::command::{Ballot, Change, Evidence, Kind, Member, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
-use cluster::report::{Recruited, ServerState};
+use cluster::report::{RecruitReply, ServerState};
 use cluster::state::Phase;
 use cluster::{
     ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term, Timeline,
@@ -22,7 +22,7 @@ use crate::election::wal_trust;
 use crate::lease;
 use crate::replication::{isolation, sync_standbys};
 use crate::state::View;
-use crate::verdict::Waiting;
+use crate::verdict::WaitReason;
 
 /// Once an election is safe, wait so long for the rest of those that live: a
 /// second standby in the new rule is worth more than these milliseconds.
@@ -36,7 +36,7 @@ const STAND_IN: Duration = Duration::from_millis(600);
 /// long, who may have to fetch its WAL first.
 const YIELDED: Duration = Duration::from_secs(5);
 /// The candidate that an operator named gets so long to become fit.
-const PREFERRED_PATIENCE: Duration = Duration::from_secs(3);
+const PREFERRED_TIMEOUT: Duration = Duration::from_secs(3);
 /// WAL that takes about a tenth of a second to replay.
 const BRIEF_REPLAY_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -66,7 +66,7 @@ pub fn evidence(view: &View<'_>, term: Term) -> Vec<Evidence> {
 pub(crate) fn evidence_of(
     member: &MemberId,
     vows: &ElectionState,
-    said: Option<&Recruited>,
+    said: Option<&RecruitReply>,
     term: Term,
 ) -> Evidence {
     let said = said.filter(|r| r.term == term);
@@ -90,17 +90,17 @@ pub(crate) fn evidence_of(
 ///
 /// # Errors
 /// What is still missing.
-pub fn ballot(view: &View<'_>) -> Result<Change, Waiting> {
+pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
     let term = view.term();
     let all = evidence(view, term);
     let needed = wal_trust::needed_now(view, &all)?;
     if !lease::is_over_for_lost(view) {
-        return Err(Waiting::Reads);
+        return Err(WaitReason::Reads);
     }
-    let Some(best) = candidate(view, &all, needed) else { return Err(Waiting::Candidate) };
+    let Some(best) = candidate(view, &all, needed) else { return Err(WaitReason::Candidate) };
     let grace = if view.state.ctl.leader.as_ref() == Some(&best.member) { FAILED_GRACE } else { ELECT_GRACE };
     if !is_settled(view, &all, grace) {
-        return Err(Waiting::Candidate);
+        return Err(WaitReason::Candidate);
     }
     let parent_tli = best.lineage.timeline;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
@@ -117,14 +117,17 @@ pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Positi
             None => (&view.me.recruited, &view.me.server),
         };
         let replayed = recruited.as_ref().map_or(Lsn::ZERO, |r| r.replay);
-        Readiness { replayed, lacks_a_slot: server.as_ref().is_some_and(|s| s.lacking_slot().is_some()) }
+        CandidateReadiness {
+            replayed,
+            lacks_a_slot: server.as_ref().is_some_and(|s| s.lacking_slot().is_some()),
+        }
     };
-    readiest(view.state, view.state.ctl.leader.as_ref(), &fits, is_patient(view), readiness)
+    readiest(view.state, view.state.ctl.leader.as_ref(), &fits, awaits_preferred(view), readiness)
 }
 
 /// What decides between candidates with the same WAL position.
 #[derive(Clone, Copy, Default)]
-struct Readiness {
+struct CandidateReadiness {
     replayed: Lsn,
     /// Its promotion would lose a logical slot.
     lacks_a_slot: bool,
@@ -141,8 +144,8 @@ pub(crate) fn named(state: &ClusterState) -> Option<&NodeId> {
 }
 
 /// Whether the candidate that an operator named may still become fit.
-pub(crate) fn is_patient(view: &View<'_>) -> bool {
-    view.now.since(view.timers.phase_since) < PREFERRED_PATIENCE
+pub(crate) fn awaits_preferred(view: &View<'_>) -> bool {
+    view.now.since(view.timers.phase_since) < PREFERRED_TIMEOUT
 }
 
 /// Whether it lives, and does not yield to others, who then get so long.
@@ -183,7 +186,7 @@ pub(crate) fn best<'a>(
     fits: &[&'a Evidence],
     patient: bool,
 ) -> Option<&'a Evidence> {
-    readiest(state, old, fits, patient, |_| Readiness::default())
+    readiest(state, old, fits, patient, |_| CandidateReadiness::default())
 }
 
 /// As `best`. Among equal positions the one that has replayed most opens soonest; a difference that
@@ -193,7 +196,7 @@ fn readiest<'a>(
     old: Option<&MemberId>,
     fits: &[&'a Evidence],
     patient: bool,
-    readiness: impl Fn(&MemberId) -> Readiness,
+    readiness: impl Fn(&MemberId) -> CandidateReadiness,
 ) -> Option<&'a Evidence> {
     let ctl = &state.ctl;
     let preferred = named(state);
@@ -209,7 +212,7 @@ fn readiest<'a>(
     let allowed = fits.iter().filter(|e| !only_old || old == Some(&e.member));
     let key = |e: &&&Evidence| {
         let tags = state.member(&e.member).map(|m| m.tags.priority).unwrap_or_default();
-        let Readiness { replayed, lacks_a_slot } = readiness(&e.member);
+        let CandidateReadiness { replayed, lacks_a_slot } = readiness(&e.member);
         let backlog = e.position.map_or(0, |p| p.lsn.bytes_past(replayed));
         let replay = (Reverse(backlog / BRIEF_REPLAY_BYTES), !lacks_a_slot, tags, Reverse(backlog));
         (Reverse(old == Some(&e.member)), e.position, replay, Reverse(e.member.clone()))

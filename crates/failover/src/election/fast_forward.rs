@@ -16,7 +16,7 @@ use cluster::recruited::is_valid;
 use cluster::{Action, ClusterState, MemberId, Position, Term};
 
 use crate::election::ballot::{
-    ELECT_GRACE, best, candidate, evidence, fit, is_patient, is_settled, may_be_chosen, named,
+    ELECT_GRACE, awaits_preferred, best, candidate, evidence, fit, is_settled, may_be_chosen, named,
 };
 use crate::election::wal_trust;
 use crate::state::View;
@@ -35,7 +35,7 @@ pub fn fast_forward(view: &View<'_>) -> Option<Action> {
     }
     let alive = |m: &MemberId| *m == me || view.fresh(m, view.timing().suspicion_ms).is_some();
     // Whom an operator named, the others have to wait for.
-    let named = named(view.state).filter(|_| is_patient(view));
+    let named = named(view.state).filter(|_| awaits_preferred(view));
     let may_lead = |m: &MemberId| may_be_chosen(view, m) && named.is_none_or(|n| m.node == *n);
     let (holder, behind) = short(view.state, term, &all, needed, alive, may_lead)?;
     let first = best(view.state, view.state.ctl.leader.as_ref(), &behind, true)?;

@@ -28,7 +28,7 @@ pub(crate) fn begin_term(view: &View<'_>) -> Option<Change> {
         None if isolation::others_hear(view, leader) => (timers.leader_advanced_at, view.term_limit()),
         None => {
             let heard = view.peers.get(&leader.node).filter(|h| h.report.member == *leader).map(|h| h.at);
-            (heard.unwrap_or_default(), view.lossy_patience().max(view.suspicion() * 2))
+            (heard.unwrap_or_default(), view.lossy_link_timeout().max(view.suspicion() * 2))
         }
         Some(report) if report.server.as_ref().is_some_and(|s| s.state == ServerState::Primary) => {
             return None;

@@ -32,7 +32,7 @@ pub fn missing(view: &View<'_>) -> Option<Suspicion> {
         return None;
     }
     let silent = view.now.since(view.timers.leader_heard_us);
-    if silent < view.lossy_patience() {
+    if silent < view.lossy_link_timeout() {
         return None;
     }
     let alive = view.me.leader_alive.map_or(Duration::MAX, |t| view.now.since(t));
@@ -40,7 +40,7 @@ pub fn missing(view: &View<'_>) -> Option<Suspicion> {
     let wal_gone = alive >= view.suspicion();
     let deaf = view.timers.deaf >= DEAF_REPORTS && view.state.member(leader).is_some();
     let either = on(Mutant::MissedByEither) && (heartbeat_gone || wal_gone);
-    let impatient = silent >= view.patience() && !on(Mutant::NoPatience);
+    let impatient = silent >= view.failure_timeout() && !on(Mutant::NoPatience);
     let missed = either || heartbeat_gone && (wal_gone || impatient);
     let deaf_and_gone = deaf && wal_gone;
     let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);

@@ -14,13 +14,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Ballot, Change, Evidence};
-use cluster::report::{Leading, Report, StandbyProgress};
+use cluster::report::{LeaderReport, Report, StandbyProgress};
 use cluster::state::{Phase, Switchover};
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, SyncRule, Timeline};
 
 use crate::election::ballot::evidence;
-use crate::state::{Preparation, View};
-use crate::verdict::{Verdict, Waiting};
+use crate::state::{SwitchoverProgress, View};
+use crate::verdict::{Decision, WaitReason};
 
 /// A switchover that has come no closer for so long is called off.
 const READY_LIMIT: Duration = Duration::from_secs(10);
@@ -38,24 +38,24 @@ pub fn due<'a>(view: &View<'a>) -> Option<&'a Switchover> {
 
 /// The old leader's part.
 #[must_use]
-pub fn hand_over(view: &View<'_>) -> Option<Verdict> {
+pub fn hand_over(view: &View<'_>) -> Option<Decision> {
     let target = due(view)?;
     let Some(to) = &target.to else { return Some(aim(view)) };
     if *to != view.me.node && !is_ready(view, to) {
-        return Some(Verdict::wait(Waiting::Successor(to.clone())));
+        return Some(Decision::wait(WaitReason::Successor(to.clone())));
     }
     let term = view.term();
     if view.me.prepared < term {
-        return Some(Verdict::act(view, Action::Prepare { term }));
+        return Some(Decision::act(view, Action::Prepare { term }));
     }
-    Some(Verdict::act(view, Action::HandOver { term }))
+    Some(Decision::act(view, Action::HandOver { term }))
 }
 
 /// A switchover advances while the leader checkpoints and while its successor catches up. The
 /// checkpoint has a limit of its own, and fails when it stalls.
-pub(crate) fn observe(view: &View<'_>) -> Option<Preparation> {
+pub(crate) fn observe(view: &View<'_>) -> Option<SwitchoverProgress> {
     let target = due(view)?;
-    let new = Preparation { asked_ms: target.asked_ms, advanced_at: view.now, least_lag: u64::MAX };
+    let new = SwitchoverProgress { asked_ms: target.asked_ms, advanced_at: view.now, least_lag: u64::MAX };
     let old = view.timers.switchover.filter(|p| p.asked_ms == target.asked_ms).unwrap_or(new);
     let heirs =
         view.data_voters().map(|(id, _)| id).filter(|id| target.to.as_ref().is_none_or(|to| id.node == *to));
@@ -65,12 +65,12 @@ pub(crate) fn observe(view: &View<'_>) -> Option<Preparation> {
         (Some(_), _) => old,
         // The lag may grow while the checkpoint takes the disk.
         (None, true) => new,
-        (None, false) if lag < old.least_lag => Preparation { least_lag: lag, ..new },
+        (None, false) if lag < old.least_lag => SwitchoverProgress { least_lag: lag, ..new },
         (None, false) => old,
     })
 }
 
-fn checkpoint_failure<'a>(view: &View<'a>, preparation: &Preparation) -> Option<&'a String> {
+fn checkpoint_failure<'a>(view: &View<'a>, preparation: &SwitchoverProgress) -> Option<&'a String> {
     let failures = ["prepare", "checkpoint"].into_iter().filter_map(|kind| view.me.failures.get(kind));
     failures.filter(|f| f.at >= preparation.advanced_at).map(|f| &f.why).next()
 }
@@ -112,15 +112,15 @@ fn obstacle(view: &View<'_>, to: &NodeId) -> String {
 }
 
 /// The leader chooses whom a switchover goes to.
-fn aim(view: &View<'_>) -> Verdict {
-    match best_heir(view) {
-        Some(best) => Verdict::ask(Change::Aim { to: best.node }),
-        None => Verdict::wait(Waiting::Candidate),
+fn aim(view: &View<'_>) -> Decision {
+    match best_successor(view) {
+        Some(best) => Decision::ask(Change::Aim { to: best.node }),
+        None => Decision::wait(WaitReason::Candidate),
     }
 }
 
 /// One with every logical slot, where there is one.
-fn best_heir(view: &View<'_>) -> Option<MemberId> {
+fn best_successor(view: &View<'_>) -> Option<MemberId> {
     let others = || view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
     let ready = || others().filter(|id| is_ready(view, &id.node));
     field(view).choose(ready().filter(|id| !lacks_a_slot(view, id))).or_else(|| field(view).choose(ready()))
@@ -133,13 +133,13 @@ fn lacks_a_slot(view: &View<'_>, member: &MemberId) -> bool {
 
 /// Whether a switchover without a name would cost a logical slot now.
 pub(crate) fn would_lose_a_slot(view: &View<'_>) -> bool {
-    best_heir(view).is_some_and(|heir| lacks_a_slot(view, &heir))
+    best_successor(view).is_some_and(|heir| lacks_a_slot(view, &heir))
 }
 
 /// Whether a switchover without a name has somebody to go to now.
 #[must_use]
 pub fn has_ready(view: &View<'_>) -> bool {
-    best_heir(view).is_some()
+    best_successor(view).is_some()
 }
 
 /// The standbys that could succeed the leader.
@@ -147,7 +147,7 @@ pub(crate) struct Successors<'a> {
     /// What is agreed.
     pub state: &'a ClusterState,
     /// The leader's own account of who streams from it.
-    pub leading: Option<&'a Leading>,
+    pub leading: Option<&'a LeaderReport>,
 }
 
 impl<'a> Successors<'a> {
@@ -192,22 +192,22 @@ fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
 /// The old leader is its own successor: its server was only to be restarted. It opens under the
 /// rule that was, whose standbys have lost nothing but a connection.
 #[must_use]
-pub fn take_back(view: &View<'_>) -> Option<Verdict> {
+pub fn take_back(view: &View<'_>) -> Option<Decision> {
     let me = view.my_id()?;
     due(view).filter(|t| t.to.as_ref() == Some(&me.node))?;
     let term = view.term().next();
     let Some(mine) = view.me.recruited.as_ref().filter(|r| r.term == term) else {
-        return Some(Verdict::act(view, Action::Recruit { term }));
+        return Some(Decision::act(view, Action::Recruit { term }));
     };
     let evidence: Vec<Evidence> = evidence(view, term).into_iter().filter(|e| e.member == me).collect();
     let rule = view.state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let (parent_tli, tli) = (mine.lineage.timeline, Timeline(view.state.tli_next));
-    Some(Verdict::ask(Change::BeginAndElect(Ballot { term, leader: me, evidence, rule, parent_tli, tli })))
+    Some(Decision::ask(Change::BeginAndElect(Ballot { term, leader: me, evidence, rule, parent_tli, tli })))
 }
 
 /// The successor's part.
 #[must_use]
-pub fn take_over(view: &View<'_>) -> Option<Verdict> {
+pub fn take_over(view: &View<'_>) -> Option<Decision> {
     let target = due(view)?;
     let leader = view.other_leader()?;
     let old = &view.peers.get(&leader.node)?.report;
@@ -217,13 +217,13 @@ pub fn take_over(view: &View<'_>) -> Option<Verdict> {
     }
     let next = view.term().next();
     let Some(mine) = view.me.recruited.as_ref().filter(|r| r.term == next) else {
-        return Some(Verdict::act(view, Action::Recruit { term: next }));
+        return Some(Decision::act(view, Action::Recruit { term: next }));
     };
     if mine.position < old.vows.resigned_at {
         // Something of the old leader's WAL has not reached us: an ordinary election decides.
         return None;
     }
-    Some(Verdict::ask(Change::BeginAndElect(ballot(view, old)?)))
+    Some(Decision::ask(Change::BeginAndElect(ballot(view, old)?)))
 }
 
 fn ballot(view: &View<'_>, old: &Report) -> Option<Ballot> {

@@ -25,7 +25,7 @@ use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Position, Term};
 
 use crate::state::{OwnWal, View};
-use crate::verdict::{Verdict, Waiting};
+use crate::verdict::{Decision, WaitReason};
 
 /// After a power loss, members that have not returned by then are not waited for if the former
 /// primary has.
@@ -53,7 +53,7 @@ pub(crate) fn observe(view: &View<'_>) -> OwnWal {
 }
 
 /// `needed`, by the reports that this agent has.
-pub(crate) fn needed_now(view: &View<'_>, evidence: &[Evidence]) -> Result<Position, Waiting> {
+pub(crate) fn needed_now(view: &View<'_>, evidence: &[Evidence]) -> Result<Position, WaitReason> {
     let trust = |node: &NodeId| match view.peers.get(node) {
         Some(heard) if *node != view.me.node => heard.report.wal,
         _ => view.me.wal.trust(),
@@ -89,8 +89,8 @@ pub(crate) fn needed(
     term: Term,
     evidence: &[Evidence],
     trust: impl Fn(&NodeId) -> WalTrust,
-) -> Result<Position, Waiting> {
-    let plain = recruited(state, term, evidence).map_err(Waiting::Positions)?;
+) -> Result<Position, WaitReason> {
+    let plain = recruited(state, term, evidence).map_err(WaitReason::Positions)?;
     let with = |wanted: WalTrust| -> Vec<&MemberId> {
         let positioned = evidence.iter().filter(|e| e.position.is_some()).map(|e| &e.member);
         positioned.filter(|m| trust(&m.node) == wanted).collect()
@@ -120,12 +120,12 @@ pub(crate) fn needed(
         return Ok(valid.filter_map(|e| e.position).fold(plain, Position::max));
     }
     let nodes = |members: Vec<&MemberId>| members.into_iter().map(|m| m.node.clone()).collect();
-    Err(Waiting::UnverifiedWal { restored: nodes(restored), unverified: nodes(unverified), awaited })
+    Err(WaitReason::UnverifiedWal { restored: nodes(restored), unverified: nodes(unverified), awaited })
 }
 
 /// Why no term begins although we ask for one: a restored member keeps the embedded store from
 /// electing a Raft leader while the primary's host is away.
-pub(crate) fn explain(view: &View<'_>, verdict: &Verdict) -> Option<Waiting> {
+pub(crate) fn explain(view: &View<'_>, verdict: &Decision) -> Option<WaitReason> {
     let Some(Change::BeginTerm { trigger: Trigger::Missed { .. }, .. }) = &verdict.command else {
         return None;
     };
@@ -134,7 +134,11 @@ pub(crate) fn explain(view: &View<'_>, verdict: &Verdict) -> Option<Waiting> {
     let restored: BTreeSet<NodeId> =
         all.filter(|(_, trust)| *trust == WalTrust::Restored).map(|(node, _)| node.clone()).collect();
     let awaited = BTreeSet::from([view.other_leader()?.node.clone()]);
-    (!restored.is_empty()).then(|| Waiting::UnverifiedWal { restored, unverified: BTreeSet::new(), awaited })
+    (!restored.is_empty()).then(|| WaitReason::UnverifiedWal {
+        restored,
+        unverified: BTreeSet::new(),
+        awaited,
+    })
 }
 
 /// The members that may hold commits which the others lack. One that has lost its copy is not

@@ -17,11 +17,11 @@ mod reinit;
 mod restart;
 mod switchover;
 
-pub use crate::state::{ALIVE_MS, ClusterSnapshot, HEARD_MS};
-pub use failover::{FailoverRequest, Forecast, failover};
+pub use crate::state::{ALIVE_MS, ClusterSnapshot, REACHABLE_MS};
+pub use failover::{FailoverForecast, FailoverRequest, failover};
 pub use loss::{Loss, WalAtRisk};
-pub use new_store::{DeadMember, NewStore, NewStoreError, NewStoreForecast, founding};
-pub use refusal::{Absent, ForecastError, RequiredStandby};
+pub use new_store::{DeadMember, NewStore, NewStoreError, NewStoreForecast, forecast_new_store};
+pub use refusal::{AbsentMember, ForecastError, RequiredStandby};
 pub use reinit::{ReinitImpact, may_discard, reinit};
 pub use restart::{RestartPlan, RestartRequest, maintenance, restart};
 pub use switchover::switchover;

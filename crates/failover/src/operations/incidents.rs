@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use cluster::command::{Member, MemberState};
 use cluster::health::{Stalls, missing_acknowledgements, missing_wal};
-use cluster::incident::{INCIDENT_LEVEL, Incident, Subject};
+use cluster::incident::{INCIDENT_LEVEL, Incident, IncidentSubject};
 use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term, Time};
@@ -36,7 +36,7 @@ const WHY_CHARS_MAX: usize = 300;
 
 /// What one agent knows at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Observation<'a> {
+pub struct IncidentInput<'a> {
     /// The cluster state and all reports.
     pub scene: ClusterSnapshot<'a>,
     /// Positions that do not move.
@@ -53,11 +53,11 @@ pub struct Observation<'a> {
 #[derive(Debug, Default)]
 pub struct Incidents {
     term: Term,
-    faults: BTreeMap<Subject, Fault>,
+    faults: BTreeMap<IncidentSubject, TrackedFault>,
 }
 
 #[derive(Debug)]
-struct Fault {
+struct TrackedFault {
     incident: Incident,
     began: Time,
     /// Since when it has been gone.
@@ -65,8 +65,8 @@ struct Fault {
 }
 
 /// The condition of a subject. One that cannot be judged has no finding.
-enum Finding {
-    Well,
+enum SubjectHealth {
+    Healthy,
     /// The cause, and how long it is known to have lasted already.
     Faulty(String, Duration),
 }
@@ -74,7 +74,7 @@ enum Finding {
 impl Incidents {
     /// The entry that `me` should record now. It is returned again until the history has it, so an
     /// incident during which the store had no majority is recorded afterwards, by its end.
-    pub fn next(&mut self, me: &NodeId, seen: Observation<'_>) -> Option<Incident> {
+    pub fn next(&mut self, me: &NodeId, seen: IncidentInput<'_>) -> Option<Incident> {
         let state = seen.scene.state;
         // A new term explains itself, and a primary that was cut off has seen faults that nobody else had.
         if core::mem::replace(&mut self.term, state.ctl.term) != state.ctl.term {
@@ -89,23 +89,31 @@ impl Incidents {
         due
     }
 
-    fn follow(&mut self, subject: Subject, finding: Finding, seen: Observation<'_>) -> Option<Incident> {
+    fn follow(
+        &mut self,
+        subject: IncidentSubject,
+        finding: SubjectHealth,
+        seen: IncidentInput<'_>,
+    ) -> Option<Incident> {
         let (state, now) = (seen.scene.state, seen.now);
         let last = state.incidents().find(|i| i.subject == subject);
         let open = last.filter(|i| i.ended_ms.is_none());
-        let is_closed = |f: &Fault| open.is_none() && last.is_some_and(|i| i.began_ms == f.incident.began_ms);
+        let is_closed =
+            |f: &TrackedFault| open.is_none() && last.is_some_and(|i| i.began_ms == f.incident.began_ms);
         let known = self.faults.remove(&subject).filter(|f| !is_closed(f));
         let mut fault = match (known, open, &finding) {
             (Some(fault), ..) => fault,
-            (None, Some(open), _) => Fault { incident: open.clone(), began: now, gone: None },
-            (None, None, Finding::Well) => return None,
-            (None, None, Finding::Faulty(why, lasted)) => Fault::new(subject.clone(), why, *lasted, seen),
+            (None, Some(open), _) => TrackedFault { incident: open.clone(), began: now, gone: None },
+            (None, None, SubjectHealth::Healthy) => return None,
+            (None, None, SubjectHealth::Faulty(why, lasted)) => {
+                TrackedFault::new(subject.clone(), why, *lasted, seen)
+            }
         };
         if let Some(open) = open {
             fault.incident.began_ms = open.began_ms;
         }
         fault.update(&finding, seen);
-        let onset = if subject == Subject::Writes { OUTAGE_ONSET } else { ONSET };
+        let onset = if subject == IncidentSubject::Writes { OUTAGE_ONSET } else { ONSET };
         let counts = open.is_some() || fault.gone.unwrap_or(now).since(fault.began) >= onset;
         let due = match fault.gone {
             Some(_) if !counts => return None,
@@ -118,64 +126,67 @@ impl Incidents {
     }
 }
 
-impl Fault {
-    fn new(subject: Subject, why: &str, lasted: Duration, seen: Observation<'_>) -> Fault {
+impl TrackedFault {
+    fn new(subject: IncidentSubject, why: &str, lasted: Duration, seen: IncidentInput<'_>) -> TrackedFault {
         let began_ms = seen.wall_ms.saturating_sub(u64::try_from(lasted.as_millis()).unwrap_or(u64::MAX));
         let why = why.chars().take(WHY_CHARS_MAX).collect();
         let incident = Incident { subject, why, began_ms, ended_ms: None, relapses: 0 };
-        Fault { incident, began: seen.now - lasted, gone: None }
+        TrackedFault { incident, began: seen.now - lasted, gone: None }
     }
 
-    fn update(&mut self, finding: &Finding, seen: Observation<'_>) {
+    fn update(&mut self, finding: &SubjectHealth, seen: IncidentInput<'_>) {
         match (finding, self.gone) {
-            (Finding::Well, None) => {
+            (SubjectHealth::Healthy, None) => {
                 (self.gone, self.incident.ended_ms) = (Some(seen.now), Some(seen.wall_ms))
             }
-            (Finding::Faulty(..), Some(_)) => {
+            (SubjectHealth::Faulty(..), Some(_)) => {
                 (self.gone, self.incident.ended_ms) = (None, None);
                 self.incident.relapses = self.incident.relapses.saturating_add(1);
             }
-            (Finding::Well, Some(_)) | (Finding::Faulty(..), None) => {}
+            (SubjectHealth::Healthy, Some(_)) | (SubjectHealth::Faulty(..), None) => {}
         }
     }
 }
 
-fn quiet_time(state: &ClusterState, subject: &Subject, wall_ms: u64) -> Duration {
+fn quiet_time(state: &ClusterState, subject: &IncidentSubject, wall_ms: u64) -> Duration {
     let recent = |i: &&Incident| i.ended_ms.is_some_and(|ended| wall_ms.saturating_sub(ended) < DAY_MS);
     let count = state.incidents().filter(|i| i.subject == *subject).filter(recent).count();
     let doublings = count.saturating_sub(FREE_INCIDENTS).min(16);
     (QUIET.0 * (1 << doublings)).min(QUIET.1)
 }
 
-fn faulty(why: impl ToString) -> Finding {
-    Finding::Faulty(why.to_string(), Duration::ZERO)
+fn faulty(why: impl ToString) -> SubjectHealth {
+    SubjectHealth::Faulty(why.to_string(), Duration::ZERO)
 }
 
 /// The subjects that `me` is responsible for and can judge.
-fn findings(me: &NodeId, seen: Observation<'_>) -> BTreeMap<Subject, Finding> {
+fn findings(me: &NodeId, seen: IncidentInput<'_>) -> BTreeMap<IncidentSubject, SubjectHealth> {
     let state = seen.scene.state;
     if state.level < INCIDENT_LEVEL || state.ctl.phase != Phase::Open || state.rds.is_some() {
         return BTreeMap::new();
     }
     if !state.is_led_by(me) {
-        return lost_primary(seen.scene).map(|finding| (Subject::Writes, finding)).into_iter().collect();
+        return lost_primary(seen.scene)
+            .map(|finding| (IncidentSubject::Writes, finding))
+            .into_iter()
+            .collect();
     }
-    let standbys = state.members.iter().filter(|(_, m)| m.kind.keeps_wal() && m.has_seat());
+    let standbys = state.members.iter().filter(|(_, m)| m.kind.keeps_wal() && m.has_membership());
     let judge = |(node, m): (&NodeId, &Member)| {
-        let finding = if node == me { Finding::Well } else { standby(node, m, seen)? };
-        Some((Subject::Standby(node.clone()), finding))
+        let finding = if node == me { SubjectHealth::Healthy } else { standby(node, m, seen)? };
+        Some((IncidentSubject::Standby(node.clone()), finding))
     };
-    let mut all: BTreeMap<Subject, Finding> = standbys.filter_map(judge).collect();
+    let mut all: BTreeMap<IncidentSubject, SubjectHealth> = standbys.filter_map(judge).collect();
     let writes = seen.scene.alive(me).and_then(|own| writes(own, seen));
-    if matches!(writes, Some(Finding::Well)) {
-        all.insert(Subject::Proxies, seen.proxy_trouble.map_or(Finding::Well, faulty));
+    if matches!(writes, Some(SubjectHealth::Healthy)) {
+        all.insert(IncidentSubject::Proxies, seen.proxy_trouble.map_or(SubjectHealth::Healthy, faulty));
     }
-    all.extend(writes.map(|finding| (Subject::Writes, finding)));
+    all.extend(writes.map(|finding| (IncidentSubject::Writes, finding)));
     all
 }
 
 /// A majority misses the primary, and failover is paused.
-fn lost_primary(scene: ClusterSnapshot<'_>) -> Option<Finding> {
+fn lost_primary(scene: ClusterSnapshot<'_>) -> Option<SubjectHealth> {
     let ctl = &scene.state.ctl;
     let leader = &ctl.leader.as_ref().filter(|_| ctl.paused)?.node;
     let voters = || scene.state.members.iter().filter(|(_, m)| m.votes());
@@ -184,7 +195,7 @@ fn lost_primary(scene: ClusterSnapshot<'_>) -> Option<Finding> {
     missed.then(|| faulty(format!("the primary {leader} is unreachable and failover is paused")))
 }
 
-fn writes(own: &Report, seen: Observation<'_>) -> Option<Finding> {
+fn writes(own: &Report, seen: IncidentInput<'_>) -> Option<SubjectHealth> {
     let state = seen.scene.state;
     let Some(leading) = &own.leading else {
         let down = own.server.as_ref()?.state == ServerState::Down && state.ctl.target.is_none();
@@ -193,21 +204,22 @@ fn writes(own: &Report, seen: Observation<'_>) -> Option<Finding> {
     if leading.handing_over {
         return None;
     }
-    let stuck = |lasted| Finding::Faulty("the synchronous standbys acknowledge no commits".into(), lasted);
+    let stuck =
+        |lasted| SubjectHealth::Faulty("the synchronous standbys acknowledge no commits".into(), lasted);
     let fault = missing_acknowledgements(state, leading).map(faulty);
-    Some(fault.or_else(|| seen.stalls.of_commits().map(stuck)).unwrap_or(Finding::Well))
+    Some(fault.or_else(|| seen.stalls.of_commits().map(stuck)).unwrap_or(SubjectHealth::Healthy))
 }
 
-fn standby(node: &NodeId, member: &Member, seen: Observation<'_>) -> Option<Finding> {
+fn standby(node: &NodeId, member: &Member, seen: IncidentInput<'_>) -> Option<SubjectHealth> {
     let fault = match seen.scene.alive(node) {
         None => faulty("its agent is unreachable"),
         Some(report) => {
             let server = report.server.as_ref()?;
             let Some(why) = missing_wal(seen.scene.state, report, seen.stalls) else {
-                return Some(Finding::Well);
+                return Some(SubjectHealth::Healthy);
             };
             let why = server.trouble.as_ref().map_or(why.into(), |trouble| format!("{why}: {trouble}"));
-            Finding::Faulty(why, seen.stalls.of_standby(node).unwrap_or_default())
+            SubjectHealth::Faulty(why, seen.stalls.of_standby(node).unwrap_or_default())
         }
     };
     // The history tells about these absences already.

@@ -5,9 +5,9 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 
 use cluster::command::Change;
-use cluster::plan::{Plan, Task};
+use cluster::plan::{ScheduledTask, Task};
 use cluster::report::Report;
-use cluster::{NodeId, Refused};
+use cluster::{CommandRefusal, NodeId};
 
 use crate::election::switchover;
 use crate::operations::forecast::{self, ForecastError, RestartRequest};
@@ -23,7 +23,7 @@ pub fn due(view: &View<'_>) -> Option<Change> {
     all.into_iter().find_map(|p| step(view, p))
 }
 
-fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
+fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {
     let change = match &plan.task {
         // It is this one's turn when they are through.
         Task::Restart { .. } if !view.state.restarts().is_empty() => return None,
@@ -38,11 +38,11 @@ fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
         Task::Maintain { node, on: true } if *node == view.me.node => move_away(view, plan)?,
         Task::Maintain { node, on } => {
             let begins = Change::Maintain { node: node.clone(), on: *on };
-            let reports = heard(view);
+            let reports = reports_with_age(view);
             let scene = ClusterSnapshot { state: view.state, reports: &reports };
             match forecast::maintenance(scene, node) {
                 // One that was begun by hand before is begun: its end stays.
-                Ok(_) | Err(ForecastError::Refused(Refused::NothingToDo(_))) => Ok(begins),
+                Ok(_) | Err(ForecastError::Refused(CommandRefusal::NothingToDo(_))) => Ok(begins),
                 Err(_) if !on => Ok(begins),
                 // Those who are to acknowledge meanwhile may just be coming back.
                 Err(ForecastError::Awaited { .. })
@@ -62,22 +62,22 @@ fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
 }
 
 /// Another takes over first, and then begins the maintenance: the plan stays until then.
-fn move_away(view: &View<'_>, plan: &Plan) -> Option<Result<Change, ForecastError>> {
-    let reports = heard(view);
+fn move_away(view: &View<'_>, plan: &ScheduledTask) -> Option<Result<Change, ForecastError>> {
+    let reports = reports_with_age(view);
     if let Err(why) =
         forecast::maintenance(ClusterSnapshot { state: view.state, reports: &reports }, &view.me.node)
     {
         return Some(Err(why));
     }
     if view.wall_ms.saturating_sub(plan.at_ms) > TAKE_OVER_MS_MAX {
-        return Some(Err(Refused::LeaderStays(view.me.node.clone()).into()));
+        return Some(Err(CommandRefusal::LeaderStays(view.me.node.clone()).into()));
     }
     let free = view.state.ctl.target.is_none() && switchover::has_ready(view);
     free.then_some(Ok(Change::Switchover { to: None, at_ms: None }))
 }
 
 /// What everybody said, ourselves included, and how long ago.
-fn heard(view: &View<'_>) -> BTreeMap<NodeId, (Report, u64)> {
+fn reports_with_age(view: &View<'_>) -> BTreeMap<NodeId, (Report, u64)> {
     let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
     let peers = view.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age(n))));
     let own = view.my_id().map(|me| Report {
@@ -89,7 +89,7 @@ fn heard(view: &View<'_>) -> BTreeMap<NodeId, (Report, u64)> {
 }
 
 fn restart(view: &View<'_>, order: &RestartRequest) -> Result<Change, ForecastError> {
-    let reports = heard(view);
+    let reports = reports_with_age(view);
     let scene = ClusterSnapshot { state: view.state, reports: &reports };
     forecast::restart(scene, &view.me.node, order).map(|turns| turns.change)
 }

@@ -15,7 +15,7 @@ use core::ops::Range;
 use core::time::Duration;
 
 use cluster::command::{Change, Member, MemberState};
-use cluster::report::{Leading, ServerReport, ServerState};
+use cluster::report::{LeaderReport, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
 
@@ -23,7 +23,7 @@ use crate::election::switchover;
 use crate::replication::rejoin::CAUGHT_UP_BYTES_MAX;
 use crate::replication::upstream;
 use crate::state::View;
-use crate::verdict::{Verdict, Waiting};
+use crate::verdict::{Decision, WaitReason};
 
 /// Longest that one turn may last while the server does not even start.
 pub const TURN_LIMIT: Duration = Duration::from_secs(90);
@@ -36,7 +36,7 @@ const RESTARTS_TO_FOLLOW: Range<u32> = 110_000..130_000;
 
 /// A standby's part.
 #[must_use]
-pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
+pub fn follow_suit(view: &View<'_>) -> Option<Decision> {
     let (me, record, server) = (view.my_id()?, view.my_member()?, view.server()?);
     let leader = view.other_leader().filter(|_| view.phase() == Phase::Open)?;
     let old = record.restart?;
@@ -48,7 +48,7 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
     if server.postmaster_pid != old && !began_too_early(view, server) {
         let end = view.leader_leading()?.end;
         let back = delayed || end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
-        return back.then(|| Verdict::ask(Change::Restarted { member: me }));
+        return back.then(|| Decision::ask(Change::Restarted { member: me }));
     }
     let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);
     if !stands || whose_turn(view) != Some(&view.me.node) {
@@ -56,14 +56,14 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
     }
     let enough = missing(view.state, view.leader_leading(), view.timing().shrink_ms, &me).is_none();
     if !enough && !view.state.restart_anyway {
-        return Some(Verdict::wait(Waiting::Acknowledgers));
+        return Some(Decision::wait(WaitReason::Acknowledgers));
     }
     // While paused nobody is let out; the others acknowledge all the same.
     if enough && view.state.is_in_rules(&me) && !view.state.ctl.paused {
-        return Some(Verdict { wants_out: true, ..Verdict::wait(Waiting::LeavingRule) });
+        return Some(Decision { wants_out: true, ..Decision::wait(WaitReason::LeavingRule) });
     }
     let restart = Action::Restart { pid: server.postmaster_pid, term: view.term(), leader: leader.clone() };
-    Some(Verdict { wants_out: enough, ..Verdict::act(view, restart) })
+    Some(Decision { wants_out: enough, ..Decision::act(view, restart) })
 }
 
 /// Whose turn it is. A turn that has begun lasts: the order changes when another comes to lead, and
@@ -108,14 +108,14 @@ pub fn lead(view: &View<'_>) -> Option<Change> {
         return None;
     }
     let in_place = view.state.restart_leader_first
-        || !has_heirs(view.state, next)
+        || !has_successors(view.state, next)
         || switchover::would_lose_a_slot(view);
     let to = in_place.then(|| next.clone());
     (in_place || switchover::has_ready(view)).then_some(Change::Switchover { to, at_ms: None })
 }
 
 /// Whether anybody else may come to lead at all.
-fn has_heirs(state: &ClusterState, leader: &NodeId) -> bool {
+fn has_successors(state: &ClusterState, leader: &NodeId) -> bool {
     state.members.iter().any(|(n, m)| n != leader && m.is_data_voter() && m.leads())
 }
 
@@ -178,7 +178,7 @@ pub struct AckShortfall {
 #[must_use]
 pub fn missing(
     state: &ClusterState,
-    leading: Option<&Leading>,
+    leading: Option<&LeaderReport>,
     reply_ms_max: u64,
     member: &MemberId,
 ) -> Option<AckShortfall> {

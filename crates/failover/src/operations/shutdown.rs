@@ -16,7 +16,7 @@ use cluster::state::{Phase, Switchover};
 use cluster::{Lsn, MemberId, NodeId, Term, Time};
 
 use crate::election::switchover::Successors;
-use crate::state::{ClusterSnapshot, HEARD_MS};
+use crate::state::{ClusterSnapshot, REACHABLE_MS};
 
 /// How long a standby whose agent is reachable may take to appear as streaming.
 const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ const TERMS_MAX: u64 = 2;
 
 /// What the stopping member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ShutdownStep {
     /// Keep running.
     Wait,
     /// Request a switchover to this member, unless it is stopping too. Returned once per member and term.
@@ -67,7 +67,7 @@ struct Milestone {
 
 impl Shutdown {
     /// The next step of `me`. `wall_ms` is Unix milliseconds, for scheduled switchovers.
-    pub fn step(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, now: Time, wall_ms: u64) -> Step {
+    pub fn step(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, now: Time, wall_ms: u64) -> ShutdownStep {
         let ctl = &scene.state.ctl;
         let open = ctl.phase == Phase::Open;
         let due = ctl.target.as_ref().filter(|t| open && t.at_ms.is_none_or(|at| at <= wall_ms));
@@ -88,36 +88,42 @@ impl Shutdown {
         match target.to.as_ref().filter(|to| report(scene, to).is_none()) {
             Some(gone) => self
                 .cancel(target, format!("{gone} is not reachable"))
-                .unwrap_or(Step::Stop("the successor is not reachable")),
+                .unwrap_or(ShutdownStep::Stop("the successor is not reachable")),
             None => wait(scene, me, idle < SWITCHOVER_STALL),
         }
     }
 
-    fn await_successor(&self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> Step {
+    fn await_successor(&self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> ShutdownStep {
         let ctl = &scene.state.ctl;
         match self.led {
-            None => Step::Stop("this member is not the primary"),
-            Some(_) if ctl.phase == Phase::Open => Step::Stop("another member is the primary now"),
+            None => ShutdownStep::Stop("this member is not the primary"),
+            Some(_) if ctl.phase == Phase::Open => ShutdownStep::Stop("another member is the primary now"),
             Some(led) => wait(scene, me, idle < TAKEOVER_STALL && ctl.term.0 <= led.0 + TERMS_MAX),
         }
     }
 
-    fn begin(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> Step {
+    fn begin(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> ShutdownStep {
         if scene.state.ctl.paused {
-            return Step::Stop("failover is paused");
+            return ShutdownStep::Stop("failover is paused");
         }
         let candidates = self.candidates(scene, me);
         let Some(successor) = best(scene, me, &candidates) else {
             let may_appear = !candidates.is_empty() && idle < CANDIDATE_WAIT;
-            return if may_appear { Step::Wait } else { Step::Stop("no standby can take over") };
+            return if may_appear {
+                ShutdownStep::Wait
+            } else {
+                ShutdownStep::Stop("no standby can take over")
+            };
         };
         // The next term would discard a switchover that is scheduled for later anyway.
         if let Some(later) = &scene.state.ctl.target {
             let why = format!("{me} is being stopped and switches over now");
-            return self.cancel(later, why).unwrap_or(Step::Stop("a scheduled switchover is in the way"));
+            return self
+                .cancel(later, why)
+                .unwrap_or(ShutdownStep::Stop("a scheduled switchover is in the way"));
         }
         self.tried.insert(successor.clone());
-        Step::SwitchTo(successor)
+        ShutdownStep::SwitchTo(successor)
     }
 
     /// Reachable members that may become the primary and have not been tried.
@@ -127,8 +133,9 @@ impl Shutdown {
         new.filter_map(|(n, _)| scene.state.member_id(n)).collect()
     }
 
-    fn cancel(&mut self, target: &Switchover, why: String) -> Option<Step> {
-        (self.cancelled.replace(target.asked_ms) != Some(target.asked_ms)).then_some(Step::Cancel(why))
+    fn cancel(&mut self, target: &Switchover, why: String) -> Option<ShutdownStep> {
+        (self.cancelled.replace(target.asked_ms) != Some(target.asked_ms))
+            .then_some(ShutdownStep::Cancel(why))
     }
 
     /// How long nothing has advanced.
@@ -150,14 +157,14 @@ impl Shutdown {
 }
 
 fn report<'a>(scene: ClusterSnapshot<'a>, node: &NodeId) -> Option<&'a Report> {
-    scene.reports.get(node).filter(|(_, age)| *age < HEARD_MS).map(|(report, _)| report)
+    scene.reports.get(node).filter(|(_, age)| *age < REACHABLE_MS).map(|(report, _)| report)
 }
 
-fn wait(scene: ClusterSnapshot<'_>, me: &NodeId, advances: bool) -> Step {
+fn wait(scene: ClusterSnapshot<'_>, me: &NodeId, advances: bool) -> ShutdownStep {
     if !scene.reports.keys().any(|node| node != me && report(scene, node).is_some()) {
-        return Step::Stop("no other member is reachable");
+        return ShutdownStep::Stop("no other member is reachable");
     }
-    if advances { Step::Wait } else { Step::Stop("the switchover makes no progress") }
+    if advances { ShutdownStep::Wait } else { ShutdownStep::Stop("the switchover makes no progress") }
 }
 
 /// The candidate to switch over to. Replay lag or a missing logical slot does not rule one out, as it

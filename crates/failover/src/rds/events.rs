@@ -5,7 +5,7 @@ const AFTER_BACKUP_MS: u64 = 10_000;
 
 /// What an event says about RDS's own failover or recovery of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum RecoveryEvent {
     /// A Multi-AZ failover has started.
     Started,
     /// It has completed.
@@ -19,24 +19,24 @@ pub enum Stage {
 }
 
 /// `DescribeEvents` returns the message of an event but not its number, which is given in the comments.
-const STAGES: [(&str, Stage); 11] = [
-    ("failover started", Stage::Started),                           // 0013
-    ("failover to standby complete", Stage::Completed),             // 0015
-    ("recovery of the db instance has started", Stage::Recovering), // 0020
-    ("recovery of the db instance is complete", Stage::Recovered),  // 0021
-    ("abandoning user requested failover", Stage::Refused),         // 0034
-    ("failover completed", Stage::Completed),                       // 0049
-    ("instance activation started", Stage::Recovering),             // 0050
-    ("instance activation completed", Stage::Recovered),            // 0051
-    ("instance recovery started", Stage::Recovering),               // 0052
-    ("pending failover or activation", Stage::Recovering),          // 0053
-    ("recovered from partial failover", Stage::Recovered),          // 0065
+const STAGES: [(&str, RecoveryEvent); 11] = [
+    ("failover started", RecoveryEvent::Started),               // 0013
+    ("failover to standby complete", RecoveryEvent::Completed), // 0015
+    ("recovery of the db instance has started", RecoveryEvent::Recovering), // 0020
+    ("recovery of the db instance is complete", RecoveryEvent::Recovered), // 0021
+    ("abandoning user requested failover", RecoveryEvent::Refused), // 0034
+    ("failover completed", RecoveryEvent::Completed),           // 0049
+    ("instance activation started", RecoveryEvent::Recovering), // 0050
+    ("instance activation completed", RecoveryEvent::Recovered), // 0051
+    ("instance recovery started", RecoveryEvent::Recovering),   // 0052
+    ("pending failover or activation", RecoveryEvent::Recovering), // 0053
+    ("recovered from partial failover", RecoveryEvent::Recovered), // 0065
 ];
 
-impl Stage {
+impl RecoveryEvent {
     /// `None` for a message about anything else.
     #[must_use]
-    pub fn of(message: &str) -> Option<Stage> {
+    pub fn of(message: &str) -> Option<RecoveryEvent> {
         let message = message.to_lowercase();
         STAGES.into_iter().find(|(words, _)| message.contains(words)).map(|(_, stage)| stage)
     }
@@ -44,28 +44,28 @@ impl Stage {
     /// The stage that holds after `events`, oldest first, and the event that began it.
     ///
     /// A refusal is skipped: it concerns a new request, and does not end the work in progress.
-    pub fn current<T>(events: &[T], message: impl Fn(&T) -> &str) -> Option<(Stage, &T)> {
-        let mut stages = events.iter().filter_map(|event| Some((Stage::of(message(event))?, event)));
-        stages.rfind(|(stage, _)| *stage != Stage::Refused)
+    pub fn current<T>(events: &[T], message: impl Fn(&T) -> &str) -> Option<(RecoveryEvent, &T)> {
+        let mut stages = events.iter().filter_map(|event| Some((RecoveryEvent::of(message(event))?, event)));
+        stages.rfind(|(stage, _)| *stage != RecoveryEvent::Refused)
     }
 
     /// Whether RDS is still working on the instance.
     #[must_use]
     pub fn is_in_progress(self) -> bool {
-        matches!(self, Stage::Started | Stage::Recovering)
+        matches!(self, RecoveryEvent::Started | RecoveryEvent::Recovering)
     }
 }
 
 /// Tracks the backups of one instance from one description to the next.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Backups {
+pub struct BackupTracker {
     /// What the events showed when they were last read.
     in_events: bool,
     /// When a backup was last seen in progress.
     seen_ms: Option<u64>,
 }
 
-impl Backups {
+impl BackupTracker {
     /// Records whether the status and the events show a backup at `now_ms`, a monotonic time.
     ///
     /// `in_events` is `None` if the events could not be read; their last reading then still holds.

@@ -7,16 +7,16 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use cluster::NodeId;
-use cluster::rds::observation::{Description, NOT_FOUND, REACH_MS};
+use cluster::rds::observation::{InstanceDescription, NOT_FOUND, REACH_MS};
 use cluster::rds::status::{is_operational, is_ready};
-use cluster::rds::step::{RdsAction, RdsRequest, Step};
-use cluster::rds::{Instance, InstanceMembership, Observers};
+use cluster::rds::step::{FleetChange, RdsAction, RdsRequest};
+use cluster::rds::{InstanceMembership, Observers, RdsInstance};
 use cluster::state::Phase;
 
 use super::replica::{creation, exclusion};
 
 /// What RDS has told one observer of late.
-pub type Described = BTreeMap<NodeId, Description>;
+pub type DescribedInstances = BTreeMap<NodeId, InstanceDescription>;
 
 /// Whether `observer` gets answers from the region of instance `name`.
 #[must_use]
@@ -34,7 +34,11 @@ pub fn is_ours(panel: &Observers<'_>, me: &NodeId, name: &NodeId) -> bool {
 
 /// The instances as they are, if that is not as agreed. `listed` describes the primary's other replicas.
 #[must_use]
-pub fn survey(panel: &Observers<'_>, described: &Described, listed: &[Description]) -> Option<Step> {
+pub fn survey(
+    panel: &Observers<'_>,
+    described: &DescribedInstances,
+    listed: &[InstanceDescription],
+) -> Option<FleetChange> {
     let primary =
         described.get(&panel.fleet.primary).filter(|p| p.status != NOT_FOUND && !panel.fleet.is_deposed())?;
     // One that was just reinstated is still described by the name that the fence gave it.
@@ -44,7 +48,7 @@ pub fn survey(panel: &Observers<'_>, described: &Described, listed: &[Descriptio
         // It may be silent because it has another port now. All else waits.
         fleet.instances.get_mut(&fleet.primary)?.address =
             Some(primary.instance.address.clone()).filter(|a| !a.is_empty())?;
-        return (fleet.instances != panel.fleet.instances).then_some(Step::Survey(fleet.instances));
+        return (fleet.instances != panel.fleet.instances).then_some(FleetChange::Survey(fleet.instances));
     }
     fleet.instances.retain(|name, agreed| {
         let Some(now) = described.get(name) else { return true };
@@ -89,21 +93,23 @@ pub fn survey(panel: &Observers<'_>, described: &Described, listed: &[Descriptio
         }
         true
     });
-    let joins =
-        |one: &&Description| primary.replicas.contains(&one.instance.id) && exclusion(one, primary).is_none();
+    let joins = |one: &&InstanceDescription| {
+        primary.replicas.contains(&one.instance.id) && exclusion(one, primary).is_none()
+    };
     for one in listed.iter().filter(joins) {
-        fleet.add(Instance { id: one.instance.id.clone(), ..Instance::default() }, &panel.state.members);
+        fleet
+            .add(RdsInstance { id: one.instance.id.clone(), ..RdsInstance::default() }, &panel.state.members);
     }
-    (fleet.instances != panel.fleet.instances).then_some(Step::Survey(fleet.instances))
+    (fleet.instances != panel.fleet.instances).then_some(FleetChange::Survey(fleet.instances))
 }
 
-fn is_same(agreed: &Instance, now: &Description) -> bool {
+fn is_same(agreed: &RdsInstance, now: &InstanceDescription) -> bool {
     agreed.resource.is_empty() || agreed.resource == now.instance.resource
 }
 
 /// What RDS is still to do about instance `name`, the most urgent first: if it refuses one, the next may do.
 #[must_use]
-pub fn orders(panel: &Observers<'_>, described: &Described, name: &NodeId) -> Vec<RdsRequest> {
+pub fn orders(panel: &Observers<'_>, described: &DescribedInstances, name: &NodeId) -> Vec<RdsRequest> {
     let Some((agreed, now)) = panel.fleet.instances.get(name).zip(described.get(name)) else {
         return Vec::new();
     };

@@ -3,9 +3,9 @@
 use alloc::format;
 use alloc::string::String;
 
-use cluster::rds::observation::{Description, EXCLUDE_TAG};
+use cluster::rds::observation::{EXCLUDE_TAG, InstanceDescription};
 use cluster::rds::step::{RdsAction, RdsRequest};
-use cluster::rds::{Instance, InstanceId, Shape, Storage};
+use cluster::rds::{InstanceId, InstanceSpec, RdsInstance, StorageSpec};
 
 /// An identifier has at most 63 characters, of which `-green-` and the random suffix take 13.
 const GREEN_BASE_MAX: usize = 50;
@@ -14,8 +14,8 @@ const GP3_TUNABLE_GIB: i32 = 400;
 
 /// Why a read replica of `primary` must not be promoted or serve clients, in words that follow its name.
 #[must_use]
-pub fn exclusion(replica: &Description, primary: &Description) -> Option<String> {
-    let major = |one: &Description| one.version.split('.').next()?.parse::<u32>().ok();
+pub fn exclusion(replica: &InstanceDescription, primary: &InstanceDescription) -> Option<String> {
+    let major = |one: &InstanceDescription| one.version.split('.').next()?.parse::<u32>().ok();
     let blue = primary.instance.id.name.as_str();
     let is_blue = |base: &str| base == blue || blue.len() > GREEN_BASE_MAX && blue.starts_with(base);
     if replica.excluded {
@@ -31,13 +31,16 @@ pub fn exclusion(replica: &Description, primary: &Description) -> Option<String>
 
 /// Stands in for an instance that RDS has not described, so that [`exclusion`] can apply its other rules.
 #[must_use]
-pub fn undescribed(id: &InstanceId) -> Description {
-    Description { instance: Instance { id: id.clone(), ..Instance::default() }, ..Description::default() }
+pub fn undescribed(id: &InstanceId) -> InstanceDescription {
+    InstanceDescription {
+        instance: RdsInstance { id: id.clone(), ..RdsInstance::default() },
+        ..InstanceDescription::default()
+    }
 }
 
 /// The call that creates `id` as a read replica of `source`, as close to `shape` as RDS accepts.
 #[must_use]
-pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> RdsAction {
+pub fn creation(source: &InstanceDescription, id: &InstanceId, mut shape: InstanceSpec) -> RdsAction {
     let own = &source.instance;
     if id.region == own.id.region {
         // Within a region it has its source's key and subnets, and RDS refuses to be told so.
@@ -56,21 +59,21 @@ pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> RdsA
 #[must_use]
 pub fn with_default_storage(order: &RdsRequest) -> Option<RdsRequest> {
     let RdsAction::Create(source, shape) = &order.deed else { return None };
-    let plain = Shape { storage: Storage::default(), ..shape.clone() };
+    let plain = InstanceSpec { storage: StorageSpec::default(), ..shape.clone() };
     (plain != *shape)
         .then(|| RdsRequest { id: order.id.clone(), deed: RdsAction::Create(source.clone(), plain) })
 }
 
 /// The settings to request for a replica with the `wanted` storage, from a source of `source_gib`.
 #[must_use]
-pub fn acceptable_storage(wanted: Storage, source_gib: i32) -> Storage {
+pub fn acceptable_storage(wanted: StorageSpec, source_gib: i32) -> StorageSpec {
     let size_gib = if is_increase(wanted.size_gib, source_gib) { wanted.size_gib } else { source_gib };
     let (iops, throughput) = match wanted.kind.as_deref() {
         Some("gp3") if wanted.size_gib.min(size_gib) >= GP3_TUNABLE_GIB => (wanted.iops, wanted.throughput),
         Some("io1" | "io2") => (wanted.iops, 0),
         _ => (0, 0),
     };
-    Storage {
+    StorageSpec {
         kind: wanted.kind,
         // The source's size is the default, but RDS wants a size together with IOPS.
         size_gib: if iops > 0 || size_gib > source_gib { size_gib } else { 0 },

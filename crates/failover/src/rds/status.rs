@@ -5,7 +5,7 @@ use cluster::rds::status::{is_operational, is_ready};
 
 /// What a `DBInstanceStatus` means for an instance that does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum InstanceCondition {
     /// The instance is operational.
     Up,
     /// RDS has given up on it.
@@ -18,13 +18,17 @@ pub enum Condition {
 
 /// Classifies a `DBInstanceStatus`.
 #[must_use]
-pub fn condition(status: &str) -> Condition {
+pub fn condition(status: &str) -> InstanceCondition {
     match status {
-        _ if is_operational(status) => Condition::Up,
-        "failed" | "storage-full" | "insufficient-capacity" => Condition::Broken,
-        _ if status.starts_with("inaccessible-") || status.starts_with("incompatible-") => Condition::Broken,
-        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | NOT_FOUND => Condition::Meant,
-        _ => Condition::Busy,
+        _ if is_operational(status) => InstanceCondition::Up,
+        "failed" | "storage-full" | "insufficient-capacity" => InstanceCondition::Broken,
+        _ if status.starts_with("inaccessible-") || status.starts_with("incompatible-") => {
+            InstanceCondition::Broken
+        }
+        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | NOT_FOUND => {
+            InstanceCondition::Meant
+        }
+        _ => InstanceCondition::Busy,
     }
 }
 

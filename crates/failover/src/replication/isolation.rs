@@ -20,9 +20,9 @@ const DOUBLINGS_MAX: u32 = 5;
 /// (P), and one of them should lead instead. Only for a leader whose server is primary.
 pub(crate) fn is_isolated(view: &View<'_>) -> bool {
     let doublings = if on(Mutant::SeveredImpatient) { 0 } else { view.unopened_terms().min(DOUBLINGS_MAX) };
-    let limit = view.patience() * 2u32.pow(doublings);
+    let limit = view.failure_timeout() * 2u32.pow(doublings);
     view.now.since(view.timers.phase_since) >= limit
-        && should_hand_over(view, view.patience() + view.lossy_patience())
+        && should_hand_over(view, view.failure_timeout() + view.lossy_link_timeout())
 }
 
 /// How long a leader whose rule leads nowhere waits (C-14): longer after each term, but
@@ -78,7 +78,7 @@ fn lacks(report: &Report, limit: Duration) -> bool {
 pub(crate) fn others_hear(view: &View<'_>, member: &MemberId) -> bool {
     view.peers.iter().any(|(node, heard)| {
         let recent = view.now.since(heard.at) < view.suspicion();
-        let is_member = view.state.members.get(node).is_some_and(Member::has_seat);
+        let is_member = view.state.members.get(node).is_some_and(Member::has_membership);
         let age = heard.report.hears.get(&member.node);
         is_member && recent && age.is_some_and(|ms| *ms < view.timing().suspicion_ms)
     })

@@ -9,7 +9,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use cluster::command::{Change, Kind, Member, MemberState};
-use cluster::election_state::Rebuild;
+use cluster::election_state::RebuildMethod;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
@@ -18,7 +18,7 @@ use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
 use crate::replication::upstream;
 use crate::state::View;
 use crate::state::retry::{CLONE_TRIES_MAX, FOLLOW_TRIES_MAX, REWIND_TRIES_MAX};
-use crate::verdict::{Verdict, Waiting};
+use crate::verdict::{Decision, WaitReason};
 
 /// Closer than this to the leader's end, and past its switch, is caught up.
 pub(crate) const CAUGHT_UP_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -38,20 +38,22 @@ pub(crate) const FOLLOW_LIMIT: Duration = Duration::from_secs(45);
 
 /// What a member that does not lead has to do about its server.
 #[must_use]
-pub fn rejoin(view: &View<'_>) -> Verdict {
+pub fn rejoin(view: &View<'_>) -> Decision {
     let (Some(leader), Some(me), Some(record)) = (view.other_leader(), view.my_id(), view.my_member()) else {
-        return Verdict::wait(Waiting::Membership);
+        return Decision::wait(WaitReason::Membership);
     };
-    let Some(server) = view.server() else { return Verdict::wait(Waiting::FirstProbe) };
+    let Some(server) = view.server() else { return Decision::wait(WaitReason::FirstProbe) };
     if let Some(verdict) = barred(view, &me, record, server) {
         return verdict;
     }
     let need = need(view, record, server, leader);
     match need {
-        Need::Nothing => standing(view, &me, record, server),
-        Need::Follow => follow(view, &upstream::choose(view, leader), server),
-        Need::Wait(why) => Verdict::wait(why),
-        Need::Rewind | Need::Clone => rebuild(view, &me, record, leader, need == Need::Clone),
+        RejoinStep::Nothing => update_member_state(view, &me, record, server),
+        RejoinStep::Follow => follow(view, &upstream::choose(view, leader), server),
+        RejoinStep::Wait(why) => Decision::wait(why),
+        RejoinStep::Rewind | RejoinStep::Clone => {
+            rebuild(view, &me, record, leader, need == RejoinStep::Clone)
+        }
     }
 }
 
@@ -61,19 +63,19 @@ pub(crate) fn barred(
     me: &MemberId,
     record: &Member,
     server: &ServerReport,
-) -> Option<Verdict> {
+) -> Option<Decision> {
     if let MemberState::Quarantined { why } = &record.state
         && !record.reinit
     {
-        return Some(stopped(server, Waiting::Operator(why.clone())));
+        return Some(stopped(server, WaitReason::Operator(why.clone())));
     }
     foreign(view, me, record, server)
-        .or_else(|| Some(Verdict::wait(Waiting::Operator(unfit(record, server)?))))
+        .or_else(|| Some(Decision::wait(WaitReason::Operator(unfit(record, server)?))))
 }
 
 /// `leader`: from whose server ours is to stream. Told once, a running server keeps trying by itself; it is told again now and
 /// then in case something was lost.
-fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict {
+fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision {
     let term = view.term();
     let told = view
         .me
@@ -84,9 +86,9 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict 
     let restarting = matches!(view.running, Some(Action::Follow { term: t, afresh: true, .. }) if *t == term);
     let afresh = restarting || is_stuck(view, leader, server);
     if told && !afresh && matches!(server.state, ServerState::Standby | ServerState::Starting) {
-        return Verdict::default();
+        return Decision::default();
     }
-    Verdict::act(view, Action::Follow { term, leader: leader.clone(), afresh })
+    Decision::act(view, Action::Follow { term, leader: leader.clone(), afresh })
 }
 
 /// Told whom to follow, with that leader's server up, and it gets nowhere. One
@@ -96,54 +98,54 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict 
 fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
     let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
     let limit = if view.me.streamed == view.term() { INTERRUPTED_LIMIT } else { STUCK_LIMIT };
-    let limit = limit + view.lossy_patience();
+    let limit = limit + view.lossy_link_timeout();
     !on(Mutant::TornForever) && told && starves(view, server, limit) && view.me.restarted < view.term()
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Need {
+enum RejoinStep {
     Nothing,
     Follow,
     Rewind,
     Clone,
-    Wait(Waiting),
+    Wait(WaitReason),
 }
 
-fn need(view: &View<'_>, record: &Member, server: &ServerReport, leader: &MemberId) -> Need {
+fn need(view: &View<'_>, record: &Member, server: &ServerReport, leader: &MemberId) -> RejoinStep {
     // Before the term is open nobody is let out of its rule, and it may open by us.
     let bound = |me| view.phase() != Phase::Open && view.state.is_bound(&me, view.me.vows.attached);
     let remake = record.reinit && view.me.rebuilt != view.term() && !view.my_id().is_some_and(bound);
-    if remake || view.me.vows.rebuilding == Some(Rebuild::Clone) || server.state == ServerState::Empty {
-        return Need::Clone;
+    if remake || view.me.vows.rebuilding == Some(RebuildMethod::Clone) || server.state == ServerState::Empty {
+        return RejoinStep::Clone;
     }
-    if view.me.vows.rebuilding == Some(Rebuild::Rewind) {
+    if view.me.vows.rebuilding == Some(RebuildMethod::Rewind) {
         // Begun by an agent that died meanwhile: what it left can't be trusted.
         let ours = view.me.failures.contains_key("rewind") || view.running.is_some();
-        return if rewound_enough(view) || !ours { Need::Clone } else { Need::Rewind };
+        return if rewound_enough(view) || !ours { RejoinStep::Clone } else { RejoinStep::Rewind };
     }
     if upstream::streams_from(view, server, &upstream::choose(view, leader)) {
-        return Need::Nothing;
+        return RejoinStep::Nothing;
     }
     if view.me.vows.promise > view.term() {
-        return Need::Wait(Waiting::Opening(view.me.node.clone()));
+        return RejoinStep::Wait(WaitReason::Opening(view.me.node.clone()));
     }
     if server.streaming == Some(view.term()) {
-        return Need::Follow;
+        return RejoinStep::Follow;
     }
     let unable = is_unable(view);
     if view.me.rebuilt == view.term() && !unable {
-        return Need::Follow;
+        return RejoinStep::Follow;
     }
     let Some(lineage) = view.leader_lineage() else {
-        return Need::Wait(Waiting::LeaderLineage(view.term()));
+        return RejoinStep::Wait(WaitReason::LeaderLineage(view.term()));
     };
     match (diverged(server, &lineage), unable || view.me.stranded_by.as_ref() == Some(leader)) {
-        (true, _) if rewound_enough(view) => Need::Clone,
-        (true, _) => Need::Rewind,
+        (true, _) if rewound_enough(view) => RejoinStep::Clone,
+        (true, _) => RejoinStep::Rewind,
         // Attaching would bind it to the rule of this term, which then could not open without it.
-        (false, true) if !view.leader_is_up() => Need::Wait(Waiting::Opening(leader.node.clone())),
-        (false, true) => Need::Clone,
-        (false, false) => Need::Follow,
+        (false, true) if !view.leader_is_up() => RejoinStep::Wait(WaitReason::Opening(leader.node.clone())),
+        (false, true) => RejoinStep::Clone,
+        (false, false) => RejoinStep::Follow,
     }
 }
 
@@ -162,7 +164,7 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 /// is no cure for a network that is down.
 #[must_use]
 pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
-    let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.patience());
+    let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.failure_timeout());
     let observed = view.leader_leading().is_some();
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, FOLLOW_LIMIT));
     view.other_leader()
@@ -186,7 +188,7 @@ fn is_unable(view: &View<'_>) -> bool {
 }
 
 /// A database with another system identifier is somebody else's.
-fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerReport) -> Option<Verdict> {
+fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerReport) -> Option<Decision> {
     let known = view.state.sysid;
     if known == 0 || server.sysid == 0 || server.sysid == known || server.state == ServerState::Empty {
         return None;
@@ -202,7 +204,7 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
     }
     let state = MemberState::Quarantined { why: why.clone() };
     let change = Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
-    Some(Verdict { command: Some(change), ..stopped(server, Waiting::Operator(why)) })
+    Some(Decision { command: Some(change), ..stopped(server, WaitReason::Operator(why)) })
 }
 
 /// It is down and says why it can't be started: nothing is tried and nothing is
@@ -212,18 +214,18 @@ fn unfit(record: &Member, server: &ServerReport) -> Option<String> {
     unfit.then(|| server.trouble.clone().unwrap_or_default())
 }
 
-fn stopped(server: &ServerReport, why: Waiting) -> Verdict {
+fn stopped(server: &ServerReport, why: WaitReason) -> Decision {
     let runs = !matches!(server.state, ServerState::Down | ServerState::Empty);
-    Verdict { action: runs.then_some(Action::Stop), waiting: Some(why), ..Verdict::default() }
+    Decision { action: runs.then_some(Action::Stop), waiting: Some(why), ..Decision::default() }
 }
 
-fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, clone: bool) -> Verdict {
+fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, clone: bool) -> Decision {
     if record.state != MemberState::Clone {
         return leave_first(view, me);
     }
     // A leader whose opening waits for us can only be helped by a copy of it.
     if view.phase() != Phase::Open && !view.leader_is_up() {
-        return Verdict::wait(Waiting::Opening(leader.node.clone()));
+        return Decision::wait(WaitReason::Opening(leader.node.clone()));
     }
     // Where our old copy may still be needed it stays until the new one is whole.
     // A witness has no database that could be rewound.
@@ -233,41 +235,41 @@ fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, c
     let checkpointed = view.leader_leading().is_some_and(|l| l.checkpointed);
     if !checkpointed && !on(Mutant::Uncheckpointed) && (view.phase() == Phase::Open || view.term() == Term(1))
     {
-        return Verdict::wait(Waiting::LeaderCheckpoint);
+        return Decision::wait(WaitReason::LeaderCheckpoint);
     }
     if clone {
         let tries = view.me.failures.get("clone");
         if let Some(f) = tries.filter(|f| f.count >= CLONE_TRIES_MAX) {
-            return Verdict::wait(Waiting::Operator(alloc::format!(
+            return Decision::wait(WaitReason::Operator(alloc::format!(
                 "cloning failed {} times: {}",
                 f.count,
                 f.why
             )));
         }
-        return Verdict::act(view, Action::Clone { term, leader });
+        return Decision::act(view, Action::Clone { term, leader });
     }
-    Verdict::act(view, Action::Rewind { term, leader })
+    Decision::act(view, Action::Rewind { term, leader })
 }
 
 /// C-10: out of every rule that we may have acknowledged under, then our
 /// position counts no longer, and only then the directory may be touched.
-fn leave_first(view: &View<'_>, me: &MemberId) -> Verdict {
+fn leave_first(view: &View<'_>, me: &MemberId) -> Decision {
     let attached = view.me.vows.attached;
     if view.state.is_bound(me, attached) {
-        return Verdict { wants_out: true, ..Verdict::wait(Waiting::LeavingRule) };
+        return Decision { wants_out: true, ..Decision::wait(WaitReason::LeavingRule) };
     }
     let state = MemberState::Clone;
-    Verdict::ask(Change::SetMemberState { member: me.clone(), state, attached })
+    Decision::ask(Change::SetMemberState { member: me.clone(), state, attached })
 }
 
 /// It streams: let its standing follow.
-fn standing(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerReport) -> Verdict {
+fn update_member_state(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerReport) -> Decision {
     let attached = view.me.vows.attached;
-    let ask = |state| Verdict::ask(Change::SetMemberState { member: me.clone(), state, attached });
+    let ask = |state| Decision::ask(Change::SetMemberState { member: me.clone(), state, attached });
     // (g): before it must drop WAL that somebody may need it stands back. Once out of the
     // rule it may drop that, and is well again.
     if record.kind == Kind::WalWitness && record.state == MemberState::Voter && server.trouble.is_some() {
-        return Verdict { wants_out: true, ..Verdict::wait(Waiting::LeavingRule) };
+        return Decision { wants_out: true, ..Decision::wait(WaitReason::LeavingRule) };
     }
     match record.state {
         MemberState::Clone => ask(MemberState::Catchup),
@@ -277,7 +279,7 @@ fn standing(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepo
         | MemberState::Registered
         | MemberState::Removed
         | MemberState::Quarantined { .. }
-        | MemberState::WrittenOff => Verdict::default(),
+        | MemberState::WrittenOff => Decision::default(),
     }
 }
 

@@ -15,7 +15,7 @@ use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, SyncRule};
 
 use crate::lease;
 use crate::replication::isolation;
-use crate::state::{Proof, View};
+use crate::state::{SyncProof, View};
 
 /// A standby that lags by more than this is not let into the rule.
 const GROW_LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -25,7 +25,7 @@ const GROW_REPLY_AGE_MS_MAX: u64 = 2_000;
 
 /// What a leader has to do about its rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum SyncRuleStep {
     /// Put a rule in force on every walsender and prove it.
     Prove(Action),
     /// Ask the store.
@@ -36,7 +36,7 @@ pub enum Step {
 
 /// The next step, if there is one. Only for the leader of an opened server.
 #[must_use]
-pub fn step(view: &View<'_>) -> Option<Step> {
+pub fn step(view: &View<'_>) -> Option<SyncRuleStep> {
     let newest = view.state.newest_rule()?;
     let older = view.state.own_rules().find(|r| r.sub != newest.sub);
     let proven = is_proven(view, newest) || (on(Mutant::NotReasserted) && view.phase() == Phase::Open);
@@ -45,7 +45,7 @@ pub fn step(view: &View<'_>) -> Option<Step> {
         None if !proven => {
             // C-14: where none of its standbys is there any more, it is not waited for.
             let out = if view.can_be_satisfied(&newest.rule) { None } else { begin(view, newest) };
-            Some(out.unwrap_or_else(|| Step::Prove(reassert(view, newest))))
+            Some(out.unwrap_or_else(|| SyncRuleStep::Prove(reassert(view, newest))))
         }
         None => begin(view, newest),
     }
@@ -62,19 +62,19 @@ fn reassert(view: &View<'_>, rule: &ActiveRule) -> Action {
 
 /// M2, then M3, once no lease runs that the old rule stood for. Never back: a `RuleEnd` of ours that keeps the newer rule may
 /// still be on its way, and the older in force would then be nobody's rule.
-fn finish(view: &View<'_>, older: &ActiveRule, newest: &ActiveRule) -> Step {
+fn finish(view: &View<'_>, older: &ActiveRule, newest: &ActiveRule) -> SyncRuleStep {
     let unproven =
-        on(Mutant::EndUnproven).then_some(Proof { term: newest.term, sub: newest.sub, lsn: Lsn::ZERO });
+        on(Mutant::EndUnproven).then_some(SyncProof { term: newest.term, sub: newest.sub, lsn: Lsn::ZERO });
     let proof = view.me.proof.filter(|p| p.term == newest.term && p.sub == newest.sub);
     if let Some(proof) = proof.or(unproven) {
         if !lease::may_drop_before(view, newest.sub) {
-            return Step::Wait;
+            return SyncRuleStep::Wait;
         }
         let (keep, drop, lsn) = (newest.sub, older.sub, proof.lsn);
-        return Step::Ask(Change::RuleEnd { term: view.term(), keep, drop, lsn });
+        return SyncRuleStep::Ask(Change::RuleEnd { term: view.term(), keep, drop, lsn });
     }
     let (from, to) = (older.rule.clone(), newest.rule.clone());
-    Step::Prove(Action::ChangeRule { term: view.term(), from, to, sub: newest.sub })
+    SyncRuleStep::Prove(Action::ChangeRule { term: view.term(), from, to, sub: newest.sub })
 }
 
 /// Whether a change leads where nobody is left to acknowledge, while those of
@@ -121,13 +121,13 @@ pub(crate) fn is_rebuilt_spare(member: &Member) -> bool {
 }
 
 /// M1 towards the wanted rule, one elementary step at a time.
-fn begin(view: &View<'_>, current: &ActiveRule) -> Option<Step> {
+fn begin(view: &View<'_>, current: &ActiveRule) -> Option<SyncRuleStep> {
     // Standbys of a server that cannot be queried are not silent; nothing is known of them.
     view.me.leading.as_ref()?;
     let (wanted, agreed_by) = wanted(view, &current.rule);
     let rule = next_towards(&current.rule, &wanted).or_else(|| with_new_durability(view, current))?;
     let (term, from_sub) = (view.term(), current.sub);
-    Some(Step::Ask(Change::RuleBegin { term, from_sub, rule, agreed_by }))
+    Some(SyncRuleStep::Ask(Change::RuleBegin { term, from_sub, rule, agreed_by }))
 }
 
 /// A leader alone that stays so, but under another promise: until that is agreed,

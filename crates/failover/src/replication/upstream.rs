@@ -22,17 +22,17 @@ use crate::state::{UpstreamHealth, View};
 /// An upstream is taken once it has streamed for so long.
 pub const STEADY: Duration = Duration::from_secs(5);
 /// It is left when it has not streamed, or has given us nothing, for so long.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// One that gave us nothing is not tried again before this has passed.
-pub const AGAIN: Duration = Duration::from_secs(60);
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The course, one look later.
 #[must_use]
 pub(crate) fn observe(view: &View<'_>) -> UpstreamHealth {
     let old = view.timers.upstream;
     let Some(up) = tagged(view) else { return UpstreamHealth::default() };
-    let well = is_well(view, &up);
-    let starved = view.me.not_streaming_since.is_some_and(|t| view.now.since(t) >= PATIENCE);
+    let well = is_healthy(view, &up);
+    let starved = view.me.not_streaming_since.is_some_and(|t| view.now.since(t) >= UPSTREAM_TIMEOUT);
     let useless = starved && is_told(view, &up) && !is_replaying(view);
     UpstreamHealth {
         well_since: well.then(|| old.well_since.unwrap_or(view.now)),
@@ -49,9 +49,9 @@ pub fn choose(view: &View<'_>, leader: &MemberId) -> MemberId {
     let course = view.timers.upstream;
     let there = is_told(view, &up) || view.server().is_some_and(|s| streams_from(view, s, &up));
     let steady = course.well_since.is_some_and(|t| view.now.since(t) >= STEADY);
-    let good = if there { within(course.well_at, PATIENCE) } else { steady };
+    let good = if there { within(course.well_at, UPSTREAM_TIMEOUT) } else { steady };
     let bound = view.my_id().is_some_and(|me| view.state.is_in_rules(&me));
-    if good && !bound && !within(course.useless_at, AGAIN) { up } else { leader.clone() }
+    if good && !bound && !within(course.useless_at, RETRY_INTERVAL) { up } else { leader.clone() }
 }
 
 /// Whether our server streams in this term, from `from` as far as that can be told.
@@ -76,7 +76,7 @@ fn is_told(view: &View<'_>, up: &MemberId) -> bool {
 }
 
 /// Whether it is here to stay, heard, and streams in this term.
-fn is_well(view: &View<'_>, up: &MemberId) -> bool {
+fn is_healthy(view: &View<'_>, up: &MemberId) -> bool {
     let Some(record) = view.state.member(up) else { return false };
     let stays =
         record.state == MemberState::Voter && !record.leaving && !record.reinit && !record.maintenance;

@@ -18,7 +18,7 @@ use cluster::standby_cluster::{FollowAction, Follows, SourceServer};
 use crate::replication::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
 use crate::state::View;
 use crate::state::retry::FOLLOW_TRIES_MAX;
-use crate::verdict::{Verdict, Waiting};
+use crate::verdict::{Decision, WaitReason};
 
 /// Replay that stands so long before the source's newest timeline waits for a record that its old
 /// leader never finished.
@@ -26,9 +26,9 @@ const STUCK_LIMIT: Duration = Duration::from_secs(10);
 /// Most WAL that is rewound without asking: as much as a rewind keeps aside.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
 
-pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
+pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
     let (Some(me), Some(record), Some(server)) = (view.my_id(), view.my_member(), view.server()) else {
-        return Verdict::wait(Waiting::Membership);
+        return Decision::wait(WaitReason::Membership);
     };
     if let Some(verdict) = rejoin::barred(view, &me, record, server) {
         return verdict;
@@ -38,15 +38,18 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
         ..
     }) = view.running
     {
-        return Verdict::default();
+        return Decision::default();
     }
     let stand = |state| Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
     let act = |deed| {
-        Verdict::act(view, Action::Track { term: view.term(), address: address(view, follows, server), deed })
+        Decision::act(
+            view,
+            Action::Track { term: view.term(), address: address(view, follows, server), deed },
+        )
     };
     let waiting = match rebuild(view, follows, record, server) {
-        Ok(Some(_)) if record.state != MemberState::Clone => return Verdict::ask(stand(MemberState::Clone)),
-        Ok(Some(_)) if view.me.tracking.look.is_none() => return Verdict::default(),
+        Ok(Some(_)) if record.state != MemberState::Clone => return Decision::ask(stand(MemberState::Clone)),
+        Ok(Some(_)) if view.me.tracking.look.is_none() => return Decision::default(),
         Ok(Some(deed)) => return act(deed),
         Ok(None) => None,
         Err(waiting) => Some(waiting),
@@ -54,14 +57,14 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
     if view.state.next_restart() == Some(&me.node) && server.state == ServerState::Standby {
         let done = record.restart != Some(server.postmaster_pid);
         return if done {
-            Verdict::ask(Change::Restarted { member: me.clone() })
+            Decision::ask(Change::Restarted { member: me.clone() })
         } else {
             act(FollowAction::Restart)
         };
     }
     let mut verdict = stream(view, follows, record, server).map(act).unwrap_or_default();
     // Catching up would end the order to be made anew.
-    let queued = record.reinit && matches!(waiting, Some(Waiting::Rebuilt(_)));
+    let queued = record.reinit && matches!(waiting, Some(WaitReason::Rebuilt(_)));
     verdict.waiting = waiting.or(verdict.waiting);
     // One that takes connections is consistent, and that is all that a promotion asks of it.
     if server.state == ServerState::Standby && !queued {
@@ -80,7 +83,7 @@ fn address(view: &View<'_>, follows: &Follows, server: &ServerReport) -> String 
     let before = tracking.told.as_ref().filter(|told| told.0 == view.term()).map(|told| &told.1);
     let mut known = follows.source.proxies.iter().chain(&follows.source.servers);
     tracking
-        .sight()
+        .source_server()
         .filter(gives)
         .map(|s| &s.address)
         .or(before)
@@ -100,7 +103,7 @@ fn stream(
     let short =
         |s: &SourceServer| s.primary && s.lineage.ancestors.last().is_some_and(|b| server.replay <= b.end);
     let still = runs && record.tags.delay_s == 0 && view.now.since(tracking.moved) >= STUCK_LIMIT;
-    if still && tracking.sight().is_some_and(short) && tracking.restarted != tracking.leading() {
+    if still && tracking.source_server().is_some_and(short) && tracking.restarted != tracking.leading() {
         return Some(FollowAction::Restart);
     }
     // PostgreSQL pauses where the source has raised a limit; resumed, it ends, and starts with that limit.
@@ -118,7 +121,7 @@ fn rebuild(
     follows: &Follows,
     record: &Member,
     server: &ServerReport,
-) -> Result<Option<FollowAction>, Waiting> {
+) -> Result<Option<FollowAction>, WaitReason> {
     let fresh = view.me.rebuilt == view.term();
     let asked = record.reinit && !fresh;
     let unable = view.me.failures.get("follow-source").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX);
@@ -128,17 +131,19 @@ fn rebuild(
         return Ok(Some(FollowAction::Clone));
     }
     let tracking = &view.me.tracking;
-    let Some(sight) = tracking.sight().filter(|s| s.primary && s.checkpointed) else {
-        return if asked { Err(Waiting::Source) } else { Ok(None) };
+    let Some(sight) = tracking.source_server().filter(|s| s.primary && s.checkpointed) else {
+        return if asked { Err(WaitReason::Source) } else { Ok(None) };
     };
     let must = unable || asked;
-    let Some(deed) = must.then_some(FollowAction::Clone).or(cure(sight, server)) else { return Ok(None) };
+    let Some(deed) = must.then_some(FollowAction::Clone).or(repair_action(sight, server)) else {
+        return Ok(None);
+    };
     // The archive may still help; and what was just rebuilt tells its past only once it has replayed.
     if (deed == FollowAction::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
         return Ok(None);
     }
-    if is_precious(follows, sight, server) {
-        return Err(Waiting::Operator(format!(
+    if rebuild_needs_consent(follows, sight, server) {
+        return Err(WaitReason::Operator(format!(
             "'{}' lacks writes that are here; 'tanist site follow LINK --rewind' gives them up",
             follows.source.cluster
         )));
@@ -150,14 +155,14 @@ fn rebuild(
         let first = record.state != MemberState::Clone || report.member.node < view.me.node;
         let at_it = matches!(report.source, Some(Ok(_))) && standing == Some(&MemberState::Clone);
         if at_it && (first || report.vows.rebuilding.is_some()) {
-            return Err(Waiting::Rebuilt(report.member.node.clone()));
+            return Err(WaitReason::Rebuilt(report.member.node.clone()));
         }
     }
     Ok(Some(deed))
 }
 
 /// Whether a rebuild would cost more than the tail of a failover, and no operator has said that it may.
-pub(super) fn is_precious(follows: &Follows, sight: &SourceServer, server: &ServerReport) -> bool {
+pub(super) fn rebuild_needs_consent(follows: &Follows, sight: &SourceServer, server: &ServerReport) -> bool {
     let own =
         follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !sight.has(last));
     let tail = server.end.bytes_past(sight.shared(&server.lineage, server.end));
@@ -165,7 +170,7 @@ pub(super) fn is_precious(follows: &Follows, sight: &SourceServer, server: &Serv
 }
 
 /// What it takes for a server to get WAL of this source again.
-fn cure(sight: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
+fn repair_action(sight: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
     if server.streaming.is_some() {
         return None;
     }

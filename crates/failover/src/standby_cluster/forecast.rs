@@ -9,11 +9,11 @@ use alloc::string::String;
 use cluster::command::Member;
 use cluster::report::{ServerReport, ServerState};
 use cluster::standby_cluster::{
-    Follows, Point, Promoted, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, Stage,
+    Follows, Promoted, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, StandbyPhase, WalPoint,
 };
 use cluster::{ClusterState, Lsn, NodeId};
 
-use super::follow::is_precious;
+use super::follow::rebuild_needs_consent;
 use crate::state::{ALIVE_MS, ClusterSnapshot};
 
 /// Most WAL that a cluster may lack when its source is demoted for it: half of what is kept by default.
@@ -69,7 +69,7 @@ pub fn gather(source: &Source, looks: &BTreeMap<String, SourceProbe>) -> SourceP
 }
 
 /// Where the writes of both clusters ended, if this server says that the source follows us.
-fn claimed_end(state: &ClusterState, follows: &Follows, sight: &SourceServer) -> Option<Point> {
+fn claimed_end(state: &ClusterState, follows: &Follows, sight: &SourceServer) -> Option<WalPoint> {
     let notice = sight.notice.as_ref().filter(|n| !sight.primary && n.source == state.cluster)?;
     notice.last_write.max(follows.last_write).filter(|last| sight.lineage.timeline <= last.timeline)
 }
@@ -104,7 +104,7 @@ pub(crate) fn reinit(
             let what = format!("{node} reaches no leader of '{name}' to be copied from");
             object("TAN0699", what, "Ask again when it does, or after 'tanist site promote'")
         }
-        Some(sight) if is_precious(follows, sight, server) => {
+        Some(sight) if rebuild_needs_consent(follows, sight, server) => {
             let what = format!("{node} has writes that '{name}' lacks");
             object("TAN0699", what, "'tanist site follow LINK --rewind' gives them up")
         }
@@ -117,7 +117,7 @@ pub(crate) fn reinit(
 /// # Errors
 /// It would, and is not forced.
 pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, StandbyError> {
-    let promoting = state.standby().is_some_and(|f| f.stage != Stage::Following);
+    let promoting = state.standby().is_some_and(|f| f.stage != StandbyPhase::Following);
     if promoting && !force {
         return object("TAN0698", "this cluster is being promoted".into(), "--force calls that off");
     }
@@ -135,11 +135,11 @@ fn servers(scene: ClusterSnapshot<'_>, count: fn(&Member) -> bool) -> impl Itera
 }
 
 /// What is replayed is whole; what is only received may end within a record.
-fn replayed(server: &ServerReport) -> Point {
-    Point { timeline: server.lineage.owner_of(Lsn(server.replay.0.saturating_sub(1))), lsn: server.replay }
+fn replayed(server: &ServerReport) -> WalPoint {
+    WalPoint { timeline: server.lineage.owner_of(Lsn(server.replay.0.saturating_sub(1))), lsn: server.replay }
 }
 
-/// What following `source` would come to, in words. `scene` must be from before `sight`, or a cluster that
+/// What following `source` would come to, in words. `scene` must be from before `source_server`, or a cluster that
 /// streams would seem to be ahead.
 ///
 /// # Errors

@@ -5,19 +5,19 @@ use alloc::string::String;
 use core::time::Duration;
 
 use cluster::command::{Kind, MemberState};
-use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
+use cluster::report::{Grant, LeaderReport, Progress, RecruitReply, ServerReport, ServerState};
 use cluster::standby_cluster::FollowAction;
 use cluster::state::FIRST_LEVEL;
 use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Term, Time};
 
 use crate::state::own_wal::OwnWal;
-use crate::state::progress::Estimate;
-use crate::state::retry::{ActionError, Failure, kind_of};
+use crate::state::progress::ProgressEstimate;
+use crate::state::retry::{ActionError, ActionFailures, kind_of};
 use crate::state::source::SourceTracking;
 
 /// One agent's knowledge of itself. Filled by the controller from events.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct LocalState {
     /// Our name.
     pub node: NodeId,
     /// Random number of this agent process.
@@ -33,15 +33,15 @@ pub struct Facts {
     /// Our server; `None` before the first probe, when nothing may be concluded.
     pub server: Option<ServerReport>,
     /// Answer to the term that recruits.
-    pub recruited: Option<Recruited>,
+    pub recruited: Option<RecruitReply>,
     /// Whether our WAL may be an older copy.
     pub wal: OwnWal,
     /// The newest round of read grants that we granted.
     pub granted: Option<Grant>,
     /// The newest rule whose barrier we proved, as leader.
-    pub proof: Option<Proof>,
+    pub proof: Option<SyncProof>,
     /// What our server tells while it is primary.
-    pub leading: Option<Leading>,
+    pub leading: Option<LeaderReport>,
     /// The newest term in which a checkpoint completed after promotion.
     pub checkpointed: Term,
     /// The newest term whose end we prepared by checkpoints.
@@ -77,16 +77,16 @@ pub struct Facts {
     /// It has been a voter, and not quarantined since: its copy is worth keeping.
     pub sound: bool,
     /// Last failures by kind of action.
-    pub failures: BTreeMap<&'static str, Failure>,
+    pub failures: BTreeMap<&'static str, ActionFailures>,
     /// Long work under way.
     pub progress: Option<Progress>,
     /// How fast that advances.
-    pub estimate: Estimate,
+    pub estimate: ProgressEstimate,
 }
 
 /// "Commits reach an ack set of this rule."
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proof {
+pub struct SyncProof {
     /// In which term.
     pub term: Term,
     /// Number of the rule.
@@ -97,20 +97,20 @@ pub struct Proof {
 
 /// What a deed brought.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ActionOutcome {
     /// It is done.
     Done,
     /// The ack path is cut and this is our position.
-    Recruited(Recruited),
+    Recruited(RecruitReply),
     /// A rule is in force and proven up to here.
     Proven(Lsn),
 }
 
-impl Facts {
+impl LocalState {
     /// An agent that knows nothing yet but its name and its promises.
     #[must_use]
-    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: ElectionState) -> Facts {
-        Facts {
+    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: ElectionState) -> LocalState {
+        LocalState {
             node,
             boot,
             level: FIRST_LEVEL,
@@ -142,7 +142,7 @@ impl Facts {
             sound: false,
             failures: BTreeMap::new(),
             progress: None,
-            estimate: Estimate::default(),
+            estimate: ProgressEstimate::default(),
         }
     }
 
@@ -158,7 +158,13 @@ impl Facts {
     }
 
     /// Takes note of a look at the own server, in `term`.
-    pub(crate) fn probed(&mut self, now: Time, term: Term, server: ServerReport, leading: Option<Leading>) {
+    pub(crate) fn probed(
+        &mut self,
+        now: Time,
+        term: Term,
+        server: ServerReport,
+        leading: Option<LeaderReport>,
+    ) {
         let recovers = matches!(server.state, ServerState::Standby | ServerState::Starting);
         let idle = recovers && server.streaming != Some(term);
         // One that replays its own WAL or the archive's is neither stuck nor stranded, however long that takes.
@@ -215,7 +221,7 @@ impl Facts {
     }
 
     /// Takes note of how a deed ended.
-    pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, ActionError>) {
+    pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<ActionOutcome, ActionError>) {
         let kind = kind_of(&action);
         if matches!(action, Action::HandOver { .. }) && outcome.is_err() {
             self.killed = None;
@@ -235,20 +241,20 @@ impl Facts {
         let (count, of_the_data) = self.failures.get(kind).map_or((0, 0), |f| (f.count, f.of_the_data));
         let (count, blamed) = (count.saturating_add(1), u32::from(setback.of_the_data));
         let of_the_data = of_the_data.saturating_add(blamed);
-        self.failures.insert(kind, Failure { count, of_the_data, at, why: setback.why });
+        self.failures.insert(kind, ActionFailures { count, of_the_data, at, why: setback.why });
     }
 
     /// Takes note of what a deed brought.
-    pub(crate) fn achieve(&mut self, now: Time, action: Action, outcome: Outcome) {
+    pub(crate) fn achieve(&mut self, now: Time, action: Action, outcome: ActionOutcome) {
         match (action, outcome) {
-            (Action::Recruit { .. } | Action::FastForward { .. }, Outcome::Recruited(answer)) => {
+            (Action::Recruit { .. } | Action::FastForward { .. }, ActionOutcome::Recruited(answer)) => {
                 self.recruited = Some(answer);
             }
             (
                 Action::Barrier { term, sub, .. } | Action::ChangeRule { term, sub, .. },
-                Outcome::Proven(lsn),
+                ActionOutcome::Proven(lsn),
             ) => {
-                self.proof = Some(Proof { term, sub, lsn });
+                self.proof = Some(SyncProof { term, sub, lsn });
             }
             (Action::Checkpoint { term }, _) => self.checkpointed = term,
             (Action::Prepare { term }, _) => self.prepared = term,

@@ -20,11 +20,11 @@ const DELAYS: usize = 4;
 
 /// When the most recent delayed reports arrived, oldest first.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Link {
+pub struct PacketLossDetector {
     delayed: [Option<Time>; DELAYS],
 }
 
-impl Link {
+impl PacketLossDetector {
     /// Compares the interval at which two reports of one agent arrived with that at which they were sent.
     pub(crate) fn observe(&mut self, (then, previous): (Time, &Report), (now, report): (Time, &Report)) {
         let sent = Duration::from_millis(report.up_ms.saturating_sub(previous.up_ms));
@@ -51,7 +51,7 @@ mod tests {
     fn is_lossy(reports: &[(u64, u64)], asked_ms: u64) -> bool {
         let at = |ms| Time::default() + Duration::from_millis(ms);
         let report = |up_ms| Report { up_ms, ..Report::first("n1_1".parse().unwrap()) };
-        let mut link = Link::default();
+        let mut link = PacketLossDetector::default();
         for pair in reports.windows(2) {
             link.observe((at(pair[0].1), &report(pair[0].0)), (at(pair[1].1), &report(pair[1].0)));
         }

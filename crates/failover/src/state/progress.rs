@@ -7,11 +7,11 @@ use cluster::report::Progress;
 
 /// The first percentage that was seen of the work under way.
 #[derive(Clone, Debug, Default)]
-pub struct Estimate {
+pub struct ProgressEstimate {
     first: Option<(String, Time, u8)>,
 }
 
-impl Estimate {
+impl ProgressEstimate {
     /// Takes note of the work that is reported now.
     pub(crate) fn observe(&mut self, now: Time, progress: Option<&Progress>) {
         let current = progress.and_then(|p| Some((&p.what, p.percent?)));
@@ -48,7 +48,7 @@ mod tests {
     fn the_estimate_follows_the_rate_of_the_current_work() {
         let at = |s| Time::default() + Duration::from_secs(s);
         let work = |what: &str, p| Progress { what: what.into(), percent: Some(p), detail: "busy".into() };
-        let mut estimate = Estimate::default();
+        let mut estimate = ProgressEstimate::default();
         let mut told = |s, work: Progress| {
             estimate.observe(at(s), Some(&work));
             estimate.describe(at(s), &work).detail

@@ -33,7 +33,7 @@ pub struct ActionError {
 
 /// The failures of one kind of action since it last succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct ActionFailures {
     /// How often in a row.
     pub count: u32,
     /// How often of these the data may have been to blame.
@@ -44,7 +44,7 @@ pub struct Failure {
     pub why: String,
 }
 
-impl Failure {
+impl ActionFailures {
     /// When the next try may begin.
     pub(crate) fn next_try(&self) -> Time {
         let doublings = self.count.saturating_sub(1).min(8);
@@ -118,7 +118,7 @@ pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
 pub(crate) fn interrupts_checkpoint(
     action: &Action,
     running: &Action,
-    failures: &BTreeMap<&str, Failure>,
+    failures: &BTreeMap<&str, ActionFailures>,
 ) -> bool {
     matches!(
         (action, running),

@@ -8,7 +8,7 @@ use cluster::{ClusterState, MemberId, NodeId};
 /// A node that was heard so lately is not dead, whatever an operator believes.
 pub const ALIVE_MS: u64 = 2_000;
 /// One that was heard so lately is counted on.
-pub const HEARD_MS: u64 = 1_000;
+pub const REACHABLE_MS: u64 = 1_000;
 
 /// What one agent knows.
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +31,8 @@ impl<'a> ClusterSnapshot<'a> {
         self.reports.get(node).map(|(_, age)| *age)
     }
 
-    pub(crate) fn is_heard(&self, member: &MemberId) -> bool {
+    pub(crate) fn is_reachable(&self, member: &MemberId) -> bool {
         let said = self.reports.get(&member.node).filter(|(r, _)| r.member == *member);
-        said.is_some_and(|(_, age)| *age < HEARD_MS)
+        said.is_some_and(|(_, age)| *age < REACHABLE_MS)
     }
 }

@@ -41,11 +41,11 @@ impl SourceTracking {
         }
     }
 
-    pub(crate) fn sight(&self) -> Option<&SourceServer> {
+    pub(crate) fn source_server(&self) -> Option<&SourceServer> {
         self.look.as_ref()?.as_ref().ok()
     }
 
     pub(crate) fn leading(&self) -> Option<Timeline> {
-        self.sight().filter(|s| s.primary).map(|s| s.lineage.timeline)
+        self.source_server().filter(|s| s.primary).map(|s| s.lineage.timeline)
     }
 }

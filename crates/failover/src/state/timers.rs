@@ -8,7 +8,7 @@ use cluster::report::Report;
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, NodeId, Term, Time};
 
-use crate::state::link::Link;
+use crate::state::packet_loss::PacketLossDetector;
 
 /// Longest that one whose loop ran late suspects nobody. What waited for it to run again
 /// is read in far less, and a host that stood still for an hour must not be blind for one.
@@ -33,7 +33,7 @@ pub struct Timers {
     /// When the leader last reported that its server's recovery advances.
     pub leader_advanced_at: Time,
     /// Whether the network loses packets.
-    pub link: Link,
+    pub link: PacketLossDetector,
     /// Since when we miss the leader.
     pub missing_since: Option<Time>,
     /// When we first saw that the leader has resigned.
@@ -43,7 +43,7 @@ pub struct Timers {
     /// Until when we suspect nobody, because our own loop ran late.
     pub late_until: Time,
     /// How the switchover that is due is getting on.
-    pub switchover: Option<Preparation>,
+    pub switchover: Option<SwitchoverProgress>,
     /// The level that every member could take, and since when.
     pub ready_since: Option<(u32, Time)>,
     /// Since when our rule change leads where nobody is left to acknowledge.
@@ -162,7 +162,7 @@ impl LeaseExpiry {
 
 /// How a switchover that is due is getting on, as the leader sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct Preparation {
+pub struct SwitchoverProgress {
     /// When it was asked for, which identifies it.
     pub(crate) asked_ms: u64,
     /// When it was first seen to be due, or last came closer.

@@ -5,11 +5,11 @@ use core::time::Duration;
 
 use cluster::command::Member;
 use cluster::mutant::{Mutant, on};
-use cluster::report::{Leading, Report, ServerReport, ServerState};
+use cluster::report::{LeaderReport, Report, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, MemberId, NodeId, SyncRule, Term, Time, Timing};
 
-use crate::state::facts::Facts;
+use crate::state::facts::LocalState;
 use crate::state::timers::Timers;
 
 /// The newest report of a peer, and when it came in.
@@ -31,7 +31,7 @@ pub struct View<'a> {
     /// What is agreed, as far as we know.
     pub state: &'a ClusterState,
     /// What we know of ourselves.
-    pub me: &'a Facts,
+    pub me: &'a LocalState,
     /// What the others last said.
     pub peers: &'a BTreeMap<NodeId, PeerReport>,
     /// How long things have lasted.
@@ -77,14 +77,14 @@ impl<'a> View<'a> {
 
     /// P: how long, while its PostgreSQL lives.
     #[must_use]
-    pub fn patience(&self) -> Duration {
+    pub fn failure_timeout(&self) -> Duration {
         Duration::from_millis(self.timing().patience_ms)
     }
 
     /// How long silence proves nothing because the network loses packets; zero while it does not.
     /// Twice P outlasts five retransmissions of one packet.
-    pub(crate) fn lossy_patience(&self) -> Duration {
-        if self.timers.link.is_lossy(self.now) { self.patience() * 2 } else { Duration::ZERO }
+    pub(crate) fn lossy_link_timeout(&self) -> Duration {
+        if self.timers.link.is_lossy(self.now) { self.failure_timeout() * 2 } else { Duration::ZERO }
     }
 
     /// Terms in a row, up to the present one, that have not opened.
@@ -157,7 +157,7 @@ impl<'a> View<'a> {
     }
 
     /// What the leader says of its leading.
-    pub(crate) fn leader_leading(&self) -> Option<&'a Leading> {
+    pub(crate) fn leader_leading(&self) -> Option<&'a LeaderReport> {
         self.leader_report()?.leading.as_ref()
     }
 
@@ -212,7 +212,7 @@ impl<'a> View<'a> {
         };
         let mine = key(&self.me.node);
         let leader = self.state.ctl.leader.as_ref().map(|l| &l.node);
-        let others = self.state.members.iter().filter(|(n, m)| m.has_seat() && Some(*n) != leader);
+        let others = self.state.members.iter().filter(|(n, m)| m.has_membership() && Some(*n) != leader);
         let before = others.filter(|(n, _)| key(n) < mine).count();
         step_ms.saturating_mul(before as u64)
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Change, Kind, Member, MemberState, Trigger};
-use cluster::report::{Leading, Report, ServerReport, ServerState, Suspicion};
-use cluster::state::{Control, Election, Event, Phase};
+use cluster::report::{LeaderReport, Report, ServerReport, ServerState, Suspicion};
+use cluster::state::{Election, HistoryEvent, Leadership, Phase};
 use cluster::{
     Action, ActiveRule, ClusterState, Durability, ElectionState, Lineage, MemberId, NodeId, Position, Reason,
     SyncRule, Term, Time, Timeline,
@@ -15,8 +15,8 @@ use cluster::{
 use failover::forecast::{FailoverRequest, ForecastError};
 use failover::rejoin::rejoin;
 use failover::{
-    ActionError, Controller, Event as Happened, Facts, Outcome, PeerReport, Timers, View, decide, fencing,
-    forecast, suspicion,
+    ActionError, ActionOutcome, Controller, ControllerEvent as Happened, LocalState, PeerReport, Timers,
+    View, decide, fencing, forecast, suspicion,
 };
 
 pub fn node(name: &str) -> NodeId {
@@ -47,7 +47,8 @@ pub fn voter() -> Member {
 /// n1 leads term 1 under 'any 1 of n2, n3'.
 pub fn state() -> ClusterState {
     let rule = SyncRule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
-    let ctl = Control { term: Term(1), phase: Phase::Open, leader: Some(id("n1")), ..Control::default() };
+    let ctl =
+        Leadership { term: Term(1), phase: Phase::Open, leader: Some(id("n1")), ..Leadership::default() };
     ClusterState {
         members: ["n1", "n2", "n3"].iter().map(|n| (node(n), voter())).collect(),
         ctl,
@@ -73,7 +74,7 @@ fn election(term: u64, leader: &str, rule: &SyncRule) -> Election {
 pub struct Fixture {
     pub now: Time,
     pub state: ClusterState,
-    pub me: Facts,
+    pub me: LocalState,
     pub peers: BTreeMap<NodeId, PeerReport>,
     pub timers: Timers,
 }
@@ -81,7 +82,7 @@ pub struct Fixture {
 impl Fixture {
     pub fn of(name: &str, now_ms: u64) -> Fixture {
         let vows = ElectionState { member: Some(id(name)), promise: Term(1), ..ElectionState::default() };
-        let mut me = Facts::new(node(name), 1, Kind::Data, vows);
+        let mut me = LocalState::new(node(name), 1, Kind::Data, vows);
         me.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
         let timers = Timers::default();
         Fixture { now: at(now_ms), state: state(), me, peers: BTreeMap::new(), timers }
@@ -92,7 +93,7 @@ impl Fixture {
         View { now: *now, wall_ms: 0, state, me, peers, timers, running: None }
     }
 
-    pub fn hear(&mut self, name: &str, at_ms: u64, hears: &[(&str, u64)], misses: Option<u64>) {
+    pub fn receive_report(&mut self, name: &str, at_ms: u64, hears: &[(&str, u64)], misses: Option<u64>) {
         let report = Report {
             up_ms: 60_000,
             hears: hears.iter().map(|(n, ms)| (node(n), *ms)).collect(),
@@ -107,12 +108,12 @@ impl Fixture {
 #[test]
 fn a_standby_is_not_copied_anew_for_the_time_in_which_it_had_no_leader() {
     let mut scene = Fixture::of("n3", 600_000);
-    scene.hear("n1", 600_000, &[("n3", 0)], None);
+    scene.receive_report("n1", 600_000, &[("n3", 0)], None);
     let leader = &mut scene.peers.get_mut(&node("n1")).expect("it was heard").report;
     let lineage = Lineage { timeline: Timeline(2), ..Lineage::default() };
     leader.server = Some(ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() });
     leader.leading =
-        Some(Leading { term: Term(1), writable: true, checkpointed: true, ..Leading::default() });
+        Some(LeaderReport { term: Term(1), writable: true, checkpointed: true, ..LeaderReport::default() });
     scene.me.not_streaming_since = Some(at(0));
     let mut follows = |leader_up_ms, answered_ms| {
         scene.timers.leader_up_since = Some(at(leader_up_ms));
@@ -132,7 +133,7 @@ fn c14_a_term_whose_leader_does_not_get_its_server_up_is_ended() {
     scene.state.ctl.phase = Phase::Elected;
     scene.state.ctl.leader = Some(id("n2"));
     scene.timers.leader_heard_us = at(5_900);
-    scene.hear("n2", 5_900, &[("n3", 50)], None);
+    scene.receive_report("n2", 5_900, &[("n3", 50)], None);
     let ends = |s: &Fixture| match failover::decide(&s.view()).command {
         Some(Change::BeginTerm { trigger: Trigger::Stuck { .. }, term }) => Some(term),
         _ => None,
@@ -186,17 +187,17 @@ fn c24_a_pre_vote_passes_only_if_nobody_hears_the_leader() {
     let mut scene = Fixture::of("n2", 10_000);
     scene.timers.leader_heard_us = at(9_000);
     scene.timers.missing_since = Some(at(9_500));
-    scene.hear("n3", 9_900, &[("n1", 700)], Some(700));
+    scene.receive_report("n3", 9_900, &[("n1", 700)], Some(700));
     let begun = suspicion::begin_term(&scene.view());
     let by = match begun {
         Some(Change::BeginTerm { trigger: Trigger::Missed { by, .. }, .. }) => by,
         other => panic!("{other:?}"),
     };
     assert_eq!(by, [node("n2"), node("n3")].into());
-    scene.hear("n3", 9_900, &[("n1", 50)], None);
+    scene.receive_report("n3", 9_900, &[("n1", 50)], None);
     assert_eq!(suspicion::begin_term(&scene.view()), None, "n3 hears it");
     // An answer from before the asking says nothing; V later those who said nothing are passed over.
-    scene.hear("n3", 9_400, &[("n1", 700)], Some(700));
+    scene.receive_report("n3", 9_400, &[("n1", 700)], Some(700));
     scene.now = at(9_590);
     assert_eq!(suspicion::begin_term(&scene.view()), None);
 }
@@ -206,10 +207,16 @@ fn a_failover_is_not_followed_by_another_before_the_pause_is_over() {
     let mut scene = Fixture::of("n2", 10_000);
     scene.timers.leader_heard_us = at(9_000);
     scene.timers.missing_since = Some(at(9_500));
-    scene.hear("n3", 9_900, &[("n1", 700)], Some(700));
+    scene.receive_report("n3", 9_900, &[("n1", 700)], Some(700));
     let trigger = Trigger::Missed { by: [node("n3")].into(), silent_ms: 600 };
     let reason = Reason::TermBegan { trigger, old_leader: Some(node("n3")) };
-    scene.state.history.push_back(Event { at_ms: 0, revision: 1, term: Term(1), by: node("n2"), reason });
+    scene.state.history.push_back(HistoryEvent {
+        at_ms: 0,
+        revision: 1,
+        term: Term(1),
+        by: node("n2"),
+        reason,
+    });
     scene.timers.phase_since = at(8_001);
     assert_eq!(suspicion::begin_term(&scene.view()), None);
     scene.timers.phase_since = at(8_000);
@@ -221,9 +228,9 @@ fn c25_a_leader_without_grants_and_store_reads_is_left_to_its_guard() {
     let mut scene = Fixture::of("n1", 10_000);
     let until = |s: &Fixture| fencing::guard_deadline(&s.view());
     assert_eq!(until(&scene), Some(at(3_000)), "D after the phase began: it is over");
-    scene.hear("n2", 9_800, &[("n1", 100)], None);
+    scene.receive_report("n2", 9_800, &[("n1", 100)], None);
     assert_eq!(until(&scene), Some(at(13_000)), "one acknowledging member hears it");
-    scene.hear("n2", 9_800, &[("n1", 600)], None);
+    scene.receive_report("n2", 9_800, &[("n1", 600)], None);
     assert_eq!(until(&scene), Some(at(3_000)), "it does not hear us");
     scene.timers.store_read_at = at(9_000);
     assert_eq!(until(&scene), Some(at(12_000)), "a linearizable read showed our term");
@@ -242,7 +249,7 @@ fn c25_an_agent_that_was_just_started_moves_no_deadline_before_it_has_looked_at_
     scene.me.server = seen;
     assert_eq!(fencing::guard_deadline(&scene.view()), Some(at(13_000)));
     let mut scene = Fixture::of("n1", 10_000);
-    scene.hear("n2", 9_800, &[("n1", 100)], None);
+    scene.receive_report("n2", 9_800, &[("n1", 100)], None);
     scene.me.vows.last_rule_seen = Some((Term(1), 99, SyncRule::leader_only()));
     assert_eq!(
         fencing::guard_deadline(&scene.view()),
@@ -270,10 +277,10 @@ fn c25_a_server_that_writes_and_does_not_lead_keeps_the_deadline_that_it_had() {
 #[test]
 fn a_restarted_agent_fences_no_server_that_leads_in_a_term_it_has_not_heard_of_yet() {
     let mut scene = Fixture::of("n2", 10_000);
-    scene.me.vows.promoting = Some(cluster::election_state::Promoting { term: Term(2), next_xid: 0 });
+    scene.me.vows.promoting = Some(cluster::election_state::PendingPromotion { term: Term(2), next_xid: 0 });
     scene.me.server = Some(ServerReport { state: ServerState::Primary, ..ServerReport::default() });
     let said = decide(&scene.view());
-    assert_eq!((said.action, said.waiting), (None, Some(failover::Waiting::News)));
+    assert_eq!((said.action, said.waiting), (None, Some(failover::WaitReason::News)));
     assert_eq!(fencing::guard_deadline(&scene.view()), None, "without news the guard ends it");
     // News: that term is over, and somebody else leads.
     scene.state.ctl.term = Term(3);
@@ -286,7 +293,7 @@ fn c26_an_async_leader_leads_as_long_as_its_last_read_of_the_store() {
     scene.state.rules[0].rule = SyncRule::leader_only();
     scene.state.rules[0].mode = Durability::Async;
     scene.timers.store_read_at = at(9_000);
-    scene.hear("n2", 9_900, &[("n1", 10)], None);
+    scene.receive_report("n2", 9_900, &[("n1", 10)], None);
     assert_eq!(fencing::guard_deadline(&scene.view()), Some(at(12_000)));
 }
 
@@ -329,8 +336,8 @@ fn c26_an_async_leader_reads_the_store_before_it_is_promoted() {
 fn c18_a_minority_is_not_asked_to_give_anybody_up() {
     let state = state();
     let mut scene = Fixture::of("n2", 10_000);
-    scene.hear("n1", 9_900, &[], None);
-    scene.hear("n2", 9_900, &[], None);
+    scene.receive_report("n1", 9_900, &[], None);
+    scene.receive_report("n2", 9_900, &[], None);
     let said = |age| scene.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age))).collect();
     let asked = FailoverRequest { by: node("n2"), term: Term(2), to: None, accept_loss: [node("n3")].into() };
     let judged =
@@ -344,7 +351,7 @@ fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) ->
     let mut begun = Vec::new();
     for now in ms.step_by(100) {
         let mut leader = Fixture::of("n2", now);
-        leader.hear("n1", now, &[("n2", 50)], None);
+        leader.receive_report("n1", now, &[("n2", 50)], None);
         let mut report = leader.peers.remove(&node("n1")).expect("just heard").report;
         let lineage = Lineage { timeline: Timeline(2), ..Lineage::default() };
         report.server =
@@ -355,7 +362,7 @@ fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) ->
         let probed = controller.step(at(now), 0, Happened::Probed(Box::new(standby), None));
         for action in heard.perform.into_iter().chain(probed.perform) {
             let setback = ActionError { why: "its guard did not answer".into(), of_the_data: false };
-            let outcome = if fails { Err(setback) } else { Ok(Outcome::Done) };
+            let outcome = if fails { Err(setback) } else { Ok(ActionOutcome::Done) };
             controller.step(at(now), 0, Happened::Done(Box::new(action.clone()), outcome));
             begun.push(action);
         }
@@ -366,7 +373,7 @@ fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) ->
 #[test]
 fn a_restart_for_the_leader_is_done_once_a_term_and_tried_until_it_is() {
     let vows = ElectionState { member: Some(id("n2")), promise: Term(1), ..ElectionState::default() };
-    let mut controller = Controller::new(Facts::new(node("n2"), 1, Kind::Data, vows));
+    let mut controller = Controller::new(LocalState::new(node("n2"), 1, Kind::Data, vows));
     controller.step(at(0), 0, Happened::State(Arc::new(state())));
     let follow = |afresh| Action::Follow { term: Term(1), leader: id("n1"), afresh };
     assert_eq!(begins(&mut controller, 1..2_900, false), [follow(false)]);
@@ -382,7 +389,7 @@ fn c3_the_promise_of_a_witness_that_keeps_wal_counts_once_its_ack_path_is_cut() 
     let mut scene = Fixture::of("n2", 1_000);
     scene.state.ctl.term = Term(2);
     scene.state.ctl.phase = Phase::Revoking;
-    scene.hear("n3", 1_000, &[], None);
+    scene.receive_report("n3", 1_000, &[], None);
     let counts = |scene: &mut Fixture, kind: Kind| {
         scene.state.members.get_mut(&node("n3")).expect("it is a member").kind = kind;
         scene.peers.get_mut(&node("n3")).expect("it spoke").report.vows.promise = Term(2);
@@ -400,7 +407,7 @@ fn a_wal_witness_whose_disk_fills_wants_out_and_a_standby_in_trouble_does_not() 
         let mut scene = Fixture::of("n2", 1_000);
         scene.state.members.get_mut(&node("n2")).expect("it is a member").kind = kind;
         scene.me.kind = kind;
-        scene.hear("n1", 1_000, &[("n2", 0)], None);
+        scene.receive_report("n1", 1_000, &[("n2", 0)], None);
         let server = scene.me.server.as_mut().expect("it was probed");
         server.streaming = Some(Term(1));
         assert!(!decide(&scene.view()).wants_out, "all is well");

@@ -6,17 +6,19 @@ use std::time::Duration;
 use cluster::command::{Change, Command};
 use cluster::health::Stalls;
 use cluster::incident::INCIDENT_LEVEL;
-use cluster::report::{Leading, Progress, Report, ServerReport, ServerState, StandbyProgress, Suspicion};
+use cluster::report::{
+    LeaderReport, Progress, Report, ServerReport, ServerState, StandbyProgress, Suspicion,
+};
 use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, NodeId, Term, Time};
 use failover::forecast::ClusterSnapshot;
-use failover::incidents::{Incidents, Observation};
-use failover::shutdown::{Shutdown, Step};
+use failover::incidents::{IncidentInput, Incidents};
+use failover::shutdown::{Shutdown, ShutdownStep};
 
 use crate::clarifications::{self, id, node};
 
 /// n1 is the primary; n2 and n3 stream from it.
-struct Cluster {
+struct OperationsFixture {
     state: ClusterState,
     reports: BTreeMap<NodeId, (Report, u64)>,
     shutdown: Shutdown,
@@ -24,8 +26,8 @@ struct Cluster {
     seconds: u64,
 }
 
-impl Cluster {
-    fn new() -> Cluster {
+impl OperationsFixture {
+    fn new() -> OperationsFixture {
         let mut state = clarifications::Fixture::of("n1", 0).state;
         state.level = INCIDENT_LEVEL;
         state.history.clear();
@@ -42,12 +44,12 @@ impl Cluster {
         let (standby, streaming) = (ServerState::Standby, Some(state.ctl.term));
         let report = |name| {
             let server = Some(ServerReport { state: standby, streaming, ..ServerReport::default() });
-            let leading = Leading { standbys: vec![row("n2"), row("n3")], ..Leading::default() };
+            let leading = LeaderReport { standbys: vec![row("n2"), row("n3")], ..LeaderReport::default() };
             let leading = (name == "n1").then_some(leading);
             (node(name), (Report { server, leading, ..Report::first(id(name)) }, 0))
         };
         let reports = ["n1", "n2", "n3"].map(report).into();
-        Cluster {
+        OperationsFixture {
             state,
             reports,
             shutdown: Shutdown::default(),
@@ -70,15 +72,15 @@ impl Cluster {
     }
 
     /// The step that `me` takes after `seconds`; its request is applied.
-    fn stop(&mut self, me: &str, seconds: u64) -> Step {
+    fn stop(&mut self, me: &str, seconds: u64) -> ShutdownStep {
         self.seconds += seconds;
         let scene = ClusterSnapshot { state: &self.state, reports: &self.reports };
         let now = Time(Duration::from_secs(self.seconds));
         let step = self.shutdown.step(scene, &node(me), now, self.seconds * 1000);
         match step.clone() {
-            Step::SwitchTo(to) => self.apply(Change::Switchover { to: Some(to), at_ms: None }),
-            Step::Cancel(why) => self.apply(Change::CancelSwitchover { why }),
-            Step::Wait | Step::Stop(_) => {}
+            ShutdownStep::SwitchTo(to) => self.apply(Change::Switchover { to: Some(to), at_ms: None }),
+            ShutdownStep::Cancel(why) => self.apply(Change::CancelSwitchover { why }),
+            ShutdownStep::Wait | ShutdownStep::Stop(_) => {}
         }
         step
     }
@@ -87,7 +89,7 @@ impl Cluster {
     fn timers(&mut self, me: &str, seconds: u64, accepts: bool) {
         for _ in 0..seconds {
             self.seconds += 1;
-            let seen = Observation {
+            let seen = IncidentInput {
                 scene: ClusterSnapshot { state: &self.state, reports: &self.reports },
                 stalls: &Stalls::default(),
                 proxy_trouble: None,
@@ -107,44 +109,47 @@ impl Cluster {
 
 #[test]
 fn a_stopping_primary_waits_for_a_checkpoint_and_a_recovery_that_advance() {
-    let mut cluster = Cluster::new();
-    assert_eq!(cluster.stop("n1", 0), Step::SwitchTo(node("n2")));
+    let mut cluster = OperationsFixture::new();
+    assert_eq!(cluster.stop("n1", 0), ShutdownStep::SwitchTo(node("n2")));
     let work =
         |percent| Some(Progress { what: "work".into(), percent: Some(percent), detail: String::new() });
     for percent in 0..100 {
         cluster.report("n1").progress = work(percent);
-        assert_eq!(cluster.stop("n1", 60), Step::Wait);
+        assert_eq!(cluster.stop("n1", 60), ShutdownStep::Wait);
     }
     let ctl = &mut cluster.state.ctl;
     (ctl.term, ctl.phase, ctl.leader, ctl.target) = (ctl.term.next(), Phase::Elected, Some(id("n2")), None);
     for percent in 0..100 {
         cluster.report("n2").progress = work(percent);
-        assert_eq!(cluster.stop("n1", 5), Step::Wait);
+        assert_eq!(cluster.stop("n1", 5), ShutdownStep::Wait);
     }
-    assert_eq!(cluster.stop("n1", 10), Step::Stop("the switchover makes no progress"));
+    assert_eq!(cluster.stop("n1", 10), ShutdownStep::Stop("the switchover makes no progress"));
     cluster.state.ctl.phase = Phase::Open;
-    assert_eq!(cluster.stop("n1", 0), Step::Stop("another member is the primary now"));
+    assert_eq!(cluster.stop("n1", 0), ShutdownStep::Stop("another member is the primary now"));
 }
 
 #[test]
 fn a_stopping_primary_tries_each_successor_once() {
-    let mut cluster = Cluster::new();
+    let mut cluster = OperationsFixture::new();
     cluster.apply(Change::Switchover { to: None, at_ms: Some(u64::MAX) });
-    assert!(matches!(cluster.stop("n1", 1), Step::Cancel(_)), "one that is scheduled for later gives way");
-    assert_eq!(cluster.stop("n1", 1), Step::SwitchTo(node("n2")));
+    assert!(
+        matches!(cluster.stop("n1", 1), ShutdownStep::Cancel(_)),
+        "one that is scheduled for later gives way"
+    );
+    assert_eq!(cluster.stop("n1", 1), ShutdownStep::SwitchTo(node("n2")));
     cluster.set_reachable("n2", false);
-    assert_eq!(cluster.stop("n1", 1), Step::Cancel("n2 is not reachable".into()));
-    assert_eq!(cluster.stop("n1", 1), Step::SwitchTo(node("n3")));
+    assert_eq!(cluster.stop("n1", 1), ShutdownStep::Cancel("n2 is not reachable".into()));
+    assert_eq!(cluster.stop("n1", 1), ShutdownStep::SwitchTo(node("n3")));
     let primary = std::mem::take(&mut cluster.shutdown);
-    assert_eq!(cluster.stop("n3", 0), Step::Cancel("n3 is being stopped".into()));
-    assert_eq!(cluster.stop("n3", 0), Step::Stop("this member is not the primary"));
+    assert_eq!(cluster.stop("n3", 0), ShutdownStep::Cancel("n3 is being stopped".into()));
+    assert_eq!(cluster.stop("n3", 0), ShutdownStep::Stop("this member is not the primary"));
     cluster.shutdown = primary;
-    assert_eq!(cluster.stop("n1", 0), Step::Stop("no standby can take over"));
+    assert_eq!(cluster.stop("n1", 0), ShutdownStep::Stop("no standby can take over"));
 }
 
 #[test]
 fn a_lost_standby_and_its_return_are_recorded_and_a_short_absence_is_not() {
-    let mut cluster = Cluster::new();
+    let mut cluster = OperationsFixture::new();
     for seconds in [3, 60] {
         cluster.set_reachable("n2", false);
         cluster.timers("n1", seconds, true);
@@ -158,7 +163,7 @@ fn a_lost_standby_and_its_return_are_recorded_and_a_short_absence_is_not() {
 #[test]
 fn a_link_that_flaps_all_day_leaves_few_entries() {
     for up_seconds in [3, 20, 600] {
-        let mut cluster = Cluster::new();
+        let mut cluster = OperationsFixture::new();
         while cluster.seconds < 86_400 {
             cluster.set_reachable("n2", false);
             cluster.timers("n1", 10, true);
@@ -175,8 +180,8 @@ fn a_link_that_flaps_all_day_leaves_few_entries() {
 #[test]
 fn an_outage_without_a_majority_is_recorded_afterwards_unless_a_new_term_began() {
     for new_term in [false, true] {
-        let mut cluster = Cluster::new();
-        let leading = cluster.report("n1").leading.replace(Leading::default());
+        let mut cluster = OperationsFixture::new();
+        let leading = cluster.report("n1").leading.replace(LeaderReport::default());
         cluster.timers("n1", 20, false);
         cluster.report("n1").leading = leading;
         cluster.state.ctl.term = Term(cluster.state.ctl.term.0 + u64::from(new_term));
@@ -192,7 +197,7 @@ fn an_outage_without_a_majority_is_recorded_afterwards_unless_a_new_term_began()
 
 #[test]
 fn standbys_record_a_primary_that_is_lost_while_failover_is_paused() {
-    let mut cluster = Cluster::new();
+    let mut cluster = OperationsFixture::new();
     cluster.state.ctl.paused = true;
     let misses = Some(Suspicion { term: cluster.state.ctl.term, silent_ms: 600 });
     cluster.report("n2").misses = misses;
@@ -209,7 +214,7 @@ fn standbys_record_a_primary_that_is_lost_while_failover_is_paused() {
 
 #[test]
 fn an_incident_is_refused_below_its_level_and_when_it_is_repeated() {
-    let mut cluster = Cluster::new();
+    let mut cluster = OperationsFixture::new();
     cluster.set_reachable("n2", false);
     let mut old = cluster.state.clone();
     cluster.timers("n1", 10, true);

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use cluster::command::{Change, Kind, Member, MemberState};
-use cluster::rds::observation::{AwsStatus, Description, InstanceObservation, Observation, SqlStatus};
-use cluster::rds::step::{RdsAction, RdsRequest, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, Observers, Policy, Storage};
+use cluster::rds::observation::{
+    AwsStatus, FleetObservation, InstanceDescription, InstanceObservation, SqlStatus,
+};
+use cluster::rds::step::{FleetChange, RdsAction, RdsRequest};
+use cluster::rds::{Fleet, InstanceId, Observers, Policy, RdsInstance, StorageSpec};
 use cluster::state::Phase;
-use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
-use failover::rds::events::{Backups, Stage, is_backing_up};
+use cluster::{ClusterState, Command, CommandRefusal, Lsn, MemberId, NodeId, Report, Term};
+use failover::rds::events::{BackupTracker, RecoveryEvent, is_backing_up};
 use failover::rds::replica::acceptable_storage;
 use failover::rds::status::is_settled;
 use failover::rds::{Ages, decide, reconcile};
@@ -19,7 +21,7 @@ fn node(name: &str) -> NodeId {
     name.parse().expect("it is a name")
 }
 
-struct World {
+struct RdsFixture {
     state: ClusterState,
     /// By observer and instance.
     seen: BTreeMap<NodeId, BTreeMap<NodeId, InstanceObservation>>,
@@ -31,13 +33,13 @@ fn answering(wrote: bool, lsn: u64, lag_ms: u64) -> InstanceObservation {
     InstanceObservation { answer: Some((answer, 0)), said: Some((said, 0)), ..InstanceObservation::default() }
 }
 
-impl World {
+impl RdsFixture {
     /// The primary has been silent for 3 s, and both replicas have all that it wrote.
-    fn bereft() -> World {
-        let instance = |name, region| Instance {
+    fn with_silent_primary() -> RdsFixture {
+        let instance = |name, region| RdsInstance {
             id: InstanceId::parse(name, region),
             resource: name.into(),
-            ..Instance::default()
+            ..RdsInstance::default()
         };
         let member = Member {
             incarnation: 1,
@@ -59,19 +61,19 @@ impl World {
         let each =
             [("shop", silent), ("near", answering(false, 9, 3000)), ("far", answering(false, 9, 3000))];
         let each = BTreeMap::from(each.map(|(name, sighting)| (node(name), sighting)));
-        World { state, seen: OBSERVERS.map(|o| (node(o), each.clone())).into() }
+        RdsFixture { state, seen: OBSERVERS.map(|o| (node(o), each.clone())).into() }
     }
 
     fn see(&mut self, by: &[&str], name: &str, change: impl Fn(&mut InstanceObservation)) {
         by.iter().for_each(|o| change(self.seen.entry(node(o)).or_default().entry(node(name)).or_default()));
     }
 
-    fn say(&mut self, name: &str, change: impl Fn(&mut AwsStatus)) {
+    fn set_aws_status(&mut self, name: &str, change: impl Fn(&mut AwsStatus)) {
         self.see(&OBSERVERS, name, |s| change(&mut s.said.get_or_insert_default().0));
     }
 
     /// Only o2 reports it, and the others have newer descriptions.
-    fn say_once(&mut self, name: &str, age_ms: u64, change: impl Fn(&mut AwsStatus)) {
+    fn set_aws_status_once(&mut self, name: &str, age_ms: u64, change: impl Fn(&mut AwsStatus)) {
         self.see(&["o2"], name, |s| {
             let (said, age) = s.said.get_or_insert_default();
             change(said);
@@ -81,7 +83,8 @@ impl World {
 
     fn ask<T>(&self, question: impl FnOnce(&Observers<'_>) -> T) -> T {
         let report = |(who, sightings): (&NodeId, &BTreeMap<_, _>)| {
-            let seen = Observation { term: self.state.ctl.term, sightings: sightings.clone(), waiting: None };
+            let seen =
+                FleetObservation { term: self.state.ctl.term, sightings: sightings.clone(), waiting: None };
             (
                 who.clone(),
                 (Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(who.clone(), 1)) }, 0),
@@ -92,14 +95,14 @@ impl World {
         )
     }
 
-    fn take(&mut self, revision: u64, step: Step) -> Result<(), Refused> {
+    fn take(&mut self, revision: u64, step: FleetChange) -> Result<(), CommandRefusal> {
         let change = Change::Rds { revision, step: Box::new(step) };
         self.state = self.state.apply(&Command { at_ms: 0, by: node("o1"), change })?;
         Ok(())
     }
 
     /// All steps that follow when clients have been held for `closed` ms, and what is waited for then.
-    fn story(&mut self, closed: u64) -> String {
+    fn run_steps(&mut self, closed: u64) -> String {
         let mut told = String::new();
         for _ in 0..10 {
             let phase = if self.state.ctl.phase == Phase::Elected { 0 } else { closed };
@@ -116,16 +119,16 @@ impl World {
     }
 
     fn begin_promotion(&mut self) {
-        self.say("near", |s| s.status = "modifying".into());
-        assert!(!self.story(0).contains("given up"), "it may be busy with something else");
+        self.set_aws_status("near", |s| s.status = "modifying".into());
+        assert!(!self.run_steps(0).contains("given up"), "it may be busy with something else");
         let order = RdsRequest { id: InstanceId::parse("near", "east"), deed: RdsAction::Promote(1) };
-        assert_eq!(self.take(self.state.revision, Step::Ordered(order)), Ok(()));
+        assert_eq!(self.take(self.state.revision, FleetChange::Ordered(order)), Ok(()));
         self.check(0, "the old primary is given up");
     }
 
     #[track_caller]
     fn check(&mut self, closed: u64, words: &str) {
-        let story = self.story(closed);
+        let story = self.run_steps(closed);
         assert!(story.contains(words), "{story}");
     }
 }
@@ -134,7 +137,7 @@ impl World {
 fn a_promotion_needs_a_majority_that_misses_the_primary_and_nobody_who_writes_there() {
     // Each observer misses it, writes there, is refused by it, or is not heard.
     for case in 0..4_u32.pow(3) {
-        let (mut world, views) = (World::bereft(), [case % 4, case / 4 % 4, case / 16]);
+        let (mut world, views) = (RdsFixture::with_silent_primary(), [case % 4, case / 4 % 4, case / 16]);
         for (o, view) in OBSERVERS.into_iter().zip(views) {
             match view {
                 0 => {}
@@ -144,41 +147,57 @@ fn a_promotion_needs_a_majority_that_misses_the_primary_and_nobody_who_writes_th
             }
         }
         let is_gone = views.iter().filter(|view| **view == 0).count() >= 2 && !views.contains(&1);
-        assert_eq!(world.story(0).contains("is to be promoted"), is_gone, "{views:?}");
+        assert_eq!(world.run_steps(0).contains("is to be promoted"), is_gone, "{views:?}");
         assert_eq!(world.state.ctl.phase == Phase::Open, !is_gone, "{views:?}");
     }
 }
 
 #[test]
 fn what_speaks_for_the_primary_is_waited_for() {
-    type Case = (fn(&mut World), &'static str, Option<u64>);
+    type Case = (fn(&mut RdsFixture), &'static str, Option<u64>);
     let cases: [Case; 19] = [
-        (|w| w.say_once("shop", 900, |s| s.backing_up = true), "to finish its backup", Some(300_000)),
-        (|w| w.say_once("shop", 900, |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
-        (|w| w.say_once("shop", 900, |s| s.restarting = true), "is starting", Some(300_000)),
-        (|w| w.say_once("shop", 900, |s| s.has_clients = true), "CloudWatch", None),
-        (|w| w.say("shop", |s| s.events_unknown = true), "to list the events of shop", Some(10_000)),
-        (|w| w.say("shop", |s| s.status = "backing-up".into()), "to finish its backup", Some(300_000)),
-        (|w| w.say("shop", |s| s.backing_up = true), "to finish its backup", Some(300_000)),
-        (|w| w.say("shop", |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
-        (|w| w.say("shop", |s| s.restarting = true), "is starting", Some(300_000)),
+        (
+            |w| w.set_aws_status_once("shop", 900, |s| s.backing_up = true),
+            "to finish its backup",
+            Some(300_000),
+        ),
+        (
+            |w| w.set_aws_status_once("shop", 900, |s| s.failing_over = true),
+            "to end its recovery",
+            Some(1_200_000),
+        ),
+        (|w| w.set_aws_status_once("shop", 900, |s| s.restarting = true), "is starting", Some(300_000)),
+        (|w| w.set_aws_status_once("shop", 900, |s| s.has_clients = true), "CloudWatch", None),
+        (
+            |w| w.set_aws_status("shop", |s| s.events_unknown = true),
+            "to list the events of shop",
+            Some(10_000),
+        ),
+        (
+            |w| w.set_aws_status("shop", |s| s.status = "backing-up".into()),
+            "to finish its backup",
+            Some(300_000),
+        ),
+        (|w| w.set_aws_status("shop", |s| s.backing_up = true), "to finish its backup", Some(300_000)),
+        (|w| w.set_aws_status("shop", |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
+        (|w| w.set_aws_status("shop", |s| s.restarting = true), "is starting", Some(300_000)),
         (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "is starting", Some(300_000)),
         (|w| w.state.ctl.paused = true, "paused", None),
         (|w| w.see(&["o3"], "far", |s| s.moved_ms = Some(100)), "far still gets WAL", None),
-        (|w| w.say("shop", |s| s.has_clients = true), "CloudWatch", None),
-        (|w| w.say("shop", |s| s.status = "upgrading".into()), "'upgrading'", None),
+        (|w| w.set_aws_status("shop", |s| s.has_clients = true), "CloudWatch", None),
+        (|w| w.set_aws_status("shop", |s| s.status = "upgrading".into()), "'upgrading'", None),
         (|w| w.see(&OBSERVERS, "far", |s| *s = answering(true, 9, 0)), "promoted already", None),
-        (|w| w.say("shop", |s| s.status = "new-in-2030".into()), "'new-in-2030'", Some(1_200_000)),
-        (|w| w.say("shop", |s| s.multi_az = true), "Multi-AZ standby", Some(300_000)),
+        (|w| w.set_aws_status("shop", |s| s.status = "new-in-2030".into()), "'new-in-2030'", Some(1_200_000)),
+        (|w| w.set_aws_status("shop", |s| s.multi_az = true), "Multi-AZ standby", Some(300_000)),
         (
-            |w| w.say("shop", |s| (s.multi_az, s.failing_over) = (true, true)),
+            |w| w.set_aws_status("shop", |s| (s.multi_az, s.failing_over) = (true, true)),
             "to end its Multi-AZ",
             Some(1_200_000),
         ),
         (|w| w.see(&OBSERVERS, "shop", |s| s.said = None), "to say how shop is", Some(10_000)),
     ];
     for (change, words, limit) in cases {
-        let mut world = World::bereft();
+        let mut world = RdsFixture::with_silent_primary();
         change(&mut world);
         world.check(limit.unwrap_or(u64::MAX) - 1, words);
         assert_ne!(world.state.ctl.phase, Phase::Elected, "{words}");
@@ -188,49 +207,52 @@ fn what_speaks_for_the_primary_is_waited_for() {
 
 #[test]
 fn the_replica_with_most_wal_is_taken_and_none_beyond_the_bound() {
-    World::bereft().check(0, "near is to be promoted, and lacks commits of the last 5 s at most");
-    let mut world = World::bereft();
+    RdsFixture::with_silent_primary()
+        .check(0, "near is to be promoted, and lacks commits of the last 5 s at most");
+    let mut world = RdsFixture::with_silent_primary();
     world.see(&OBSERVERS, "near", |s| *s = answering(false, 8, 3000));
     world.check(0, "far is to be promoted");
-    let mut world = World::bereft();
+    let mut world = RdsFixture::with_silent_primary();
     world.see(&OBSERVERS, "near", |s| *s = answering(false, 1, 29_000));
-    world.say("far", |s| s.status = "backing-up".into());
+    world.set_aws_status("far", |s| s.status = "backing-up".into());
     world.check(0, "far is 'backing-up'; near may lack 31 s, beyond the loss bound");
-    let elect = Step::Elect { candidate: node("near"), loss_ms: Some(31_000) };
+    let elect = FleetChange::Elect { candidate: node("near"), loss_ms: Some(31_000) };
     assert!(world.take(world.state.revision, elect).is_err(), "the store refuses it too");
 }
 
 #[test]
 fn only_a_write_of_the_new_term_opens_it_again() {
-    let mut world = World::bereft();
-    world.say("shop", |s| s.multi_az = true);
+    let mut world = RdsFixture::with_silent_primary();
+    world.set_aws_status("shop", |s| s.multi_az = true);
     world.check(0, "did not answer");
     world
         .see(&["o2"], "shop", |s| s.answer = Some((SqlStatus { wrote: true, ..SqlStatus::default() }, 2900)));
-    assert!(!world.story(50).contains("shop takes writes"));
+    assert!(!world.run_steps(50).contains("shop takes writes"));
     world.check(3000, "shop takes writes");
 }
 
 #[test]
 fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
-    let mut world = World::bereft();
-    assert_eq!(world.story(0).matches("RDS is asked").count(), 1);
-    assert!(world.take(world.state.revision - 1, Step::Try).is_err(), "another, who decided the same");
+    let mut world = RdsFixture::with_silent_primary();
+    assert_eq!(world.run_steps(0).matches("RDS is asked").count(), 1);
+    assert!(world.take(world.state.revision - 1, FleetChange::Try).is_err(), "another, who decided the same");
     world.begin_promotion();
     world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
-    world.say("near", |s| s.status = "failed".into());
+    world.set_aws_status("near", |s| s.status = "failed".into());
     world.check(100, "far is to be promoted");
     world.see(&["o3"], "far", |s| *s = answering(true, 9, 0));
     world.see(&["o1", "o2"], "far", |s| s.answer = None);
     world.check(100, "far takes writes");
     let fence = |resource: &str| {
-        let instance = Instance {
+        let instance = RdsInstance {
             id: InstanceId::parse("shop", "east"),
             resource: resource.into(),
-            ..Instance::default()
+            ..RdsInstance::default()
         };
-        let described =
-            [(node("shop"), Description { instance, status: "available".into(), ..Description::default() })];
+        let described = [(
+            node("shop"),
+            InstanceDescription { instance, status: "available".into(), ..InstanceDescription::default() },
+        )];
         world
             .ask(|panel| reconcile::orders(panel, &described.into(), &node("shop")))
             .into_iter()
@@ -246,7 +268,7 @@ fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
 
 #[test]
 fn an_observer_alone_vouches_for_no_primary() {
-    let mut world = World::bereft();
+    let mut world = RdsFixture::with_silent_primary();
     for (gone, vouches) in [("o3", true), ("o2", false)] {
         world.seen.remove(&node(gone));
         assert_eq!(world.ask(|panel| panel.vouches()), vouches);
@@ -255,7 +277,7 @@ fn an_observer_alone_vouches_for_no_primary() {
 
 #[test]
 fn a_replica_whose_api_went_with_the_primary_is_passed_over() {
-    let mut world = World::bereft();
+    let mut world = RdsFixture::with_silent_primary();
     world.see(&OBSERVERS, "near", |s| s.said.get_or_insert_default().1 = 13_000);
     world.see(&OBSERVERS, "far", |s| *s = answering(false, 8, 3000));
     world.check(0, "how near is, which has most");
@@ -264,38 +286,43 @@ fn a_replica_whose_api_went_with_the_primary_is_passed_over() {
 
 #[test]
 fn an_operator_gets_the_primary_back_when_no_promotion_succeeds() {
-    let mut world = World::bereft();
+    let mut world = RdsFixture::with_silent_primary();
     world.check(0, "RDS is asked");
     world.begin_promotion();
-    ["near", "far"].into_iter().for_each(|name| world.say(name, |s| s.status = "failed".into()));
+    ["near", "far"].into_iter().for_each(|name| world.set_aws_status(name, |s| s.status = "failed".into()));
     world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
     world.check(100, "for a replica that can be promoted");
-    assert_eq!(world.take(world.state.revision, Step::Reinstate), Ok(()));
+    assert_eq!(world.take(world.state.revision, FleetChange::Reinstate), Ok(()));
     world.check(100, "shop takes writes");
 }
 
 #[test]
 fn replicas_that_rds_refuses_are_not_tried_in_turns_without_a_pause() {
-    let mut world = World::bereft();
+    let mut world = RdsFixture::with_silent_primary();
     for next in ["near is to be", "far is to be"] {
         world.check(0, next);
-        assert_eq!(world.take(world.state.revision, Step::Abandon("denied".into())), Ok(()));
+        assert_eq!(world.take(world.state.revision, FleetChange::Abandon("denied".into())), Ok(()));
     }
     world.check(29_999, "for a replica that can be promoted");
     world.check(30_000, "near is to be");
 }
 
-fn description(name: &str, status: &str) -> Description {
+fn description(name: &str, status: &str) -> InstanceDescription {
     let instance =
-        Instance { id: InstanceId::parse(name, "east"), resource: name.into(), ..Instance::default() };
-    Description { instance, status: status.into(), version: "15.8".into(), ..Description::default() }
+        RdsInstance { id: InstanceId::parse(name, "east"), resource: name.into(), ..RdsInstance::default() };
+    InstanceDescription {
+        instance,
+        status: status.into(),
+        version: "15.8".into(),
+        ..InstanceDescription::default()
+    }
 }
 
 #[test]
 fn storage_optimization_delays_neither_promotion_nor_fence_nor_replacement() {
     const STATUS: &str = "storage-optimization";
-    let mut world = World::bereft();
-    world.say("near", |s| s.status = STATUS.into());
+    let mut world = RdsFixture::with_silent_primary();
+    world.set_aws_status("near", |s| s.status = STATUS.into());
     world.check(0, "near is to be promoted");
     world.see(&OBSERVERS, "near", |s| *s = answering(true, 9, 0));
     world.check(100, "near takes writes");
@@ -309,23 +336,25 @@ fn storage_optimization_delays_neither_promotion_nor_fence_nor_replacement() {
 
 #[test]
 fn staging_instances_and_excluded_replicas_stay_out_of_the_cluster() {
-    let world = World::bereft();
-    let replica = |name| Description {
+    let world = RdsFixture::with_silent_primary();
+    let replica = |name| InstanceDescription {
         source: Some(InstanceId::parse("shop", "east")),
         ..description(name, "available")
     };
     let listed = [
-        Description { version: "15.9".into(), ..replica("our-green-one") },
+        InstanceDescription { version: "15.9".into(), ..replica("our-green-one") },
         replica("shop-green-x7k2ab"),
-        Description { version: "16.4".into(), ..replica("newer") },
-        Description { excluded: true, ..replica("reports") },
+        InstanceDescription { version: "16.4".into(), ..replica("newer") },
+        InstanceDescription { excluded: true, ..replica("reports") },
     ];
     let mut primary = description("shop", "available");
     primary.replicas = listed.iter().map(|one| one.instance.id.clone()).collect();
     primary.replicas.extend(["near", "undescribed"].map(|name| InstanceId::parse(name, "east")));
     let described =
-        [(node("shop"), primary), (node("near"), Description { excluded: true, ..replica("near") })].into();
-    let Some(Step::Survey(all)) = world.ask(|panel| reconcile::survey(panel, &described, &listed)) else {
+        [(node("shop"), primary), (node("near"), InstanceDescription { excluded: true, ..replica("near") })]
+            .into();
+    let Some(FleetChange::Survey(all)) = world.ask(|panel| reconcile::survey(panel, &described, &listed))
+    else {
         panic!("the instances have changed");
     };
     assert_eq!(Vec::from_iter(all.keys().map(NodeId::as_str)), ["far", "our-green-one", "shop"]);
@@ -334,24 +363,33 @@ fn staging_instances_and_excluded_replicas_stay_out_of_the_cluster() {
 #[test]
 fn events_are_recognised_by_their_sentences() {
     let cases = [
-        ("Multi-AZ instance failover started.", Some(Stage::Started)),
-        ("Multi-AZ instance failover completed", Some(Stage::Completed)),
+        ("Multi-AZ instance failover started.", Some(RecoveryEvent::Started)),
+        ("Multi-AZ instance failover completed", Some(RecoveryEvent::Completed)),
         (
             "Multi-AZ failover to standby complete - DNS propagation may take a few minutes.",
-            Some(Stage::Completed),
+            Some(RecoveryEvent::Completed),
         ),
-        ("Multi-AZ instance recovery started.", Some(Stage::Recovering)),
-        ("Multi-AZ instance recovery completed. Pending failover or activation.", Some(Stage::Recovering)),
-        ("Multi-AZ instance activation started.", Some(Stage::Recovering)),
-        ("Multi-AZ instance activation completed.", Some(Stage::Recovered)),
-        ("Recovery of the DB instance has started. Recovery time will vary.", Some(Stage::Recovering)),
-        ("Recovery of the DB instance is complete.", Some(Stage::Recovered)),
-        ("Abandoning user requested failover since a failover recently occurred.", Some(Stage::Refused)),
+        ("Multi-AZ instance recovery started.", Some(RecoveryEvent::Recovering)),
+        (
+            "Multi-AZ instance recovery completed. Pending failover or activation.",
+            Some(RecoveryEvent::Recovering),
+        ),
+        ("Multi-AZ instance activation started.", Some(RecoveryEvent::Recovering)),
+        ("Multi-AZ instance activation completed.", Some(RecoveryEvent::Recovered)),
+        (
+            "Recovery of the DB instance has started. Recovery time will vary.",
+            Some(RecoveryEvent::Recovering),
+        ),
+        ("Recovery of the DB instance is complete.", Some(RecoveryEvent::Recovered)),
+        (
+            "Abandoning user requested failover since a failover recently occurred.",
+            Some(RecoveryEvent::Refused),
+        ),
         ("Recovery of standby DB instance has started.", None),
         ("The user requested a failover of the DB instance.", None),
     ];
     for (message, stage) in cases {
-        assert_eq!(Stage::of(message), stage, "{message}");
+        assert_eq!(RecoveryEvent::of(message), stage, "{message}");
     }
     let events = ["Backing up DB instance", "DB instance restarted", "Finished DB Instance backup"];
     assert_eq!([0, 2, 3].map(|n| is_backing_up(events.into_iter().take(n))), [false, true, false]);
@@ -359,7 +397,7 @@ fn events_are_recognised_by_their_sentences() {
 
 #[test]
 fn a_replacement_asks_only_for_storage_that_rds_accepts() {
-    let storage = |kind: &str, [size_gib, limit_gib, iops, throughput]: [i32; 4]| Storage {
+    let storage = |kind: &str, [size_gib, limit_gib, iops, throughput]: [i32; 4]| StorageSpec {
         kind: Some(kind.into()),
         size_gib,
         limit_gib,
@@ -386,21 +424,21 @@ fn a_replacement_asks_only_for_storage_that_rds_accepts() {
 
 #[test]
 fn only_a_recent_reading_of_the_events_counts() {
-    let mut world = World::bereft();
-    world.say_once("shop", 30_000, |s| s.backing_up = true);
+    let mut world = RdsFixture::with_silent_primary();
+    world.set_aws_status_once("shop", 30_000, |s| s.backing_up = true);
     world.check(0, "near is to be promoted");
     // In the second case, the events were read before the primary fell silent.
     for (age_ms, words) in [(900, "near is to be promoted"), (4000, "to list the events")] {
-        let mut world = World::bereft();
-        world.say("shop", |s| s.events_unknown = true);
-        world.say_once("shop", age_ms, |s| s.events_unknown = false);
+        let mut world = RdsFixture::with_silent_primary();
+        world.set_aws_status("shop", |s| s.events_unknown = true);
+        world.set_aws_status_once("shop", age_ms, |s| s.events_unknown = false);
         world.check(0, words);
     }
 }
 
 #[test]
 fn a_backup_explains_silence_until_ten_seconds_after_it_is_seen_to_end() {
-    let mut backups = Backups::default();
+    let mut backups = BackupTracker::default();
     backups.record(0, false, Some(true));
     backups.record(60_000, false, None);
     assert!(backups.explain_silence(60_000, 60_000), "the events could not be read");
@@ -414,18 +452,19 @@ fn a_backup_explains_silence_until_ten_seconds_after_it_is_seen_to_end() {
 
 #[test]
 fn a_replica_that_any_observer_excludes_is_not_promoted() {
-    let exclude =
-        |world: &mut World, name| world.say_once(name, 900, |s| s.excluded = Some("is tagged".into()));
-    let mut world = World::bereft();
+    let exclude = |world: &mut RdsFixture, name| {
+        world.set_aws_status_once(name, 900, |s| s.excluded = Some("is tagged".into()))
+    };
+    let mut world = RdsFixture::with_silent_primary();
     exclude(&mut world, "near");
     world.see(&OBSERVERS, "near", |s| s.answer = answering(true, 9, 0).answer);
     world.check(0, "far is to be promoted");
-    let mut world = World::bereft();
+    let mut world = RdsFixture::with_silent_primary();
     ["near", "far"].into_iter().for_each(|name| exclude(&mut world, name));
     world.check(0, "far is tagged; near is tagged");
-    let elect = Step::Elect { candidate: node("near"), loss_ms: Some(5000) };
+    let elect = FleetChange::Elect { candidate: node("near"), loss_ms: Some(5000) };
     assert_eq!(world.take(world.state.revision, elect), Ok(()));
-    let story = world.story(0);
+    let story = world.run_steps(0);
     assert!(story.contains("abandoned: near is tagged") && !story.contains("RDS is asked"), "{story}");
 }
 
@@ -437,7 +476,8 @@ fn a_pending_failover_is_in_progress_and_a_refusal_does_not_end_it() {
         "Abandoning user requested failover since a failover recently occurred.",
         "Multi-AZ instance activation completed.",
     ];
-    let after = |n: usize| Stage::current(&events[..n], |message| message).map(|(s, _)| s.is_in_progress());
+    let after =
+        |n: usize| RecoveryEvent::current(&events[..n], |message| message).map(|(s, _)| s.is_in_progress());
     assert_eq!([0, 1, 2, 3, 4].map(after), [None, Some(false), Some(true), Some(true), Some(false)]);
 }
 

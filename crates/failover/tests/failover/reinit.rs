@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster::report::{Leading, Report, ServerReport, StandbyProgress};
-use cluster::state::{Control, Phase};
+use cluster::report::{LeaderReport, Report, ServerReport, StandbyProgress};
+use cluster::state::{Leadership, Phase};
 use cluster::{ActiveRule, ClusterState, Durability, ElectionState, Lsn, Settings, SyncRule, Term};
 use failover::forecast::{self, ClusterSnapshot, ForecastError, ReinitImpact};
 
@@ -14,7 +14,12 @@ fn state(nodes: &[&str], rule: &[&str], durability: Durability) -> ClusterState 
     let rule = SyncRule::new(rule.iter().map(|n| id(n)).collect(), 1).expect("one may acknowledge");
     ClusterState {
         members: nodes.iter().map(|n| (node(n), voter())).collect(),
-        ctl: Control { term: Term(1), phase: Phase::Open, leader: Some(id("n1")), ..Control::default() },
+        ctl: Leadership {
+            term: Term(1),
+            phase: Phase::Open,
+            leader: Some(id("n1")),
+            ..Leadership::default()
+        },
         rules: vec![ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode: durability }],
         settings: Settings { durability, ..Settings::default() },
         ..ClusterState::default()
@@ -34,7 +39,7 @@ fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<ReinitImpact, Fo
         replay_lag_ms: 0,
     };
     let standbys = streaming.iter().map(row).collect();
-    let leading = Leading { term: Term(1), writable: true, standbys, ..Leading::default() };
+    let leading = LeaderReport { term: Term(1), writable: true, standbys, ..LeaderReport::default() };
     let vows = ElectionState { attached: Term(1), ..ElectionState::default() };
     let n1 = Report { leading: Some(leading), ..Report::first(id("n1")) };
     let n2 = Report { vows, ..Report::first(id("n2")) };

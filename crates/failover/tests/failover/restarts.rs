@@ -1,8 +1,8 @@
 //! Whose turn it is in a rolling restart, and how the leader takes its own.
 
 use cluster::command::Change;
-use cluster::plan::{Plan, Task};
-use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
+use cluster::plan::{ScheduledTask, Task};
+use cluster::report::{LeaderReport, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lsn, Term};
 use failover::restart::{follow_suit, lead};
 
@@ -11,7 +11,7 @@ use crate::clarifications::{Fixture, at, id, node};
 const OLD_PID: u32 = 7;
 
 /// n1 leads, n2 and n3 stream closely; the servers of `asked` are to be restarted.
-fn scene(asked: &[&str]) -> Fixture {
+fn restart_fixture(asked: &[&str]) -> Fixture {
     let mut scene = Fixture::of("n1", 60_000);
     let runs = ServerReport { postmaster_pid: OLD_PID, ..ServerReport::default() };
     scene.me.server = Some(ServerReport { state: ServerState::Primary, ..runs.clone() });
@@ -25,9 +25,10 @@ fn scene(asked: &[&str]) -> Fixture {
         reply_age_ms: 0,
         replay_lag_ms: 0,
     };
-    scene.me.leading = Some(Leading { standbys: vec![streams("n2"), streams("n3")], ..Leading::default() });
+    scene.me.leading =
+        Some(LeaderReport { standbys: vec![streams("n2"), streams("n3")], ..LeaderReport::default() });
     for name in ["n2", "n3"] {
-        scene.hear(name, 60_000, &[], None);
+        scene.receive_report(name, 60_000, &[], None);
         *server(&mut scene, name) =
             ServerReport { state: ServerState::Standby, streaming: Some(Term(1)), ..runs.clone() };
     }
@@ -48,7 +49,7 @@ fn hands_over_to(name: Option<&str>) -> Option<Change> {
 /// n2 led, went first, and did not start again; n1 was elected for it.
 #[test]
 fn what_kept_one_server_from_starting_is_not_carried_on_to_the_next_leaders() {
-    let mut scene = scene(&["n1", "n2", "n3"]);
+    let mut scene = restart_fixture(&["n1", "n2", "n3"]);
     scene.state.restart_leader_first = true;
     assert_eq!(lead(&scene.view()), hands_over_to(Some("n1")));
     *server(&mut scene, "n2") =
@@ -62,7 +63,7 @@ fn what_kept_one_server_from_starting_is_not_carried_on_to_the_next_leaders() {
 
 #[test]
 fn a_leader_stays_where_whoever_took_over_would_lose_a_logical_slot() {
-    let mut scene = scene(&["n1"]);
+    let mut scene = restart_fixture(&["n1"]);
     server(&mut scene, "n2").pending_restart = vec!["logical slot cdc".into()];
     assert_eq!(lead(&scene.view()), hands_over_to(None));
     server(&mut scene, "n3").unsynced_slots = vec!["cdc".into()];
@@ -71,9 +72,9 @@ fn a_leader_stays_where_whoever_took_over_would_lose_a_logical_slot() {
 
 #[test]
 fn a_planned_restart_takes_its_order_from_what_waits_when_it_is_due() {
-    let mut scene = scene(&[]);
+    let mut scene = restart_fixture(&[]);
     let task = Task::Restart { nodes: [].into(), leader_first: false, anyway: false };
-    scene.state.plans.push(Plan { id: 1, at_ms: 0, task });
+    scene.state.plans.push(ScheduledTask { id: 1, at_ms: 0, task });
     for falls in [false, true] {
         scene.me.server.get_or_insert_default().limit_falls = falls;
         let Some(Change::CarryOut { change, .. }) = failover::plans::due(&scene.view()) else {
@@ -86,8 +87,8 @@ fn a_planned_restart_takes_its_order_from_what_waits_when_it_is_due() {
 #[test]
 fn a_delayed_replica_is_back_before_it_streams() {
     let mut scene = Fixture::of("n3", 60_000);
-    scene.hear("n1", 60_000, &[], None);
-    let leads = Leading { term: Term(1), end: Lsn(1 << 30), ..Leading::default() };
+    scene.receive_report("n1", 60_000, &[], None);
+    let leads = LeaderReport { term: Term(1), end: Lsn(1 << 30), ..LeaderReport::default() };
     scene.peers.get_mut(&node("n1")).expect("it was heard").report.leading = Some(leads);
     let server = scene.me.server.get_or_insert_default();
     (server.postmaster_pid, server.replay, server.end) = (OLD_PID + 1, Lsn(100), Lsn(200));

@@ -8,13 +8,13 @@ use cluster::lineage::Branch;
 use cluster::recruited::recruited;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::standby_cluster::{
-    FollowAction, Notice, Point, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer,
+    FollowAction, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, StandbyNotice, WalPoint,
 };
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, Lineage, Lsn, Position, SyncRule, Term, Timeline};
 use failover::forecast::ClusterSnapshot;
 use failover::standby_cluster::forecast;
-use failover::{Controller, Event, Facts, Verdict, Waiting, decide};
+use failover::{Controller, ControllerEvent, Decision, LocalState, WaitReason, decide};
 
 use crate::clarifications::{at, id, node, state};
 
@@ -36,7 +36,7 @@ fn of_west() -> Lineage {
     past(&[(2, 500)], 35)
 }
 
-fn says(name: &str, promise: u64, lsn: u64) -> Evidence {
+fn evidence_from(name: &str, promise: u64, lsn: u64) -> Evidence {
     let position = Some(Position::new(Term(0), Lsn(lsn)));
     Evidence {
         member: id(name),
@@ -64,7 +64,7 @@ fn stopped(name: &str, resigned: u64) -> StandbyChange {
         resigned: Term(resigned),
         position,
         lineage: past(&[], 2),
-        ..says(name, 0, 0)
+        ..evidence_from(name, 0, 0)
     })
 }
 
@@ -76,7 +76,7 @@ fn following() -> ClusterState {
 /// In term 3; all up to 900 is to be kept.
 fn promoting() -> ClusterState {
     let order = PromotionOrder {
-        least: Point { timeline: Timeline(35), lsn: Lsn(900) },
+        least: WalPoint { timeline: Timeline(35), lsn: Lsn(900) },
         end: SourceEnd::Unknown,
         fork: None,
     };
@@ -85,7 +85,7 @@ fn promoting() -> ClusterState {
 
 fn take_over(promise: u64, lsn: u64) -> StandbyChange {
     let rule = SyncRule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
-    StandbyChange::TakeOver { leader: says("n1", promise, lsn), rule }
+    StandbyChange::TakeOver { leader: evidence_from("n1", promise, lsn), rule }
 }
 
 fn stuck(term: u64) -> Change {
@@ -133,7 +133,7 @@ fn nobody_is_elected_but_on_the_operators_terms() {
 #[test]
 fn what_was_taken_over_outlives_a_leader_that_never_opened() {
     let s = step(&promoting(), take_over(3, 900)).and_then(|s| ask(&s, stuck(4))).expect("n1 is given up");
-    let needed = recruited(&s, Term(4), &[says("n2", 4, 800), says("n3", 4, 700)]);
+    let needed = recruited(&s, Term(4), &[evidence_from("n2", 4, 800), evidence_from("n3", 4, 700)]);
     assert_eq!(needed, Ok(Position::new(Term(0), Lsn(900))));
 }
 
@@ -148,10 +148,10 @@ fn a_promotion_says_what_it_loses() {
         assert!(said.contains(words), "{said}");
     };
     let demoted = |source: &str, end| {
-        let last_write = Some(Point { timeline: Timeline(35), lsn: Lsn(end) });
+        let last_write = Some(WalPoint { timeline: Timeline(35), lsn: Lsn(end) });
         Ok(SourceServer {
             primary: false,
-            notice: Some(Notice { source: source.into(), last_write, servers: 3 }),
+            notice: Some(StandbyNotice { source: source.into(), last_write, servers: 3 }),
             unanimous: true,
             ..leader(of_west(), 900)
         })
@@ -168,30 +168,32 @@ fn a_promotion_says_what_it_loses() {
 }
 
 /// What n2, which may be rebuilt, does a minute after it saw this; `busy`: n1 is being rebuilt.
-fn verdict(mut state: ClusterState, own: ServerReport, sight: SourceServer, busy: bool) -> Verdict {
+fn verdict(mut state: ClusterState, own: ServerReport, sight: SourceServer, busy: bool) -> Decision {
     let rebuilt = state.members.iter_mut().filter(|(n, _)| busy || **n == node("n2"));
     rebuilt.for_each(|(_, m)| m.state = MemberState::Clone);
     let vows = ElectionState { member: Some(id("n2")), ..ElectionState::default() };
-    let mut n2 = Controller::new(Facts::new(node("n2"), 1, Kind::Data, vows));
-    let looked = Event::Looked(state.ctl.term, Box::new(Ok(sight.clone())));
-    for event in [Event::State(Arc::new(state)), Event::Probed(Box::new(own), None), looked] {
+    let mut n2 = Controller::new(LocalState::new(node("n2"), 1, Kind::Data, vows));
+    let looked = ControllerEvent::Looked(state.ctl.term, Box::new(Ok(sight.clone())));
+    for event in
+        [ControllerEvent::State(Arc::new(state)), ControllerEvent::Probed(Box::new(own), None), looked]
+    {
         n2.step(at(0), 0, event);
     }
     n2.step(
         at(60_000),
         0,
-        Event::Report(Box::new(Report { source: Some(Ok(sight)), ..Report::first(id("n1")) })),
+        ControllerEvent::Report(Box::new(Report { source: Some(Ok(sight)), ..Report::first(id("n1")) })),
     );
     decide(&failover::View { running: None, ..n2.view(at(60_000), 0) })
 }
 
-fn deed(verdict: Verdict) -> Option<FollowAction> {
+fn follow_action(verdict: Decision) -> Option<FollowAction> {
     if let Some(Action::Track { deed, .. }) = verdict.action { Some(deed) } else { None }
 }
 
 #[test]
 fn a_member_is_rebuilt_only_where_it_has_to_be_and_in_its_turn() {
-    let does = |end, sight, busy| deed(verdict(following(), server(of_west(), end), sight, busy));
+    let does = |end, sight, busy| follow_action(verdict(following(), server(of_west(), end), sight, busy));
     let failed_over = || leader(past(&[(2, 500), (35, 800)], 37), 1000);
     assert_eq!(does(900, failed_over(), false), Some(FollowAction::Rewind));
     assert_eq!(does(900, failed_over(), true), Some(FollowAction::Stream));
@@ -213,14 +215,14 @@ fn own_writes_and_long_stretches_are_given_up_only_by_an_operator() {
     let source_restored = (server(of_west(), 1 << 30), leader(past(&[(2, 500), (35, 800)], 37), 1000));
     for (own, sight) in [own_writes, source_restored] {
         let waits = verdict(following(), own.clone(), sight.clone(), false).waiting;
-        assert!(matches!(waits, Some(Waiting::Operator(_))), "{waits:?}");
+        assert!(matches!(waits, Some(WaitReason::Operator(_))), "{waits:?}");
         let agreed =
             step(&following(), follow(2, 7, sight.lineage.timeline.0)).expect("it may go on following");
-        assert_eq!(deed(verdict(agreed, own, sight, false)), Some(FollowAction::Rewind));
+        assert_eq!(follow_action(verdict(agreed, own, sight, false)), Some(FollowAction::Rewind));
     }
 }
 
-/// What `judge` makes of a cluster of which n1 is heard, with this server and no look.
+/// What `check_loss_bound` makes of a cluster of which n1 is heard, with this server and no look.
 fn foreseen<T>(state: &ClusterState, own: ServerReport, judge: impl Fn(ClusterSnapshot<'_>) -> T) -> T {
     let report = Report { server: Some(own), ..Report::first(id("n1")) };
     judge(ClusterSnapshot { state, reports: &BTreeMap::from([(node("n1"), (report, 0))]) })
@@ -228,7 +230,7 @@ fn foreseen<T>(state: &ClusterState, own: ServerReport, judge: impl Fn(ClusterSn
 
 /// One of three servers of 'west', which follows us.
 fn follower() -> SourceServer {
-    let notice = Some(Notice { source: "shop".into(), last_write: None, servers: 3 });
+    let notice = Some(StandbyNotice { source: "shop".into(), last_write: None, servers: 3 });
     SourceServer { primary: false, streams: true, notice, ..leader(past(&[], 2), 500) }
 }
 
@@ -253,7 +255,7 @@ fn a_demotion_is_believed_only_of_all_servers() {
 
 /// Takes our own demotion back.
 const REOPEN: PromotionOrder = PromotionOrder {
-    least: Point { timeline: Timeline(2), lsn: Lsn(500) },
+    least: WalPoint { timeline: Timeline(2), lsn: Lsn(500) },
     end: SourceEnd::Final(Lsn(500)),
     fork: None,
 };
@@ -265,7 +267,7 @@ fn reopening() -> ClusterState {
 #[test]
 fn a_cluster_that_reopens_is_asked_and_keeps_to_its_own_timelines() {
     assert!(forecast::needs_consent(&following(), REOPEN));
-    let leader = Evidence { lineage: past(&[], 2), ..says("n1", 3, 500) };
+    let leader = Evidence { lineage: past(&[], 2), ..evidence_from("n1", 3, 500) };
     let rule = SyncRule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
     let tli =
         step(&reopening(), StandbyChange::TakeOver { leader, rule }).map(|s| s.election().map(|e| e.tli));
@@ -273,19 +275,22 @@ fn a_cluster_that_reopens_is_asked_and_keeps_to_its_own_timelines() {
 }
 
 /// What n2, a voter, does in this state once it has this look.
-fn of_a_voter(state: ClusterState, look: Option<SourceProbe>) -> Verdict {
+fn of_a_voter(state: ClusterState, look: Option<SourceProbe>) -> Decision {
     let term = state.ctl.term;
-    let mut facts = Facts::new(
+    let mut facts = LocalState::new(
         node("n2"),
         1,
         Kind::Data,
         ElectionState { member: Some(id("n2")), ..ElectionState::default() },
     );
     facts.recruited =
-        Some(cluster::report::Recruited { term, position: None, lineage: past(&[], 2), replay: Lsn(500) });
+        Some(cluster::report::RecruitReply { term, position: None, lineage: past(&[], 2), replay: Lsn(500) });
     let mut n2 = Controller::new(facts);
-    let events = [Event::State(Arc::new(state)), Event::Probed(Box::new(server(past(&[], 2), 500)), None)];
-    for event in events.into_iter().chain(look.map(|look| Event::Looked(term, Box::new(look)))) {
+    let events = [
+        ControllerEvent::State(Arc::new(state)),
+        ControllerEvent::Probed(Box::new(server(past(&[], 2), 500)), None),
+    ];
+    for event in events.into_iter().chain(look.map(|look| ControllerEvent::Looked(term, Box::new(look)))) {
         n2.step(at(0), 0, event);
     }
     decide(&failover::View { running: None, ..n2.view(at(60_000), 0) })
@@ -293,7 +298,7 @@ fn of_a_voter(state: ClusterState, look: Option<SourceProbe>) -> Verdict {
 
 #[test]
 fn a_promotion_is_called_off_where_the_source_has_withdrawn_its_notice() {
-    assert_eq!(of_a_voter(reopening(), None).waiting, Some(Waiting::Source));
+    assert_eq!(of_a_voter(reopening(), None).waiting, Some(WaitReason::Source));
     let asks = |sight| of_a_voter(reopening(), Some(Ok(sight))).command;
     let call_off = Some(Change::Standby(follow(3, 7, 0)));
     assert_eq!(asks(SourceServer { notice: None, ..follower() }), call_off);

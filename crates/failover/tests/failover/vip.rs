@@ -7,7 +7,7 @@ use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Election, Phase};
 use cluster::{ClusterState, ElectionState, Term, Time};
 use failover::vip::{LATE, LEASE};
-use failover::{Controller, Event, Facts};
+use failover::{Controller, ControllerEvent, LocalState};
 
 use crate::clarifications::{at, id, node, state};
 
@@ -23,15 +23,15 @@ fn next() -> ClusterState {
 
 fn agent(name: &str, state: ClusterState, now_ms: u64) -> Controller {
     let vows = ElectionState { member: Some(id(name)), promise: Term(1), ..ElectionState::default() };
-    let mut agent = Controller::new(Facts::new(node(name), 1, Kind::Data, vows));
-    agent.step(at(now_ms), 0, Event::State(Arc::new(state)));
+    let mut agent = Controller::new(LocalState::new(node(name), 1, Kind::Data, vows));
+    agent.step(at(now_ms), 0, ControllerEvent::State(Arc::new(state)));
     let server = ServerReport { state: ServerState::Primary, ..ServerReport::default() };
-    agent.step(at(now_ms), 0, Event::Probed(Box::new(server), None));
+    agent.step(at(now_ms), 0, ControllerEvent::Probed(Box::new(server), None));
     agent
 }
 
 fn read(agent: &mut Controller, began_ms: u64, term: u64) -> Option<Time> {
-    agent.step(at(began_ms), 0, Event::StoreRead(at(began_ms), Term(term)));
+    agent.step(at(began_ms), 0, ControllerEvent::StoreRead(at(began_ms), Term(term)));
     taken(agent, at(began_ms))
 }
 
@@ -50,7 +50,7 @@ fn a_leader_that_was_cut_off_has_lost_it_before_the_next_one_may_have_it() {
     assert_eq!(old.address(until), None);
 
     let mut new = agent("n2", state(), 0);
-    new.step(at(10_000), 0, Event::State(Arc::new(next())));
+    new.step(at(10_000), 0, ControllerEvent::State(Arc::new(next())));
     let free = at(10_000) + LEASE + LATE;
     let mut now = 10_000;
     while at(now) < free {
@@ -64,7 +64,7 @@ fn a_leader_that_was_cut_off_has_lost_it_before_the_next_one_may_have_it() {
 #[test]
 fn it_moves_at_once_when_the_old_leader_has_resigned() {
     let mut new = agent("n2", state(), 0);
-    new.step(at(10_000), 0, Event::State(Arc::new(next())));
+    new.step(at(10_000), 0, ControllerEvent::State(Arc::new(next())));
     let mut said = Report {
         vows: ElectionState { resigned: Term(0), ..ElectionState::default() },
         ..Report::first(id("n1"))
@@ -72,7 +72,7 @@ fn it_moves_at_once_when_the_old_leader_has_resigned() {
     for (resigned, held) in [(0, false), (1, true)] {
         said.vows.resigned = Term(resigned);
         said.seq += 1;
-        new.step(at(10_050), 0, Event::Report(Box::new(said.clone())));
+        new.step(at(10_050), 0, ControllerEvent::Report(Box::new(said.clone())));
         assert_eq!(read(&mut new, 10_100, 2).is_some(), held, "resigned {resigned}");
     }
 }

@@ -23,13 +23,13 @@ const LIMITS: (&str, &str) = ("blkio.throttle.write_iops_device", "io.max");
 
 /// A disk that is slow until `end`.
 #[derive(Debug)]
-pub struct Slow {
-    target: Target,
+pub struct DiskThrottle {
+    target: ThrottleTarget,
     device: String,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Target {
+enum ThrottleTarget {
     /// The server's own cgroup.
     Own(PathBuf),
     /// A group of ours, and whence its processes came.
@@ -40,16 +40,16 @@ enum Target {
 ///
 /// # Errors
 /// Why it can't be done here.
-pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<Slow, String> {
-    let slow = Slow { device: device(pgdata)?, target: target(postmaster)? };
+pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<DiskThrottle, String> {
+    let slow = DiskThrottle { device: device(pgdata)?, target: target(postmaster)? };
     let wrong = |path: &Path, e: std::io::Error| format!("{}: {e}", path.display());
     match &slow.target {
-        Target::Own(group) => {
+        ThrottleTarget::Own(group) => {
             let path = group.join(LIMITS.1);
             let limit = format!("{} wiops={WRITES_A_SECOND}", slow.device);
             fs::write(&path, limit).map_err(|e| wrong(&path, e))?;
         }
-        Target::Beside { group, .. } => {
+        ThrottleTarget::Beside { group, .. } => {
             fs::create_dir_all(group).map_err(|e| wrong(group, e))?;
             let path = group.join(LIMITS.0);
             let limited = fs::write(&path, format!("{} {WRITES_A_SECOND}", slow.device));
@@ -63,14 +63,14 @@ pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<Slow, String
     Ok(slow)
 }
 
-impl Slow {
+impl DiskThrottle {
     /// The disk is as it was.
     pub fn end(&mut self) {
         match &self.target {
-            Target::Own(group) => {
+            ThrottleTarget::Own(group) => {
                 let _ = fs::write(group.join(LIMITS.1), format!("{} wiops=max", self.device));
             }
-            Target::Beside { group, home } => {
+            ThrottleTarget::Beside { group, home } => {
                 let _ = fs::write(group.join(LIMITS.0), format!("{} 0", self.device));
                 let inside = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
                 move_to(home, &inside.lines().filter_map(|l| l.parse().ok()).collect::<Vec<i32>>());
@@ -122,7 +122,7 @@ fn device(pgdata: &Path) -> Result<String, String> {
     Ok(told.trim().to_string())
 }
 
-fn target(postmaster: i32) -> Result<Target, String> {
+fn target(postmaster: i32) -> Result<ThrottleTarget, String> {
     let read = |path: &str| fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
     let mounts = read("/proc/self/mountinfo")?;
     let server = read(&format!("/proc/{postmaster}/cgroup"))?;
@@ -132,12 +132,12 @@ fn target(postmaster: i32) -> Result<Target, String> {
         dir.file_name().is_some_and(|n| ours(&n.to_string_lossy())) && dir.join(LIMITS.1).exists()
     });
     if let Some(own) = own {
-        return Ok(Target::Own(own));
+        return Ok(ThrottleTarget::Own(own));
     }
     let home = locate_v1("blkio", &read("/proc/self/cgroup")?, &mounts);
     let none = "the server's cgroup has no limits for disks: the host gives it no 'io' controller";
     let home = home.filter(|home| writable(&home.join("cgroup.procs"))).ok_or(none)?;
-    Ok(Target::Beside { group: home.join(format!("tanist-drill-{postmaster}")), home })
+    Ok(ThrottleTarget::Beside { group: home.join(format!("tanist-drill-{postmaster}")), home })
 }
 
 fn writable(path: &Path) -> bool {

@@ -27,7 +27,7 @@ pub(super) fn cut(ms: u64, spared: Option<u16>) -> Result<(), String> {
 }
 
 /// Ends a cut before its time.
-pub(super) fn mend() {
+pub(super) fn restore() {
     let _ = begin(&["-f", "-"], &reset_table());
 }
 

@@ -13,7 +13,7 @@ const ARP: u16 = 0x0806;
 /// See `ARP`.
 const IPV6: u16 = 0x86dd;
 
-const EVERYBODY: Mac = [0xff; 6];
+const BROADCAST: Mac = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const ICMPV6: u8 = 58;
 const SOLICITATION: u8 = 135;
@@ -47,7 +47,7 @@ pub fn question(from: Mac, ip: IpAddr) -> Vec<u8> {
 #[must_use]
 pub fn announcements(from: Mac, ip: IpAddr) -> Vec<Vec<u8>> {
     match ip {
-        IpAddr::V4(ip) => vec![arp(1, from, ip, [0; 6], ip), arp(2, from, ip, EVERYBODY, ip)],
+        IpAddr::V4(ip) => vec![arp(1, from, ip, [0; 6], ip), arp(2, from, ip, BROADCAST, ip)],
         IpAddr::V6(ip) => {
             let head = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
             let body = [&head, ip.octets().as_slice(), &[TARGET_CARD, 1], &from].concat();
@@ -81,7 +81,7 @@ fn arp(operation: u8, from: Mac, sender: Ipv4Addr, card: Mac, target: Ipv4Addr) 
     // Ethernet and IPv4, with addresses of 6 and 4 bytes.
     let head = [0, 1, 8, 0, 6, 4, 0, operation];
     let body = [&head, from.as_slice(), &sender.octets(), &card, &target.octets()].concat();
-    ethernet(from, EVERYBODY, ARP, &body)
+    ethernet(from, BROADCAST, ARP, &body)
 }
 
 fn icmpv6(from: Mac, sender: Ipv6Addr, group: Ipv6Addr, mut body: Vec<u8>) -> Vec<u8> {

@@ -55,14 +55,14 @@ pub fn add(interface: &str, net: IpNet, seconds: u32) -> Result<()> {
     // Not preferred: whatever this host sends by itself has another sender.
     let times = [0, seconds, 0, 0].iter().flat_map(|t: &u32| t.to_ne_bytes()).collect::<Vec<u8>>();
     let more = [attribute(LIFETIME, &times), attribute(FLAGS, &NO_CHECK.to_ne_bytes())].concat();
-    ask(NEW_ADDRESS, MAKE, &[about(interface, net)?, more].concat())
+    probe(NEW_ADDRESS, MAKE, &[about(interface, net)?, more].concat())
 }
 
 /// Takes it away; nothing is wrong where it is not there.
 pub fn remove(interface: &str, net: IpNet) -> Result<()> {
     let gone =
         |e: &Error| [Errno::EADDRNOTAVAIL, Errno::ENODEV].iter().any(|n| e.raw_os_error() == Some(*n as i32));
-    match about(interface, net).and_then(|message| ask(DELETE_ADDRESS, REQUEST, &message)) {
+    match about(interface, net).and_then(|message| probe(DELETE_ADDRESS, REQUEST, &message)) {
         Err(why) if !gone(&why) => Err(why),
         _ => Ok(()),
     }
@@ -70,7 +70,7 @@ pub fn remove(interface: &str, net: IpNet) -> Result<()> {
 
 /// Whether this host has the address, on any interface, and if so, whether for good.
 pub fn find(ip: IpAddr) -> Result<Option<bool>> {
-    let line = talk(GET_ADDRESS, LIST, &[0; 8])?;
+    let line = netlink_request(GET_ADDRESS, LIST, &[0; 8])?;
     let mut answer = vec![0; ANSWER_BYTES];
     loop {
         let length = recv(line.as_raw_fd(), &mut answer, MsgFlags::empty())?;
@@ -111,8 +111,8 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     [length.to_ne_bytes().as_slice(), &kind.to_ne_bytes(), value].concat()
 }
 
-fn ask(kind: u16, how: u16, body: &[u8]) -> Result<()> {
-    let line = talk(kind, how, body)?;
+fn probe(kind: u16, how: u16, body: &[u8]) -> Result<()> {
+    let line = netlink_request(kind, how, body)?;
     let mut answer = vec![0; ANSWER_BYTES];
     let length = recv(line.as_raw_fd(), &mut answer, MsgFlags::empty())?;
     match messages(&answer[..length]).next() {
@@ -121,7 +121,7 @@ fn ask(kind: u16, how: u16, body: &[u8]) -> Result<()> {
     }
 }
 
-fn talk(kind: u16, how: u16, body: &[u8]) -> Result<OwnedFd> {
+fn netlink_request(kind: u16, how: u16, body: &[u8]) -> Result<OwnedFd> {
     let line =
         socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
     setsockopt(&line, ReceiveTimeout, &TimeVal::seconds(ANSWER_S))?;
@@ -193,18 +193,18 @@ impl Segment {
     }
 
     /// Asks who has it; somebody else's card, if there is one.
-    pub fn ask(&self, ip: IpAddr) -> Result<Option<Mac>> {
+    pub fn probe(&self, ip: IpAddr) -> Result<Option<Mac>> {
         let (times, pause) = QUESTIONS;
         for _ in 0..times {
             self.send(&frame::question(self.card, ip))?;
-            if let Some(card) = self.hear(ip, Instant::now() + pause)? {
+            if let Some(card) = self.receive(ip, Instant::now() + pause)? {
                 return Ok(Some(card));
             }
         }
         Ok(None)
     }
 
-    fn hear(&self, ip: IpAddr, until: Instant) -> Result<Option<Mac>> {
+    fn receive(&self, ip: IpAddr, until: Instant) -> Result<Option<Mac>> {
         let mut frame = [0; 256];
         loop {
             let left = until.saturating_duration_since(Instant::now());

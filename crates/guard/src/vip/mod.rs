@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 
 use crate::log::say;
-use crate::protocol::Hold;
+use crate::protocol::VipLease;
 use crate::sys::boottime_ms;
 
 /// The thread looks at everything at least this often.
@@ -35,22 +35,22 @@ const RENEW: Duration = Duration::from_millis(400);
 /// more than a second late.
 const SOONER_MS: u64 = 500;
 /// Before an address is tried for again that somebody else has, or that can't be added.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// When a new holder says that it has the address, counted from when it does: a frame may be lost.
 const ANNOUNCE_MS: [u64; 5] = [0, 100, 500, 1000, 2000];
 /// After these, for a switch that has forgotten.
 const ANNOUNCE_LATER: Duration = Duration::from_secs(30);
 /// How long they stay when their server is killed, in milliseconds: the kernel ends its connections from the
 /// address that they came to, and a client that was not told would wait for an answer for hours.
-const FAREWELL_MS: u64 = 30;
+const LINGER_MS: u64 = 30;
 /// Longest that the end of the guard waits for it; then the kernel sees to it.
 const LEAVE_LIMIT: Duration = Duration::from_millis(500);
 /// Bits of `CapEff` in /proc/self/status (capabilities(7)).
-const RIGHTS: [(u32, &str); 2] = [(12, "CAP_NET_ADMIN"), (13, "CAP_NET_RAW")];
+const CAPABILITIES: [(u32, &str); 2] = [(12, "CAP_NET_ADMIN"), (13, "CAP_NET_RAW")];
 
 /// What moves with the leader, and where it is here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Floating {
+pub struct VipConfig {
     /// The interface, by name.
     pub interface: String,
     /// The addresses.
@@ -63,7 +63,7 @@ pub fn is_here(ip: IpAddr) -> bool {
     !matches!(link::find(ip), Ok(None))
 }
 
-impl Floating {
+impl VipConfig {
     /// Whether it could be had here.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Floating {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let rights =
             status.lines().find_map(|l| u64::from_str_radix(l.strip_prefix("CapEff:")?.trim(), 16).ok());
-        for (bit, name) in RIGHTS {
+        for (bit, name) in CAPABILITIES {
             if rights.is_some_and(|all| all & (1 << bit) == 0) {
                 return Err(format!(
                     "this process has no {name}: run it as root, or give its unit AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW"
@@ -100,7 +100,7 @@ impl Floating {
 
 /// What guard and thread share.
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedLease {
     /// Until when, by the boot clock; 0: not at all.
     until_ms: AtomicU64,
     /// The guard ends.
@@ -108,34 +108,34 @@ struct Shared {
 }
 
 /// The guard's hand on them.
-pub(super) struct Addresses {
-    shared: Arc<Shared>,
+pub(super) struct VipHandle {
+    shared: Arc<SharedLease>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Addresses {
+impl VipHandle {
     /// Begins with what the guard before had; 0: with none of them. Without a configuration there is no
     /// thread either.
     ///
     /// # Errors
     /// The system has no thread left.
-    pub fn keep(floating: Option<Floating>, until_ms: u64) -> std::io::Result<Addresses> {
-        let shared = Arc::new(Shared { until_ms: until_ms.into(), over: false.into() });
+    pub fn keep(floating: Option<VipConfig>, until_ms: u64) -> std::io::Result<VipHandle> {
+        let shared = Arc::new(SharedLease { until_ms: until_ms.into(), over: false.into() });
         let manager = floating.map(|floating| VipManager::new(floating, shared.clone()));
         let begin =
             |manager: VipManager| std::thread::Builder::new().name("address".into()).spawn(|| manager.run());
-        Ok(Addresses { thread: manager.map(begin).transpose()?, shared })
+        Ok(VipHandle { thread: manager.map(begin).transpose()?, shared })
     }
 
     /// They are this host's for so long.
     ///
     /// # Errors
     /// There are none.
-    pub fn hold(&self, hold: &Hold) -> Result<(), String> {
+    pub fn hold(&self, hold: &VipLease) -> Result<(), String> {
         self.thread.as_ref().ok_or("this guard was started without a virtual address")?;
         // The word of before is good as long as it lasts: it ended with any server that ended.
         if hold.are_free || left_ms(&self.shared).is_some() {
-            self.tell(hold.until_ms);
+            self.set_expiry(hold.until_ms);
         }
         Ok(())
     }
@@ -147,10 +147,10 @@ impl Addresses {
 
     /// They are not, in a moment: nobody waits for that.
     pub fn leave(&self) {
-        self.tell(self.until_ms().min(boottime_ms() + FAREWELL_MS));
+        self.set_expiry(self.until_ms().min(boottime_ms() + LINGER_MS));
     }
 
-    fn tell(&self, until_ms: u64) {
+    fn set_expiry(&self, until_ms: u64) {
         self.shared.until_ms.store(until_ms, Ordering::SeqCst);
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
@@ -180,11 +180,11 @@ struct Vip {
 struct VipManager {
     interface: String,
     vips: Vec<Vip>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedLease>,
 }
 
 impl VipManager {
-    fn new(floating: Floating, shared: Arc<Shared>) -> VipManager {
+    fn new(floating: VipConfig, shared: Arc<SharedLease>) -> VipManager {
         let vip = |net| Vip { net, held: None, again: Instant::now() };
         let vips = floating.addresses.into_iter().map(vip).collect();
         VipManager { interface: floating.interface, vips, shared }
@@ -217,7 +217,7 @@ impl VipManager {
 }
 
 /// How long the addresses are ours from now on.
-fn left_ms(shared: &Shared) -> Option<u64> {
+fn left_ms(shared: &SharedLease) -> Option<u64> {
     shared.until_ms.load(Ordering::SeqCst).checked_sub(boottime_ms()).filter(|left| *left > 0)
 }
 
@@ -227,11 +227,11 @@ fn lifetime_s(left_ms: u64) -> Option<u32> {
 }
 
 impl Vip {
-    fn take(&mut self, interface: &str, shared: &Shared) {
-        self.again = Instant::now() + AGAIN;
+    fn take(&mut self, interface: &str, shared: &SharedLease) {
+        self.again = Instant::now() + RETRY_INTERVAL;
         let ip = self.net.addr();
         let taken = link::Segment::open(interface, ip).and_then(|segment| {
-            if let Some(card) = segment.ask(ip)? {
+            if let Some(card) = segment.probe(ip)? {
                 let card = card.map(|byte| format!("{byte:02x}")).join(":");
                 say!("TAN0521: {ip} is not taken: the host with the card {card} has it");
                 return Ok(false);
@@ -252,7 +252,7 @@ impl Vip {
         }
     }
 
-    fn stay(&mut self, interface: &str, shared: &Shared) {
+    fn stay(&mut self, interface: &str, shared: &SharedLease) {
         let Some((since, renewed, announced)) = &mut self.held else { return };
         if renewed.elapsed() >= RENEW
             && let Some(seconds) = left_ms(shared).and_then(lifetime_s)

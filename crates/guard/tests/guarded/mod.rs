@@ -13,8 +13,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use guard::cgroup::Cgroup;
-use guard::protocol::{Answer, Ask, Event, Start, Status};
-use guard::vip::Floating;
+use guard::protocol::{GuardCommand, GuardEvent, GuardResponse, GuardStatus, StartRequest};
+use guard::vip::VipConfig;
 use guard::{GuardConfig, tree};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
@@ -28,7 +28,7 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// How a guard is started.
 #[derive(Clone, Copy, Default)]
-pub struct Setup {
+pub struct GuardSetup {
     pub allow_drills: bool,
     /// With a proxy beside the agent: a script that writes its pid to `proxy.pid` and stays.
     pub proxy: bool,
@@ -42,13 +42,13 @@ pub struct Setup {
 pub const FLOATING: &str = "10.9.0.100";
 
 /// A guard and its directory.
-pub struct Guarded {
+pub struct TestGuard {
     pub dir: tempfile::TempDir,
     pub process: Child,
     control: UnixListener,
 }
 
-impl Drop for Guarded {
+impl Drop for TestGuard {
     fn drop(&mut self) {
         let _ = kill(self.pid(), Signal::SIGTERM);
         wait_until_over(&mut self.process);
@@ -140,12 +140,12 @@ fn play_guard(dir: &Path) -> ! {
 }
 
 /// An interface with somebody at its other end.
-fn make_floating() -> Floating {
+fn make_floating() -> VipConfig {
     for line in ["link add eth0 type veth peer name far", "link set far up", "link set eth0 up"] {
         assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "{line}");
     }
     let addresses = vec![format!("{FLOATING}/24").parse().unwrap()];
-    Floating { interface: "eth0".to_string(), addresses }
+    VipConfig { interface: "eth0".to_string(), addresses }
 }
 
 /// Carries lines both ways, and runs a program as an agent would.
@@ -172,14 +172,14 @@ fn install_proxy(dir: &Path) -> PathBuf {
     program
 }
 
-impl Guarded {
+impl TestGuard {
     /// Starts a guard; its log goes to a file.
-    pub fn start(setup: Setup) -> Guarded {
+    pub fn start(setup: GuardSetup) -> TestGuard {
         let log = |dir: &Path| std::fs::File::create(dir.join("log")).unwrap().into();
-        Guarded::start_logging_to(setup, log)
+        TestGuard::start_logging_to(setup, log)
     }
 
-    pub fn start_logging_to(setup: Setup, log: impl FnOnce(&Path) -> Stdio) -> Guarded {
+    pub fn start_logging_to(setup: GuardSetup, log: impl FnOnce(&Path) -> Stdio) -> TestGuard {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("pgdata")).unwrap();
         std::fs::write(dir.path().join("pgdata/standby.signal"), "").unwrap();
@@ -205,7 +205,7 @@ impl Guarded {
         }
         let process =
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log(dir.path())).spawn().unwrap();
-        Guarded { dir, process, control }
+        TestGuard { dir, process, control }
     }
 
     pub fn pid(&self) -> Pid {
@@ -245,7 +245,7 @@ impl Guarded {
     }
 
     /// The next agent that the guard starts.
-    pub fn agent(&self) -> Agent {
+    pub fn agent(&self) -> FakeAgent {
         let mut came = None;
         wait_until("an agent", || {
             came = self.control.accept().ok();
@@ -258,11 +258,11 @@ impl Guarded {
         let mut lines = BufReader::new(stream);
         let mut program = String::new();
         lines.read_line(&mut program).unwrap();
-        Agent { pid, program: program.trim().parse().unwrap(), lines, news: Vec::new() }
+        FakeAgent { pid, program: program.trim().parse().unwrap(), lines, news: Vec::new() }
     }
 
     /// A stranger's call: what it was told before the guard hung up.
-    pub fn call_as_a_stranger(&self, ask: &Ask) -> String {
+    pub fn call_as_a_stranger(&self, ask: &GuardCommand) -> String {
         let mut stream = UnixStream::connect(self.dir.path().join("guard.sock")).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
         // It may have hung up before.
@@ -288,47 +288,49 @@ pub fn install_agent(dir: &Path, version: &str) {
 }
 
 /// The agent that the guard has started, spoken through by the test.
-pub struct Agent {
+pub struct FakeAgent {
     pub pid: i32,
     /// A program that it runs.
     pub program: i32,
     lines: BufReader<UnixStream>,
-    pub news: Vec<Event>,
+    pub news: Vec<GuardEvent>,
 }
 
-impl Agent {
-    pub fn ask(&mut self, ask: &Ask) -> Answer {
+impl FakeAgent {
+    pub fn ask(&mut self, ask: &GuardCommand) -> GuardResponse {
         self.ask_raw(&serde_json::to_string(ask).unwrap())
     }
 
-    pub fn say(&mut self, line: &str) {
+    pub fn send(&mut self, line: &str) {
         self.lines.get_mut().write_all(format!("{line}\n").as_bytes()).unwrap();
     }
 
-    pub fn ask_raw(&mut self, line: &str) -> Answer {
-        self.say(line);
+    pub fn ask_raw(&mut self, line: &str) -> GuardResponse {
+        self.send(line);
         loop {
-            match self.hear() {
-                Event::Answer(answer) => return answer,
-                event @ Event::Numbered { .. } => panic!("nobody gave a number: {event:?}"),
-                event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired | Event::Stopping) => {
-                    self.news.push(event)
-                }
+            match self.receive() {
+                GuardEvent::Answer(answer) => return answer,
+                event @ GuardEvent::Numbered { .. } => panic!("nobody gave a number: {event:?}"),
+                event @ (GuardEvent::PostmasterEnded { .. }
+                | GuardEvent::DeadlineFired
+                | GuardEvent::Stopping) => self.news.push(event),
             }
         }
     }
 
     /// What the guard says to it next.
-    pub fn hear(&mut self) -> Event {
+    pub fn receive(&mut self) -> GuardEvent {
         let mut line = String::new();
         self.lines.read_line(&mut line).unwrap();
         serde_json::from_str(&line).unwrap_or_else(|e| panic!("the guard said {line:?}: {e}"))
     }
 
-    pub fn status(&mut self) -> Status {
-        match self.ask(&Ask::Status) {
-            Answer::Status(status) => status,
-            other @ (Answer::Done | Answer::Started(_) | Answer::Failed(_)) => panic!("{other:?}"),
+    pub fn status(&mut self) -> GuardStatus {
+        match self.ask(&GuardCommand::Status) {
+            GuardResponse::Status(status) => status,
+            other @ (GuardResponse::Done | GuardResponse::Started(_) | GuardResponse::Failed(_)) => {
+                panic!("{other:?}")
+            }
         }
     }
 
@@ -338,14 +340,16 @@ impl Agent {
         let argv = ["/bin/sh", "-c", &script].map(ToString::to_string).to_vec();
         let log = pgdata.join("../server.log");
         let env = vec![("PATH".to_string(), "/usr/bin:/bin".to_string())];
-        match self.ask(&Ask::Start(Start { argv, env, log, run_as: RunAs::current() })) {
-            Answer::Started(pid) => pid,
-            other @ (Answer::Done | Answer::Status(_) | Answer::Failed(_)) => panic!("{other:?}"),
+        match self.ask(&GuardCommand::Start(StartRequest { argv, env, log, run_as: RunAs::current() })) {
+            GuardResponse::Started(pid) => pid,
+            other @ (GuardResponse::Done | GuardResponse::Status(_) | GuardResponse::Failed(_)) => {
+                panic!("{other:?}")
+            }
         }
     }
 
     /// Waits, speaking all the while, so that the guard does not miss us.
-    pub fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&Status, &[Event]) -> bool) {
+    pub fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&GuardStatus, &[GuardEvent]) -> bool) {
         wait_until(what, || {
             let status = self.status();
             holds(&status, &self.news)

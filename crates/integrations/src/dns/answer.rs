@@ -18,7 +18,7 @@ const DATAGRAM_MAX: u16 = 1232;
 /// Largest answer to who does not say what fits (RFC 1035, 4.2.1).
 const DATAGRAM_OLD: u16 = 512;
 
-/// The answer to `asked`, or nothing to what is no question. `turn` grows with every
+/// The answer to `query_zone`, or nothing to what is no question. `turn` grows with every
 /// question, and says which of several servers stands first.
 pub fn reply(zone: &Zone, asked: &[u8], over_udp: bool, turn: usize) -> Option<Vec<u8>> {
     let Ok(message) = Message::from_vec(asked) else { return encode(&garbled(asked)?, DATAGRAM_OLD) };
@@ -126,15 +126,15 @@ mod tests {
 
     use super::*;
     use crate::dns::Dns;
-    use crate::{Address, Standing, Topology};
+    use crate::{Address, MemberEndpoint, Topology};
 
     fn topology(leader: Option<&str>, heard: bool) -> Topology {
-        let standing = |n: usize| Standing {
+        let standing = |n: usize| MemberEndpoint {
             name: format!("n{n}"),
             postgres: Address::parse(&format!("10.0.0.{n}:5432")).unwrap(),
             readable: leader != Some(&format!("n{n}")),
         };
-        let servers: Vec<Standing> = (1..=3).map(standing).collect();
+        let servers: Vec<MemberEndpoint> = (1..=3).map(standing).collect();
         let leads = servers.iter().find(|s| leader == Some(&s.name));
         let leader = leads.map(|s| (s.name.clone(), s.postgres.clone()));
         Topology { leader, is_heard: heard, servers, ..Topology::default() }
@@ -149,7 +149,7 @@ mod tests {
         }
     }
 
-    fn asked(topology: &Topology, name: &str, kind: &str, turn: usize) -> Message {
+    fn query_zone(topology: &Topology, name: &str, kind: &str, turn: usize) -> Message {
         let zone = Zone::of(&dns(), topology, &BTreeMap::new(), 1);
         let mut question = Message::query();
         question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind.parse().unwrap()));
@@ -158,7 +158,7 @@ mod tests {
 
     /// Code, answers, and whether the SOA record came with a denial.
     fn check(topology: &Topology, name: &str, kind: &str, code: ResponseCode, answers: &[&str]) {
-        let response = asked(topology, name, kind, 0);
+        let response = query_zone(topology, name, kind, 0);
         let found: Vec<String> = response.answers.iter().map(|r| r.data.to_string()).collect();
         assert_eq!(
             (response.metadata.response_code, found),
@@ -190,7 +190,7 @@ mod tests {
         check(&led, "n4.db.test.", "A", NXDomain, &[]);
         check(&led, "elsewhere.test.", "A", Refused, &[]);
         check(&led, "db.test.", "AXFR", Refused, &[]);
-        assert_eq!(asked(&led, "replica.db.test.", "A", 1).answers[0].data.to_string(), "10.0.0.3");
+        assert_eq!(query_zone(&led, "replica.db.test.", "A", 1).answers[0].data.to_string(), "10.0.0.3");
     }
 
     #[test]

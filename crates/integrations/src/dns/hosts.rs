@@ -11,7 +11,7 @@ use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Hosts;
+use super::ResolvedHosts;
 use crate::Topology;
 
 /// A host that got another address is found there after so long.
@@ -22,13 +22,13 @@ const SOON: Duration = Duration::from_secs(2);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// A book that is kept up to date until the topology ends.
-pub(super) fn keep(topology: watch::Receiver<Topology>) -> watch::Sender<Hosts> {
-    let book = watch::Sender::new(Hosts::new());
+pub(super) fn keep(topology: watch::Receiver<Topology>) -> watch::Sender<ResolvedHosts> {
+    let book = watch::Sender::new(ResolvedHosts::new());
     tokio::spawn(write(book.clone(), topology));
     book
 }
 
-async fn write(book: watch::Sender<Hosts>, mut topology: watch::Receiver<Topology>) {
+async fn write(book: watch::Sender<ResolvedHosts>, mut topology: watch::Receiver<Topology>) {
     loop {
         let wanted = names(&topology.borrow_and_update());
         for name in &wanted {

@@ -31,7 +31,7 @@ const QUESTION_BYTES_MAX: usize = 4096;
 #[error(
     "TAN0830: DNS can't be answered at {at}: {why}. Give another address in dns.listen, or end what listens there; a port below 1024 needs CAP_NET_BIND_SERVICE"
 )]
-pub struct Unbound {
+pub struct BindError {
     /// Where.
     pub at: SocketAddr,
     /// What the system said.
@@ -40,19 +40,19 @@ pub struct Unbound {
 
 /// Bound, and not answered yet.
 #[derive(Debug)]
-pub struct Sockets(Vec<(UdpSocket, TcpListener)>);
+pub struct DnsSockets(Vec<(UdpSocket, TcpListener)>);
 
-impl Sockets {
+impl DnsSockets {
     /// # Errors
     /// The first address that can't be had.
-    pub async fn bind(dns: &Dns) -> Result<Sockets, Unbound> {
+    pub async fn bind(dns: &Dns) -> Result<DnsSockets, BindError> {
         let mut all = Vec::new();
         for At(at) in &dns.listen {
-            let unbound = |why| Unbound { at: *at, why };
+            let unbound = |why| BindError { at: *at, why };
             let udp = UdpSocket::bind(at).await.map_err(unbound)?;
             all.push((udp, TcpListener::bind(at).await.map_err(unbound)?));
         }
-        Ok(Sockets(all))
+        Ok(DnsSockets(all))
     }
 }
 
@@ -69,7 +69,7 @@ impl DnsState {
 }
 
 /// Answers until what is returned is dropped.
-pub(super) fn answer_all(sockets: Sockets, zone: watch::Receiver<Zone>) -> JoinSet<()> {
+pub(super) fn answer_all(sockets: DnsSockets, zone: watch::Receiver<Zone>) -> JoinSet<()> {
     let state =
         DnsState { zone, turn: AtomicUsize::new(0), places: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
     let state = Arc::new(state);

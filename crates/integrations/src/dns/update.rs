@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{At, Dns, DomainName, TTL_S_MAX, Zone, hosts};
-use crate::Steered;
+use crate::IntegrationHandle;
 
 /// Longest that the server may take over an update.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
@@ -72,14 +72,14 @@ impl DnsUpdate {
 /// A key that a name server knows as well.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Key({})", _0.signer_name())]
-pub struct Key(TSigner);
+pub struct TsigKey(TSigner);
 
-impl Key {
+impl TsigKey {
     /// Out of what `tsig-keygen` prints: `key "tanist" { algorithm hmac-sha256; secret "…"; };`
     ///
     /// # Errors
     /// What is wrong with it, without a word of the secret.
-    pub fn parse(text: &str) -> Result<Key, String> {
+    pub fn parse(text: &str) -> Result<TsigKey, String> {
         use base64::Engine;
         let is_end = |c: char| c.is_whitespace() || "\"{};".contains(c);
         let words: Vec<&str> = text.split(is_end).filter(|word| !word.is_empty()).collect();
@@ -101,17 +101,17 @@ impl Key {
         let secret = base64::engine::general_purpose::STANDARD.decode(after("secret")?);
         let secret = secret.map_err(|_| "its secret is no base64".to_string())?;
         // Five minutes apart, as BIND has it.
-        TSigner::new(secret, algorithm, name, 300).map(Key).map_err(|e| e.to_string())
+        TSigner::new(secret, algorithm, name, 300).map(TsigKey).map_err(|e| e.to_string())
     }
 }
 
-type Names = BTreeMap<Name, Vec<RData>>;
+type RecordsByName = BTreeMap<Name, Vec<RData>>;
 
 /// Tells the server until nobody says any more who leads.
-pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
+pub async fn update(to: DnsUpdate, key: TsigKey, mut steered: IntegrationHandle) {
     let book = hosts::keep(steered.topology.clone());
     let (mut hosts, dns) = (book.subscribe(), to.names());
-    let (mut told, mut assured) = (Names::new(), Instant::now());
+    let (mut told, mut assured) = (RecordsByName::new(), Instant::now());
     loop {
         let topology = steered.latest_without_draining();
         let zone = Zone::of(&dns, &topology, &hosts.borrow_and_update(), 0);
@@ -127,7 +127,7 @@ pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
         let mut news = steered.topology.clone();
         let telling = async {
             tokio::select! {
-                done = tell(&to, &key, (&told, &now)) => done,
+                done = update_with_retry(&to, &key, (&told, &now)) => done,
                 _ = news.changed() => false,
             }
         };
@@ -151,16 +151,20 @@ pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
 }
 
 /// All names but those that belong to whoever answers for a zone.
-fn wanted(zone: &Zone) -> Names {
+fn wanted(zone: &Zone) -> RecordsByName {
     let all = zone.names.iter().filter(|(name, _)| **name != zone.apex);
     all.map(|(name, entry)| (name.clone(), entry.data.clone())).collect()
 }
 
 /// Tries again and again, within a limit. Whether it was done.
-async fn tell(to: &DnsUpdate, key: &Key, (told, now): (&Names, &Names)) -> bool {
+async fn update_with_retry(
+    to: &DnsUpdate,
+    key: &TsigKey,
+    (told, now): (&RecordsByName, &RecordsByName),
+) -> bool {
     let (mut wait, mut last) = (AGAIN.0, String::new());
     for _ in 0..TRIES {
-        match ask(to.server.0, key, message(to, told, now)).await {
+        match send_signed(to.server.0, key, message(to, told, now)).await {
             Ok(()) => return true,
             Err(why) if why != last => {
                 tracing::warn!(server = %to.server.0, "TAN0831: the name server does not know who leads: {why}; it is told again");
@@ -176,7 +180,7 @@ async fn tell(to: &DnsUpdate, key: &Key, (told, now): (&Names, &Names)) -> bool 
 }
 
 /// Everything that differs, in one message: it is done whole or not at all (RFC 2136, 3.4).
-fn message(to: &DnsUpdate, told: &Names, now: &Names) -> Message {
+fn message(to: &DnsUpdate, told: &RecordsByName, now: &RecordsByName) -> Message {
     let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
     message.metadata.recursion_desired = false;
@@ -197,7 +201,7 @@ fn message(to: &DnsUpdate, told: &Names, now: &Names) -> Message {
     message
 }
 
-async fn ask(server: SocketAddr, key: &Key, mut message: Message) -> Result<(), String> {
+async fn send_signed(server: SocketAddr, key: &TsigKey, mut message: Message) -> Result<(), String> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let verifier = message.finalize(&key.0, now_s).map_err(|e| e.to_string())?;
     let asked = message.to_vec().map_err(|e| e.to_string())?;
@@ -240,9 +244,9 @@ mod tests {
     #[test]
     fn a_key_is_read_as_bind_writes_it() {
         let good = "key \"tanist\" {\n\talgorithm hmac-sha256;\n\tsecret \"c2VjcmV0\";\n};\n";
-        assert_eq!(format!("{:?}", Key::parse(good).unwrap()), "Key(tanist.)");
+        assert_eq!(format!("{:?}", TsigKey::parse(good).unwrap()), "Key(tanist.)");
         for bad in ["", "key tanist {};", &good.replace("sha256", "md5"), &good.replace("c2VjcmV0", "not!")] {
-            let why = Key::parse(bad).unwrap_err();
+            let why = TsigKey::parse(bad).unwrap_err();
             assert!(!why.contains("c2VjcmV0"), "{why}");
         }
     }

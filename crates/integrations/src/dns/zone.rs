@@ -15,10 +15,10 @@ use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record};
 
 use super::Dns;
-use crate::{Standing, Topology};
+use crate::{MemberEndpoint, Topology};
 
 /// Addresses of hosts that members name by a name.
-pub type Hosts = BTreeMap<String, Vec<IpAddr>>;
+pub type ResolvedHosts = BTreeMap<String, Vec<IpAddr>>;
 
 /// Whom an SRV record of all members names first, and whom only when that is gone.
 const FIRST: u16 = 0;
@@ -28,7 +28,7 @@ const COPIES: (i32, i32, i32) = (60, 10, 3600);
 
 /// The records of one name.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Entry {
+pub(super) struct ZoneEntry {
     pub data: Vec<RData>,
     /// It depends on who leads, so nobody who hears no agent can answer for it.
     pub moves: bool,
@@ -41,7 +41,7 @@ pub struct Zone {
     pub(super) apex: Name,
     /// How long an answer holds, and a denial too, in seconds.
     pub(super) ttl: u32,
-    pub(super) names: BTreeMap<Name, Entry>,
+    pub(super) names: BTreeMap<Name, ZoneEntry>,
     /// No agent is heard: who leads can't be said.
     pub(super) blind: bool,
     /// No agent was ever heard: not even the members are known.
@@ -50,7 +50,7 @@ pub struct Zone {
 
 impl Zone {
     /// The zone as it follows from the topology; `serial` must grow whenever it changes.
-    pub fn of(dns: &Dns, topology: &Topology, hosts: &Hosts, serial: u32) -> Zone {
+    pub fn of(dns: &Dns, topology: &Topology, hosts: &ResolvedHosts, serial: u32) -> Zone {
         let mut zone = Zone {
             apex: dns.zone.0.clone(),
             ttl: dns.ttl_s,
@@ -63,16 +63,16 @@ impl Zone {
             zone.put(&[&server.name], false, addresses(&server.postgres.host, hosts));
         }
         let leader = topology.leading();
-        let mut readable: Vec<&Standing> = topology.servers.iter().filter(|s| s.readable).collect();
+        let mut readable: Vec<&MemberEndpoint> = topology.servers.iter().filter(|s| s.readable).collect();
         if readable.is_empty() {
             readable.extend(leader);
         }
-        let of_all = |all: &[&Standing]| -> Vec<RData> {
+        let of_all = |all: &[&MemberEndpoint]| -> Vec<RData> {
             all.iter().flat_map(|s| addresses(&s.postgres.host, hosts)).collect()
         };
         zone.put(&["primary"], true, of_all(leader.as_slice()));
         zone.put(&["replica"], true, of_all(&readable));
-        let srv = |s: &Standing, priority| {
+        let srv = |s: &MemberEndpoint, priority| {
             let target = zone.below(&[&s.name])?;
             Some(RData::SRV(SRV::new(priority, 0, s.postgres.port, target)))
         };
@@ -101,7 +101,7 @@ impl Zone {
         let soa = SOA::new(first, person, serial, refresh, retry, expire, self.ttl);
         let data = servers.into_iter().map(|name| RData::NS(NS(name)));
         let data = [RData::SOA(soa)].into_iter().chain(data).collect();
-        self.names.insert(self.apex.clone(), Entry { data, moves: false });
+        self.names.insert(self.apex.clone(), ZoneEntry { data, moves: false });
         if dns.name_servers.is_empty() {
             self.put(&["ns"], false, dns.listen.iter().map(|at| RData::from(at.0.ip())).collect());
         }
@@ -117,7 +117,7 @@ impl Zone {
     fn put(&mut self, labels: &[&str], moves: bool, data: Vec<RData>) {
         // None but for a name of more than 255 bytes, which no configuration gets in.
         if let Some(name) = self.below(labels) {
-            self.names.insert(name, Entry { data, moves });
+            self.names.insert(name, ZoneEntry { data, moves });
         }
     }
 
@@ -132,7 +132,7 @@ impl Zone {
     }
 }
 
-fn addresses(host: &str, hosts: &Hosts) -> Vec<RData> {
+fn addresses(host: &str, hosts: &ResolvedHosts) -> Vec<RData> {
     let known = || hosts.get(host).cloned().unwrap_or_default();
     let all = host.parse().map_or_else(|_| known(), |number: IpAddr| vec![number]);
     all.into_iter().map(RData::from).collect()

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 
-use crate::steer::{Steered, Topology};
+use crate::steer::{IntegrationHandle, Topology};
 
 /// Longest that HAProxy may take over an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -32,14 +32,14 @@ pub struct Backend {
 }
 
 /// Tells it whenever somebody else leads, until nobody says any more who does.
-pub async fn steer(haproxy: Backend, mut steered: Steered) {
+pub async fn steer(haproxy: Backend, mut steered: IntegrationHandle) {
     let mut told = None;
     loop {
         let topology = steered.latest_without_draining();
         // That nobody leads, or that we hear nobody, it finds out by itself: it may hear more than we do.
         if let Some((leader, _)) = &topology.leader
             && told.as_ref() != Some(leader)
-            && tell(&haproxy, &topology, leader, &steered).await
+            && update_with_retry(&haproxy, &topology, leader, &steered).await
         {
             told = Some(leader.clone());
         }
@@ -51,11 +51,16 @@ pub async fn steer(haproxy: Backend, mut steered: Steered) {
 
 /// Tries until it is done, there is something newer to tell, or HAProxy had better find out itself.
 /// Whether it was done, or is to be left at that.
-async fn tell(haproxy: &Backend, topology: &Topology, leader: &str, steered: &Steered) -> bool {
+async fn update_with_retry(
+    haproxy: &Backend,
+    topology: &Topology,
+    leader: &str,
+    steered: &IntegrationHandle,
+) -> bool {
     let servers: Vec<&str> = topology.servers.iter().map(|s| s.name.as_str()).collect();
     let commands = commands(&haproxy.section, &servers, leader);
     for _ in 0..TRIES {
-        match ask(&haproxy.socket, &commands).await {
+        match send_commands(&haproxy.socket, &commands).await {
             Ok(answer) if answer.trim().is_empty() => {
                 tracing::info!(%leader, "HAProxy was told who leads");
                 return true;
@@ -83,7 +88,7 @@ fn commands(section: &str, servers: &[&str], leader: &str) -> String {
     down.chain([up]).collect::<Vec<_>>().join("; ") + "\n"
 }
 
-async fn ask(socket: &str, commands: &str) -> std::io::Result<String> {
+async fn send_commands(socket: &str, commands: &str) -> std::io::Result<String> {
     let talk = async {
         if socket.contains('/') {
             exchange(UnixStream::connect(socket).await?, commands).await

@@ -21,7 +21,7 @@ use tokio_postgres::NoTls;
 
 use super::{PgBouncer, ini};
 use crate::Address;
-use crate::steer::{Steered, Topology};
+use crate::steer::{IntegrationHandle, Topology};
 
 /// Longest that commands may take that wait for nobody's transactions.
 const COMMAND_LIMIT: Duration = Duration::from_secs(5);
@@ -29,8 +29,8 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// Follows the leader until nobody says any more who leads. Clients are never left on hold.
-pub async fn steer(pgbouncer: PgBouncer, mut steered: Steered) {
-    let mut bouncer = Bouncer { pgbouncer, at: None, hold: None, paused: true, again: None };
+pub async fn steer(pgbouncer: PgBouncer, mut steered: IntegrationHandle) {
+    let mut bouncer = PgBouncerController { pgbouncer, at: None, hold: None, paused: true, again: None };
     loop {
         let topology = steered.topology.borrow_and_update().clone();
         bouncer.follow(&topology, &steered).await;
@@ -38,7 +38,7 @@ pub async fn steer(pgbouncer: PgBouncer, mut steered: Steered) {
         tokio::select! {
             changed = steered.topology.changed() => if changed.is_err() { break },
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
-            () = drained(bouncer.hold.as_mut()) => steered.say_drained(topology.leaving.then_some(topology.term)),
+            () = drained(bouncer.hold.as_mut()) => steered.report_drained(topology.leaving.then_some(topology.term)),
         }
     }
     bouncer.hold = None;
@@ -47,11 +47,11 @@ pub async fn steer(pgbouncer: PgBouncer, mut steered: Steered) {
     }
 }
 
-struct Bouncer {
+struct PgBouncerController {
     pgbouncer: PgBouncer,
     /// Where its clients are sent, as far as we have said it.
     at: Option<Address>,
-    hold: Option<Hold>,
+    hold: Option<PauseState>,
     /// Somebody may have paused it, and nobody has said RESUME since.
     paused: bool,
     /// When what failed is tried again.
@@ -59,14 +59,14 @@ struct Bouncer {
 }
 
 /// Clients wait.
-struct Hold {
+struct PauseState {
     /// One for each PAUSE; it ends when nothing runs there any more.
     pauses: JoinSet<Result<(), String>>,
     until: Instant,
 }
 
-impl Bouncer {
-    async fn follow(&mut self, topology: &Topology, steered: &Steered) {
+impl PgBouncerController {
+    async fn follow(&mut self, topology: &Topology, steered: &IntegrationHandle) {
         self.again = None;
         let leader = topology.leader.as_ref().map(|(_, address)| address).filter(|_| !topology.leaving);
         let over = self.hold.as_ref().is_some_and(|h| Instant::now() >= h.until);
@@ -74,7 +74,7 @@ impl Bouncer {
             Some(leader) if self.hold.is_some() || self.at.as_ref() != Some(leader) => {
                 let moved = self.lead_to(&topology.cluster, leader).await;
                 match &moved {
-                    Ok(()) => steered.say_drained(None),
+                    Ok(()) => steered.report_drained(None),
                     // Also one that can't be moved: its clients are to be told something.
                     Err(_) if over => self.give_up().await,
                     Err(_) => {}
@@ -108,7 +108,7 @@ impl Bouncer {
         }
     }
 
-    fn pause(&mut self) -> Hold {
+    fn pause(&mut self) -> PauseState {
         let mut pauses = JoinSet::new();
         for what in targets(&self.pgbouncer) {
             let console = self.pgbouncer.console.clone();
@@ -117,7 +117,7 @@ impl Bouncer {
             pauses.spawn(async move { commands(&console, &[format!("PAUSE{what}")]).await });
         }
         self.paused = true;
-        Hold { pauses, until: Instant::now() + Duration::from_secs(self.pgbouncer.hold_s) }
+        PauseState { pauses, until: Instant::now() + Duration::from_secs(self.pgbouncer.hold_s) }
     }
 
     async fn lead_to(&mut self, cluster: &str, leader: &Address) -> Result<(), String> {
@@ -140,7 +140,7 @@ impl Bouncer {
 }
 
 /// Returns once every PAUSE is through; never, if there is none or one failed.
-async fn drained(hold: Option<&mut Hold>) {
+async fn drained(hold: Option<&mut PauseState>) {
     let Some(hold) = hold.filter(|h| !h.pauses.is_empty()) else { return std::future::pending().await };
     while let Some(done) = hold.pauses.join_next().await {
         if let Err(why) = done.unwrap_or_else(|e| Err(e.to_string())) {

@@ -75,10 +75,10 @@ impl Disk {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn fill(&self) -> Result<Full, PlaygroundError> {
+    pub fn fill(&self) -> Result<DiskFullFault, PlaygroundError> {
         let path = self.at.join(FILLER);
         let file = OpenOptions::new().create(true).append(true).open(&path).map_err(dir_error(&path))?;
-        let full = Full(path);
+        let full = DiskFullFault(path);
         let mut end = 0;
         for step in [64 << 20, 1 << 20, 4096] {
             while fallocate(&file, FallocateFlags::empty(), end, step).is_ok() {
@@ -92,9 +92,9 @@ impl Disk {
     ///
     /// # Errors
     /// `Disk`.
-    pub fn hang(&self) -> Result<Hung, PlaygroundError> {
+    pub fn hang(&self) -> Result<DiskHangFault, PlaygroundError> {
         run("fsfreeze", &["--freeze", &text(&self.at)])?;
-        Ok(Hung(self.at.clone()))
+        Ok(DiskHangFault(self.at.clone()))
     }
 
     /// Forgets what was not synced. Everything that used it must be dead.
@@ -124,9 +124,9 @@ impl Drop for Disk {
 
 /// A disk without room.
 #[derive(Debug)]
-pub struct Full(PathBuf);
+pub struct DiskFullFault(PathBuf);
 
-impl Drop for Full {
+impl Drop for DiskFullFault {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
@@ -134,9 +134,9 @@ impl Drop for Full {
 
 /// A disk that hangs.
 #[derive(Debug)]
-pub struct Hung(PathBuf);
+pub struct DiskHangFault(PathBuf);
 
-impl Drop for Hung {
+impl Drop for DiskHangFault {
     fn drop(&mut self) {
         let _ = run("fsfreeze", &["--unfreeze", &text(&self.0)]);
     }
@@ -161,7 +161,7 @@ pub fn share(dir: &Path) -> Result<(), PlaygroundError> {
 }
 
 /// Takes away the disks that it left mounted there, and undoes `share`.
-pub fn clear_away(dir: &Path) {
+pub fn clean_up(dir: &Path) {
     for at in mounted_below(dir).iter().rev() {
         let _ = run("umount", &["-l", &text(at)]);
     }

@@ -27,7 +27,7 @@ pub enum Direction {
 
 /// Links that are cut, until this is dropped.
 #[derive(Debug)]
-pub struct Cut(String);
+pub struct PartitionFault(String);
 
 /// Loses what passes between `node` and each of `others`.
 ///
@@ -38,7 +38,7 @@ pub fn cut(
     node: &PlannedNode,
     others: &[PlannedNode],
     direction: Direction,
-) -> Result<Cut, PlaygroundError> {
+) -> Result<PartitionFault, PlaygroundError> {
     let addresses = addresses(others);
     let mut rules = String::new();
     if direction != Direction::Out {
@@ -62,7 +62,7 @@ pub fn close_port(
     stage: &LocalCluster,
     node: &PlannedNode,
     others: &[PlannedNode],
-) -> Result<Cut, PlaygroundError> {
+) -> Result<PartitionFault, PlaygroundError> {
     let (addresses, port) = (addresses(others), node.postgres);
     let rule = format!("ip saddr {{ {addresses} }} tcp dport {port} drop;");
     apply(stage, node, &format!("chain come {{ type filter hook input priority 0; {rule} }}\n"))
@@ -73,14 +73,14 @@ fn addresses(others: &[PlannedNode]) -> String {
 }
 
 /// Has these chains, and no others of ours, in the node's namespace.
-fn apply(stage: &LocalCluster, node: &PlannedNode, chains: &str) -> Result<Cut, PlaygroundError> {
+fn apply(stage: &LocalCluster, node: &PlannedNode, chains: &str) -> Result<PartitionFault, PlaygroundError> {
     let netns = stage.plan.isolated_network()?.netns(&node.name);
     let reset = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
     nft(&netns, &format!("{reset}table ip {TABLE} {{\n{chains}}}\n"))?;
-    Ok(Cut(netns))
+    Ok(PartitionFault(netns))
 }
 
-impl Drop for Cut {
+impl Drop for PartitionFault {
     fn drop(&mut self) {
         let _ = nft(&self.0, &format!("table ip {TABLE}\ndelete table ip {TABLE}\n"));
     }

@@ -2,7 +2,7 @@
 //! was not synced is gone.
 
 use super::disk::Disk;
-use super::process::{self, Target};
+use super::process::{self, ProcessTarget};
 use crate::error::PlaygroundError;
 use crate::local_cluster::LocalCluster;
 
@@ -11,7 +11,8 @@ use crate::local_cluster::LocalCluster;
 /// # Errors
 /// `Disk`.
 pub fn lose(stage: &LocalCluster, disks: &[Disk]) -> Result<(), PlaygroundError> {
-    let all: Vec<i32> = stage.plan.nodes.iter().flat_map(|n| process::find(stage, n, Target::Node)).collect();
+    let all: Vec<i32> =
+        stage.plan.nodes.iter().flat_map(|n| process::find(stage, n, ProcessTarget::Node)).collect();
     process::end(&all);
     disks.iter().try_for_each(Disk::lose_unsynced)
 }

@@ -11,7 +11,7 @@ use crate::processes::send;
 /// Which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub enum Target {
+pub enum ProcessTarget {
     /// The server's first process.
     Postmaster,
     /// The server's process for one client.
@@ -32,37 +32,37 @@ pub enum Target {
     Node,
 }
 
-impl Target {
+impl ProcessTarget {
     /// In one word.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         self.into()
     }
 }
 
 /// The pids of `target` on `node`; one only, but for a whole node.
 #[must_use]
-pub fn find(stage: &LocalCluster, node: &PlannedNode, target: Target) -> Vec<i32> {
+pub fn find(stage: &LocalCluster, node: &PlannedNode, target: ProcessTarget) -> Vec<i32> {
     let pids = stage.pids(node);
     let titled = |word: &str| by_title(stage, node, word).into_iter().take(1).collect();
     match target {
-        Target::Postmaster => pids.postmaster.into_iter().collect(),
+        ProcessTarget::Postmaster => pids.postmaster.into_iter().collect(),
         // A client beyond the host: the agent's own sessions say [local].
-        Target::Backend => titled(" postgres postgres 10."),
-        Target::Walsender => titled(" walsender "),
-        Target::Walreceiver => titled(" walreceiver"),
-        Target::Startup => titled(" startup"),
-        Target::Checkpointer => titled(" checkpointer"),
-        Target::Agent => pids.agent.into_iter().collect(),
-        Target::Guard => pids.guard.into_iter().collect(),
-        Target::Node => {
+        ProcessTarget::Backend => titled(" postgres postgres 10."),
+        ProcessTarget::Walsender => titled(" walsender "),
+        ProcessTarget::Walreceiver => titled(" walreceiver"),
+        ProcessTarget::Startup => titled(" startup"),
+        ProcessTarget::Checkpointer => titled(" checkpointer"),
+        ProcessTarget::Agent => pids.agent.into_iter().collect(),
+        ProcessTarget::Guard => pids.guard.into_iter().collect(),
+        ProcessTarget::Node => {
             let tree = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
             [pids.guard, pids.agent].into_iter().flatten().chain(tree).collect()
         }
     }
 }
 
-/// The server's processes with `word` in their titles, `postgres: n1: walsender …`.
+/// The server's processes with `label` in their titles, `postgres: n1: walsender …`.
 fn by_title(stage: &LocalCluster, node: &PlannedNode, word: &str) -> Vec<i32> {
     let all = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
     let has = |pid: &i32| {
@@ -80,16 +80,16 @@ pub fn end(pids: &[i32]) -> usize {
 
 /// Processes that stand still, until this is dropped.
 #[derive(Debug)]
-pub struct Frozen(Vec<i32>);
+pub struct FreezeFault(Vec<i32>);
 
 /// Stops them with SIGSTOP.
 #[must_use]
-pub fn freeze(pids: &[i32]) -> Frozen {
+pub fn freeze(pids: &[i32]) -> FreezeFault {
     let stopped = pids.iter().filter(|pid| send(**pid, Signal::SIGSTOP));
-    Frozen(stopped.copied().collect())
+    FreezeFault(stopped.copied().collect())
 }
 
-impl Frozen {
+impl FreezeFault {
     /// How many there are.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -97,7 +97,7 @@ impl Frozen {
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FreezeFault {
     fn drop(&mut self) {
         for pid in &self.0 {
             // Whoever has the number now and does not stand still is somebody else.

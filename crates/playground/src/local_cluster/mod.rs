@@ -16,7 +16,9 @@ use nix::sys::signal::Signal;
 use postgres::RunAs;
 
 use crate::error::{PlaygroundError, dir_error, material};
-use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
+use crate::layout::{
+    ClusterOptions, NODES, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports,
+};
 use crate::netns::Network;
 use crate::processes::{Pids, child_of, running, send};
 use crate::provision::{program, reachable, write};
@@ -63,7 +65,7 @@ fn is_empty_dir(path: &Path) -> bool {
 }
 
 /// The ports of node `i`; those that were asked for by number must be free.
-fn ports_of(options: &Options, i: u16) -> Result<(u16, u16, u16), PlaygroundError> {
+fn ports_of(options: &ClusterOptions, i: u16) -> Result<(u16, u16, u16), PlaygroundError> {
     let all = ports(options.base_port, i).map_err(|e| PlaygroundError::Port(e.to_string()))?;
     let on_loopback = !options.isolate && options.base_port != Some(0);
     [all.0, all.1, all.2].into_iter().filter(|_| on_loopback).try_for_each(must_be_free)?;
@@ -71,7 +73,7 @@ fn ports_of(options: &Options, i: u16) -> Result<(u16, u16, u16), PlaygroundErro
 }
 
 /// The ports of the proxy, which is on loopback in any case.
-fn proxy_ports(options: &Options) -> Result<PlannedProxy, PlaygroundError> {
+fn proxy_ports(options: &ClusterOptions) -> Result<PlannedProxy, PlaygroundError> {
     let proxy = PlannedProxy::of(options.base_port).map_err(|e| PlaygroundError::Port(e.to_string()))?;
     if options.base_port != Some(0) {
         [proxy.write, proxy.read].into_iter().try_for_each(must_be_free)?;
@@ -85,7 +87,7 @@ fn must_be_free(port: u16) -> Result<(), PlaygroundError> {
 }
 
 /// Refuses an etcd where nobody listens, or that the nodes could not reach.
-fn must_listen(options: &Options) -> Result<(), PlaygroundError> {
+fn must_listen(options: &ClusterOptions) -> Result<(), PlaygroundError> {
     let Some(store) = &options.store else { return Ok(()) };
     let hosts: Vec<&str> =
         store.endpoints.iter().filter_map(|url| url.split_once("://")).map(|(_, h)| h).collect();
@@ -128,7 +130,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn clear_away(dir: &Path, wipe: bool) -> Result<bool, PlaygroundError> {
+    pub fn clean_up(dir: &Path, wipe: bool) -> Result<bool, PlaygroundError> {
         let dir = actual_dir(dir);
         let unfinished = dir.join(UNFINISHED).exists();
         let canonical = dir.canonicalize().unwrap_or_else(|_| dir.clone());
@@ -147,12 +149,12 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Any `PlaygroundError`.
-    pub async fn up(options: &Options) -> Result<LocalCluster, PlaygroundError> {
+    pub async fn up(options: &ClusterOptions) -> Result<LocalCluster, PlaygroundError> {
         let stage = match LocalCluster::open(&options.dir) {
             Ok(stage) => stage,
             Err(_) => LocalCluster::make(options).inspect_err(|_| {
                 // What was begun is of no use to anybody; the error is what counts.
-                let _ = LocalCluster::clear_away(&options.dir, true);
+                let _ = LocalCluster::clean_up(&options.dir, true);
             })?,
         };
         if let Some(how) = stage.plan.differs(options) {
@@ -166,7 +168,7 @@ impl LocalCluster {
         Ok(stage)
     }
 
-    fn make(options: &Options) -> Result<LocalCluster, PlaygroundError> {
+    fn make(options: &ClusterOptions) -> Result<LocalCluster, PlaygroundError> {
         let data = options.nodes.unwrap_or(NODES);
         if data == 0 || data > NODES_MAX {
             return Err(PlaygroundError::Nodes(data));
@@ -174,7 +176,7 @@ impl LocalCluster {
         let pg_bin = options.pg_bin.clone().or_else(find_postgres).ok_or(PlaygroundError::NoPostgres)?;
         postgres::Programs::find(&pg_bin).map_err(material)?;
         must_listen(options)?;
-        LocalCluster::clear_away(&options.dir, true)?;
+        LocalCluster::clean_up(&options.dir, true)?;
         refuse_others(&options.dir)?;
         let witness = if options.wal_witness { Kind::WalWitness } else { Kind::Witness };
         let all = data + u16::from(data == 2 || options.wal_witness);

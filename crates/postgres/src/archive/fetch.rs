@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster::Lineage;
 use os::durable;
-use wal::page::Form;
+use wal::page::WalFormat;
 use wal::segment;
 
 use crate::command::{command, watched};
@@ -45,7 +45,7 @@ pub async fn fetch(
 
 /// The one file that has all of that segment of `lineage`. An older timeline's file of the same
 /// number may go on with what a deposed leader wrote.
-pub fn file_name(lineage: &Lineage, form: &Form, number: u64) -> String {
+pub fn file_name(lineage: &Lineage, form: &WalFormat, number: u64) -> String {
     let holders = segment::holders(lineage, form, number);
     holders.first().expect("the oldest timeline has every segment").file_name(form.segment_bytes)
 }

@@ -23,14 +23,14 @@ const NAMED_MAX: usize = 3;
 
 /// All WAL before `lsn` in the history of `timeline` has been archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Archived {
+pub struct ArchivePosition {
     /// The timeline of the primary that said so.
     pub timeline: Timeline,
     /// The start of the first segment that may be missing from the archive.
     pub lsn: Lsn,
 }
 
-impl Archived {
+impl ArchivePosition {
     /// What this proves about `lineage`. WAL past a switch point belongs to another history.
     pub(super) fn within(self, lineage: &Lineage) -> Option<Lsn> {
         let end = if self.timeline == lineage.timeline { self.lsn } else { lineage.end_of(self.timeline)? };
@@ -39,17 +39,17 @@ impl Archived {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ledger {
-    pub archived: Archived,
+pub(super) struct ArchiveLedger {
+    pub archived: ArchivePosition,
     /// Set if this server is, or last was, the primary of that timeline: the start of its first segment.
     pub own_from: Option<Lsn>,
     /// Inherited files on which `archive_command` failed and which the archiver skips for now.
-    pub deferred: BTreeMap<String, Deferred>,
+    pub deferred: BTreeMap<String, DeferredFile>,
 }
 
 /// An inherited file that is to be retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Deferred {
+pub(super) struct DeferredFile {
     /// It is a segment that is not known to be in the archive.
     pub is_needed: bool,
     /// It is marked as ready again.
@@ -60,18 +60,18 @@ pub(super) struct Deferred {
     pub archived_count: u64,
 }
 
-impl Ledger {
+impl ArchiveLedger {
     /// Whether this server's own `archive_status` is the truth about `timeline`.
     pub fn is_own(&self, timeline: Timeline) -> bool {
         self.own_from.is_some() && self.archived.timeline == timeline
     }
 
     /// `None` if archiving is off or nothing is known.
-    pub fn load(dir: &NodeDir) -> Option<Ledger> {
+    pub fn load(dir: &NodeDir) -> Option<ArchiveLedger> {
         serde_json::from_slice(&durable::read_if_there(&dir.dir().join(LEDGER)).ok()??).ok()
     }
 
-    pub fn store(ledger: Option<&Ledger>, dir: &NodeDir, owner: RunAs) -> Result<()> {
+    pub fn store(ledger: Option<&ArchiveLedger>, dir: &NodeDir, owner: RunAs) -> Result<()> {
         let path = dir.dir().join(LEDGER);
         let Some(ledger) = ledger else { return Ok(durable::remove(&path).map(drop)?) };
         Ok(durable::replace(&path, &serde_json::to_vec(ledger).unwrap_or_default(), owner)?)
@@ -132,7 +132,7 @@ mod tests {
         let ancestors = vec![Branch { timeline: Timeline(2), end: Lsn(500) }];
         let lineage = Lineage { ancestors, timeline: Timeline(6) };
         let within =
-            |timeline, lsn| Archived { timeline: Timeline(timeline), lsn: Lsn(lsn) }.within(&lineage);
+            |timeline, lsn| ArchivePosition { timeline: Timeline(timeline), lsn: Lsn(lsn) }.within(&lineage);
         assert_eq!([within(2, 300), within(2, 900)], [Some(Lsn(300)), Some(Lsn(500))]);
         assert_eq!([within(6, 900), within(4, 300)], [Some(Lsn(900)), None]);
     }

@@ -18,23 +18,23 @@ mod status;
 use std::sync::Arc;
 use std::time::Instant;
 
-use cluster::report::{Leading, ServerReport};
+use cluster::report::{LeaderReport, ServerReport};
 use cluster::{Lsn, Timeline};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use os::durable;
 use os::sync::Mutex;
 
-use crate::archive::ledger::{Ledger, gap_warning, record_gap};
+use crate::archive::ledger::{ArchiveLedger, gap_warning, record_gap};
 use crate::archive::status::WalDir;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 
-pub use ledger::Archived;
+pub use ledger::ArchivePosition;
 
 #[derive(Default)]
-struct State {
-    ledger: Option<Ledger>,
+struct ArchiverState {
+    ledger: Option<ArchiveLedger>,
     gaps: Option<String>,
     /// The file on which the archiver is failing.
     failing: Option<String>,
@@ -55,7 +55,7 @@ impl Drop for PausedArchiver {
 pub struct Archiver {
     pg: Arc<Instance>,
     /// Never held during I/O, because probes read it.
-    state: Mutex<State>,
+    state: Mutex<ArchiverState>,
     /// Held while changing the ledger or `archive_status`.
     turn: tokio::sync::Mutex<()>,
 }
@@ -64,7 +64,11 @@ impl Archiver {
     /// Reads what the previous agent recorded.
     pub(crate) fn load(pg: Arc<Instance>) -> Archiver {
         let dir = &pg.site.dir;
-        let state = State { ledger: Ledger::load(dir), gaps: gap_warning(dir), ..State::default() };
+        let state = ArchiverState {
+            ledger: ArchiveLedger::load(dir),
+            gaps: gap_warning(dir),
+            ..ArchiverState::default()
+        };
         Archiver { pg, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 
@@ -77,7 +81,7 @@ impl Archiver {
     }
 
     /// How far the WAL is known to be archived. A former primary knows it exactly.
-    pub async fn archived(&self) -> Option<Archived> {
+    pub async fn archived(&self) -> Option<ArchivePosition> {
         let _turn = self.turn.lock().await;
         let mut ledger = self.ledger()?;
         if ledger.own_from.is_some()
@@ -92,15 +96,15 @@ impl Archiver {
     ///
     /// # Errors
     /// `Os`.
-    pub async fn follow_archiving(&self, archived: Option<Archived>) -> Result<()> {
+    pub async fn follow_archiving(&self, archived: Option<ArchivePosition>) -> Result<()> {
         let _turn = self.turn.lock().await;
-        let ledger = archived.map(|archived| Ledger { archived, own_from: None, deferred: [].into() });
+        let ledger = archived.map(|archived| ArchiveLedger { archived, own_from: None, deferred: [].into() });
         if ledger == self.ledger() {
             return Ok(());
         }
         self.set_ledger(ledger)?;
         // A former primary or a rewound server would archive these again after its next promotion.
-        let Some(Archived { timeline, lsn }) = archived else { return Ok(()) };
+        let Some(ArchivePosition { timeline, lsn }) = archived else { return Ok(()) };
         let Ok(wal) = WalDir::of(&self.pg.site.dir, timeline) else { return Ok(()) };
         let stale = wal.ready().into_iter().filter(|(_, number)| *number < wal.form.segment_of(lsn.0));
         stale.into_iter().try_for_each(|(name, _)| wal.mark(&name, "ready", "done"))
@@ -112,7 +116,11 @@ impl Archiver {
     ///
     /// # Errors
     /// `Os`, `BadAnswer`.
-    pub async fn inherit_archiving(&self, timeline: Timeline, reported: &[Archived]) -> Result<Option<Lsn>> {
+    pub async fn inherit_archiving(
+        &self,
+        timeline: Timeline,
+        reported: &[ArchivePosition],
+    ) -> Result<Option<Lsn>> {
         let _turn = self.turn.lock().await;
         let (wal, own) = (WalDir::of(&self.pg.site.dir, timeline)?, self.ledger());
         if let Some(own) = own.as_ref().filter(|own| own.is_own(timeline)) {
@@ -138,10 +146,10 @@ impl Archiver {
             // An adopted server brings its own backlog.
             first = wal.ready().into_iter().map(|(_, number)| number).fold(first, u64::min);
         }
-        let archived = Archived { timeline, lsn: Lsn(wal.form.segment_start(first)) };
+        let archived = ArchivePosition { timeline, lsn: Lsn(wal.form.segment_start(first)) };
         self.wake_archiver();
         let own_from = Some(Lsn(wal.form.segment_start(first_own)));
-        self.set_ledger(Some(Ledger { archived, own_from, deferred: [].into() }))?;
+        self.set_ledger(Some(ArchiveLedger { archived, own_from, deferred: [].into() }))?;
         Ok(known)
     }
 
@@ -200,7 +208,7 @@ impl Archiver {
     }
 
     /// Adds the archived position and the warnings to a probe.
-    pub(crate) fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut Leading>) {
+    pub(crate) fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut LeaderReport>) {
         let state = self.state.lock();
         server.warnings.extend(state.gaps.clone());
         let timeline = server.lineage.timeline;
@@ -221,14 +229,14 @@ impl Archiver {
         server.warnings.extend(inherited.or(failing));
     }
 
-    fn ledger(&self) -> Option<Ledger> {
+    fn ledger(&self) -> Option<ArchiveLedger> {
         self.state.lock().ledger.clone()
     }
 
     /// The ledger in memory changes even if the disk is full.
-    fn set_ledger(&self, ledger: Option<Ledger>) -> Result<()> {
+    fn set_ledger(&self, ledger: Option<ArchiveLedger>) -> Result<()> {
         self.state.lock().ledger.clone_from(&ledger);
-        Ledger::store(ledger.as_ref(), &self.pg.site.dir, self.pg.site.run_as)
+        ArchiveLedger::store(ledger.as_ref(), &self.pg.site.dir, self.pg.site.run_as)
     }
 
     /// The archiver otherwise looks for new work only once a minute.

@@ -11,7 +11,7 @@ use wal::history;
 use wal::segment::Segment;
 
 use crate::archive::Archiver;
-use crate::archive::ledger::{Deferred, Ledger, record_gap};
+use crate::archive::ledger::{ArchiveLedger, DeferredFile, record_gap};
 use crate::archive::status::WalDir;
 use crate::error::{Error, Result};
 use crate::sql::{read, text};
@@ -26,7 +26,7 @@ const ARCHIVER: &str = "SELECT archived_count, failed_count, CASE WHEN last_fail
 
 impl Archiver {
     /// Defers the inherited file on which the archiver is failing, or retries deferred ones.
-    pub(super) async fn unblock_archiver(&self, wal: &WalDir, ledger: Ledger) -> Result<()> {
+    pub(super) async fn unblock_archiver(&self, wal: &WalDir, ledger: ArchiveLedger) -> Result<()> {
         let rows = self.pg.sql().await?.rows("report on its archiver", ARCHIVER).await?;
         let row = rows.first().ok_or_else(|| Error::BadAnswer("pg_stat_archiver is empty".to_string()))?;
         let (archived_count, failed_count) =
@@ -53,7 +53,7 @@ impl Archiver {
         }
     }
 
-    fn defer(&self, wal: &WalDir, mut ledger: Ledger, name: &str, archived_count: u64) -> Result<()> {
+    fn defer(&self, wal: &WalDir, mut ledger: ArchiveLedger, name: &str, archived_count: u64) -> Result<()> {
         let segment = Segment::from_file_name(name, wal.form.segment_bytes);
         // History files go first. While ours is waiting, it is the archive itself that is down.
         if segment.is_some() && wal.has_status(&history::file_name(wal.lineage.timeline), "ready") {
@@ -64,7 +64,7 @@ impl Archiver {
         let retries = ledger.deferred.remove(name).map_or(0, |before| before.retries);
         if retries < RETRIES_MAX {
             tracing::warn!("archive_command fails on {name} of a former primary; it will be retried later");
-            let deferred = Deferred { is_needed, is_retried: false, retries, archived_count };
+            let deferred = DeferredFile { is_needed, is_retried: false, retries, archived_count };
             ledger.deferred.insert(name.to_string(), deferred);
         } else if is_needed {
             record_gap(&self.pg.site.dir, name, Some(&wal.pg_wal.join(name)), self.pg.site.run_as)?;
@@ -77,8 +77,14 @@ impl Archiver {
     }
 
     /// Returns whether any file was due.
-    fn retry(&self, wal: &WalDir, mut ledger: Ledger, archived_count: u64, is_overdue: bool) -> Result<bool> {
-        let is_due = |d: &Deferred| !d.is_retried && (is_overdue || d.archived_count != archived_count);
+    fn retry(
+        &self,
+        wal: &WalDir,
+        mut ledger: ArchiveLedger,
+        archived_count: u64,
+        is_overdue: bool,
+    ) -> Result<bool> {
+        let is_due = |d: &DeferredFile| !d.is_retried && (is_overdue || d.archived_count != archived_count);
         if !ledger.deferred.values().any(is_due) {
             return Ok(false);
         }

@@ -7,18 +7,18 @@ use cluster::{Lineage, Lsn, Timeline};
 use os::{RunAs, durable};
 use wal::control_file::ControlFile;
 use wal::history;
-use wal::page::Form;
+use wal::page::WalFormat;
 use wal::segment::Segment;
 
 use crate::archive::fetch::file_name;
-use crate::archive::ledger::Ledger;
+use crate::archive::ledger::ArchiveLedger;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
 
 /// `pg_wal` and its `archive_status`, as seen from one timeline.
 pub struct WalDir {
     pub pg_wal: PathBuf,
-    pub form: Form,
+    pub form: WalFormat,
     pub lineage: Lineage,
 }
 
@@ -36,7 +36,7 @@ impl WalDir {
 
     /// Moves the ledger past every archived segment. A segment before `end` that a checkpoint has
     /// removed was archived, too: a running primary removes no others.
-    pub fn advance(&self, ledger: &mut Ledger, end: Lsn) {
+    pub fn advance(&self, ledger: &mut ArchiveLedger, end: Lsn) {
         let is_archived = |number| {
             let name = self.name(number);
             let removed = number < self.form.segment_of(end.0) && !self.has(number);

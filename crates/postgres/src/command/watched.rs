@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;
 
-use crate::command::Unfinished;
+use crate::command::ProcessGroupGuard;
 use crate::command::watchdog::Watchdog;
 use crate::error::{Error, Result};
 
@@ -39,7 +39,8 @@ pub async fn run(
     sys::die_with_parent(&mut command, Signal::SIGKILL);
     command.process_group(0).stdout(writer.try_clone().map_err(failed)?).stderr(writer);
     let mut child = tokio::process::Command::from(command).spawn().map_err(failed)?;
-    let mut unfinished = Unfinished(child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw));
+    let mut unfinished =
+        ProcessGroupGuard(child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw));
     let mut last = VecDeque::new();
     let mut reading = Box::pin(async {
         let mut bytes = Vec::new();

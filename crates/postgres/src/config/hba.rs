@@ -19,12 +19,12 @@ use std::net::IpAddr;
 use cluster::policy::CATCH_ALL_OFF;
 use itertools::Itertools;
 use os::RunAs;
-use text_file::hba::{Commas, Word, fields};
+use text_file::hba::{CommaStyle, HbaToken, fields};
 
 use crate::error::{Error, Result};
 use crate::roles::{AGENT, LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
 
-pub use includes::{Expanded, read_expanded};
+pub use includes::{ExpandedFile, read_expanded};
 
 /// Names of the operating-system users that are `postgres` through the socket:
 /// the agent's and the server's. Empty when neither has a name.
@@ -53,20 +53,20 @@ pub const CLIENT_CERTIFICATES: &str = "servers verify client certificates agains
 
 /// Which of the two files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum File {
+pub enum AuthFileKind {
     /// `pg_hba.conf`.
     Hba,
     /// `pg_ident.conf`.
     Ident,
 }
 
-impl File {
+impl AuthFileKind {
     /// Its name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            File::Hba => "pg_hba.conf",
-            File::Ident => "pg_ident.conf",
+            AuthFileKind::Hba => "pg_hba.conf",
+            AuthFileKind::Ident => "pg_ident.conf",
         }
     }
 
@@ -75,10 +75,10 @@ impl File {
     /// # Errors
     /// The reason. It does not quote the line, which may hold a password.
     pub fn fits(self, line: &str) -> std::result::Result<(), &'static str> {
-        let is_trust = |rule: &Rule| self == File::Hba && rule.method == "trust";
-        let texts = |list: &[Word]| list.iter().map(|word| word.text.clone()).collect::<Vec<_>>();
+        let is_trust = |rule: &ServerHbaRule| self == AuthFileKind::Hba && rule.method == "trust";
+        let texts = |list: &[HbaToken]| list.iter().map(|word| word.text.clone()).collect::<Vec<_>>();
         let too_open = || {
-            let rule = Rule::parse(line).filter(is_trust)?;
+            let rule = ServerHbaRule::parse(line).filter(is_trust)?;
             objection(&rule.kind, &texts(&rule.databases), &texts(&rule.users), &rule.method)
         };
         self.fault(line).or_else(too_open).map_or(Ok(()), Err)
@@ -108,7 +108,7 @@ impl File {
             Some("it would take the next line with it")
         } else if is_include(line) || fields.iter().flatten().any(is_file) {
             Some("it names a file, which would differ from member to member")
-        } else if self == File::Ident && first == MAP {
+        } else if self == AuthFileKind::Ident && first == MAP {
             Some("the map 'tanist' says who acts for Tanist itself; take another name")
         } else {
             None
@@ -117,22 +117,22 @@ impl File {
 }
 
 /// A line of `pg_hba.conf` that is a rule. It has no `Debug`, because options may hold passwords.
-pub struct Rule {
+pub struct ServerHbaRule {
     kind: String,
-    databases: Vec<Word>,
-    users: Vec<Word>,
+    databases: Vec<HbaToken>,
+    users: Vec<HbaToken>,
     /// Empty for `local`; an address may be followed by its mask.
-    address: Vec<Word>,
+    address: Vec<HbaToken>,
     /// The authentication method.
     pub method: String,
     /// The words after the method, normally `name=value`.
     pub options: Vec<String>,
 }
 
-impl Rule {
+impl ServerHbaRule {
     /// `None` for a comment, an include directive, and a line without a known type and method.
     #[must_use]
-    pub fn parse(line: &str) -> Option<Rule> {
+    pub fn parse(line: &str) -> Option<ServerHbaRule> {
         let mut fields = split(line).into_iter().peekable();
         let kind = fields.next()?.pop()?.text;
         let (databases, users) = (fields.next()?, fields.next()?);
@@ -148,16 +148,16 @@ impl Rule {
         let is_rule = KINDS.contains(&kind.as_str())
             && METHODS.split(' ').any(|known| known == method)
             && !address.iter().any(|word| word.text.contains('='));
-        is_rule.then_some(Rule { kind, databases, users, address, method, options })
+        is_rule.then_some(ServerHbaRule { kind, databases, users, address, method, options })
     }
 
     /// Whether this rule certainly matches every client that the line `other` matches.
     #[must_use]
     pub fn covers(&self, other: &str) -> bool {
-        let Some(other) = Rule::parse(other) else { return false };
-        let has_all = |list: &[Word]| list.iter().any(|word| is_keyword(word, "all"));
+        let Some(other) = ServerHbaRule::parse(other) else { return false };
+        let has_all = |list: &[HbaToken]| list.iter().any(|word| is_keyword(word, "all"));
         // The keyword `all` does not match physical replication.
-        let has_database = |name: &Word| {
+        let has_database = |name: &HbaToken| {
             self.databases.contains(name) || has_all(&self.databases) && !is_keyword(name, "replication")
         };
         let ip = other.address.first().and_then(|word| word.text.split('/').next()?.parse::<IpAddr>().ok());
@@ -184,20 +184,20 @@ pub fn rejections(line: &str) -> Option<Vec<String>> {
     if split(line).is_empty() {
         return Some(Vec::new());
     }
-    let rule = Rule::parse(line)?;
+    let rule = ServerHbaRule::parse(line)?;
     if rule.method == "trust" && !rule.needs_certificate() {
         // No later rule is weaker.
         return Some(Vec::new());
     }
     // A list in a file is not known here, and may name anybody.
-    let field = |words: &[Word], separator: &str, anybody: &str| match words.iter().any(is_file) {
+    let field = |words: &[HbaToken], separator: &str, anybody: &str| match words.iter().any(is_file) {
         true => anybody.to_string(),
         false => words.iter().map(quoted).join(separator),
     };
     let (databases, users) = (field(&rule.databases, ",", "all,replication"), field(&rule.users, ",", "all"));
     let clients = format!("{} {databases} {users} {}", rule.kind, field(&rule.address, " ", "all"));
     let rejection = format!("{} reject", clients.trim_end());
-    File::Hba.fault(&rejection).is_none().then(|| vec![rejection])
+    AuthFileKind::Hba.fault(&rejection).is_none().then(|| vec![rejection])
 }
 
 /// Whether the line is an `include`, `include_if_exists` or `include_dir` directive.
@@ -207,21 +207,21 @@ pub fn is_include(line: &str) -> bool {
 }
 
 /// The fields of a line without its comment. As in PostgreSQL, an open quote ends with the line.
-fn split(line: &str) -> Vec<Vec<Word>> {
-    let closed = |_| fields(&format!("{line}\""), Commas::PostgreSql);
-    fields(line, Commas::PostgreSql).or_else(closed).unwrap_or_default()
+fn split(line: &str) -> Vec<Vec<HbaToken>> {
+    let closed = |_| fields(&format!("{line}\""), CommaStyle::PostgreSql);
+    fields(line, CommaStyle::PostgreSql).or_else(closed).unwrap_or_default()
 }
 
-fn is_keyword(word: &Word, keyword: &str) -> bool {
+fn is_keyword(word: &HbaToken, keyword: &str) -> bool {
     !word.quoted && word.text == keyword
 }
 
-fn is_file(word: &Word) -> bool {
+fn is_file(word: &HbaToken) -> bool {
     !word.quoted && word.text.starts_with('@')
 }
 
 /// A word as it is written in the file. The `+` of `+"a role"` and the name of an option stay outside the quotes.
-fn quoted(word: &Word) -> String {
+fn quoted(word: &HbaToken) -> String {
     if !word.quoted && !word.text.contains([' ', '\t', ',', '#', '"']) {
         return word.text.clone();
     }
@@ -357,15 +357,17 @@ mod tests {
 
     #[test]
     fn lines_that_reach_beyond_themselves_are_refused() {
-        let check = |file: File, line: &str| file.check(&[line.to_string()]).is_ok();
+        let check = |file: AuthFileKind, line: &str| file.check(&[line.to_string()]).is_ok();
         let good =
             ["local app app peer map=os", "# why", "hostssl all \"a b\" ::/0 cert clientcert=verify-full"];
-        assert!(good.iter().all(|line| check(File::Hba, line)));
+        assert!(good.iter().all(|line| check(AuthFileKind::Hba, line)));
         let long = "x".repeat(LINE_BYTES_MAX + 1);
         let bad =
             ["", " ", "a\nb", "local all all peer \\", "include_dir x", "host all @admins all cert", &long];
-        assert!(!bad.iter().any(|line| check(File::Hba, line)));
-        assert!(check(File::Ident, "os bob app") && !check(File::Ident, "tanist bob postgres"));
+        assert!(!bad.iter().any(|line| check(AuthFileKind::Hba, line)));
+        assert!(
+            check(AuthFileKind::Ident, "os bob app") && !check(AuthFileKind::Ident, "tanist bob postgres")
+        );
     }
 
     #[test]
@@ -384,12 +386,12 @@ mod tests {
         for line in
             ["host all all all md5 # was trust", "host a b all md5 # ask @dba", "host all all trust md5"]
         {
-            assert_eq!(File::Hba.fits(line), Ok(()), "{line}");
+            assert_eq!(AuthFileKind::Hba.fits(line), Ok(()), "{line}");
         }
         for line in
             ["host all all all trust#md5", "host all \"postgres\" all \"trust\"", "host \"#\" @a all md5"]
         {
-            assert!(File::Hba.fits(line).is_err(), "{line}");
+            assert!(AuthFileKind::Hba.fits(line).is_err(), "{line}");
         }
     }
 
@@ -424,7 +426,7 @@ mod tests {
             ("hostnossl all all all reject", "host all all all md5", false),
             ("host all \"all\" all reject", "host all app all md5", false),
         ] {
-            assert_eq!(Rule::parse(earlier).unwrap().covers(later), expected, "{earlier}; {later}");
+            assert_eq!(ServerHbaRule::parse(earlier).unwrap().covers(later), expected, "{earlier}; {later}");
         }
     }
 }

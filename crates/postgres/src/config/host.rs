@@ -14,25 +14,25 @@ const ZFS: i64 = 0x2FC1_2FC1;
 /// File systems that write everything out at `syncfs`. FUSE does nothing at all then.
 const SYNCED: [i64; 4] = [BTRFS, EXT, F2FS, XFS];
 /// The first kernel whose `syncfs` says that something could not be written.
-const SYNCFS_TELLS: (u32, u32) = (5, 8);
+const SYNCFS_ERRORS_SINCE: (u32, u32) = (5, 8);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Host {
+pub struct HostCapabilities {
     /// A changed block goes to another place on the file system of the data directory.
     pub copy_on_write: bool,
     /// `syncfs` writes everything out, and says when it could not.
     pub syncfs_tells: bool,
 }
 
-impl Host {
+impl HostCapabilities {
     /// Of the data directory `pgdata`, as it is now.
     #[must_use]
-    pub fn of(pgdata: &Path) -> Host {
+    pub fn of(pgdata: &Path) -> HostCapabilities {
         let kind = file_system(pgdata);
         let copy_on_write = kind.is_some_and(|k| [BTRFS, ZFS].contains(&k));
         let kernel = nix::sys::utsname::uname().ok();
-        let told = kernel.and_then(|u| tells(u.release().to_str()?)).unwrap_or(false);
-        Host { copy_on_write, syncfs_tells: told && is_all_synced(pgdata) }
+        let told = kernel.and_then(|u| syncfs_reports_errors(u.release().to_str()?)).unwrap_or(false);
+        HostCapabilities { copy_on_write, syncfs_tells: told && is_all_synced(pgdata) }
     }
 }
 
@@ -49,10 +49,10 @@ fn file_system(path: &Path) -> Option<i64> {
 }
 
 /// Whether a kernel of this release tells; `None` for a release that has no numbers.
-fn tells(release: &str) -> Option<bool> {
+fn syncfs_reports_errors(release: &str) -> Option<bool> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
     let (major, minor) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
-    Some((major, minor) >= SYNCFS_TELLS)
+    Some((major, minor) >= SYNCFS_ERRORS_SINCE)
 }
 
 #[cfg(test)]
@@ -71,7 +71,7 @@ mod tests {
             ("next", None),
             ("6", None),
         ] {
-            assert_eq!(tells(release), expected, "{release}");
+            assert_eq!(syncfs_reports_errors(release), expected, "{release}");
         }
     }
 

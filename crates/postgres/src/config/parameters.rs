@@ -6,11 +6,11 @@
 use cluster::Promotion;
 use cluster::policy::senders_min;
 
-use crate::config::host::Host;
-use crate::config::{Floor, ServerConfig};
+use crate::config::host::HostCapabilities;
+use crate::config::{ServerConfig, StandbyMinimums};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
-use crate::version::Differences;
+use crate::version::VersionFeatures;
 
 /// The setting in which the servers of a standby cluster show a `cluster::standby::Notice`, as JSON.
 pub(crate) const NOTICE: &str = "tanist.follows";
@@ -21,7 +21,7 @@ const STREAM_TIMEOUT: &str = "5s";
 /// Startup options of a member's replication connection. They end the walsender of a vanished member, which
 /// holds that member's slot, without affecting other walsenders. PostgreSQL 11 has no such per-session setting.
 #[must_use]
-pub fn walsender_options(differences: &Differences) -> Option<String> {
+pub fn walsender_options(differences: &VersionFeatures) -> Option<String> {
     differences.settings_of_12.then(|| format!("-c wal_sender_timeout={STREAM_TIMEOUT}"))
 }
 
@@ -36,7 +36,11 @@ pub const IN_RECOVERY: [(&str, &str); 3] = [
 
 /// What we set unless the cluster's settings say otherwise.
 #[must_use]
-pub fn defaults(config: &ServerConfig, differences: &Differences, host: Host) -> Vec<(String, String)> {
+pub fn defaults(
+    config: &ServerConfig,
+    differences: &VersionFeatures,
+    host: HostCapabilities,
+) -> Vec<(String, String)> {
     let mut lines = vec![
         // 4 MB segments make initdb choose small limits, and so many checkpoints.
         ("max_wal_size", "1GB"),
@@ -79,7 +83,7 @@ pub fn defaults(config: &ServerConfig, differences: &Differences, host: Host) ->
 
 /// What nobody else may set: `defaults` and cluster-wide parameters come before it.
 #[must_use]
-pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) -> Vec<(String, String)> {
+pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &VersionFeatures) -> Vec<(String, String)> {
     let fixed = ON_COMMAND_LINE.iter().chain(&INSISTED);
     let mut lines: Vec<_> = fixed.map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let mut set = |name: &str, value: String| lines.push((name.to_string(), value));
@@ -151,7 +155,7 @@ fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
 }
 
 /// The limits that a standby must not have below its primary's: name, our default, and the value in `floor`.
-fn limits(floor: &Floor) -> [(&'static str, u32, u32); 4] {
+fn limits(floor: &StandbyMinimums) -> [(&'static str, u32, u32); 4] {
     [
         ("max_connections", 200, floor.max_connections),
         ("max_worker_processes", 8, floor.max_worker_processes),
@@ -217,7 +221,7 @@ pub fn is_ever_forced(name: &str) -> bool {
 
 /// Refuses a cluster-wide parameter that is ours, would break a promise, or
 /// can't be written on one line. Whether PostgreSQL knows it is for
-/// `Settings::validate` to say.
+/// `ConfigManager::validate` to say.
 ///
 /// # Errors
 /// `BadParameter`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// A way to make a copy.
 #[derive(Clone, Debug, strum::AsRefStr)]
 #[strum(serialize_all = "lowercase")]
-pub enum Method {
+pub enum CloneMethod {
     /// `pg_basebackup` from the leader.
     Basebackup,
     /// The base backup in this folder, and from the leader what has changed since.
@@ -21,7 +21,7 @@ pub enum Method {
 #[derive(Clone, Debug)]
 pub struct ReplicaMethods {
     /// Tried in this order.
-    pub methods: Vec<Method>,
+    pub methods: Vec<CloneMethod>,
     /// The operator's deadline for pgBackRest's restore or the custom command, if there is one.
     pub limit: Option<Duration>,
     /// By name, the folders of tablespaces that lie elsewhere here than on the leader's host.

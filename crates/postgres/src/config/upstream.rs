@@ -16,7 +16,7 @@ use crate::error::Result;
 use crate::layout::{NodeDir, TRIGGER_FILE, UPSTREAM_CONF, term_of_passfile};
 use crate::quote::{conninfo, setting_line};
 use crate::roles::REPLICATION;
-use crate::version::Differences;
+use crate::version::VersionFeatures;
 
 /// Seconds to connect. libpq takes less than 2 for 2.
 const CONNECT_TIMEOUT_S: u32 = 2;
@@ -64,7 +64,7 @@ pub struct Upstream {
 impl Upstream {
     /// The value of `primary_conninfo`. Holds no secret.
     #[must_use]
-    pub fn conninfo(&self, dir: &NodeDir, differences: &Differences) -> String {
+    pub fn conninfo(&self, dir: &NodeDir, differences: &VersionFeatures) -> String {
         let (user, name) = match &self.link_role {
             Some(role) => (role.clone(), format!("standby cluster: {}", self.me.node)),
             None => (REPLICATION.to_string(), self.me.to_string()),
@@ -115,7 +115,7 @@ impl Transport {
 pub fn write(
     dir: &NodeDir,
     upstream: Option<&Upstream>,
-    differences: &Differences,
+    differences: &VersionFeatures,
     owner: RunAs,
 ) -> Result<bool> {
     let text = text_for(dir, upstream, differences);
@@ -126,7 +126,7 @@ pub fn write(
 ///
 /// # Errors
 /// `Os`.
-pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> Result<bool> {
+pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> Result<bool> {
     Ok(durable::text_if_there(&dir.conf(file_name(differences)))? == text_for(dir, upstream, differences))
 }
 
@@ -140,7 +140,7 @@ pub fn has_delay(dir: &NodeDir, delay_s: u32) -> Result<bool> {
 
 /// The file that makes a server start as a standby, and that its promotion takes away.
 #[must_use]
-pub fn standby_file(differences: &Differences) -> &'static str {
+pub fn standby_file(differences: &VersionFeatures) -> &'static str {
     if differences.standby_signal { "standby.signal" } else { RECOVERY_CONF }
 }
 
@@ -148,7 +148,7 @@ pub fn standby_file(differences: &Differences) -> &'static str {
 ///
 /// # Errors
 /// `Os`.
-pub fn make_standby(dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<()> {
+pub fn make_standby(dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<()> {
     if differences.standby_signal {
         durable::replace_if_other(&dir.conf(standby_file(differences)), b"", owner)?;
     }
@@ -166,7 +166,7 @@ const PROMOTED: &str = "# This server was promoted. Whoever starts it next start
 ///
 /// # Errors
 /// `Os`.
-pub fn make_standby_again(dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<()> {
+pub fn make_standby_again(dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<()> {
     let file = dir.conf(standby_file(differences));
     if file.exists() {
         return Ok(());
@@ -177,7 +177,7 @@ pub fn make_standby_again(dir: &NodeDir, differences: &Differences, owner: RunAs
 
 /// Whether the server has left recovery since the last `make_standby`.
 #[must_use]
-pub fn is_promoted(dir: &NodeDir, differences: &Differences) -> bool {
+pub fn is_promoted(dir: &NodeDir, differences: &VersionFeatures) -> bool {
     let text = durable::read_if_there(&dir.conf(standby_file(differences)));
     text.is_ok_and(|text| text.is_none_or(|text| text.starts_with(PROMOTED.as_bytes())))
 }
@@ -186,20 +186,20 @@ pub fn is_promoted(dir: &NodeDir, differences: &Differences) -> bool {
 ///
 /// # Errors
 /// `Os`.
-pub fn term_on_disk(dir: &NodeDir, differences: &Differences) -> Result<Option<Term>> {
+pub fn term_on_disk(dir: &NodeDir, differences: &VersionFeatures) -> Result<Option<Term>> {
     let text = durable::text_if_there(&dir.conf(file_name(differences)))?;
     Ok(text.split('\'').find_map(term_of_passfile))
 }
 
 /// On 11 this file also is what makes the server a standby.
-fn file_name(differences: &Differences) -> &'static str {
+fn file_name(differences: &VersionFeatures) -> &'static str {
     if differences.standby_signal { UPSTREAM_CONF } else { RECOVERY_CONF }
 }
 
 /// PostgreSQL 11's file.
 pub const RECOVERY_CONF: &str = "recovery.conf";
 
-fn text_for(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
+fn text_for(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> String {
     if differences.standby_signal {
         render(dir, upstream, differences)
     } else {
@@ -211,7 +211,7 @@ fn delay_line(delay_s: u32) -> String {
     setting_line("recovery_min_apply_delay", &format!("{delay_s}s"))
 }
 
-fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
+fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> String {
     let conninfo = upstream.map(|u| u.conninfo(dir, differences)).unwrap_or_default();
     let mut text = setting_line("primary_conninfo", &conninfo);
     text.push_str(&setting_line("primary_slot_name", &upstream.and_then(Upstream::slot).unwrap_or_default()));
@@ -225,7 +225,7 @@ fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences)
     text
 }
 
-fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
+fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> String {
     let mut text = setting_line("standby_mode", "on");
     text.push_str(&setting_line("recovery_target_timeline", "latest"));
     // Whichever way of promotion is chosen: naming it later would take a restart.

@@ -19,7 +19,7 @@ const BEGINS: [&str; 2] = ["starting PostgreSQL", "listening on Unix socket"];
 
 /// What went wrong last, in words.
 #[derive(Debug, Default)]
-struct Failure {
+struct LastFailure {
     of_the_server: Option<String>,
     of_a_file: Option<String>,
     /// The server's last run ended because recovery found the data unusable.
@@ -27,14 +27,14 @@ struct Failure {
 }
 
 /// Remembers why the server or an action last failed, until the server works again.
-pub struct Failures {
+pub struct FailureTracker {
     pg: Arc<Instance>,
-    last: Mutex<Failure>,
+    last: Mutex<LastFailure>,
 }
 
-impl Failures {
-    pub(crate) fn new(pg: Arc<Instance>) -> Failures {
-        Failures { pg, last: Mutex::default() }
+impl FailureTracker {
+    pub(crate) fn new(pg: Arc<Instance>) -> FailureTracker {
+        FailureTracker { pg, last: Mutex::default() }
     }
 
     /// Why a start failed.
@@ -64,7 +64,8 @@ impl Failures {
 
     /// Takes note of how a rewind or a clone ended. Probes tell of a failure until one succeeds.
     pub fn note_rebuild(&self, failed: Option<&Error>) {
-        *self.last.lock() = Failure { of_the_server: failed.map(Error::to_string), ..Failure::default() };
+        *self.last.lock() =
+            LastFailure { of_the_server: failed.map(Error::to_string), ..LastFailure::default() };
     }
 
     pub(crate) fn set_failure(&self, why: String) {
@@ -95,7 +96,7 @@ impl Failures {
         let mut failure = self.last.lock();
         server.recovery_failed = failure.recovery_failed && server.state == ServerState::Down;
         if works {
-            *failure = Failure::default();
+            *failure = LastFailure::default();
         } else if !server.unfit
             && let Some(why) = failure.of_a_file.as_ref().or(failure.of_the_server.as_ref())
         {

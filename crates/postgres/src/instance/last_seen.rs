@@ -8,10 +8,10 @@ use os::sync::Mutex;
 
 /// What is remembered between probes.
 #[derive(Default)]
-pub struct LastSeen(Mutex<Seen>);
+pub struct LastSeen(Mutex<LastObservation>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct LastObservation {
     /// The result of the last probe that could use SQL.
     report: ServerReport,
     /// When a WAL file was last modified, as of the last unanswered ping.

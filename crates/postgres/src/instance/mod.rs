@@ -26,10 +26,10 @@ use crate::error::{Error, Result};
 use crate::layout::{NodeDir, term_of_passfile};
 use crate::programs::Programs;
 use crate::secrets::Keyring;
-use crate::sql::Sql;
-use crate::version::Differences;
+use crate::sql::SqlConnection;
+use crate::version::VersionFeatures;
 
-pub use failure::Failures;
+pub use failure::FailureTracker;
 pub use last_seen::LastSeen;
 pub use wal_scan::WalScanner;
 
@@ -43,7 +43,7 @@ const CHECKPOINT_STALL_LIMIT: Duration = Duration::from_secs(60);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(500);
 
 /// What a host's server is made of.
-pub struct Site {
+pub struct ServerEnvironment {
     /// Where everything is.
     pub dir: NodeDir,
     /// PostgreSQL's programs.
@@ -63,16 +63,16 @@ pub struct Site {
 /// The server's files, processes and configuration, and SQL connections to it.
 pub struct Instance {
     /// The directories, programs, user and guard.
-    pub site: Site,
+    pub site: ServerEnvironment,
     /// The connection that is kept for maintaining slots and roles. The probe has its own, because a
     /// server that is slow to create a slot would otherwise seem to hang.
-    pub(crate) maintenance: tokio::sync::Mutex<Option<Sql>>,
+    pub(crate) maintenance: tokio::sync::Mutex<Option<SqlConnection>>,
     config: Mutex<ServerConfig>,
     me: Mutex<Option<MemberId>>,
 }
 
 impl Instance {
-    pub(crate) fn new(site: Site, config: ServerConfig) -> Instance {
+    pub(crate) fn new(site: ServerEnvironment, config: ServerConfig) -> Instance {
         Instance {
             site,
             maintenance: tokio::sync::Mutex::default(),
@@ -105,8 +105,8 @@ impl Instance {
         self.config.lock().port
     }
 
-    pub(crate) async fn sql(&self) -> Result<Sql> {
-        Sql::connect(&self.site.dir, self.port()).await
+    pub(crate) async fn sql(&self) -> Result<SqlConnection> {
+        SqlConnection::connect(&self.site.dir, self.port()).await
     }
 
     /// Whether the guard has a postmaster.
@@ -150,7 +150,7 @@ impl Instance {
     /// A checkpoint, completed.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn checkpoint(&self) -> Result<()> {
         let sql = self.sql().await?;
         self.await_checkpointer(sql.run("checkpoint", "CHECKPOINT"), |_| ()).await
@@ -159,7 +159,7 @@ impl Instance {
     /// Makes a shutdown quick: what a first checkpoint leaves dirty, a second takes.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn prepare(&self, tell: impl Fn(Progress)) -> Result<()> {
         let sql = self.sql().await?;
         let twice = async {
@@ -241,7 +241,7 @@ impl Instance {
     }
 
     /// What is specific to the server's major version.
-    pub(crate) fn differences(&self) -> &'static Differences {
+    pub(crate) fn differences(&self) -> &'static VersionFeatures {
         self.site.programs.differences
     }
 }

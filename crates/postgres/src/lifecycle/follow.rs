@@ -19,7 +19,7 @@ use crate::config::{Upstream, upstream};
 use crate::error::{Error, Result};
 use crate::instance::{Instance, POLL, WalScanner};
 use crate::lifecycle::Lifecycle;
-use crate::replication::source::{Sources, split_address};
+use crate::replication::source::{SourceConnector, split_address};
 use crate::replication::sync_standbys::SyncStandbys;
 use crate::roles::REPLICATION;
 
@@ -31,14 +31,14 @@ pub struct Follower {
     pg: Arc<Instance>,
     scanner: Arc<WalScanner>,
     sync: Arc<SyncStandbys>,
-    sources: Arc<Sources>,
+    sources: Arc<SourceConnector>,
     lifecycle: Arc<Lifecycle>,
     /// Held while WAL from the archive is put into `pg_wal`.
     feeding: Mutex<()>,
 }
 
 impl Follower {
-    pub(crate) fn new(sources: Arc<Sources>, lifecycle: Arc<Lifecycle>) -> Follower {
+    pub(crate) fn new(sources: Arc<SourceConnector>, lifecycle: Arc<Lifecycle>) -> Follower {
         let (pg, scanner, sync) = (lifecycle.pg.clone(), lifecycle.scanner.clone(), lifecycle.sync.clone());
         Follower { pg, scanner, sync, sources, lifecycle, feeding: Mutex::default() }
     }

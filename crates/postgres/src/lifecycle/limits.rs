@@ -18,7 +18,7 @@ use wal::control_file::{ControlFile, DbState};
 
 use crate::command::run;
 use crate::config::parameters::ON_COMMAND_LINE;
-use crate::config::{Floor, ServerConfig, upstream};
+use crate::config::{ServerConfig, StandbyMinimums, upstream};
 use crate::error::Result;
 use crate::instance::Instance;
 use crate::lifecycle::Lifecycle;
@@ -40,7 +40,7 @@ impl Lifecycle {
             return Ok(false);
         }
         let control = ControlFile::read(&pgdata)?;
-        let config = ServerConfig { floor: Floor::default(), ..pg.config() };
+        let config = ServerConfig { floor: StandbyMinimums::default(), ..pg.config() };
         let wished = limits_of(pg, &config);
         if control.state != DbState::ShutDown || !wished.is_below(&control.limits) {
             return Ok(false);
@@ -65,9 +65,9 @@ impl Lifecycle {
 }
 
 /// What a server would run with.
-fn limits_of(pg: &Instance, config: &ServerConfig) -> Floor {
+fn limits_of(pg: &Instance, config: &ServerConfig) -> StandbyMinimums {
     let all = config.in_force(&pg.site.dir, pg.differences());
     // What can't be read as a number says nothing, and is for PostgreSQL to judge.
     let limit = |name: &str| all.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(u32::MAX);
-    Floor::of(limit)
+    StandbyMinimums::of(limit)
 }

@@ -6,5 +6,5 @@ mod promotion;
 mod start_stop;
 
 pub use follow::Follower;
-pub use promotion::{PromoteOrder, Promoter};
+pub use promotion::{PromoteParams, Promoter};
 pub use start_stop::Lifecycle;

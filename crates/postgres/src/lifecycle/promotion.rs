@@ -22,7 +22,7 @@ use crate::instance::{Instance, POLL, PROGRESS_EXPIRES};
 use crate::layout::TRIGGER_FILE;
 use crate::lifecycle::Lifecycle;
 use crate::programs::promotion::{PromotionMethod, offered, usual};
-use crate::sql::{Sql, read, text};
+use crate::sql::{SqlConnection, read, text};
 
 /// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
 pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ const LOGIN_GRACE: Duration = Duration::from_millis(300);
 
 /// What to open.
 #[derive(Clone, Debug)]
-pub struct PromoteOrder {
+pub struct PromoteParams {
     /// The timeline reserved for this term.
     pub timeline: Timeline,
     /// The rule to open under.
@@ -55,7 +55,7 @@ impl Promoter {
     ///
     /// # Errors
     /// `CalledOff`, `ReplayBehind`, `PromotionLate`, `WrongTimeline`, `WrongHistory`.
-    pub async fn promote<F, W>(&self, order: PromoteOrder, validate: F) -> Result<()>
+    pub async fn promote<F, W>(&self, order: PromoteParams, validate: F) -> Result<()>
     where
         F: FnOnce(u64) -> W,
         W: Future<Output = Result<()>>,
@@ -89,7 +89,7 @@ impl Promoter {
                 Ok(made) => tracing::debug!(made, "timelines between have the segment that they share"),
                 Err(why) => tracing::warn!(%why, "a standby that is behind may have to be made anew"),
             }
-            partial::restore_or_tell(&pgdata, owner);
+            partial::restore_or_log(&pgdata, owner);
         });
     }
 
@@ -109,7 +109,7 @@ impl Promoter {
 
     /// Waits for as long as replay advances towards `needed`. Returns a connection if SQL confirmed
     /// that it got there. Otherwise the promotion itself replays whatever is left.
-    async fn replay_everything(&self, needed: Lsn) -> Result<Option<Sql>> {
+    async fn replay_everything(&self, needed: Lsn) -> Result<Option<SqlConnection>> {
         let pgdata = self.pg.site.dir.pgdata();
         let segment_bytes = ControlFile::read(&pgdata)?.segment_bytes;
         let (mut startup, mut kept, mut replayed) = (Activity::of(Worker::Startup), None, Lsn::ZERO);
@@ -144,7 +144,7 @@ impl Promoter {
     }
 
     /// The replay position. `kept` holds a connection afterwards only if it worked.
-    async fn resume_and_read_replay(&self, kept: &mut Option<Sql>) -> Result<Option<Lsn>> {
+    async fn resume_and_read_replay(&self, kept: &mut Option<SqlConnection>) -> Result<Option<Lsn>> {
         let sql = match kept.take() {
             Some(sql) => sql,
             None => self.pg.sql().await?,
@@ -164,7 +164,7 @@ impl Promoter {
     }
 
     /// The first transaction id of the new timeline; 0 if it cannot be asked for (C-17).
-    async fn next_xid(&self, sql: Option<&Sql>) -> u64 {
+    async fn next_xid(&self, sql: Option<&SqlConnection>) -> u64 {
         let query = if self.pg.differences().xid8 {
             "SELECT pg_snapshot_xmax(pg_current_snapshot())"
         } else {
@@ -177,7 +177,7 @@ impl Promoter {
 
     /// Puts the opening rule in force, or only has it loaded where no login can confirm it. That is
     /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
-    async fn offer_rule(&self, sql: Option<Sql>, rule: &SyncRule) -> Result<Option<Sql>> {
+    async fn offer_rule(&self, sql: Option<SqlConnection>, rule: &SyncRule) -> Result<Option<SqlConnection>> {
         if sql.is_some() {
             match self.lifecycle.sync.put_in_force(rule).await {
                 Err(Error::Sql { .. } | Error::Hung { .. }) => {}
@@ -192,7 +192,7 @@ impl Promoter {
     }
 
     /// Waits for as long as the end of recovery advances, which may include replay and a checkpoint.
-    async fn wait_promoted(&self, mut sql: Option<Sql>) -> Result<()> {
+    async fn wait_promoted(&self, mut sql: Option<SqlConnection>) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         let mut workers = [Worker::Startup, Worker::Checkpointer].map(Activity::of);
         while !self.has_left_recovery(&mut sql).await? {
@@ -204,7 +204,7 @@ impl Promoter {
         Ok(())
     }
 
-    async fn has_left_recovery(&self, kept: &mut Option<Sql>) -> Result<bool> {
+    async fn has_left_recovery(&self, kept: &mut Option<SqlConnection>) -> Result<bool> {
         if kept.is_none() {
             self.lifecycle.check_running().await?;
             if ControlFile::read(&self.pg.site.dir.pgdata())?.state != DbState::InProduction {
@@ -256,7 +256,7 @@ impl Promoter {
 
     /// Tells the server to leave recovery. Without a connection, or where the function fails, it is
     /// sent the file and the signal that `pg_promote()` and `pg_ctl` both use.
-    async fn request_promotion(&self, way: PromotionMethod, sql: Option<&Sql>) -> Result<()> {
+    async fn request_promotion(&self, way: PromotionMethod, sql: Option<&SqlConnection>) -> Result<()> {
         let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
         tracing::info!(?way, "the server is promoted");
         let Some(sql) = sql else { return self.signal_promotion().await };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use cluster::report::{Progress, ServerReport};
 use cluster::{Lineage, Lsn};
 use guard::activity::{Activity, Worker};
-use guard::protocol::Start;
+use guard::protocol::StartRequest;
 use guard::tree;
 use os::{RunAs, durable};
 use tokio::time::timeout;
@@ -20,11 +20,11 @@ use crate::command::ENVIRONMENT;
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
-use crate::instance::{Failures, Instance, LastSeen, POLL, WalScanner};
+use crate::instance::{FailureTracker, Instance, LastSeen, POLL, WalScanner};
 use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
-use crate::settings::Settings;
+use crate::settings::ConfigManager;
 
 /// A start fails when recovery has not advanced for this long.
 pub const START_STALL_LIMIT: Duration = Duration::from_secs(60);
@@ -44,10 +44,10 @@ const SIGINT: i32 = 2;
 /// Starts and stops the server, and guards its files while it is down.
 pub struct Lifecycle {
     pub(crate) pg: Arc<Instance>,
-    failures: Arc<Failures>,
+    failures: Arc<FailureTracker>,
     last_seen: Arc<LastSeen>,
     pub(crate) scanner: Arc<WalScanner>,
-    pub(super) settings: Arc<Settings>,
+    pub(super) settings: Arc<ConfigManager>,
     pub(super) sync: Arc<SyncStandbys>,
     slot_copies: Arc<SlotCopies>,
     /// Held while the files of a stopped server are changed, also by an action that was cancelled. Until it
@@ -58,10 +58,10 @@ pub struct Lifecycle {
 impl Lifecycle {
     pub(crate) fn new(
         pg: Arc<Instance>,
-        failures: Arc<Failures>,
+        failures: Arc<FailureTracker>,
         last_seen: Arc<LastSeen>,
         scanner: Arc<WalScanner>,
-        settings: Arc<Settings>,
+        settings: Arc<ConfigManager>,
         sync: Arc<SyncStandbys>,
         slot_copies: Arc<SlotCopies>,
     ) -> Lifecycle {
@@ -111,7 +111,7 @@ impl Lifecycle {
             self.prepare_directory(&self.pg.site.dir)?;
             let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
             let restored = off_loop(move || {
-                wal::partial::restore_or_tell(&pgdata, owner);
+                wal::partial::restore_or_log(&pgdata, owner);
                 Ok(())
             });
             restored.await?;
@@ -130,7 +130,7 @@ impl Lifecycle {
             argv.extend(ON_COMMAND_LINE.iter().flat_map(|(k, v)| ["-c".to_string(), format!("{k}={v}")]));
             let env = ENVIRONMENT.iter().map(|(k, v)| ((*k).to_string(), (*v).to_string())).collect();
             let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
-            self.pg.site.guard.start(Start { argv, env, log, run_as }).await?;
+            self.pg.site.guard.start(StartRequest { argv, env, log, run_as }).await?;
         }
         self.wait_ready().await
     }

@@ -16,8 +16,8 @@ use serde_json::{Map, Value};
 use crate::config::hba;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
-use crate::sql::Sql;
-use crate::version::Differences;
+use crate::sql::SqlConnection;
+use crate::version::VersionFeatures;
 
 /// Longest that all questions may take together.
 pub const LIMIT: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ pub const DATABASES_MAX: usize = 20;
 
 /// What was found.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct DiagnosticsResult {
     /// Fields of the document.
     pub facts: Map<String, Value>,
     /// What could not be found out, and why.
@@ -34,7 +34,7 @@ pub struct Found {
 }
 
 /// What a question is about, and the question: one JSON object whose keys are the document's.
-const QUESTIONS: [(&str, &str); 9] = [
+const QUERIES: [(&str, &str); 9] = [
     ("replay and WAL", STATE),
     ("settings", SETTINGS),
     ("errors in configuration files", FILE_ERRORS),
@@ -156,12 +156,12 @@ const OWN: &str = "UNION ALL SELECT '', datcollversion, pg_database_collation_ac
 /// Asks the server of `dir` on `port`, for `LIMIT` at most.
 ///
 /// # Errors
-/// As `Sql::connect`: nothing is known then.
-pub async fn ask(dir: &NodeDir, port: u16, differences: &Differences) -> Result<Found> {
+/// As `SqlConnection::connect`: nothing is known then.
+pub async fn ask(dir: &NodeDir, port: u16, differences: &VersionFeatures) -> Result<DiagnosticsResult> {
     let began = Instant::now();
-    let sql = Sql::connect(dir, port).await?;
-    let mut found = Found::default();
-    for (about, question) in QUESTIONS {
+    let sql = SqlConnection::connect(dir, port).await?;
+    let mut found = DiagnosticsResult::default();
+    for (about, question) in QUERIES {
         match object(&sql, question, began).await {
             Ok(facts) => found.facts.extend(facts),
             Err(why) => found.failed.push((about.to_string(), why.to_string())),
@@ -196,12 +196,12 @@ async fn database(
     question: &str,
     began: Instant,
 ) -> Result<Map<String, Value>> {
-    let connecting = tokio::time::timeout(left(began), Sql::connect_to(dir, port, name)).await;
+    let connecting = tokio::time::timeout(left(began), SqlConnection::connect_to(dir, port, name)).await;
     let sql = connecting.map_err(|_| Error::Hung { what: "connect", limit: LIMIT })??;
     object(&sql, question, began).await
 }
 
-async fn object(sql: &Sql, question: &str, began: Instant) -> Result<Map<String, Value>> {
+async fn object(sql: &SqlConnection, question: &str, began: Instant) -> Result<Map<String, Value>> {
     let rows = sql.rows_within("examine itself", question, left(began)).await?;
     let text = rows.first().and_then(|row| row.get(0)).unwrap_or("{}");
     serde_json::from_str(text).map_err(|e| Error::BadAnswer(e.to_string()))
@@ -222,7 +222,7 @@ pub fn foreign_hba(
     lines: &[String],
     owner: RunAs,
 ) -> Result<Vec<(u32, String)>> {
-    let text = durable::text_if_there(&dir.conf(hba::File::Hba.name()))?;
+    let text = durable::text_if_there(&dir.conf(hba::AuthFileKind::Hba.name()))?;
     let ours = hba::rules(encrypted, hba::local_users(owner).is_empty(), lines);
     Ok(foreign(&text, &(hba::for_version_11(&ours) + &ours)))
 }

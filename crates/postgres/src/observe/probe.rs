@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
+use cluster::report::{LeaderReport, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
 use os::sync::Mutex;
@@ -18,26 +18,26 @@ use crate::archive::Archiver;
 use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::{Error, Result};
-use crate::instance::{Failures, Instance, LastSeen, WalScanner};
+use crate::instance::{FailureTracker, Instance, LastSeen, WalScanner};
 use crate::layout::term_of_passfile;
 use crate::observe::recovery::RecoveryProgress;
-use crate::observe::reply_age::Replies;
-use crate::programs::installed::Installed;
+use crate::observe::reply_age::ReplyTracker;
+use crate::programs::installed::InstalledVersion;
 use crate::replication::failover_slots::FailoverSlots;
 use crate::replication::pacing::{APPLICATION, Pacer};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
 use crate::roles;
 use crate::settings::pending::{PENDING, PendingRestart};
-use crate::sql::{Sql, read, text};
+use crate::sql::{SqlConnection, read, text};
 
 /// What a probe found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Probe {
+pub struct ProbeResult {
     /// For everybody.
     pub server: ServerReport,
     /// While it is primary.
-    pub leading: Option<Leading>,
+    pub leading: Option<LeaderReport>,
     /// The postmaster is stopped, or neither accepts connections nor writes WAL.
     pub hung: bool,
     /// Milliseconds since the walreceiver last heard its leader.
@@ -92,7 +92,7 @@ const END_CONFLICTS: &str = "SELECT pg_terminate_backend(c.pid) FROM pg_stat_act
 
 /// The parts whose state a probe reports or updates.
 pub struct ProbedParts {
-    pub failures: Arc<Failures>,
+    pub failures: Arc<FailureTracker>,
     pub last_seen: Arc<LastSeen>,
     pub scanner: Arc<WalScanner>,
     pub pending: Arc<PendingRestart>,
@@ -108,9 +108,9 @@ pub struct Prober {
     pg: Arc<Instance>,
     parts: ProbedParts,
     recovery: RecoveryProgress,
-    installed: Installed,
+    installed: InstalledVersion,
     /// The connection that is kept between probes.
-    probing: tokio::sync::Mutex<Option<Sql>>,
+    probing: tokio::sync::Mutex<Option<SqlConnection>>,
     /// Held from the start of a probe until its result is delivered.
     probe_order: tokio::sync::Mutex<()>,
     /// A running server has been probed before.
@@ -118,7 +118,7 @@ pub struct Prober {
     /// Pid of the postmaster that answered the last probe, or 0.
     answered: AtomicI32,
     /// When standbys last replied, where the server does not tell.
-    replies: Mutex<Replies>,
+    replies: Mutex<ReplyTracker>,
 }
 
 impl Prober {
@@ -127,7 +127,7 @@ impl Prober {
             recovery: RecoveryProgress::new(pg.clone()),
             pg,
             parts,
-            installed: Installed::default(),
+            installed: InstalledVersion::default(),
             probing: tokio::sync::Mutex::default(),
             probe_order: tokio::sync::Mutex::default(),
             has_probed: AtomicBool::new(false),
@@ -137,7 +137,7 @@ impl Prober {
     }
 
     /// Looks at the server; never fails, for not to be reached is a finding too.
-    pub async fn probe(&self) -> Probe {
+    pub async fn probe(&self) -> ProbeResult {
         let mut probe = self.look().await;
         self.recovery.note_work(&mut probe.server);
         self.parts.failures.recall_failure(&mut probe.server);
@@ -148,12 +148,12 @@ impl Prober {
 
     /// Probes the server and passes the result on before the next probe begins. A report from before
     /// a promotion that arrived after it would get the new primary killed.
-    pub async fn probe_in_order<T>(&self, deliver: impl FnOnce(Probe) -> T) -> T {
+    pub async fn probe_in_order<T>(&self, deliver: impl FnOnce(ProbeResult) -> T) -> T {
         let _turn = self.probe_order.lock().await;
         deliver(self.probe().await)
     }
 
-    async fn look(&self) -> Probe {
+    async fn look(&self) -> ProbeResult {
         // A question to the guard wakes three threads. None is needed while the postmaster that answered last
         // sleeps, as one that is well does nearly always.
         let last = self.answered.swap(0, Ordering::Relaxed);
@@ -163,7 +163,7 @@ impl Prober {
         } else {
             match self.pg.site.guard.status().await {
                 Ok(status) => status.postmaster,
-                Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
+                Err(why) => return failed_probe(ServerState::Starting, 0, why.to_string()),
             }
         };
         let Some(pid) = postmaster else { return self.probe_stopped().await };
@@ -196,7 +196,7 @@ impl Prober {
         }
     }
 
-    async fn ask(&self, kept: &mut Option<Sql>) -> Result<Probe> {
+    async fn ask(&self, kept: &mut Option<SqlConnection>) -> Result<ProbeResult> {
         let differences = self.pg.differences();
         kept.take_if(|sql| sql.is_closed());
         if kept.is_none() {
@@ -249,7 +249,7 @@ impl Prober {
         Ok(probe)
     }
 
-    async fn standby(&self, row: &SimpleQueryRow) -> Result<Probe> {
+    async fn standby(&self, row: &SimpleQueryRow) -> Result<ProbeResult> {
         let replay: Lsn = read(row, "replayed").unwrap_or(Lsn::ZERO);
         let streams = is_streaming(text(row, "status"), text(row, "waits"), text(row, "heard"));
         // While nothing streams, the control file's timelines lag behind what
@@ -278,10 +278,10 @@ impl Prober {
         };
         // A walreceiver that gets nothing counts from its own start.
         let wal_silent_ms = read(row, "silent").filter(|_| streams);
-        Ok(Probe { server, leading: None, hung: false, wal_silent_ms, upstream })
+        Ok(ProbeResult { server, leading: None, hung: false, wal_silent_ms, upstream })
     }
 
-    fn primary(&self, row: &SimpleQueryRow, rows: &[SimpleQueryRow]) -> Result<Probe> {
+    fn primary(&self, row: &SimpleQueryRow, rows: &[SimpleQueryRow]) -> Result<ProbeResult> {
         let file = text(row, "file").and_then(|f| f.get(..8));
         let tli = file.and_then(|t| u32::from_str_radix(t, 16).ok()).map_or(Timeline(0), Timeline);
         let end = read(row, "flushed").unwrap_or(Lsn::ZERO);
@@ -300,21 +300,21 @@ impl Prober {
         if !self.pg.differences().reply_time {
             self.replies.lock().estimate(&mut standbys, Instant::now());
         }
-        let leading = Leading { end, standbys, waiters, ..Leading::default() };
-        Ok(Probe { server, leading: Some(leading), ..Probe::default() })
+        let leading = LeaderReport { end, standbys, waiters, ..LeaderReport::default() };
+        Ok(ProbeResult { server, leading: Some(leading), ..ProbeResult::default() })
     }
 
     /// A server that is down: read from its files, once until it starts again.
-    async fn probe_stopped(&self) -> Probe {
+    async fn probe_stopped(&self) -> ProbeResult {
         if !self.pg.has_data() {
-            return trouble(ServerState::Empty, 0, String::new());
+            return failed_probe(ServerState::Empty, 0, String::new());
         }
         let pgdata = self.pg.site.dir.pgdata();
         let control = off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
         let end = self.stopped_end().await;
         // A directory that can't be started is for an operator, not to be tried or made anew.
         let unfit = self.pg.check_version().err().map(|e| e.to_string());
-        let mut probe = trouble(ServerState::Down, 0, unfit.clone().unwrap_or_default());
+        let mut probe = failed_probe(ServerState::Down, 0, unfit.clone().unwrap_or_default());
         probe.server.unfit = unfit.is_some();
         probe.server.sysid = control.map_or(0, |c| c.sysid);
         if let Some(end) = end {
@@ -338,7 +338,7 @@ impl Prober {
     /// probe's connection, which also works when the connection table is full.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn end_recovery_conflicts(&self) -> Result<usize> {
         let kept = self.probing.lock().await;
         let Some(sql) = kept.as_ref() else { return Ok(0) };
@@ -361,11 +361,11 @@ fn sends_a_copy(row: &SimpleQueryRow) -> bool {
     text(row, "state") == Some("backup") && text(row, "application_name") == Some(APPLICATION)
 }
 
-fn trouble(state: ServerState, postmaster_pid: u32, why: String) -> Probe {
+fn failed_probe(state: ServerState, postmaster_pid: u32, why: String) -> ProbeResult {
     let trouble = (!why.is_empty()).then_some(why);
-    Probe {
+    ProbeResult {
         server: ServerReport { state, postmaster_pid, trouble, ..ServerReport::default() },
-        ..Probe::default()
+        ..ProbeResult::default()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::instance::{Instance, PROGRESS_EXPIRES, checkpoint_progress};
 
 /// What successive probes have seen of a server that replays or shuts down.
 #[derive(Debug)]
-struct Recovery {
+struct RecoveryTracker {
     postmaster: u32,
     startup: Activity,
     checkpointer: Activity,
@@ -21,17 +21,17 @@ struct Recovery {
     positions: Option<(Lsn, Lsn)>,
 }
 
-impl Recovery {
-    fn of(postmaster: u32) -> Recovery {
+impl RecoveryTracker {
+    fn of(postmaster: u32) -> RecoveryTracker {
         let (startup, checkpointer) = (Activity::of(Worker::Startup), Activity::of(Worker::Checkpointer));
-        Recovery { postmaster, startup, checkpointer, positions: None }
+        RecoveryTracker { postmaster, startup, checkpointer, positions: None }
     }
 }
 
 /// Tracks a server that replays its own WAL or shuts down.
 pub struct RecoveryProgress {
     pg: Arc<Instance>,
-    recovery: Mutex<Option<Recovery>>,
+    recovery: Mutex<Option<RecoveryTracker>>,
 }
 
 impl RecoveryProgress {
@@ -49,7 +49,7 @@ impl RecoveryProgress {
             return;
         }
         recovery.take_if(|r| r.postmaster != server.postmaster_pid);
-        let recovery = recovery.get_or_insert_with(|| Recovery::of(server.postmaster_pid));
+        let recovery = recovery.get_or_insert_with(|| RecoveryTracker::of(server.postmaster_pid));
         let pgdata = self.pg.site.dir.pgdata();
         let Ok(control) = ControlFile::read(&pgdata) else { return };
         if recovery.positions.is_some_and(|(_, latest)| server.replay > latest) {

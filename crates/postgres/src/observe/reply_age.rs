@@ -14,9 +14,9 @@ use cluster::{Lsn, MemberId};
 
 /// What each standby that owes a reply had confirmed, and since when.
 #[derive(Debug, Default)]
-pub(super) struct Replies(BTreeMap<(MemberId, Lsn), Instant>);
+pub(super) struct ReplyTracker(BTreeMap<(MemberId, Lsn), Instant>);
 
-impl Replies {
+impl ReplyTracker {
     /// Fills in `reply_age_ms` of those who owe a reply.
     pub(super) fn estimate(&mut self, standbys: &mut [StandbyProgress], now: Instant) {
         let before = std::mem::take(&mut self.0);
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn silence_counts_only_while_a_reply_is_owed() {
-        let (mut replies, began) = (Replies::default(), Instant::now());
+        let (mut replies, began) = (ReplyTracker::default(), Instant::now());
         let looks = [(0, 5, 5, 0), (900, 5, 5, 0), (1000, 7, 5, 0), (1400, 9, 5, 400), (1500, 9, 7, 0)];
         for (ms, sent, confirmed, age) in looks {
             let mut standbys = [StandbyProgress {

@@ -3,14 +3,14 @@
 //! Asked in a conversation of its own: neither the probe nor an action ever waits for it.
 //!
 //! One question, one answer: the server itself writes the JSON that people read
-//! (`api::vitals::Server`), so no figure is named a third time between the two.
+//! (`api::vitals::TestServer`), so no figure is named a third time between the two.
 
 use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::sql::{Sql, read, text};
-use crate::version::Differences;
+use crate::sql::{SqlConnection, read, text};
+use crate::version::VersionFeatures;
 
 /// One column, `vitals`. `{wal_status}` differs between versions.
 ///
@@ -20,7 +20,7 @@ use crate::version::Differences;
 ///   replays (`pg_receivewal`) is as far as it has flushed.
 /// - Our own conversations are no clients.
 /// - Functions, where there is a view above them: for a new conversation views take longest.
-const VITALS: &str = "SELECT json_build_object( \
+const STATS_QUERY: &str = "SELECT json_build_object( \
     'in_recovery', w.standby, \
     'version', current_setting('server_version_num')::int4, \
     'started_ms', (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8, \
@@ -67,7 +67,7 @@ const SIZE: &str = "SELECT sum(pg_database_size(oid)) AS bytes FROM pg_database"
 const SIZE_LIMIT: Duration = Duration::from_secs(60);
 
 /// A conversation about figures; closed when dropped.
-pub struct StatsReader(Sql);
+pub struct StatsReader(SqlConnection);
 
 /// Opens one.
 ///
@@ -95,10 +95,10 @@ impl StatsReader {
         self.0.is_closed()
     }
 
-    /// The server's figures now, as the JSON of `api::vitals::Server`.
+    /// The server's figures now, as the JSON of `api::vitals::TestServer`.
     ///
     /// # Errors
-    /// `Hung`, `Unreachable`, `Sql`; it is of no more use then.
+    /// `Hung`, `Unreachable`, `SqlConnection`; it is of no more use then.
     pub async fn read(&self) -> Result<String> {
         let rows = self.0.rows("tell its figures", "EXECUTE tanist_vitals").await?;
         let said = rows.first().and_then(|row| text(row, "vitals")).map(ToString::to_string);
@@ -108,7 +108,7 @@ impl StatsReader {
 
 /// The question, as a server of this version understands it.
 #[must_use]
-pub fn question(differences: &Differences) -> String {
+pub fn question(differences: &VersionFeatures) -> String {
     let wal_status = if differences.wal_limits { "coalesce(s.wal_status, '')" } else { "''" };
-    VITALS.replace("{wal_status}", wal_status)
+    STATS_QUERY.replace("{wal_status}", wal_status)
 }

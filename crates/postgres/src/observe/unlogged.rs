@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::Result;
 use crate::layout::NodeDir;
-use crate::sql::Sql;
+use crate::sql::SqlConnection;
 
 /// Names that a message lists before it says "and more".
 const NAMED_MAX: usize = 10;
@@ -43,14 +43,14 @@ pub const TABLES: &str =
 /// What a search of all databases found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Unlogged {
+pub struct UnloggedReport {
     /// Tables with rows, as `database.schema.table`.
     pub tables: Vec<String>,
     /// Databases that could not be searched.
     pub unchecked: Vec<String>,
 }
 
-impl Unlogged {
+impl UnloggedReport {
     /// Adds the answer of `database` to `TABLES`; `None` if there was none.
     pub fn add(&mut self, database: &str, answer: Option<&str>) {
         match answer.and_then(|json| serde_json::from_str::<Vec<String>>(json).ok()) {
@@ -72,13 +72,13 @@ impl Unlogged {
 /// Searches the primary of `dir`. Databases that are not reached within `limit` count as unchecked.
 ///
 /// # Errors
-/// `Sql` and its kin, if the databases cannot be listed.
-pub async fn find(dir: &NodeDir, port: u16, limit: Duration) -> Result<Unlogged> {
-    let (deadline, mut found) = (Instant::now() + limit, Unlogged::default());
-    let names = Sql::connect(dir, port).await?.value("list its databases", DATABASES).await?;
+/// `SqlConnection` and its kin, if the databases cannot be listed.
+pub async fn find(dir: &NodeDir, port: u16, limit: Duration) -> Result<UnloggedReport> {
+    let (deadline, mut found) = (Instant::now() + limit, UnloggedReport::default());
+    let names = SqlConnection::connect(dir, port).await?.value("list its databases", DATABASES).await?;
     for database in serde_json::from_str::<Vec<String>>(&names).unwrap_or_default() {
         let ask = async {
-            Sql::connect_to(dir, port, &database).await?.value("list unlogged tables", TABLES).await
+            SqlConnection::connect_to(dir, port, &database).await?.value("list unlogged tables", TABLES).await
         };
         let answer = if Instant::now() < deadline { timeout_at(deadline, ask).await.ok() } else { None };
         found.add(&database, answer.and_then(Result::ok).as_deref());

@@ -9,15 +9,15 @@ use crate::blocking::off_loop;
 use crate::programs::Programs;
 
 /// The file as it was when it was last asked: its number, and when it was changed.
-type Stamp = (u64, i64, i64);
+type FileStamp = (u64, i64, i64);
 
 /// Asks again only when the file is another one.
 #[derive(Debug, Default)]
-pub struct Installed {
-    known: Mutex<Option<(Stamp, u32)>>,
+pub struct InstalledVersion {
+    known: Mutex<Option<(FileStamp, u32)>>,
 }
 
-impl Installed {
+impl InstalledVersion {
     /// As in `server_version_num`; 0 while it can't be told, as in the middle of an upgrade.
     pub async fn version(&self, programs: &Programs) -> u32 {
         let postgres = programs.path("postgres");
@@ -34,7 +34,7 @@ impl Installed {
     }
 }
 
-fn stamp(file: &Path) -> Option<Stamp> {
+fn stamp(file: &Path) -> Option<FileStamp> {
     let about = std::fs::metadata(file).ok()?;
     Some((about.ino(), about.mtime(), about.mtime_nsec()))
 }

@@ -10,16 +10,16 @@ use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::{self, progress};
 use crate::error::{Error, Result};
 use crate::layout::remove_tree;
-use crate::rebuild::plan::CopyPlan;
+use crate::rebuild::plan::ClonePlan;
 use crate::rebuild::tablespaces::Tablespace;
-use crate::rebuild::{CopyOrder, Rebuilder};
+use crate::rebuild::{CloneParams, Rebuilder};
 use crate::replication::pacing::APPLICATION;
 
 impl Rebuilder {
     pub(super) async fn full_backup(
         &self,
-        order: CopyOrder<'_>,
-        plan: &CopyPlan,
+        order: CloneParams<'_>,
+        plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let mappings = plan.spaces.iter().map(|s| mapping(&s.theirs, &s.fresh()));
@@ -31,7 +31,7 @@ impl Rebuilder {
     pub(super) async fn incremental_backup(
         &self,
         base: &str,
-        order: CopyOrder<'_>,
+        order: CloneParams<'_>,
         spaces: &[Tablespace],
         tell: &impl Fn(Progress),
     ) -> Result<()> {
@@ -66,7 +66,7 @@ impl Rebuilder {
 
     async fn base_backup(
         &self,
-        order: CopyOrder<'_>,
+        order: CloneParams<'_>,
         into: &Path,
         mut args: Vec<String>,
         tell: &impl Fn(Progress),

@@ -16,7 +16,7 @@ use cluster::report::{FROM_ARCHIVE, Progress};
 use cluster::{Lineage, Lsn, Term, Timeline};
 use os::durable;
 use wal::control_file::ControlFile;
-use wal::page::Form;
+use wal::page::WalFormat;
 use wal::{WalPosition, history, page};
 
 use crate::archive::fetch::{fetch, file_name};
@@ -24,7 +24,7 @@ use crate::blocking::off_loop;
 use crate::command::watched::progress;
 use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
-use crate::rebuild::{CopyOrder, Rebuilder};
+use crate::rebuild::{CloneParams, Rebuilder};
 use crate::replication::remote_wal::{FILES, RemoteWal};
 
 /// So much is fetched, then replay is waited for: a week of WAL need not fit on the disk.
@@ -44,7 +44,7 @@ impl Rebuilder {
     ///
     /// # Errors
     /// `Archive`; why one of the two servers could not be asked.
-    pub async fn catch_up(&self, term: Term, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<()> {
+    pub async fn catch_up(&self, term: Term, order: CloneParams<'_>, tell: impl Fn(Progress)) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         let form = ControlFile::read(&pgdata)?.form()?;
         let remote = self.remote_wal(order, &pgdata, &form).await?;
@@ -95,7 +95,7 @@ impl Rebuilder {
         fresh: &Path,
         from: Lsn,
         remote: &RemoteWal,
-        order: CopyOrder<'_>,
+        order: CloneParams<'_>,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let form = ControlFile::read(fresh)?.form()?;
@@ -131,7 +131,7 @@ impl Rebuilder {
         replica: &ReplicaMethods,
         pgdata: &Path,
         lineage: &Lineage,
-        form: &Form,
+        form: &WalFormat,
         number: u64,
     ) -> Result<String> {
         let name = file_name(lineage, form, number);
@@ -139,7 +139,7 @@ impl Rebuilder {
         let size = fs::metadata(&path).map_err(Error::file("read", &path))?.len();
         let whole = size == u64::from(form.segment_bytes);
         let first_page = head(&path, form.page_bytes.into())?;
-        if !whole || page::judge(&first_page, form.segment_start(number), form, lineage).is_err() {
+        if !whole || page::validate_header(&first_page, form.segment_start(number), form, lineage).is_err() {
             let why = "what came is cut short, or is not that segment of this database".to_string();
             return Err(Error::Archive { file: name, why });
         }
@@ -173,9 +173,9 @@ impl Rebuilder {
 
     pub(super) async fn remote_wal(
         &self,
-        order: CopyOrder<'_>,
+        order: CloneParams<'_>,
         pgdata: &Path,
-        form: &Form,
+        form: &WalFormat,
     ) -> Result<RemoteWal> {
         if self.is_by_archive(order) {
             return self.archived_wal(order, pgdata).await;
@@ -185,13 +185,13 @@ impl Rebuilder {
     }
 
     /// Whether the archive is all that can be had of the cluster that ours follows.
-    fn is_by_archive(&self, order: CopyOrder<'_>) -> bool {
+    fn is_by_archive(&self, order: CloneParams<'_>) -> bool {
         order.timeline == Timeline(0) && self.sources.access_to(order.address).is_some()
     }
 
     /// The newest timeline that was opened, of those whose histories follow that of `pgdata` without a gap,
     /// as PostgreSQL looks for them. Where its WAL ends is found by asking for it.
-    async fn archived_wal(&self, order: CopyOrder<'_>, pgdata: &Path) -> Result<RemoteWal> {
+    async fn archived_wal(&self, order: CloneParams<'_>, pgdata: &Path) -> Result<RemoteWal> {
         let (own, pg_wal) = (ControlFile::read(pgdata)?.timeline, pgdata.join("pg_wal"));
         let (mut lineage, mut histories) = (history::lineage(&pg_wal, own)?, Vec::new());
         for timeline in (own.0..own.0.saturating_add(HISTORIES_MAX)).map(Timeline) {
@@ -213,7 +213,7 @@ impl Rebuilder {
 }
 
 /// What was fetched takes the place of bytes that we may have acknowledged: it must begin with them.
-fn continues(pgdata: &Path, form: &Form, own: &WalPosition, name: &str) -> Result<()> {
+fn continues(pgdata: &Path, form: &WalFormat, own: &WalPosition, name: &str) -> Result<()> {
     let number = form.segment_of(own.end.0);
     let bytes = own.end.0 - form.segment_start(number);
     let ours = pgdata.join("pg_wal").join(file_name(&own.lineage, form, number));

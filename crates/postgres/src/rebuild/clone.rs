@@ -20,10 +20,10 @@ use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::progress;
 use crate::command::{command, watched};
-use crate::config::replica::{Method, ReplicaMethods};
+use crate::config::replica::{CloneMethod, ReplicaMethods};
 use crate::error::{Error, Result};
 use crate::rebuild::Rebuilder;
-use crate::rebuild::plan::CopyPlan;
+use crate::rebuild::plan::ClonePlan;
 use crate::rebuild::space::tree_bytes;
 use crate::rebuild::tablespaces::Tablespace;
 use crate::rebuild::volumes::Volumes;
@@ -35,7 +35,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is to be copied, and how.
 #[derive(Clone, Copy, Debug)]
-pub struct CopyOrder<'a> {
+pub struct CloneParams<'a> {
     /// The server that the copy is to follow, `host:port`.
     pub address: &'a str,
     /// The timeline of the current term; of another cluster its leader's, and 0 where it can't be asked.
@@ -56,12 +56,12 @@ impl Rebuilder {
     /// Fills `pgdata_new`; the error is that of the last method.
     pub(super) async fn make_copy(
         &self,
-        order: CopyOrder<'_>,
-        plan: &CopyPlan,
+        order: CloneParams<'_>,
+        plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let mut made = Err(Error::BadCopy("no method is configured".to_string()));
-        let from_leader = [Method::Basebackup];
+        let from_leader = [CloneMethod::Basebackup];
         let methods =
             if order.is_needed && self.pg.has_data() { &from_leader[..] } else { &order.replica.methods };
         for method in methods {
@@ -79,23 +79,23 @@ impl Rebuilder {
 
     async fn copy_by(
         &self,
-        method: &Method,
-        order: CopyOrder<'_>,
-        plan: &CopyPlan,
+        method: &CloneMethod,
+        order: CloneParams<'_>,
+        plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let (fresh, spaces) = (self.pg.site.dir.pgdata_new(), &plan.spaces);
         match method {
-            Method::Basebackup => self.full_backup(order, plan, tell).await?,
-            Method::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
-            Method::Pgbackrest(words) => {
+            CloneMethod::Basebackup => self.full_backup(order, plan, tell).await?,
+            CloneMethod::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
+            CloneMethod::Pgbackrest(words) => {
                 let mut words = words.clone();
                 words.extend([format!("--pg1-path={}", fresh.display()), "--type=standby".to_string()]);
                 words.extend(spaces.iter().map(|s| format!("--tablespace-map={}", s.by_oid())));
                 words.push("restore".to_string());
                 self.restore("pgbackrest", &words, order, plan, tell).await?;
             }
-            Method::Command(words) => self.restore("replica.command", words, order, plan, tell).await?,
+            CloneMethod::Command(words) => self.restore("replica.command", words, order, plan, tell).await?,
         }
         let found = ControlFile::read(&fresh)?.sysid;
         if order.sysid != 0 && found != order.sysid {
@@ -103,8 +103,8 @@ impl Rebuilder {
         }
         self.change_volumes(&plan.volumes, Volumes::relocate_wal).await?;
         match method {
-            Method::Basebackup | Method::Incremental(_) => Ok(()),
-            Method::Pgbackrest(_) | Method::Command(_) => self.complete(&fresh, order, tell).await,
+            CloneMethod::Basebackup | CloneMethod::Incremental(_) => Ok(()),
+            CloneMethod::Pgbackrest(_) | CloneMethod::Command(_) => self.complete(&fresh, order, tell).await,
         }
     }
 
@@ -113,8 +113,8 @@ impl Rebuilder {
         &self,
         name: &'static str,
         words: &[String],
-        order: CopyOrder<'_>,
-        plan: &CopyPlan,
+        order: CloneParams<'_>,
+        plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let (program, args) =
@@ -140,7 +140,7 @@ impl Rebuilder {
     }
 
     /// Makes a restored directory one that can follow the leader, or says why it can't be.
-    async fn complete(&self, fresh: &Path, order: CopyOrder<'_>, tell: &impl Fn(Progress)) -> Result<()> {
+    async fn complete(&self, fresh: &Path, order: CloneParams<'_>, tell: &impl Fn(Progress)) -> Result<()> {
         for name in NOT_OURS {
             durable::remove(&fresh.join(name))?;
         }

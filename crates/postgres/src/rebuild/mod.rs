@@ -26,10 +26,10 @@ use crate::error::{Error, Result};
 use crate::instance::{Instance, WalScanner};
 use crate::layout::{is_vacant, remove_tree};
 use crate::lifecycle::{Follower, Lifecycle};
-use crate::replication::source::Sources;
+use crate::replication::source::SourceConnector;
 use crate::secrets::SUPERUSER_FILE;
 
-pub use clone::CopyOrder;
+pub use clone::CloneParams;
 
 /// Most bytes of diverged WAL that are kept aside for an audit.
 pub const KEPT_BYTES_MAX: u64 = 256 << 20;
@@ -40,14 +40,14 @@ pub const KEPT_TIMELINES_MAX: usize = 4;
 pub struct Rebuilder {
     pg: Arc<Instance>,
     scanner: Arc<WalScanner>,
-    sources: Arc<Sources>,
+    sources: Arc<SourceConnector>,
     lifecycle: Arc<Lifecycle>,
     follower: Arc<Follower>,
 }
 
 impl Rebuilder {
     pub(crate) fn new(
-        sources: Arc<Sources>,
+        sources: Arc<SourceConnector>,
         lifecycle: Arc<Lifecycle>,
         follower: Arc<Follower>,
     ) -> Rebuilder {
@@ -93,7 +93,7 @@ impl Rebuilder {
     ///
     /// # Errors
     /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `NoRoom`, `BadVolume`, `Os`.
-    pub async fn copy_from(&self, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<u64> {
+    pub async fn copy_from(&self, order: CloneParams<'_>, tell: impl Fn(Progress)) -> Result<u64> {
         let plan = self.plan_copy(order, self.settled_volumes().await?).await?;
         self.lifecycle.stop().await?;
         self.prepare_copy(&plan).await?;

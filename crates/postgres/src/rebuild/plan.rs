@@ -7,18 +7,18 @@ use crate::blocking::off_loop;
 use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::layout::remove_tree;
-use crate::rebuild::space::{Fit, Part, SIZES, Sizes, WAL_BYTES_MIN};
+use crate::rebuild::space::{ClonePart, ClonePlacement, SIZES, Sizes, WAL_BYTES_MIN};
 use crate::rebuild::tablespaces::Tablespace;
 use crate::rebuild::volumes::Volumes;
-use crate::rebuild::{CopyOrder, Rebuilder, space, tablespaces};
+use crate::rebuild::{CloneParams, Rebuilder, space, tablespaces};
 
 /// Where a copy goes on this host.
-pub struct CopyPlan {
+pub struct ClonePlan {
     pub(super) volumes: Volumes,
     pub(super) spaces: Vec<Tablespace>,
     /// The size of the database; 0 if the primary could not be asked.
     pub(super) bytes: u64,
-    fit: Fit,
+    fit: ClonePlacement,
 }
 
 impl Rebuilder {
@@ -34,7 +34,7 @@ impl Rebuilder {
         may_discard: bool,
     ) -> Result<Option<Error>> {
         let (timeline, sysid, rate_mb, is_needed) = (Timeline(0), 0, 0, false);
-        let order = CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
+        let order = CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
         let checked = match Volumes::of(&self.pg.site.dir, self.pg.site.run_as) {
             Ok(volumes) if address.is_empty() || volumes.is_interrupted() => Ok(()),
             Ok(volumes) => self.plan_copy(order, volumes).await.map(drop),
@@ -57,7 +57,7 @@ impl Rebuilder {
         Volumes::of(&self.pg.site.dir, self.pg.site.run_as)
     }
 
-    pub(super) async fn plan_copy(&self, order: CopyOrder<'_>, volumes: Volumes) -> Result<CopyPlan> {
+    pub(super) async fn plan_copy(&self, order: CloneParams<'_>, volumes: Volumes) -> Result<ClonePlan> {
         let (spaces, sizes) = tokio::join!(
             tablespaces::locate(&self.pg, &self.sources, order),
             self.sources.query_remote::<Sizes>(order.address, SIZES)
@@ -68,34 +68,35 @@ impl Rebuilder {
             // A backup can be restored without the primary.
             Err(why) => {
                 tracing::warn!(%why, "free space is not checked: the size of the database is unknown");
-                return Ok(CopyPlan { volumes, spaces, bytes: 0, fit: Fit::Beside });
+                return Ok(ClonePlan { volumes, spaces, bytes: 0, fit: ClonePlacement::Beside });
             }
         };
         let (dir, size) = (&self.pg.site.dir, |oid: &str| sizes.get(oid).copied().unwrap_or(0));
-        let mut data = Part { staging: dir.pgdata_new(), bytes: size(""), old: Some(dir.pgdata()) };
-        let of_space = |s: &Tablespace| Part { staging: s.fresh(), bytes: size(&s.oid), old: s.old.clone() };
-        let mut parts: Vec<Part> = spaces.iter().map(of_space).collect();
+        let mut data = ClonePart { staging: dir.pgdata_new(), bytes: size(""), old: Some(dir.pgdata()) };
+        let of_space =
+            |s: &Tablespace| ClonePart { staging: s.fresh(), bytes: size(&s.oid), old: s.old.clone() };
+        let mut parts: Vec<ClonePart> = spaces.iter().map(of_space).collect();
         match volumes.wal_staging() {
             Some(staging) => {
-                parts.push(Part { staging, bytes: WAL_BYTES_MIN, old: Some(dir.conf("pg_wal")) })
+                parts.push(ClonePart { staging, bytes: WAL_BYTES_MIN, old: Some(dir.conf("pg_wal")) })
             }
             None => data.bytes += WAL_BYTES_MIN,
         }
         parts.insert(0, data);
         let may_discard = order.may_discard;
         let fit = off_loop(move || space::check(&parts, may_discard)).await?;
-        if fit != Fit::Beside {
+        if fit != ClonePlacement::Beside {
             // Whatever keeps this member from streaming may keep it from being copied as well.
             self.sources.try_replication(order.address).await?;
         }
-        Ok(CopyPlan { volumes, spaces, bytes: sizes.values().sum(), fit })
+        Ok(ClonePlan { volumes, spaces, bytes: sizes.values().sum(), fit })
     }
 
     /// Frees the space that the plan counts on. The server must be stopped.
-    pub(super) async fn prepare_copy(&self, plan: &CopyPlan) -> Result<()> {
+    pub(super) async fn prepare_copy(&self, plan: &ClonePlan) -> Result<()> {
         self.lifecycle.wait_for_data_dir().await;
         self.clear_copy(plan)?;
-        if plan.fit == Fit::Beside {
+        if plan.fit == ClonePlacement::Beside {
             return Ok(());
         }
         tracing::warn!("there is no room for two copies, so the old data directory is deleted first");
@@ -109,14 +110,14 @@ impl Rebuilder {
     }
 
     /// Replaces the old copy with the staged one.
-    pub(super) async fn install_copy(&self, plan: &CopyPlan) -> Result<()> {
+    pub(super) async fn install_copy(&self, plan: &ClonePlan) -> Result<()> {
         self.change_volumes(&plan.volumes, Volumes::install).await?;
         // An earlier release may have left this behind.
         remove_tree(&self.pg.site.dir.dir().join("pgdata.old"))
     }
 
     /// Removes whatever an unfinished copy has staged.
-    pub(super) fn clear_copy(&self, plan: &CopyPlan) -> Result<()> {
+    pub(super) fn clear_copy(&self, plan: &ClonePlan) -> Result<()> {
         plan.volumes.clear_staging()?;
         self.clear_increment(&plan.spaces)?;
         plan.spaces.iter().try_for_each(|space| remove_tree(&space.fresh()))

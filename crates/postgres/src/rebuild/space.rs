@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::config::host::Host;
+use crate::config::host::HostCapabilities;
 use crate::error::{Error, Result};
 
 /// Room for the WAL that a copy starts with. The WAL written during the copy cannot be known in advance.
@@ -35,7 +35,7 @@ pub const SIZES: &str = "SET jit = off;
     SELECT json_object_agg(space, bytes) FROM (SELECT space, sum(bytes)::int8 AS bytes FROM relations GROUP BY space) AS t";
 
 /// One part of a copy: the data directory, the WAL or a tablespace.
-pub struct Part {
+pub struct ClonePart {
     /// Where it is staged. What is there from an earlier attempt is removed first.
     pub staging: PathBuf,
     /// How much it needs.
@@ -46,7 +46,7 @@ pub struct Part {
 
 /// How a copy fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fit {
+pub enum ClonePlacement {
     /// Next to the old copy.
     Beside,
     /// Only after the old copy has been deleted.
@@ -57,17 +57,17 @@ pub enum Fit {
 ///
 /// # Errors
 /// `NoRoom`, `Os`.
-pub fn check(parts: &[Part], may_discard: bool) -> Result<Fit> {
-    let mut by_device: BTreeMap<u64, (&Path, Vec<&Part>)> = BTreeMap::new();
+pub fn check(parts: &[ClonePart], may_discard: bool) -> Result<ClonePlacement> {
+    let mut by_device: BTreeMap<u64, (&Path, Vec<&ClonePart>)> = BTreeMap::new();
     for part in parts {
         let path = part.staging.parent().map_or(Path::new("/"), nearest_existing);
         let device = fs::metadata(path).map_err(Error::file("read", path))?.dev();
         by_device.entry(device).or_insert((path, Vec::new())).1.push(part);
     }
-    let mut fit = Fit::Beside;
+    let mut fit = ClonePlacement::Beside;
     for (path, parts) in by_device.into_values() {
         // ZFS and Btrfs may compress, so file sizes do not say how much space the files take.
-        if Host::of(path).copy_on_write {
+        if HostCapabilities::of(path).copy_on_write {
             continue;
         }
         let stat = rustix::fs::statvfs(path).map_err(|e| Error::file("read", path)(e.into()))?;
@@ -98,15 +98,15 @@ pub fn tree_bytes(path: &Path) -> u64 {
     entries.flatten().map(size).sum()
 }
 
-fn fit_on(path: &Path, free: u64, parts: &[&Part], may_discard: bool) -> Result<Fit> {
+fn fit_on(path: &Path, free: u64, parts: &[&ClonePart], may_discard: bool) -> Result<ClonePlacement> {
     let needed: u64 = parts.iter().map(|part| part.bytes).sum();
     let free = free + parts.iter().map(|part| tree_bytes(&part.staging)).sum::<u64>();
     if needed <= free {
-        return Ok(Fit::Beside);
+        return Ok(ClonePlacement::Beside);
     }
     let old = || parts.iter().filter_map(|part| part.old.as_deref()).map(tree_bytes).sum::<u64>();
     if may_discard && needed <= free + old() {
-        return Ok(Fit::Instead);
+        return Ok(ClonePlacement::Instead);
     }
     Err(Error::NoRoom { path: path.to_owned(), needed_mb: needed.div_ceil(1 << 20), free_mb: free >> 20 })
 }
@@ -122,11 +122,11 @@ mod tests {
         fs::create_dir(&staging).unwrap();
         fs::write(staging.join("leftover"), [0; 10]).unwrap();
         fs::write(old.join("table"), [0; 50]).unwrap();
-        let part = Part { staging, bytes: 100, old: Some(old) };
+        let part = ClonePart { staging, bytes: 100, old: Some(old) };
         let code = |e: Error| e.to_string()[..7].to_string();
         let fit = |free, may_discard| fit_on(dir.path(), free, &[&part], may_discard).map_err(code);
-        assert_eq!((fit(90, false), fit(89, false)), (Ok(Fit::Beside), Err("TAN0461".into())));
-        assert_eq!((fit(90, true), fit(40, true)), (Ok(Fit::Beside), Ok(Fit::Instead)));
+        assert_eq!((fit(90, false), fit(89, false)), (Ok(ClonePlacement::Beside), Err("TAN0461".into())));
+        assert_eq!((fit(90, true), fit(40, true)), (Ok(ClonePlacement::Beside), Ok(ClonePlacement::Instead)));
         assert_eq!(fit(39, true), Err("TAN0461".into()));
     }
 }

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::{STAGING, tablespace_links};
-use crate::rebuild::CopyOrder;
+use crate::rebuild::CloneParams;
 use crate::rebuild::space::nearest_existing;
 use crate::rebuild::volumes::require_writable;
-use crate::replication::source::{Sources, split_address};
+use crate::replication::source::{SourceConnector, split_address};
 
 /// With the folder that PostgreSQL makes in each (TABLESPACE_VERSION_DIRECTORY of relpath.h).
 const LIST: &str = "SELECT coalesce(json_agg(json_build_array(oid::text, spcname, pg_tablespace_location(oid), \
@@ -46,7 +46,11 @@ impl Tablespace {
 }
 
 /// Each lies where the configuration says, else where we had it, else where the leader has it.
-pub async fn locate(pg: &Instance, sources: &Sources, order: CopyOrder<'_>) -> Result<Vec<Tablespace>> {
+pub async fn locate(
+    pg: &Instance,
+    sources: &SourceConnector,
+    order: CloneParams<'_>,
+) -> Result<Vec<Tablespace>> {
     let rows: Vec<(String, String, PathBuf, String)> = match sources.query_remote(order.address, LIST).await {
         Ok(rows) => rows,
         // Most databases have none, and no method writes into a folder that is in use.

@@ -27,7 +27,7 @@ const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
 /// The limit, and the walsenders that were seen to.
 #[derive(Debug, Default)]
-struct Pacing {
+struct PacerState {
     rate_mb: u32,
     paced: BTreeSet<i32>,
 }
@@ -35,7 +35,7 @@ struct Pacing {
 /// Paces the walsenders that send base backups to members.
 #[derive(Default)]
 pub struct Pacer {
-    state: Mutex<Pacing>,
+    state: Mutex<PacerState>,
 }
 
 impl Pacer {

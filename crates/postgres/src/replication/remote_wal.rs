@@ -6,14 +6,14 @@ use std::path::Path;
 use cluster::{Lineage, Timeline};
 use os::RunAs;
 use wal::history;
-use wal::page::Form;
+use wal::page::WalFormat;
 use wal::segment::Segment;
 
 use crate::archive::fetch::file_name;
 use crate::error::{Error, Result};
 
 /// The answer to `FILES`: names, and the texts of histories.
-pub type Files = Vec<(String, Option<String>)>;
+pub type RemoteWalFiles = Vec<(String, Option<String>)>;
 
 pub const FILES: &str = "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' \
     THEN convert_from(pg_read_binary_file('pg_wal/' || f), getdatabaseencoding()) END) ORDER BY f DESC) \
@@ -33,7 +33,12 @@ pub struct RemoteWal {
 
 impl RemoteWal {
     /// Of the server at `address`, which is on `timeline` and has these files.
-    pub fn of(files: Files, address: &str, timeline: Timeline, form: &Form) -> Result<RemoteWal> {
+    pub fn of(
+        files: RemoteWalFiles,
+        address: &str,
+        timeline: Timeline,
+        form: &WalFormat,
+    ) -> Result<RemoteWal> {
         let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
         let history = |(name, text): (String, Option<String>)| {
             Some((Timeline(u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?), text?))
@@ -62,7 +67,7 @@ impl RemoteWal {
 
 /// First and last number of the newest segments of `lineage` that follow each other. Single
 /// older ones linger while they wait to be archived, and are of no use to a stream.
-fn unbroken(names: &[String], lineage: &Lineage, form: &Form) -> (u64, u64) {
+fn unbroken(names: &[String], lineage: &Lineage, form: &WalFormat) -> (u64, u64) {
     let number = |name: &String| {
         let number = Segment::from_file_name(name, form.segment_bytes)?.number;
         (*name == file_name(lineage, form, number)).then_some(number)

@@ -22,8 +22,8 @@ use tokio_postgres::SimpleQueryRow;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::layout::{SHARED_SLOT, remove_tree};
-use crate::settings::Settings;
-use crate::sql::{Sql, read, text};
+use crate::settings::ConfigManager;
+use crate::sql::{SqlConnection, read, text};
 
 /// Those that are whole: one that is being made has confirmed nothing yet. The server reads the file, so
 /// that no link there can lead us to one that only root may read.
@@ -44,7 +44,7 @@ const OLDEST: &str = "SELECT substr(f, 1, 8) || '/' || to_hex(('x' || substr(f, 
 
 /// The leader's slots that have no copy here, by name; each with what a restart would put in place, once
 /// our replay has come as far as that.
-type Uncopied = std::collections::BTreeMap<String, Option<LogicalSlot>>;
+type UncopiedSlots = std::collections::BTreeMap<String, Option<LogicalSlot>>;
 
 /// A logical slot of the leader's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,20 +73,20 @@ impl LogicalSlot {
 /// Copies the leader's logical slots to a standby.
 pub struct SlotCopies {
     pg: Arc<Instance>,
-    settings: Arc<Settings>,
+    settings: Arc<ConfigManager>,
     /// The leader's logical slots of which the next restart makes copies.
-    uncopied: Mutex<Uncopied>,
+    uncopied: Mutex<UncopiedSlots>,
 }
 
 impl SlotCopies {
-    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SlotCopies {
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> SlotCopies {
         SlotCopies { pg, settings, uncopied: Mutex::default() }
     }
 
     /// The logical slots of our server as a leader. They are marked, to be kept as copies once it follows.
     ///
     /// # Errors
-    /// `Sql` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
+    /// `SqlConnection` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
     pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
         let sql = self.pg.sql().await?;
         if !sql.rows("tell its role", STANDBY).await?.is_empty() {
@@ -110,7 +110,7 @@ impl SlotCopies {
     /// which are to be made at the next restart.
     ///
     /// # Errors
-    /// `Sql` and its kin, of one copy; the others were seen to.
+    /// `SqlConnection` and its kin, of one copy; the others were seen to.
     pub async fn keep_slot_copies(&self, originals: &[LogicalSlot]) -> Result<()> {
         let sql = self.pg.sql().await?;
         let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
@@ -140,7 +140,7 @@ impl SlotCopies {
 
     async fn keep_copy(
         &self,
-        sql: &Sql,
+        sql: &SqlConnection,
         row: &SimpleQueryRow,
         original: Option<&LogicalSlot>,
         replay: Lsn,
@@ -169,7 +169,7 @@ impl SlotCopies {
             return Ok(());
         }
         // Not kept open: it would be in the way of a DROP DATABASE.
-        let sql = Sql::connect_to(&self.pg.site.dir, self.pg.port(), &original.database).await?;
+        let sql = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), &original.database).await?;
         let advance =
             format!("SELECT pg_replication_slot_advance('{name}', '{to}') WHERE pg_is_in_recovery()");
         sql.rows("advance a slot", &advance).await.map(drop)
@@ -184,7 +184,7 @@ impl SlotCopies {
     /// originals, of a standby the copies that can be used.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn slot_names(&self) -> Result<Vec<String>> {
         let question = if self.pg.differences().failover_slots { FAILOVER_NAMES } else { NAMES };
         self.pg.sql().await?.column("list its logical slots", question).await
@@ -238,7 +238,7 @@ fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
     Ok(to.parent().map_or(Ok(()), durable::sync_dir)?)
 }
 
-async fn oldest_wal(sql: &Sql) -> Result<Lsn> {
+async fn oldest_wal(sql: &SqlConnection) -> Result<Lsn> {
     let rows = sql.rows("tell its oldest WAL", OLDEST).await?;
     let oldest = rows.first().and_then(|row| read(row, "oldest"));
     oldest.ok_or_else(|| Error::BadAnswer("no oldest WAL".to_string()))

@@ -12,7 +12,7 @@ use cluster::{Lsn, MemberId, SyncRule};
 use crate::archive::Archiver;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
-use crate::sql::{Sql, read, text};
+use crate::sql::{SqlConnection, read, text};
 
 /// A slot that should be there, and how far its member has flushed.
 pub type SlotNeed = BTreeMap<MemberId, Lsn>;
@@ -34,7 +34,7 @@ const XMIN_AGE_MAX: i64 = 10_000_000;
 /// the WAL that the others need and no more.
 ///
 /// # Errors
-/// `Sql` and its kin.
+/// `SqlConnection` and its kin.
 pub async fn keep_slots(pg: &Instance, archiver: &Archiver, wanted: &SlotNeed) -> Result<()> {
     let mut kept = pg.maintenance.lock().await;
     // Taken out: one that is broken off or fails is closed, and not asked again.
@@ -66,7 +66,7 @@ pub async fn have_slots_of(pg: &Instance, rule: &SyncRule) -> Result<()> {
 /// `duplicate_object`.
 const DUPLICATE_OBJECT: &str = "42710";
 
-async fn make(sql: &Sql, name: &str) -> Result<()> {
+async fn make(sql: &SqlConnection, name: &str) -> Result<()> {
     let make = format!("SELECT pg_create_physical_replication_slot('{name}', true)");
     match sql.rows("make a slot", &make).await {
         // One that was broken off a moment ago has made it since we looked.
@@ -75,7 +75,7 @@ async fn make(sql: &Sql, name: &str) -> Result<()> {
     }
 }
 
-async fn keep(sql: &Sql, wanted: &SlotNeed, unarchived: Option<Lsn>) -> Result<()> {
+async fn keep(sql: &SqlConnection, wanted: &SlotNeed, unarchived: Option<Lsn>) -> Result<()> {
     let rows = sql.rows("list its slots", SLOTS).await?;
     let mut names: BTreeMap<String, Lsn> = wanted.iter().map(|(m, lsn)| (m.slot_name(), *lsn)).collect();
     let there: Vec<&str> = rows.iter().filter_map(|r| text(r, "slot_name")).collect();
@@ -127,14 +127,14 @@ async fn keep(sql: &Sql, wanted: &SlotNeed, unarchived: Option<Lsn>) -> Result<(
     Ok(())
 }
 
-async fn drop_it(sql: &Sql, name: &str) -> Result<()> {
+async fn drop_it(sql: &SqlConnection, name: &str) -> Result<()> {
     sql.rows("drop a slot", &format!("SELECT pg_drop_replication_slot('{name}')")).await.map(drop)
 }
 
 /// The feedback of a standby that is gone keeps VACUUM from cleaning up on all others, for as
 /// long as its slot remembers it. Only a new slot forgets: a copy would have the same `xmin`
 /// (`copy_replication_slot` in slotfuncs.c). The new one keeps WAL from the last checkpoint on.
-async fn release(sql: &Sql, name: &str) -> Result<()> {
+async fn release(sql: &SqlConnection, name: &str) -> Result<()> {
     tracing::info!(slot = name, "its member does not stream from here, and holds VACUUM up no longer");
     drop_it(sql, name).await?;
     make(sql, name).await

@@ -14,7 +14,7 @@ use cluster::{Lsn, Timeline};
 use os::durable;
 use os::sync::Mutex;
 use serde::de::DeserializeOwned;
-use wal::page::Form;
+use wal::page::WalFormat;
 
 use crate::command::run;
 use crate::command::watchdog::STALL_LIMIT;
@@ -23,10 +23,10 @@ use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::quote::conninfo;
-use crate::replication::remote_wal::{FILES, Files, RemoteWal};
+use crate::replication::remote_wal::{FILES, RemoteWal, RemoteWalFiles};
 use crate::roles::{REPLICATION, REWIND};
 use crate::secrets::Password;
-use crate::version::Differences;
+use crate::version::VersionFeatures;
 
 /// Longest that a look may take: a proxy with no leader holds it for longer, and an operator waits for it.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
@@ -39,14 +39,14 @@ const KEEPALIVES: [(&str, &str); 3] =
 
 /// What it takes to log in at a source, with its files in place.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct SourceCredentials {
     pub(crate) source: Source,
     pub(crate) password: Password,
     pub(crate) transport: Transport,
     passfile: PathBuf,
 }
 
-impl Access {
+impl SourceCredentials {
     /// Removes its files; what can't be is of no harm in a folder of secrets.
     pub fn discard(self) {
         let _ = durable::remove(&self.passfile);
@@ -55,44 +55,44 @@ impl Access {
 }
 
 /// Connects to the servers that this one replicates or is copied from.
-pub struct Sources {
+pub struct SourceConnector {
     pg: Arc<Instance>,
     /// The credentials for the cluster that ours follows.
-    access: Mutex<Option<Access>>,
+    access: Mutex<Option<SourceCredentials>>,
 }
 
-impl Sources {
-    pub(crate) fn new(pg: Arc<Instance>) -> Sources {
-        Sources { pg, access: Mutex::default() }
+impl SourceConnector {
+    pub(crate) fn new(pg: Arc<Instance>) -> SourceConnector {
+        SourceConnector { pg, access: Mutex::default() }
     }
 
     /// Writes the files for logins at `source`, under a `name` that nobody else writes at the same time.
     ///
     /// # Errors
     /// `Os`.
-    pub fn access(&self, name: &str, source: &Source, password: &Password) -> Result<Access> {
+    pub fn access(&self, name: &str, source: &Source, password: &Password) -> Result<SourceCredentials> {
         let passfile = self.pg.site.dir.secrets().join(name).with_extension("passfile");
         let (ca, owner) = (passfile.with_extension("crt"), self.pg.site.run_as);
         durable::replace_if_other(&passfile, password.passfile_line(&source.role).as_bytes(), owner)?;
         durable::replace_if_other(&ca, source.authority.as_bytes(), owner)?;
         let transport = if source.authority.is_empty() { Transport::Plain } else { Transport::Tls { ca } };
-        Ok(Access { source: source.clone(), password: password.clone(), transport, passfile })
+        Ok(SourceCredentials { source: source.clone(), password: password.clone(), transport, passfile })
     }
 
     /// From now on an action that is given one of that source's addresses logs in so.
-    pub fn set_access(&self, access: Option<Access>) {
+    pub fn set_access(&self, access: Option<SourceCredentials>) {
         *self.access.lock() = access;
     }
 
     /// `None` for a server of our own cluster.
-    pub(crate) fn access_to(&self, address: &str) -> Option<Access> {
+    pub(crate) fn access_to(&self, address: &str) -> Option<SourceCredentials> {
         let access = self.access.lock().clone();
         access.filter(|a| a.source.proxies.iter().chain(&a.source.servers).any(|known| known == address))
     }
 
-    fn conninfo_of(&self, access: &Access, address: &str) -> Result<String> {
+    fn conninfo_of(&self, access: &SourceCredentials, address: &str) -> Result<String> {
         let ((host, port), differences) = (split_address(address)?, self.pg.differences());
-        let Access { source, passfile, transport, .. } = access;
+        let SourceCredentials { source, passfile, transport, .. } = access;
         Ok(source_conninfo(&host, port, &source.role, passfile, differences, transport) + " dbname=postgres")
     }
 
@@ -101,7 +101,7 @@ impl Sources {
     ///
     /// # Errors
     /// `ProgramFailed` where it can't be asked, `BadAnswer`.
-    pub async fn sight(&self, access: &Access, address: &str) -> Result<SourceServer> {
+    pub async fn probe_source(&self, access: &SourceCredentials, address: &str) -> Result<SourceServer> {
         let conninfo = self.conninfo_of(access, address)? + " replication=database";
         let query = format!(
             "SELECT json_build_array(NOT pg_is_in_recovery(), (pg_control_checkpoint()).timeline_id, \
@@ -115,7 +115,8 @@ impl Sources {
             why: format!("{address} did not answer in {LOOK_LIMIT:?}"),
         };
         let said = String::from_utf8_lossy(&asked.map_err(late)??.stdout).into_owned();
-        sight_in(&said, address).ok_or_else(|| Error::BadAnswer(format!("{address} told no history")))
+        parse_source_probe(&said, address)
+            .ok_or_else(|| Error::BadAnswer(format!("{address} told no history")))
     }
 
     /// The answer to a query that gives one JSON value. It is run by `psql` as the role of `pg_rewind`.
@@ -161,16 +162,26 @@ impl Sources {
 }
 
 /// Of `IDENTIFY_SYSTEM`'s row, and the JSON after it.
-fn sight_in(said: &str, address: &str) -> Option<SourceServer> {
+fn parse_source_probe(said: &str, address: &str) -> Option<SourceServer> {
     let (identity, json) = said.split_once('\n')?;
     let mut columns = identity.split('|');
     let (sysid, timeline) = (columns.next()?.parse().ok()?, Timeline(columns.next()?.parse().ok()?));
     let end = columns.next()?.parse().ok()?;
-    let (primary, checkpoint, segment_bytes, notice, streams, files): (_, Timeline, u32, _, _, Files) =
-        serde_json::from_str(json).ok()?;
+    let (primary, checkpoint, segment_bytes, notice, streams, files): (
+        _,
+        Timeline,
+        u32,
+        _,
+        _,
+        RemoteWalFiles,
+    ) = serde_json::from_str(json).ok()?;
     // Only names of files are judged by it.
-    let form =
-        segment_bytes.is_power_of_two().then_some(Form { magic: 0, sysid, page_bytes: 0, segment_bytes })?;
+    let form = segment_bytes.is_power_of_two().then_some(WalFormat {
+        magic: 0,
+        sysid,
+        page_bytes: 0,
+        segment_bytes,
+    })?;
     let wal = RemoteWal::of(files, address, timeline, &form).ok()?;
     let (address, oldest) = (address.to_string(), Lsn(form.segment_start(wal.oldest)));
     Some(SourceServer {
@@ -201,7 +212,7 @@ fn source_conninfo(
     port: u16,
     role: &str,
     passfile: &Path,
-    differences: &Differences,
+    differences: &VersionFeatures,
     transport: &Transport,
 ) -> String {
     let mut pairs = vec![
@@ -223,7 +234,7 @@ fn source_conninfo(
 }
 
 /// Keeps the primary's own timeouts, however short, from ending a copy whose disk or network stalls.
-fn session_options(differences: &Differences) -> String {
+fn session_options(differences: &VersionFeatures) -> String {
     let mut options = "-c statement_timeout=0".to_string();
     if differences.settings_of_12 {
         options += &format!(" -c tcp_user_timeout=0 -c wal_sender_timeout={}s", STALL_LIMIT.as_secs());

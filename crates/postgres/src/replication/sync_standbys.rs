@@ -16,15 +16,15 @@ use crate::error::{Error, Result};
 use crate::instance::{Instance, POLL};
 use crate::layout::NodeDir;
 use crate::replication::slots::have_slots_of;
-use crate::settings::Settings;
-use crate::sql::{Sql, read, text};
+use crate::settings::ConfigManager;
+use crate::sql::{SqlConnection, read, text};
 
 /// A walsender that lags behind a rule change for longer is ended.
 pub const LAGGING_LIMIT: Duration = Duration::from_secs(2);
 /// Longest that a rule change may take to be proven before it is judged again.
 pub const CHANGE_LIMIT: Duration = Duration::from_secs(15);
 
-struct Sender {
+struct WalSender {
     pid: u32,
     member: Option<MemberId>,
     flush: Lsn,
@@ -32,7 +32,7 @@ struct Sender {
 
 /// The rule that `tanist.sync.conf` was last given, once the server was seen to run with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InForce {
+pub struct AppliedRule {
     rule: SyncRule,
     /// The last probe found another.
     overridden: bool,
@@ -46,13 +46,13 @@ const OVERRIDDEN_AFTER: Duration = Duration::from_millis(100);
 /// Sets, proves and enforces `synchronous_standby_names`.
 pub struct SyncStandbys {
     pg: Arc<Instance>,
-    settings: Arc<Settings>,
+    settings: Arc<ConfigManager>,
     /// The rule that the server must run with.
-    in_force: Mutex<Option<InForce>>,
+    in_force: Mutex<Option<AppliedRule>>,
 }
 
 impl SyncStandbys {
-    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SyncStandbys {
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> SyncStandbys {
         SyncStandbys { pg, settings, in_force: Mutex::default() }
     }
 
@@ -115,12 +115,12 @@ impl SyncStandbys {
     }
 
     pub(crate) fn note_in_force(&self, rule: &SyncRule) {
-        *self.in_force.lock() = Some(InForce { rule: rule.clone(), overridden: false });
+        *self.in_force.lock() = Some(AppliedRule { rule: rule.clone(), overridden: false });
     }
 
     /// Puts our files right if `found`, the server's `synchronous_standby_names`, is not ours, and says so
     /// then. `before` is `in_force` as of before the server was asked: a rule that changed meanwhile is no finding.
-    pub(crate) async fn keep_in_force(&self, before: Option<InForce>, found: &str) -> Option<Error> {
+    pub(crate) async fn keep_in_force(&self, before: Option<AppliedRule>, found: &str) -> Option<Error> {
         let before = before?;
         let overridden = found != before.rule.to_setting();
         self.in_force.lock().as_mut().filter(|now| **now == before)?.overridden = overridden;
@@ -173,14 +173,18 @@ impl SyncStandbys {
         Ok(())
     }
 
-    pub(crate) fn rule_in_force(&self) -> Option<InForce> {
+    pub(crate) fn rule_in_force(&self) -> Option<AppliedRule> {
         self.in_force.lock().clone()
     }
 }
 
 /// The config barrier: a walsender that replies to a record written after the reload has
 /// read the new settings. One that lags is ended, and a new one begins with them.
-async fn every_walsender_reads(sql: &Sql, named: &BTreeSet<&MemberId>, began: Instant) -> Result<()> {
+async fn every_walsender_reads(
+    sql: &SqlConnection,
+    named: &BTreeSet<&MemberId>,
+    began: Instant,
+) -> Result<()> {
     let lsn = emit(sql).await?;
     loop {
         let all = senders(sql).await?;
@@ -205,13 +209,13 @@ fn in_time(began: Instant) -> Result<()> {
     Ok(())
 }
 
-fn acked(senders: &[Sender], rule: &SyncRule, lsn: Lsn) -> bool {
+fn acked(senders: &[WalSender], rule: &SyncRule, lsn: Lsn) -> bool {
     rule.is_acked_by(senders.iter().filter(|s| s.flush >= lsn).filter_map(|s| s.member.as_ref()))
 }
 
 /// Writes a record and gives a position behind its commit. It also makes
 /// standbys reply, which frees waiters after a change (finding 5).
-async fn emit(sql: &Sql) -> Result<Lsn> {
+async fn emit(sql: &SqlConnection) -> Result<Lsn> {
     let what = "write a barrier";
     sql.rows(what, "SELECT pg_logical_emit_message(true, 'tanist', 'barrier')").await?;
     let rows = sql.rows(what, "SELECT pg_current_wal_insert_lsn() AS lsn").await?;
@@ -219,14 +223,14 @@ async fn emit(sql: &Sql) -> Result<Lsn> {
 }
 
 /// Walsenders that stream, each through its own slot (C-8).
-async fn senders(sql: &Sql) -> Result<Vec<Sender>> {
+async fn senders(sql: &SqlConnection) -> Result<Vec<WalSender>> {
     let query = "SELECT r.pid, r.application_name, r.flush_lsn, s.slot_name FROM pg_stat_replication r \
                  LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
     let rows = sql.rows("list its walsenders", query).await?;
     let sender = |row| {
         let member: Option<MemberId> = read(row, "application_name");
         let own_slot = |m: &MemberId| text(row, "slot_name") == Some(m.slot_name().as_str());
-        Some(Sender {
+        Some(WalSender {
             pid: read(row, "pid")?,
             member: member.filter(own_slot),
             flush: read(row, "flush_lsn").unwrap_or(Lsn::ZERO),

@@ -15,10 +15,10 @@ use crate::secrets::Secrets;
 
 /// Shared by all that logs in somewhere; replaced whole.
 #[derive(Clone, Debug)]
-pub struct Keyring(Arc<Mutex<Ring>>);
+pub struct Keyring(Arc<Mutex<KeyringState>>);
 
 #[derive(Debug)]
-struct Ring {
+struct KeyringState {
     used: Secrets,
     other: Option<Secrets>,
     /// The leader's roles have the others still, or already.
@@ -29,7 +29,7 @@ impl Keyring {
     /// With these alone.
     #[must_use]
     pub fn new(used: Secrets) -> Keyring {
-        Keyring(Arc::new(Mutex::new(Ring { used, other: None, shows_other: false })))
+        Keyring(Arc::new(Mutex::new(KeyringState { used, other: None, shows_other: false })))
     }
 
     /// What our roles are to have where our server leads.
@@ -54,7 +54,7 @@ impl Keyring {
 
     /// Uses `used` from now on, also towards a leader.
     pub fn replace(&self, used: Secrets, other: Option<Secrets>) {
-        *self.0.lock() = Ring { used, other, shows_other: false };
+        *self.0.lock() = KeyringState { used, other, shows_other: false };
     }
 
     /// Whether the leader has those that are not in use here.

@@ -25,7 +25,7 @@ use crate::settings::pending::PendingRestart;
 const WRITTEN_AFTER: Duration = Duration::from_millis(100);
 
 /// Keeps the configuration files and the running server in line with the agreed settings.
-pub struct Settings {
+pub struct ConfigManager {
     pg: Arc<Instance>,
     pending: Arc<PendingRestart>,
     /// Held while configuration files are written, and from then until a start has read them.
@@ -37,9 +37,9 @@ pub struct Settings {
     access_owed: AtomicBool,
 }
 
-impl Settings {
-    pub(crate) fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Settings {
-        Settings {
+impl ConfigManager {
+    pub(crate) fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> ConfigManager {
+        ConfigManager {
             pg,
             pending,
             files: tokio::sync::Mutex::default(),

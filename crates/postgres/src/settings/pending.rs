@@ -8,13 +8,13 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::policy::{leader_goes_first, way_of_limit};
+use cluster::policy::{compare_limit, leader_goes_first};
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 
 use crate::error::Result;
 use crate::instance::Instance;
-use crate::sql::{Sql, text};
+use crate::sql::{SqlConnection, text};
 
 pub const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
 
@@ -25,7 +25,7 @@ const AFTER_RELOAD: Duration = Duration::from_secs(3);
 
 /// What waits, and until when it is looked up again and again.
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingState {
     names: Vec<String>,
     limit_falls: bool,
     seen: Option<Instant>,
@@ -35,7 +35,7 @@ struct Pending {
 /// Caches the settings that wait for a restart.
 pub struct PendingRestart {
     pg: Arc<Instance>,
-    known: Mutex<Pending>,
+    known: Mutex<PendingState>,
 }
 
 impl PendingRestart {
@@ -54,7 +54,7 @@ impl PendingRestart {
     }
 
     /// Names of settings that wait for a restart, and `ServerReport::limit_falls`.
-    pub async fn pending_restart(&self, sql: &Sql) -> Result<(Vec<String>, bool)> {
+    pub async fn pending_restart(&self, sql: &SqlConnection) -> Result<(Vec<String>, bool)> {
         {
             let known = self.known.lock();
             let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
@@ -65,16 +65,16 @@ impl PendingRestart {
         let rows = sql.rows("tell what waits for a restart", "EXECUTE tanist_pending").await?;
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
-        let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.way_of_limit(row)));
+        let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.compare_pending_limit(row)));
         let mut known = self.known.lock();
         (known.names, known.limit_falls, known.seen) = (names.clone(), limit_falls, Some(Instant::now()));
         Ok((names, limit_falls))
     }
 
     /// How the value to come compares with that in force, if the setting in `row` is a limit.
-    fn way_of_limit(&self, row: &SimpleQueryRow) -> Option<Ordering> {
+    fn compare_pending_limit(&self, row: &SimpleQueryRow) -> Option<Ordering> {
         let name = text(row, "name")?;
         let wanted = self.pg.config().in_force(&self.pg.site.dir, self.pg.differences());
-        way_of_limit(name, text(row, "setting")?, wanted.get(name)?)
+        compare_limit(name, text(row, "setting")?, wanted.get(name)?)
     }
 }

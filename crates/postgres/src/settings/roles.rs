@@ -22,11 +22,11 @@ use crate::instance::Instance;
 use crate::quote::literal;
 use crate::roles::{self, MONITOR, REPLICATION, REWIND, SUPERUSER};
 use crate::secrets::Password;
-use crate::sql::{DATABASE, Sql};
+use crate::sql::{DATABASE, SqlConnection};
 
 /// Whose the superuser's password is, and who may be using it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Superuser {
+pub struct SuperuserStatus {
     /// It is the one that Tanist made.
     pub ours: bool,
     /// Addresses from which clients are logged in as the superuser.
@@ -64,7 +64,7 @@ impl Roles {
     /// Makes or refreshes the roles, without waiting for a standby; only on a server that was promoted.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn ensure_roles(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.write_roles(&self.pg.sql().await?).await
@@ -74,7 +74,7 @@ impl Roles {
     /// Returns whether it does.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn settle_roles(&self) -> Result<bool> {
         let _turn = self.turn.lock().await;
         let sql = self.pg.sql().await?;
@@ -91,7 +91,7 @@ impl Roles {
 
     /// What is in use is read here, in our turn: whoever changes that has its own turn afterwards, so
     /// nothing old is written over it.
-    async fn write_roles(&self, sql: &Sql) -> Result<()> {
+    async fn write_roles(&self, sql: &SqlConnection) -> Result<()> {
         let (used, other) = self.pg.site.secrets.both();
         let renews_superuser = match other.filter(|o| o.superuser != used.superuser) {
             Some(other) => made(other.superuser, verifier(sql, SUPERUSER).await?).await?,
@@ -112,14 +112,14 @@ impl Roles {
     /// Whose the superuser's password is.
     ///
     /// # Errors
-    /// `Sql` and its kin.
-    pub async fn superuser(&self) -> Result<Superuser> {
+    /// `SqlConnection` and its kin.
+    pub async fn superuser(&self) -> Result<SuperuserStatus> {
         let sql = self.pg.sql().await?;
         let ours = made(self.pg.site.secrets.used().superuser, verifier(&sql, SUPERUSER).await?).await?;
         let clients = format!(
             "SELECT DISTINCT host(client_addr) FROM pg_stat_activity WHERE usename = '{SUPERUSER}' AND client_addr IS NOT NULL"
         );
-        Ok(Superuser { ours, clients: sql.column("list the superuser's clients", &clients).await? })
+        Ok(SuperuserStatus { ours, clients: sql.column("list the superuser's clients", &clients).await? })
     }
 
     /// Ends what is logged in as one of our roles and holds no slot of `members`, and on request what
@@ -127,8 +127,8 @@ impl Roles {
     /// there were.
     ///
     /// # Errors
-    /// `Sql` and its kin.
-    pub async fn end_strangers(&self, members: &[MemberId], superusers: bool) -> Result<usize> {
+    /// `SqlConnection` and its kin.
+    pub async fn terminate_foreign_sessions(&self, members: &[MemberId], superusers: bool) -> Result<usize> {
         let slots: Vec<String> = members.iter().map(|m| literal(&m.slot_name())).collect();
         let end = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE (usename IN ('{REPLICATION}', '{REWIND}', '{MONITOR}') \
@@ -141,7 +141,7 @@ impl Roles {
     /// Restores Tanist's objects if they differ from what was last written. Only for a primary.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn repair_objects(&self) -> Result<()> {
         let mut kept = self.pg.maintenance.lock().await;
         let sql = match kept.take().filter(|sql| !sql.is_closed()) {
@@ -167,14 +167,14 @@ impl Roles {
     }
 
     /// Records the roles as they were just written.
-    async fn note_roles(&self, sql: &Sql) -> Result<()> {
+    async fn note_roles(&self, sql: &SqlConnection) -> Result<()> {
         let written = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
         *self.written.lock() = Some(written);
         Ok(())
     }
 
     /// `template1` is used only briefly, because a session in it makes CREATE DATABASE fail.
-    async fn connect_or_restore_database(&self) -> Result<Sql> {
+    async fn connect_or_restore_database(&self) -> Result<SqlConnection> {
         let statement = match self.pg.sql().await {
             Err(Error::Sql { sqlstate, .. }) if sqlstate == NO_SUCH_DATABASE => {
                 format!("CREATE DATABASE {DATABASE} TEMPLATE template0")
@@ -185,7 +185,7 @@ impl Roles {
             other => return other,
         };
         tracing::warn!(statement, "the database that Tanist connects to is missing or closed; restoring it");
-        let template = Sql::connect_to(&self.pg.site.dir, self.pg.port(), "template1").await?;
+        let template = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), "template1").await?;
         // Before PostgreSQL 15, CREATE DATABASE waits for a checkpoint.
         self.pg.await_checkpointer(template.run("restore the database postgres", &statement), |_| ()).await?;
         self.pg.sql().await
@@ -195,7 +195,7 @@ impl Roles {
     /// already, and stays as it is.
     ///
     /// # Errors
-    /// `Sql` and its kin.
+    /// `SqlConnection` and its kin.
     pub async fn make_link_role(&self, role: &str, verifier: &str, renew: bool) -> Result<bool> {
         if !roles::is_of_a_link(role) {
             return Err(Error::BadAnswer(format!("'{role}' is no role of a link")));
@@ -213,7 +213,7 @@ impl Roles {
 }
 
 /// Runs `statements` in one transaction. After an error the session stays unlogged, so the caller must drop it.
-async fn run_unlogged(sql: &Sql, what: &'static str, statements: &[String]) -> Result<()> {
+async fn run_unlogged(sql: &SqlConnection, what: &'static str, statements: &[String]) -> Result<()> {
     sql.rows("turn statement logging off", UNLOGGED).await?;
     sql.rows(what, &statements.join(";\n")).await?;
     sql.rows("turn statement logging on", "RESET ALL").await.map(drop)
@@ -225,7 +225,7 @@ async fn made(password: Password, verifier: String) -> Result<bool> {
 }
 
 /// What the server has of a role's password; empty: nothing.
-async fn verifier(sql: &Sql, role: &str) -> Result<String> {
+async fn verifier(sql: &SqlConnection, role: &str) -> Result<String> {
     let query = format!("SELECT rolpassword FROM pg_authid WHERE rolname = '{role}'");
     Ok(sql.column("read a verifier", &query).await?.pop().unwrap_or_default())
 }

@@ -70,7 +70,7 @@ pub async fn try_to_start(pg: &Instance, all: &BTreeMap<String, String>) -> Resu
         let output = output_within(&mut postgres);
         remove_tree(&folder)?;
         let output = output.map_err(|e| Error::ProgramFailed { program: "postgres", why: e.to_string() })?;
-        Ok((!came_to_the_end(&output)).then(|| command::plain_words(&output)))
+        Ok((!came_to_the_end(&output)).then(|| command::output_text(&output)))
     })
     .await
 }

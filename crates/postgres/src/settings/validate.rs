@@ -19,14 +19,14 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::blocking::off_loop;
-use crate::config::hba::File;
-use crate::config::{Floor, ServerConfig, hba};
+use crate::config::hba::AuthFileKind;
+use crate::config::{ServerConfig, StandbyMinimums, hba};
 use crate::error::{Error, Result};
 use crate::programs::promotion;
 use crate::quote::literal;
-use crate::settings::Settings;
+use crate::settings::ConfigManager;
 use crate::settings::trial_start::try_to_start;
-use crate::sql::{Sql, read, text};
+use crate::sql::{SqlConnection, read, text};
 
 /// What a server says of settings that it may get.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,13 +35,13 @@ pub struct Validation {
     /// What it refuses, a sentence each.
     pub refused: Vec<String>,
     /// What it would only take with its next start.
-    pub restart: Vec<Waits>,
+    pub restart: Vec<PendingParameter>,
 }
 
 /// A parameter that waits for a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Waits {
+pub struct PendingParameter {
     /// Its name.
     pub name: String,
     /// As the server runs with it, in PostgreSQL's own unit.
@@ -61,7 +61,7 @@ const HBA: &str = "SELECT line_number AS line, coalesce(type, '') AS kind, coale
     coalesce(error, '') AS error FROM pg_hba_file_rules";
 const IDENT: &str = "SELECT line_number AS line, coalesce(error, '') AS error FROM pg_ident_file_mappings";
 
-impl Settings {
+impl ConfigManager {
     /// Judges the cluster's parameters and lines in `asked`.
     ///
     /// # Errors
@@ -73,7 +73,7 @@ impl Settings {
         {
             return Ok(one(why));
         }
-        let asked = ServerConfig { floor: Floor::default(), ..asked };
+        let asked = ServerConfig { floor: StandbyMinimums::default(), ..asked };
         let now = self.pg.config();
         let changed = changed(&now.parameters, &asked.parameters);
         let mut judgement = Validation::default();
@@ -136,7 +136,7 @@ impl Settings {
     }
 
     /// Puts the lines where the server finds them, has it read them, and puts ours back.
-    async fn validate_access(&self, sql: &Sql, asked: &ServerConfig) -> Result<Vec<String>> {
+    async fn validate_access(&self, sql: &SqlConnection, asked: &ServerConfig) -> Result<Vec<String>> {
         let held = self.files.lock().await;
         self.access_owed.store(true, Ordering::Release);
         let (dir, owner) = (self.pg.site.dir.clone(), self.pg.site.run_as);
@@ -164,13 +164,13 @@ impl Settings {
         refused
     }
 
-    async fn refused_names(&self, sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
+    async fn refused_names(&self, sql: &SqlConnection, file: &str, lines: &[String]) -> Result<Vec<String>> {
         if self.pg.differences().ident_view {
             let rows = sql.rows("read pg_ident.conf", IDENT).await?;
             let why = |row| text(row, "error").filter(|e| !e.is_empty()).map(ToString::to_string);
             let refused = rows
                 .iter()
-                .filter_map(|row| Some(bad(File::Ident, line(file, read(row, "line")?), &why(row)?)));
+                .filter_map(|row| Some(bad(AuthFileKind::Ident, line(file, read(row, "line")?), &why(row)?)));
             return Ok(refused.collect());
         }
         // Older servers have no view of it, and leave out the whole file for one bad line.
@@ -178,12 +178,12 @@ impl Settings {
         for l in lines.iter().filter(|l| !l.trim_start().starts_with('#')) {
             let words: Vec<&str> = l.split_whitespace().collect();
             if words.len() != 3 {
-                refused.push(bad(File::Ident, l, "it takes a map, a system's user and a role"));
+                refused.push(bad(AuthFileKind::Ident, l, "it takes a map, a system's user and a role"));
             } else if let Some(pattern) = words[1].strip_prefix('/')
                 && let Err(why) =
                     sql.rows("try a pattern", &format!("SELECT '' ~ {}", literal(pattern))).await
             {
-                refused.push(bad(File::Ident, l, &why.to_string()));
+                refused.push(bad(AuthFileKind::Ident, l, &why.to_string()));
             }
         }
         Ok(refused)
@@ -191,16 +191,16 @@ impl Settings {
 }
 
 /// Those of `wanted` that the server takes only when it starts, and does not run with.
-async fn waiting(sql: &Sql, wanted: &BTreeMap<String, String>) -> Result<Vec<Waits>> {
+async fn waiting(sql: &SqlConnection, wanted: &BTreeMap<String, String>) -> Result<Vec<PendingParameter>> {
     let waits = |row| {
         let (name, from) = (text(row, "name")?, text(row, "setting").unwrap_or_default());
         let to = wanted.get(name).filter(|to| *to != from)?;
-        Some(Waits { name: name.into(), from: from.into(), to: to.clone() })
+        Some(PendingParameter { name: name.into(), from: from.into(), to: to.clone() })
     };
     Ok(sql.rows("tell what it was started with", STARTED_WITH).await?.iter().filter_map(waits).collect())
 }
 
-async fn refused_rules(sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
+async fn refused_rules(sql: &SqlConnection, file: &str, lines: &[String]) -> Result<Vec<String>> {
     let mut refused = Vec::new();
     for row in sql.rows("read pg_hba.conf", HBA).await? {
         let rule = line(file, read(&row, "line").unwrap_or(0));
@@ -211,7 +211,7 @@ async fn refused_rules(sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<St
         let error = Some(word("error")).filter(|e| !e.is_empty());
         let ours = || hba::objection(word("kind"), &names("databases"), &names("users"), word("method"));
         if let Some(why) = error.or_else(|| ours().filter(|_| lines.iter().any(|l| l == rule))) {
-            refused.push(bad(File::Hba, rule, why));
+            refused.push(bad(AuthFileKind::Hba, rule, why));
         }
     }
     Ok(refused)
@@ -221,7 +221,7 @@ fn line(file: &str, number: usize) -> &str {
     file.lines().nth(number.saturating_sub(1)).unwrap_or_default()
 }
 
-fn bad(file: File, line: &str, why: &str) -> String {
+fn bad(file: AuthFileKind, line: &str, why: &str) -> String {
     // PostgreSQL quotes the word that it cannot read, which may be part of a password. It quotes only known
     // names after "authentication option" and "authentication method".
     let is_safe = !is_secret_rule(line)
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn the_reason_for_a_refusal_quotes_no_part_of_a_password() {
-        let reason = |line, why| bad(File::Hba, line, why).replace(line, "");
+        let reason = |line, why| bad(AuthFileKind::Hba, line, why).replace(line, "");
         let secret = "host a a all ldap ldapbindpasswd=my hush";
         for why in [
             "authentication option not in name=value format: hush",

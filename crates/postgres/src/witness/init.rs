@@ -13,11 +13,11 @@ use os::RunAs;
 use tokio::time::timeout;
 use wal::history;
 use wal::segment::holders;
-use wal::witness::{Origin, Store};
+use wal::witness::{WalOrigin, WitnessStore};
 
 use crate::error::{Error, Result};
-use crate::witness::receiver::{CONNECT_LIMIT, Upstream};
-use crate::witness::replication::{Duplex, Replication, StreamMessage, System};
+use crate::witness::receiver::{CONNECT_LIMIT, WitnessUpstream};
+use crate::witness::replication::{DuplexStream, ReplicationConnection, StreamMessage, SystemIdentity};
 
 /// SQLSTATE of a segment that is not there any more (`undefined_file`).
 const UNDEFINED_FILE: &str = "58P01";
@@ -27,17 +27,18 @@ const UNDEFINED_FILE: &str = "58P01";
 ///
 /// # Errors
 /// `Unreachable`, `Sql`, `BadAnswer`, `Os`.
-pub async fn init_store<S: Duplex, F: Future<Output = Result<S>>>(
+pub async fn init_store<S: DuplexStream, F: Future<Output = Result<S>>>(
     dir: &Path,
     owner: RunAs,
-    upstream: &Upstream,
+    upstream: &WitnessUpstream,
     oldest: Option<Lsn>,
     connect: impl Fn() -> F,
-) -> Result<Store> {
+) -> Result<WitnessStore> {
     let name = upstream.me.to_string();
     let asking = async {
         let mut leader =
-            Replication::login(connect().await?, &upstream.secrets.shown().replication, &name, "").await?;
+            ReplicationConnection::login(connect().await?, &upstream.secrets.shown().replication, &name, "")
+                .await?;
         let system = leader.identify().await?;
         let origin = newest_origin(&mut leader, system).await?;
         let lineage = leaders_lineage(&mut leader, system).await?;
@@ -45,7 +46,7 @@ pub async fn init_store<S: Duplex, F: Future<Output = Result<S>>>(
         let from = |lsn: Lsn| {
             let segment = form.segment_of(lsn.min(system.flushed).0);
             let holder = holders(&lineage, &form, segment).first().map_or(system.timeline, |s| s.timeline);
-            Origin { begin: Lsn(form.segment_start(segment)), timeline: holder.0, ..origin }
+            WalOrigin { begin: Lsn(form.segment_start(segment)), timeline: holder.0, ..origin }
         };
         let newest = from(system.flushed);
         let wanted = oldest.map_or(newest, from);
@@ -61,11 +62,11 @@ pub async fn init_store<S: Duplex, F: Future<Output = Result<S>>>(
     };
     let late = Error::Hung { what: "answer the WAL witness", limit: CONNECT_LIMIT };
     let origin = timeout(CONNECT_LIMIT, asking).await.map_err(|_| late)??;
-    Ok(Store::create(dir, owner, origin)?)
+    Ok(WitnessStore::create(dir, owner, origin)?)
 }
 
 /// Whether the stream that was begun brings WAL.
-async fn first_bytes(leader: &mut Replication<impl Duplex>) -> Result<bool> {
+async fn first_bytes(leader: &mut ReplicationConnection<impl DuplexStream>) -> Result<bool> {
     loop {
         match leader.next().await {
             Ok(StreamMessage::Wal { .. }) => return Ok(true),
@@ -77,17 +78,23 @@ async fn first_bytes(leader: &mut Replication<impl Duplex>) -> Result<bool> {
     }
 }
 
-async fn newest_origin(leader: &mut Replication<impl Duplex>, system: System) -> Result<Origin> {
+async fn newest_origin(
+    leader: &mut ReplicationConnection<impl DuplexStream>,
+    system: SystemIdentity,
+) -> Result<WalOrigin> {
     let number = |text: String| text.parse::<u32>().map_err(|_| Error::BadAnswer(format!("'{text}'")));
     let version = number(leader.show("server_version_num").await?)?;
     let page_bytes = number(leader.show("wal_block_size").await?)?;
     let size = leader.show("wal_segment_size").await?;
     let segment_bytes = bytes_of(&size).ok_or_else(|| Error::BadAnswer(format!("a segment of '{size}'")))?;
     let (sysid, timeline) = (system.sysid, system.timeline.0);
-    Ok(Origin { sysid, major: version / 10_000, page_bytes, segment_bytes, begin: Lsn::ZERO, timeline })
+    Ok(WalOrigin { sysid, major: version / 10_000, page_bytes, segment_bytes, begin: Lsn::ZERO, timeline })
 }
 
-async fn leaders_lineage(leader: &mut Replication<impl Duplex>, system: System) -> Result<Lineage> {
+async fn leaders_lineage(
+    leader: &mut ReplicationConnection<impl DuplexStream>,
+    system: SystemIdentity,
+) -> Result<Lineage> {
     if system.timeline == INITDB_TIMELINE {
         return Ok(Lineage::initdb());
     }

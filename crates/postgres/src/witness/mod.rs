@@ -1,6 +1,6 @@
 //! Streams WAL from the leader to a witness, which keeps it without running a server (protocol (g)).
 //!
-//! The [`Receiver`] acts as a walreceiver: it has its own slot and name, writes to a [`wal::witness::Store`]
+//! The [`WalReceiver`] acts as a walreceiver: it has its own slot and name, writes to a [`wal::witness::Store`]
 //! and acknowledges what it has fsynced.
 
 mod init;
@@ -8,5 +8,5 @@ mod receiver;
 mod replication;
 
 pub use init::init_store;
-pub use receiver::{Receiver, State, Upstream};
-pub use replication::{Duplex, Replication, StreamMessage, System};
+pub use receiver::{ReceiverStatus, WalReceiver, WitnessUpstream};
+pub use replication::{DuplexStream, ReplicationConnection, StreamMessage, SystemIdentity};

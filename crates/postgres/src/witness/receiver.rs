@@ -21,20 +21,20 @@ use os::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use wal::WalPosition;
-use wal::page::Form;
+use wal::page::WalFormat;
 use wal::segment::holders;
-use wal::witness::Store;
+use wal::witness::WitnessStore;
 
 use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::secrets::Keyring;
 use crate::version::Version;
-use crate::witness::replication::{Duplex, Replication, StreamMessage};
+use crate::witness::replication::{DuplexStream, ReplicationConnection, StreamMessage};
 
 /// Longest that connecting and asking may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries to connect, as `wal_retrieve_retry_interval` on a standby.
-pub const AGAIN: Duration = Duration::from_millis(100);
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// We say how far we are at least this often, and ask for a sign of life.
 pub const STATUS: Duration = Duration::from_millis(500);
 /// A leader that says nothing for so long is given up.
@@ -46,7 +46,7 @@ const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
 /// A leader to receive from.
 #[derive(Clone, Debug)]
-pub struct Upstream {
+pub struct WitnessUpstream {
     /// The leader's term.
     pub term: Term,
     /// Who we are there: `application_name` and slot (C-8).
@@ -57,7 +57,7 @@ pub struct Upstream {
 
 /// How the receiving goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct ReceiverStatus {
     /// Of the database.
     pub sysid: u64,
     /// PostgreSQL's major version.
@@ -79,43 +79,43 @@ pub struct State {
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    state: Mutex<State>,
+struct SharedReceiverState {
+    state: Mutex<ReceiverStatus>,
     /// WAL before this may be dropped.
     keep: AtomicU64,
 }
 
-impl Shared {
-    fn update(&self, change: impl FnOnce(&mut State)) {
+impl SharedReceiverState {
+    fn update(&self, change: impl FnOnce(&mut ReceiverStatus)) {
         change(&mut self.state.lock());
     }
 }
 
 /// A receiver at work.
 #[derive(Debug)]
-pub struct Receiver {
+pub struct WalReceiver {
     term: Term,
-    shared: Arc<Shared>,
+    shared: Arc<SharedReceiverState>,
     stop: Option<oneshot::Sender<()>>,
-    back: oneshot::Receiver<Store>,
+    back: oneshot::Receiver<WitnessStore>,
     thread: std::thread::JoinHandle<()>,
 }
 
-impl Receiver {
+impl WalReceiver {
     /// Receives into `store`, whose log ends at `end`, until it is stopped, over connections
     /// that `connect` makes.
     ///
     /// # Errors
     /// `Os` when no thread can be had.
-    pub fn start<S: Duplex, F: Future<Output = Result<S>>>(
-        mut store: Store,
+    pub fn start<S: DuplexStream, F: Future<Output = Result<S>>>(
+        mut store: WitnessStore,
         end: Option<WalPosition>,
-        upstream: Upstream,
+        upstream: WitnessUpstream,
         connect: impl Fn() -> F + Send + 'static,
-    ) -> Result<Receiver> {
+    ) -> Result<WalReceiver> {
         let (stop, stopped) = oneshot::channel();
         let (give, back) = oneshot::channel();
-        let (term, shared) = (upstream.term, Arc::new(Shared::default()));
+        let (term, shared) = (upstream.term, Arc::new(SharedReceiverState::default()));
         shared.update(|s| {
             (s.sysid, s.major) = (store.origin().sysid, store.origin().major);
             (s.lineage, s.flushed) = end.map(|e| (e.lineage, e.end)).unwrap_or_default();
@@ -124,7 +124,7 @@ impl Receiver {
         let work = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             if let Ok(runtime) = runtime {
-                let mut job = Job { store: &mut store, upstream, shared: &theirs };
+                let mut job = ReceiverTask { store: &mut store, upstream, shared: &theirs };
                 runtime.block_on(async {
                     tokio::select! {
                         _ = stopped => {}
@@ -136,7 +136,7 @@ impl Receiver {
         };
         let spawned = std::thread::Builder::new().name("wal-receiver".to_string()).spawn(work);
         let thread = spawned.map_err(Error::file("start", "a thread"))?;
-        Ok(Receiver { term, shared, stop: Some(stop), back, thread })
+        Ok(WalReceiver { term, shared, stop: Some(stop), back, thread })
     }
 
     /// The term of the leader it receives from.
@@ -154,11 +154,11 @@ impl Receiver {
 
     /// How it goes.
     #[must_use]
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> ReceiverStatus {
         let state = self.shared.state.lock().clone();
         if self.is_dead() {
             let trouble = Some("what receives WAL has died".to_string());
-            return State { streams: false, trouble, ..state };
+            return ReceiverStatus { streams: false, trouble, ..state };
         }
         state
     }
@@ -173,7 +173,7 @@ impl Receiver {
     ///
     /// # Errors
     /// `AckPathStays` when it is still in an fsync after `STOP_LIMIT`.
-    pub async fn stop(&mut self) -> Result<Option<Store>> {
+    pub async fn stop(&mut self) -> Result<Option<WitnessStore>> {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
         }
@@ -185,20 +185,20 @@ impl Receiver {
 }
 
 /// The leader has no WAL from there on: it has gone on to another timeline, or will never.
-struct Over(String);
+struct EndOfTimeline(String);
 
-struct Job<'a> {
-    store: &'a mut Store,
-    upstream: Upstream,
-    shared: &'a Shared,
+struct ReceiverTask<'a> {
+    store: &'a mut WitnessStore,
+    upstream: WitnessUpstream,
+    shared: &'a SharedReceiverState,
 }
 
-impl Job<'_> {
-    async fn run<S: Duplex>(&mut self, connect: impl AsyncFn() -> Result<S>) {
+impl ReceiverTask<'_> {
+    async fn run<S: DuplexStream>(&mut self, connect: impl AsyncFn() -> Result<S>) {
         let (mut told, mut hurried) = (String::new(), false);
         loop {
             let (why, over) = match self.receive(&connect).await {
-                Ok(Over(why)) => (why, true),
+                Ok(EndOfTimeline(why)) => (why, true),
                 Err(why) => (why.to_string(), false),
             };
             // One that was promoted while we asked is asked anew at once, the first time:
@@ -220,18 +220,22 @@ impl Job<'_> {
                 }
             });
             told = why;
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// One connection, until it fails, or has no more on the timeline that it was asked for.
-    async fn receive<S: Duplex>(&mut self, connect: &impl AsyncFn() -> Result<S>) -> Result<Over> {
+    async fn receive<S: DuplexStream>(
+        &mut self,
+        connect: &impl AsyncFn() -> Result<S>,
+    ) -> Result<EndOfTimeline> {
         let name = self.upstream.me.to_string();
         let differences = Version(self.store.origin().major.saturating_mul(10_000)).differences()?;
         let options = walsender_options(differences).unwrap_or_default();
         let asking = async {
             let password = self.upstream.secrets.shown().replication;
-            let mut leader = Replication::login(connect().await?, &password, &name, &options).await?;
+            let mut leader =
+                ReplicationConnection::login(connect().await?, &password, &name, &options).await?;
             let system = leader.identify().await?;
             let origin = self.store.origin();
             if system.sysid != origin.sysid {
@@ -243,10 +247,10 @@ impl Job<'_> {
         let late = Error::Hung { what: "answer the WAL witness", limit: CONNECT_LIMIT };
         let (mut leader, system) = timeout(CONNECT_LIMIT, asking).await.map_err(|_| late)??;
         loop {
-            let leg = self.leg(&self.store.lineage(system.timeline)?)?;
+            let leg = self.stream_start(&self.store.lineage(system.timeline)?)?;
             let slot = self.upstream.me.slot_name();
             if !leader.start(&slot, leg.timeline, leg.at).await? {
-                return Ok(Over(format!("timeline {} has no WAL at {}", leg.timeline, leg.at)));
+                return Ok(EndOfTimeline(format!("timeline {} has no WAL at {}", leg.timeline, leg.at)));
             }
             self.stream(&mut leader, leg).await?;
             leader.finish().await?;
@@ -255,7 +259,11 @@ impl Job<'_> {
 
     /// All that we lack, the first ones too: without them our past would seem to begin
     /// in the middle, and a candidate is to get them from us.
-    async fn fetch_histories(&self, leader: &mut Replication<impl Duplex>, newest: Timeline) -> Result<()> {
+    async fn fetch_histories(
+        &self,
+        leader: &mut ReplicationConnection<impl DuplexStream>,
+        newest: Timeline,
+    ) -> Result<()> {
         for number in INITDB_TIMELINE.0 + 1..=newest.0 {
             let timeline = Timeline(number);
             if self.store.has_history(timeline) {
@@ -272,21 +280,25 @@ impl Job<'_> {
     }
 
     /// From where on which timeline is to be received, so that it continues ours.
-    fn leg(&self, leader: &Lineage) -> Result<Leg> {
+    fn stream_start(&self, leader: &Lineage) -> Result<StreamStart> {
         let form = self.store.form();
         match self.store.end()? {
             None => {
                 let origin = self.store.origin();
-                Ok(Leg { timeline: Timeline(origin.timeline), at: origin.begin })
+                Ok(StreamStart { timeline: Timeline(origin.timeline), at: origin.begin })
             }
             Some(ours) if ours.lineage.can_follow(ours.end, leader) => {
-                Ok(leg_after(ours.lineage.timeline, ours.end, leader, &form))
+                Ok(stream_start_after(ours.lineage.timeline, ours.end, leader, &form))
             }
             Some(ours) => Err(Error::BadAnswer(format!("our WAL up to {} is not the leader's", ours.end))),
         }
     }
 
-    async fn stream(&mut self, leader: &mut Replication<impl Duplex>, leg: Leg) -> Result<()> {
+    async fn stream(
+        &mut self,
+        leader: &mut ReplicationConnection<impl DuplexStream>,
+        leg: StreamStart,
+    ) -> Result<()> {
         let lineage = self.store.lineage(leg.timeline)?;
         let (mut written, mut flushed) = (leg.at, leg.at);
         let mut heard = Instant::now();
@@ -313,7 +325,7 @@ impl Job<'_> {
                 Err(_) => {
                     leader.acknowledge(flushed, true).await?;
                     said = Instant::now();
-                    self.keep_house(leg.timeline)?;
+                    self.prune_wal(leg.timeline)?;
                     continue;
                 }
             }
@@ -334,7 +346,7 @@ impl Job<'_> {
         }
     }
 
-    fn keep_house(&mut self, timeline: Timeline) -> Result<()> {
+    fn prune_wal(&mut self, timeline: Timeline) -> Result<()> {
         let keep = Lsn(self.shared.keep.load(Ordering::Relaxed));
         self.store.prune(keep, timeline)?;
         let bytes = self.store.bytes()?;
@@ -346,7 +358,7 @@ impl Job<'_> {
 
 /// A stretch to receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Leg {
+struct StreamStart {
     timeline: Timeline,
     at: Lsn,
 }
@@ -354,13 +366,13 @@ struct Leg {
 /// What continues a log that ends at `end` on `timeline`, as `leader` sees it. In the
 /// segment in which a timeline was left its successor's file has all of it, from the
 /// segment's start; before that only its own has.
-fn leg_after(timeline: Timeline, end: Lsn, leader: &Lineage, form: &Form) -> Leg {
+fn stream_start_after(timeline: Timeline, end: Lsn, leader: &Lineage, form: &WalFormat) -> StreamStart {
     let segment = form.segment_of(end.0);
     let newest = holders(leader, form, segment).first().map_or(timeline, |s| s.timeline);
     if newest == timeline {
-        return Leg { timeline, at: end };
+        return StreamStart { timeline, at: end };
     }
-    Leg { timeline: newest, at: Lsn(form.segment_start(segment)) }
+    StreamStart { timeline: newest, at: Lsn(form.segment_start(segment)) }
 }
 
 #[cfg(test)]
@@ -370,13 +382,13 @@ mod tests {
 
     #[test]
     fn what_continues_a_log_is_its_own_timeline_until_the_segment_in_which_that_was_left() {
-        let form = Form::new(15, 7, 8192, 1 << 20).unwrap();
+        let form = WalFormat::new(15, 7, 8192, 1 << 20).unwrap();
         let at = |mb: u64, rest: u64| Lsn((mb << 20) + rest);
         let branch = |t, end| Branch { timeline: Timeline(t), end };
         let ancestors = vec![branch(2, at(5, 100)), branch(3, at(5, 400)), branch(4, at(8, 0))];
         let leader = Lineage { ancestors, timeline: Timeline(5) };
-        let after = |t, end| leg_after(Timeline(t), end, &leader, &form);
-        let leg = |t, at| Leg { timeline: Timeline(t), at };
+        let after = |t, end| stream_start_after(Timeline(t), end, &leader, &form);
+        let leg = |t, at| StreamStart { timeline: Timeline(t), at };
         assert_eq!(after(2, at(3, 9)), leg(2, at(3, 9)));
         assert_eq!(after(2, at(5, 50)), leg(4, at(5, 0)), "left in this segment, and so was 3");
         assert_eq!(after(4, at(7, 1)), leg(4, at(7, 1)));

@@ -30,7 +30,7 @@ const ROWS_MAX: usize = 100;
 
 /// What the server says it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct System {
+pub struct SystemIdentity {
     /// System identifier.
     pub sysid: u64,
     /// The timeline that it writes.
@@ -59,30 +59,35 @@ pub enum StreamMessage {
 }
 
 /// A connection, encrypted or not.
-pub trait Duplex: AsyncRead + AsyncWrite + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
+pub trait DuplexStream: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> DuplexStream for T {}
 
 /// A connection in replication mode.
 #[derive(Debug)]
-pub struct Replication<S> {
+pub struct ReplicationConnection<S> {
     stream: S,
     input: BytesMut,
 }
 
-struct Message {
+struct BackendMessage {
     tag: u8,
     body: Bytes,
 }
 
 type Row = Vec<Option<Bytes>>;
 
-impl<S: Duplex> Replication<S> {
+impl<S: DuplexStream> ReplicationConnection<S> {
     /// Logs in as Tanist's replication role under `name`, the `application_name`. `options` are settings for the
     /// walsender, in libpq's form.
     ///
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
-    pub async fn login(stream: S, password: &Password, name: &str, options: &str) -> Result<Replication<S>> {
+    pub async fn login(
+        stream: S,
+        password: &Password,
+        name: &str,
+        options: &str,
+    ) -> Result<ReplicationConnection<S>> {
         let parameters = [
             ("user", REPLICATION),
             ("replication", "true"),
@@ -90,7 +95,7 @@ impl<S: Duplex> Replication<S> {
             ("client_encoding", "UTF8"),
             ("options", options),
         ];
-        Replication::login_with(stream, password, parameters).await
+        ReplicationConnection::login_with(stream, password, parameters).await
     }
 
     /// Logs in with other parameters, to see whether that can be done.
@@ -101,9 +106,9 @@ impl<S: Duplex> Replication<S> {
         stream: S,
         password: &Password,
         parameters: [(&str, &str); N],
-    ) -> Result<Replication<S>> {
-        let mut it = Replication { stream, input: BytesMut::with_capacity(READ_BYTES) };
-        it.say(|out| frontend::startup_message(parameters, out)).await?;
+    ) -> Result<ReplicationConnection<S>> {
+        let mut it = ReplicationConnection { stream, input: BytesMut::with_capacity(READ_BYTES) };
+        it.send_message(|out| frontend::startup_message(parameters, out)).await?;
         let mut scram: Option<ScramSha256> = None;
         for _ in 0..LOGIN_MESSAGES_MAX {
             let mut message = it.message().await?;
@@ -136,12 +141,12 @@ impl<S: Duplex> Replication<S> {
                 let fresh = scram
                     .insert(ScramSha256::new(password.reveal().as_bytes(), ChannelBinding::unsupported()));
                 let first = fresh.message().to_vec();
-                self.say(|out| frontend::sasl_initial_response(SCRAM_SHA_256, &first, out)).await
+                self.send_message(|out| frontend::sasl_initial_response(SCRAM_SHA_256, &first, out)).await
             }
             (11, Some(scram)) => {
                 scram.update(body).map_err(broken)?;
                 let next = scram.message().to_vec();
-                self.say(|out| frontend::sasl_response(&next, out)).await
+                self.send_message(|out| frontend::sasl_response(&next, out)).await
             }
             // With it the server proves that it knows the password too.
             (12, Some(scram)) => scram.finish(body).map_err(broken),
@@ -153,13 +158,13 @@ impl<S: Duplex> Replication<S> {
     ///
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
-    pub async fn identify(&mut self) -> Result<System> {
+    pub async fn identify(&mut self) -> Result<SystemIdentity> {
         let rows = self.ask("identify itself", "IDENTIFY_SYSTEM").await?;
         let sysid = field(&rows, 0).and_then(|t| t.parse().ok());
         let timeline = field(&rows, 1).and_then(|t| t.parse().ok()).map(Timeline);
         let flushed = field(&rows, 2).and_then(|t| t.parse().ok());
         match (sysid, timeline, flushed) {
-            (Some(sysid), Some(timeline), Some(flushed)) => Ok(System { sysid, timeline, flushed }),
+            (Some(sysid), Some(timeline), Some(flushed)) => Ok(SystemIdentity { sysid, timeline, flushed }),
             _ => Err(bad("it does not say what it is")),
         }
     }
@@ -189,7 +194,7 @@ impl<S: Duplex> Replication<S> {
     /// `Unreachable`, `Sql`: the WAL is not there any more, say; `BadAnswer`.
     pub async fn start(&mut self, slot: &str, timeline: Timeline, at: Lsn) -> Result<bool> {
         let query = format!("START_REPLICATION SLOT {slot} PHYSICAL {at} TIMELINE {timeline}");
-        self.say(|out| frontend::query(&query, out)).await?;
+        self.send_message(|out| frontend::query(&query, out)).await?;
         let message = self.message_but_notices().await?;
         match message.tag {
             b'W' => Ok(true),
@@ -223,7 +228,7 @@ impl<S: Duplex> Replication<S> {
     /// # Errors
     /// `Unreachable`, `Sql`.
     pub async fn finish(&mut self) -> Result<()> {
-        self.say(|out| {
+        self.send_message(|out| {
             frontend::copy_done(out);
             Ok(())
         })
@@ -249,7 +254,7 @@ impl<S: Duplex> Replication<S> {
             body.extend(lsn.to_be_bytes());
         }
         body.push(u8::from(asks));
-        self.say(|out| {
+        self.send_message(|out| {
             frontend::CopyData::new(body.as_slice())?.write(out);
             Ok(())
         })
@@ -261,7 +266,7 @@ impl<S: Duplex> Replication<S> {
     /// # Errors
     /// `Unreachable`.
     pub async fn end(mut self) -> Result<()> {
-        self.say(|out| {
+        self.send_message(|out| {
             frontend::terminate(out);
             Ok(())
         })
@@ -269,7 +274,7 @@ impl<S: Duplex> Replication<S> {
     }
 
     async fn ask(&mut self, what: &'static str, query: &str) -> Result<Vec<Row>> {
-        self.say(|out| frontend::query(query, out)).await?;
+        self.send_message(|out| frontend::query(query, out)).await?;
         let (mut rows, mut failed) = (Vec::new(), None);
         loop {
             let message = self.message().await?;
@@ -294,7 +299,7 @@ impl<S: Duplex> Replication<S> {
         }
     }
 
-    async fn message_but_notices(&mut self) -> Result<Message> {
+    async fn message_but_notices(&mut self) -> Result<BackendMessage> {
         loop {
             let message = self.message().await?;
             if !matches!(message.tag, b'N' | b'S') {
@@ -303,7 +308,7 @@ impl<S: Duplex> Replication<S> {
         }
     }
 
-    async fn message(&mut self) -> Result<Message> {
+    async fn message(&mut self) -> Result<BackendMessage> {
         loop {
             if let Some(bytes) = frame_bytes(&self.input)?
                 && self.input.len() >= bytes
@@ -311,7 +316,7 @@ impl<S: Duplex> Replication<S> {
                 let mut frame = self.input.split_to(bytes).freeze();
                 let tag = frame.get_u8();
                 frame.advance(4);
-                return Ok(Message { tag, body: frame });
+                return Ok(BackendMessage { tag, body: frame });
             }
             self.input.reserve(READ_BYTES);
             let got = self.stream.read_buf(&mut self.input).await.map_err(gone)?;
@@ -321,7 +326,7 @@ impl<S: Duplex> Replication<S> {
         }
     }
 
-    async fn say(&mut self, put: impl FnOnce(&mut BytesMut) -> std::io::Result<()>) -> Result<()> {
+    async fn send_message(&mut self, put: impl FnOnce(&mut BytesMut) -> std::io::Result<()>) -> Result<()> {
         let mut out = BytesMut::new();
         put(&mut out).map_err(gone)?;
         self.stream.write_all(&out).await.map_err(gone)?;

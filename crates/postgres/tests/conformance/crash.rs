@@ -2,12 +2,12 @@
 //!
 //! Protocol: C-4, 1.4, 1.6, 6.4, (a) 6, (k).
 
-use crate::real::{Server, wait_until};
-use crate::stage::session::Session;
-use crate::stage::{Harness, add_settings, flushed, refusal, wait_until_caught_up, wait_until_sure};
+use crate::harness::session::Session;
+use crate::harness::{Harness, add_settings, flushed, refusal, wait_until_caught_up, wait_until_sure};
+use crate::real::{TestServer, wait_until};
 
 /// Dies while one commit waits for standbys; nobody has seen it.
-fn crashed_while_one_waits(stage: &Harness) -> Server {
+fn crashed_while_one_waits(stage: &Harness) -> TestServer {
     let mut primary = stage.primary("n1", "synchronous_standby_names = 'ANY 1 (nobody)'");
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('unacknowledged')", &eye);

@@ -4,9 +4,9 @@
 
 use std::fs;
 
+use crate::harness::session::Session;
+use crate::harness::{Harness, refusal, set, wait_until_sure};
 use crate::real::wait_until;
-use crate::stage::session::Session;
-use crate::stage::{Harness, refusal, set, wait_until_sure};
 
 #[test]
 fn a_read_only_default_stops_nobody_who_wants_to_write() {

@@ -9,9 +9,9 @@
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
+mod harness;
 #[path = "../real/mod.rs"]
 mod real;
-mod stage;
 
 mod crash;
 mod fences;

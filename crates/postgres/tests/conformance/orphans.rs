@@ -7,13 +7,13 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::real::{Server, wait_until};
-use crate::stage::process::{self, send, wait_until_gone};
-use crate::stage::session::{Session, Underway};
-use crate::stage::{Harness, refusal};
+use crate::harness::process::{self, send, wait_until_gone};
+use crate::harness::session::{RunningStatement, Session};
+use crate::harness::{Harness, refusal};
+use crate::real::{TestServer, wait_until};
 
 /// A backend that runs until the file `go` is there, never looks up, and then commits.
-fn begin_busy(client: &Session, server: &Server) -> Underway {
+fn begin_busy(client: &Session, server: &TestServer) -> RunningStatement {
     let running = client.begin(
         "do $$ begin \
            while pg_stat_file('go', true) is null loop end loop; \
@@ -27,7 +27,7 @@ fn begin_busy(client: &Session, server: &Server) -> Underway {
 }
 
 /// The postmaster and nobody else; it stays a zombie until it is waited for.
-fn kill_postmaster(server: &Server) {
+fn kill_postmaster(server: &TestServer) {
     send(server.pid(), Signal::SIGKILL);
     let status = format!("/proc/{}/status", server.pid());
     wait_until("a zombie", || fs::read_to_string(&status).unwrap().contains("(zombie)"));

@@ -6,13 +6,13 @@ use std::process::Command;
 
 use wal::control_file::{ControlFile, DbState};
 
-use crate::real::{Server, run, wait_until};
-use crate::stage::process::{self, Frozen};
-use crate::stage::session::Session;
-use crate::stage::{Harness, conninfo, set, wait_until_caught_up, wait_until_streams};
+use crate::harness::process::{self, FrozenProcess};
+use crate::harness::session::Session;
+use crate::harness::{Harness, conninfo, set, wait_until_caught_up, wait_until_streams};
+use crate::real::{TestServer, run, wait_until};
 
 /// A crashed primary with a row that its promoted standby has not.
-fn diverged(stage: &Harness) -> (Server, Server) {
+fn diverged(stage: &Harness) -> (TestServer, TestServer) {
     let mut old = stage.primary("n1", "");
     let leader = stage.standby("n2", &old, "");
     Session::open(&old).sql("insert into t values ('of both')");
@@ -25,7 +25,7 @@ fn diverged(stage: &Harness) -> (Server, Server) {
     (old, leader)
 }
 
-fn rewind(old: &Server, leader: &Server) -> (bool, String) {
+fn rewind(old: &TestServer, leader: &TestServer) -> (bool, String) {
     let mut command = Command::new(old.bin.join("pg_rewind"));
     command.arg("-D").arg(&old.pgdata).arg("--source-server");
     let (ok, out, err) = run(command.arg(leader.conninfo() + " dbname=postgres"));
@@ -33,7 +33,7 @@ fn rewind(old: &Server, leader: &Server) -> (bool, String) {
 }
 
 /// Recovery by a start without an upstream, and a clean end.
-fn recover(old: &mut Server) {
+fn recover(old: &mut TestServer) {
     old.start_standby(None);
     old.stop_fast();
     assert_eq!(ControlFile::read(&old.pgdata).unwrap().state, DbState::ShutDownInRecovery);
@@ -83,7 +83,7 @@ fn after_a_promotion_without_a_checkpoint_pg_rewind_up_to_15_does_nothing() {
     let stage = Harness::new();
     let (mut old, leader) = diverged(&stage);
     recover(&mut old);
-    let checkpointer = Frozen::new(process::find(&leader, "checkpointer").unwrap());
+    let checkpointer = FrozenProcess::new(process::find(&leader, "checkpointer").unwrap());
     leader.promote();
     assert_eq!(ControlFile::read(&leader.pgdata).unwrap().timeline.0, 1);
     let (ok, said) = rewind(&old, &leader);

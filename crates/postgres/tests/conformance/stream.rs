@@ -7,11 +7,11 @@ use nix::sys::signal::Signal;
 use wal::control_file::{ControlFile, DbState};
 use wal::{ScanStart, clean_shutdown, scan_end};
 
+use crate::harness::process::{self, FrozenProcess, send, wait_until_gone};
+use crate::harness::receiver::TestReceiver;
+use crate::harness::session::Session;
+use crate::harness::{Harness, flushed, wait_until_caught_up, wait_until_sure};
 use crate::real::wait_until;
-use crate::stage::process::{self, Frozen, send, wait_until_gone};
-use crate::stage::receiver::Receiver;
-use crate::stage::session::Session;
-use crate::stage::{Harness, flushed, wait_until_caught_up, wait_until_sure};
 
 /// (k): a standby is never ahead of what its primary has on disk.
 #[test]
@@ -23,7 +23,7 @@ fn walsenders_send_only_what_is_flushed() {
     client.sql("set synchronous_commit = off");
     wait_until_caught_up(&primary, &standby);
     // Nobody else writes out what has not been asked for.
-    let walwriter = Frozen::new(process::find(&primary, "walwriter").unwrap());
+    let walwriter = FrozenProcess::new(process::find(&primary, "walwriter").unwrap());
     client.sql("insert into t values ('in memory only')");
     let lsn = |what: &str| client.sql(&format!("select pg_current_wal_{what}_lsn()")).parse::<Lsn>().unwrap();
     let received = || replica.sql("select pg_last_wal_receive_lsn()").parse::<Lsn>().unwrap();
@@ -40,7 +40,7 @@ fn walsenders_send_only_what_is_flushed() {
 fn a_fast_shutdown_waits_until_all_that_was_sent_is_flushed_there() {
     let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
-    let mut standby = Receiver::attach(&primary, "n2", flushed(&primary));
+    let mut standby = TestReceiver::attach(&primary, "n2", flushed(&primary));
     send(primary.pid(), Signal::SIGINT);
     let control = || ControlFile::read(&primary.pgdata).unwrap();
     wait_until("the shutdown checkpoint", || control().state == DbState::ShutDown);
@@ -61,7 +61,7 @@ fn a_fast_shutdown_waits_until_all_that_was_sent_is_flushed_there() {
 fn wal_sender_timeout_bounds_a_shutdown_that_waits_for_a_silent_standby() {
     let stage = Harness::new();
     let mut primary = stage.primary("n1", "wal_sender_timeout = '1s'");
-    let silent = Receiver::attach(&primary, "n2", flushed(&primary));
+    let silent = TestReceiver::attach(&primary, "n2", flushed(&primary));
     primary.stop_fast();
     assert_eq!(ControlFile::read(&primary.pgdata).unwrap().state, DbState::ShutDown);
     drop(silent);
@@ -101,14 +101,14 @@ fn c8_a_physical_slot_admits_one_walsender() {
     let eye = Session::open(&primary);
     eye.sql("select pg_create_physical_replication_slot('tanist_b')");
     let from = flushed(&primary);
-    let first = Receiver::try_attach(&primary, "b", Some("tanist_b"), from).unwrap();
-    let Err(refused) = Receiver::try_attach(&primary, "b", Some("tanist_b"), from) else {
+    let first = TestReceiver::try_attach(&primary, "b", Some("tanist_b"), from).unwrap();
+    let Err(refused) = TestReceiver::try_attach(&primary, "b", Some("tanist_b"), from) else {
         panic!("two at one slot");
     };
     assert!(refused.contains("is active for PID"), "{refused}");
     drop(first);
     wait_until("the slot to be free", || eye.sql("select active from pg_replication_slots") == "f");
-    Receiver::try_attach(&primary, "b", Some("tanist_b"), from).unwrap();
+    TestReceiver::try_attach(&primary, "b", Some("tanist_b"), from).unwrap();
 }
 
 /// (i) (iii): what is done to one that lags. When its standby reads nothing any more, it takes
@@ -117,7 +117,7 @@ fn c8_a_physical_slot_admits_one_walsender() {
 fn a_walsender_that_can_not_send_ends_at_the_second_termination() {
     let stage = Harness::new();
     let primary = stage.primary("n1", "");
-    let stuck = Receiver::attach(&primary, "b", flushed(&primary));
+    let stuck = TestReceiver::attach(&primary, "b", flushed(&primary));
     let client = Session::open(&primary);
     client.sql("alter table t alter v set storage external");
     client.sql("insert into t select repeat('x', 100000) from generate_series(1, 200)");

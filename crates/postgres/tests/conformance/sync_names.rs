@@ -4,11 +4,11 @@
 
 use nix::sys::signal::Signal;
 
-use crate::real::{Server, wait_until};
-use crate::stage::process::{self, Frozen};
-use crate::stage::receiver::Receiver;
-use crate::stage::session::Session;
-use crate::stage::{Harness, flushed, set, wait_until_sure};
+use crate::harness::process::{self, FrozenProcess};
+use crate::harness::receiver::TestReceiver;
+use crate::harness::session::Session;
+use crate::harness::{Harness, flushed, set, wait_until_sure};
+use crate::real::{TestServer, wait_until};
 
 const NAMES: &str = "synchronous_standby_names";
 
@@ -32,7 +32,7 @@ fn an_empty_list_releases_all_who_wait_and_the_checkpointer_does_it() {
     let clients: Vec<Session> = (0..4).map(|_| Session::open(&primary)).collect();
     let waiting: Vec<_> =
         clients.iter().map(|c| c.begin_waiting("insert into t values ('x')", &eye)).collect();
-    let checkpointer = Frozen::new(process::find(&primary, "checkpointer").unwrap());
+    let checkpointer = FrozenProcess::new(process::find(&primary, "checkpointer").unwrap());
     set(&primary, NAMES, "");
     wait_until_sure("all wait for the checkpointer", || waiting.iter().all(|w| !w.is_over()));
     drop(checkpointer);
@@ -48,7 +48,7 @@ fn two_receivers_of_one_name_count_twice() {
     let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (b, c)'"));
     let from = flushed(&primary);
-    let mut both = [Receiver::attach(&primary, "c", from), Receiver::attach(&primary, "c", from)];
+    let mut both = [TestReceiver::attach(&primary, "c", from), TestReceiver::attach(&primary, "c", from)];
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('x')", &eye);
     let end = flushed(&primary);
@@ -66,7 +66,8 @@ fn a_frozen_walsenders_standby_counts_for_the_next_rule() {
     let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (b, c)'"));
     let from = flushed(&primary);
-    let (mut b, mut c) = (Receiver::attach(&primary, "b", from), Receiver::attach(&primary, "c", from));
+    let (mut b, mut c) =
+        (TestReceiver::attach(&primary, "b", from), TestReceiver::attach(&primary, "c", from));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('x')", &eye);
     let end = flushed(&primary);
@@ -77,7 +78,7 @@ fn a_frozen_walsenders_standby_counts_for_the_next_rule() {
     wait_until("the reply of b", || eye.sql(&reached) == "t");
     c.acknowledge(from);
 
-    let frozen = Frozen::new(walsender(&eye, "b"));
+    let frozen = FrozenProcess::new(walsender(&eye, "b"));
     set(&primary, NAMES, "ANY 1 (c)");
     assert_eq!((priority(&eye, "b").as_str(), priority(&eye, "c").as_str()), ("1", "1"));
     // What c says is older than the commit, and it is c's walsender that counts to one.
@@ -93,13 +94,13 @@ fn a_frozen_walsenders_standby_counts_for_the_next_rule() {
 fn a_reply_read_after_the_reload_is_counted_by_the_new_rule() {
     let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 1 (b)'"));
-    let mut b = Receiver::attach(&primary, "b", flushed(&primary));
+    let mut b = TestReceiver::attach(&primary, "b", flushed(&primary));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     for _ in 0..5 {
         let waiting = client.begin_waiting("insert into t values ('x')", &eye);
         let end = flushed(&primary);
         b.receive_to(end);
-        let frozen = Frozen::new(walsender(&eye, "b"));
+        let frozen = FrozenProcess::new(walsender(&eye, "b"));
         b.acknowledge(end);
         set(&primary, NAMES, "ANY 1 (nobody)");
         drop(frozen);
@@ -119,9 +120,9 @@ fn c7_a_second_fresh_connection_proves_that_all_were_signalled() {
     let stage = Harness::new();
     let primary = stage.primary("n1", "max_connections = 120");
     // The oldest and the newest children, and a crowd between them, as slow to signal as can be.
-    let first = Receiver::attach(&primary, "b", flushed(&primary));
+    let first = TestReceiver::attach(&primary, "b", flushed(&primary));
     let crowd: Vec<Session> = (0..60).map(|_| Session::open(&primary)).collect();
-    let last = Receiver::attach(&primary, "c", flushed(&primary));
+    let last = TestReceiver::attach(&primary, "c", flushed(&primary));
     let eye = &crowd[0];
     let watched = [
         walsender(eye, "b"),
@@ -133,7 +134,7 @@ fn c7_a_second_fresh_connection_proves_that_all_were_signalled() {
     for round in 0..12 {
         let signalled = |pid: &i32| process::has_pending(*pid, Signal::SIGHUP);
         wait_until("the round before to be taken up", || !watched.iter().any(signalled));
-        let frozen: Vec<Frozen> = watched.iter().map(|pid| Frozen::new(*pid)).collect();
+        let frozen: Vec<FrozenProcess> = watched.iter().map(|pid| FrozenProcess::new(*pid)).collect();
         assert!(!watched.iter().any(signalled));
         let value = format!("ANY 1 (r{round})");
         eye.sql(&format!("alter system set {NAMES} = '{value}'"));
@@ -155,7 +156,7 @@ fn c9_names_are_in_force_when_the_checkpointer_has_them() {
     let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = ''"));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
-    let checkpointer = Frozen::new(process::find(&primary, "checkpointer").unwrap());
+    let checkpointer = FrozenProcess::new(process::find(&primary, "checkpointer").unwrap());
     set(&primary, NAMES, "ANY 1 (nobody)");
     for _ in 0..20 {
         client.sql("insert into t values ('nobody has this')");
@@ -206,7 +207,7 @@ fn c9_a_promoted_standbys_first_commit_waits_for_its_placeholder() {
 fn who_waits_is_released_by_the_next_reply_and_not_by_the_rule() {
     let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (b, c)'"));
-    let mut b = Receiver::attach(&primary, "b", flushed(&primary));
+    let mut b = TestReceiver::attach(&primary, "b", flushed(&primary));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('x')", &eye);
     let end = flushed(&primary);
@@ -235,7 +236,7 @@ fn a_nudge_brings_a_reply_long_before_the_status_interval() {
 }
 
 /// The standby has said all that it will say before the next hour.
-fn wait_until_replied(primary: &Server, eye: &Session) {
+fn wait_until_replied(primary: &TestServer, eye: &Session) {
     let end = flushed(primary);
     let all = format!("select replay_lsn >= '{end}' from pg_stat_replication");
     wait_until("the standby's replies", || eye.sql(&all) == "t");

@@ -4,11 +4,11 @@
 
 use tokio_postgres::error::SqlState;
 
+use crate::harness::process::wait_until_gone;
+use crate::harness::receiver::TestReceiver;
+use crate::harness::session::Session;
+use crate::harness::{Harness, flushed, set, wait_until_sure};
 use crate::real::wait_until;
-use crate::stage::process::wait_until_gone;
-use crate::stage::receiver::Receiver;
-use crate::stage::session::Session;
-use crate::stage::{Harness, flushed, set, wait_until_sure};
 
 /// Nobody carries this name.
 const NOBODY: &str = "synchronous_standby_names = 'ANY 1 (nobody)'";
@@ -102,7 +102,7 @@ fn local_waits_for_nobody_and_a_prepared_transaction_for_everybody() {
 fn a_flush_satisfies_on_and_never_remote_apply() {
     let stage = Harness::new();
     let primary = stage.primary("n1", "synchronous_standby_names = 'ANY 1 (w)'");
-    let mut witness = Receiver::attach(&primary, "w", flushed(&primary));
+    let mut witness = TestReceiver::attach(&primary, "w", flushed(&primary));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('on')", &eye);
     let end = flushed(&primary);

@@ -10,24 +10,24 @@ use wal::history;
 use wal::timelines;
 use wal::{ScanStart, between, scan_end};
 
-use crate::real::{Server, wait_until};
-use crate::stage::process::{self, Frozen};
-use crate::stage::session::Session;
-use crate::stage::{
+use crate::harness::process::{self, FrozenProcess};
+use crate::harness::session::Session;
+use crate::harness::{
     Harness, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
 };
+use crate::real::{TestServer, wait_until};
 
-fn has_history(server: &Server, timeline: u32) -> bool {
+fn has_history(server: &TestServer, timeline: u32) -> bool {
     server.pgdata.join("pg_wal").join(history::file_name(Timeline(timeline))).exists()
 }
 
 /// Takes its upstream away, and waits until it has none.
-fn detach(standby: &Server) {
+fn detach(standby: &TestServer) {
     set(standby, "primary_conninfo", "");
     wait_until("no walreceiver", || process::find(standby, "walreceiver").is_none());
 }
 
-fn end_of(server: &Server) -> Lsn {
+fn end_of(server: &TestServer) -> Lsn {
     scan_end(&server.pgdata, ScanStart::Redo).unwrap().end
 }
 
@@ -38,7 +38,7 @@ fn pg_promote_false_returns_before_the_promotion() {
     let mut server = stage.server("n1", "");
     server.start_standby(None);
     let session = Session::open(&server);
-    let startup = Frozen::new(process::find(&server, "startup").unwrap());
+    let startup = FrozenProcess::new(process::find(&server, "startup").unwrap());
     assert_eq!(session.sql("select pg_promote(false)"), "t");
     assert_eq!(session.sql("select pg_is_in_recovery()"), "t");
     assert_eq!(session.sql("select pg_promote(true, 1)"), "f");
@@ -218,7 +218,7 @@ fn who_ends_before_the_switch_of_its_timeline_follows_without_a_rewind() {
 }
 
 /// `from` stops, `to` takes over, `from` follows and its acknowledgement counts.
-fn switch_over(from: &mut Server, name: &str, to: &mut Server) {
+fn switch_over(from: &mut TestServer, name: &str, to: &mut TestServer) {
     from.stop_fast();
     detach(to);
     to.promote();
@@ -255,7 +255,7 @@ fn a_promotion_asks_restore_command_for_segments_and_histories() {
     let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "");
-    let asked = stage.folder("archive").join("asked");
+    let asked = stage.directory("archive").join("asked");
     set(&standby, "restore_command", &format!("echo %f >> {}; false", asked.display()));
     wait_until_caught_up(&primary, &standby);
     assert!(!asked.exists(), "while it streams it asks for nothing");

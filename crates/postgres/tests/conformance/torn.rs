@@ -13,34 +13,34 @@ use cluster::{Lsn, Timeline};
 use postgres::RunAs;
 use wal::control_file::ControlFile;
 use wal::history;
-use wal::record::End;
+use wal::record::EndReason;
 use wal::segment::Segment;
 use wal::{ScanStart, WalEnd, scan_end};
 
-use crate::real::{Server, wait_until};
-use crate::stage::process::{self, Frozen};
-use crate::stage::relay::Relay;
-use crate::stage::session::Session;
-use crate::stage::{
+use crate::harness::process::{self, FrozenProcess};
+use crate::harness::relay::Relay;
+use crate::harness::session::Session;
+use crate::harness::{
     Harness, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
 };
+use crate::real::{TestServer, wait_until};
 
 /// Of the template.
 const SEGMENT: u64 = 1 << 20;
 /// A standby that waits for its WAL reads a missing page once or twice; one that loops, this often.
 const ATTEMPTS_OF_A_LOOP: usize = 10;
 
-fn end_of(server: &Server) -> WalEnd {
+fn end_of(server: &TestServer) -> WalEnd {
     scan_end(&server.pgdata, ScanStart::Redo).unwrap()
 }
 
-fn segment(server: &Server, timeline: u32, number: u64) -> PathBuf {
+fn segment(server: &TestServer, timeline: u32, number: u64) -> PathBuf {
     let name = Segment { timeline: Timeline(timeline), number }.file_name(SEGMENT as u32);
     server.pgdata.join("pg_wal").join(name)
 }
 
 /// Copies a file of the log, with the server's user as its owner.
-fn fetch(from: &Server, to: &Server, name: &str) -> PathBuf {
+fn fetch(from: &TestServer, to: &TestServer, name: &str) -> PathBuf {
     let path = to.pgdata.join("pg_wal").join(name);
     fs::copy(from.pgdata.join("pg_wal").join(name), &path).unwrap();
     RunAs::for_server().unwrap().own(&path).unwrap();
@@ -50,7 +50,7 @@ fn fetch(from: &Server, to: &Server, name: &str) -> PathBuf {
 /// A standby with the beginning of a record that its dead primary did not finish, and with
 /// none of the segments from the second boundary on that it crosses. Gives the next leader,
 /// which has none of it, the standby, where the record begins, and what is asked for next.
-fn half_a_record(stage: &Harness) -> (Server, Server, Lsn, Lsn) {
+fn half_a_record(stage: &Harness) -> (TestServer, TestServer, Lsn, Lsn) {
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "");
     let mut standby = stage.standby("n3", &primary, "");
@@ -67,7 +67,7 @@ fn half_a_record(stage: &Harness) -> (Server, Server, Lsn, Lsn) {
         fs::remove_file(segment(&standby, 1, number)).unwrap();
     }
     let end = end_of(&standby);
-    assert_eq!(end.after, End::Torn(Lsn(missing * SEGMENT)));
+    assert_eq!(end.after, EndReason::Torn(Lsn(missing * SEGMENT)));
     leader.promote();
     Session::open(&leader).sql("insert into t values ('of the next term')");
     (leader, standby, end.end, Lsn(missing * SEGMENT))
@@ -96,16 +96,16 @@ fn a_standby_with_half_a_record_asks_for_what_does_not_exist() {
 
 /// A standby that streams from behind the hole and has acknowledged a commit that it does not
 /// have. Its startup process has not read the new WAL yet, and the relay lets no more through.
-struct Hole {
-    leader: Server,
-    standby: Server,
+struct WalGapFixture {
+    leader: TestServer,
+    standby: TestServer,
     /// Where the unfinished record begins.
     message: Lsn,
     relay: Relay,
-    startup: Frozen,
+    startup: FrozenProcess,
 }
 
-fn acknowledged_behind_a_hole(stage: &Harness) -> Hole {
+fn acknowledged_behind_a_hole(stage: &Harness) -> WalGapFixture {
     let (leader, mut standby, message, asked) = half_a_record(stage);
     let (client, eye) = (Session::open(&leader), Session::open(&leader));
     while flushed(&leader) < asked {
@@ -115,16 +115,16 @@ fn acknowledged_behind_a_hole(stage: &Harness) -> Hole {
     let waiting = client.begin_waiting("insert into t values ('acknowledged')", &eye);
 
     // The startup process is slow to read what the walreceiver brings.
-    let relay = Relay::new(&stage.folder("relay"), &leader);
+    let relay = Relay::new(&stage.directory("relay"), &leader);
     relay.close();
     standby.make_standby(Some(&relay.conninfo("n3")));
     standby.spawn();
     wait_until("WAL on its way", || relay.is_holding());
-    let startup = Frozen::new(process::find(&standby, "startup").unwrap());
+    let startup = FrozenProcess::new(process::find(&standby, "startup").unwrap());
     relay.open();
     waiting.outcome().expect("acknowledged by a standby with a hole");
     relay.close();
-    Hole { leader, standby, message, relay, startup }
+    WalGapFixture { leader, standby, message, relay, startup }
 }
 
 /// When the leader has come so far, the standby streams from behind the hole and acknowledges
@@ -137,7 +137,7 @@ fn acknowledged_behind_a_hole(stage: &Harness) -> Hole {
 #[test]
 fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
     let stage = Harness::new();
-    let Hole { leader, mut standby, message, relay, startup } = acknowledged_behind_a_hole(&stage);
+    let WalGapFixture { leader, mut standby, message, relay, startup } = acknowledged_behind_a_hole(&stage);
     drop(startup);
     standby.wait_until_ended();
     assert!(standby.log().contains("PANIC:  could not open file \"pg_wal/00000002"));
@@ -154,12 +154,12 @@ fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
 #[test]
 fn a_standby_with_half_a_record_loops_if_the_segment_exists_already() {
     let stage = Harness::new();
-    let Hole { leader: _leader, mut standby, message, relay: _relay, startup } =
+    let WalGapFixture { leader: _leader, mut standby, message, relay: _relay, startup } =
         acknowledged_behind_a_hole(&stage);
     let created = segment(&standby, 2, message.0 / SEGMENT);
     fs::write(&created, vec![0; SEGMENT as usize]).unwrap();
     RunAs::for_server().unwrap().own(&created).unwrap();
-    let attempts = |standby: &Server| standby.log().matches("invalid magic number 0000").count();
+    let attempts = |standby: &TestServer| standby.log().matches("invalid magic number 0000").count();
     let before = attempts(&standby);
     drop(startup);
     wait_until("one attempt after the other", || attempts(&standby) >= before + ATTEMPTS_OF_A_LOOP);

@@ -14,21 +14,21 @@ use nix::unistd::Pid;
 use postgres::RunAs;
 use wal::{ScanStart, scan_end};
 
-use crate::real::{Server, wait_until};
-use crate::stage::process::{self, send, wait_until_gone};
-use crate::stage::relay::Relay;
-use crate::stage::session::Session;
-use crate::stage::{
+use crate::harness::process::{self, send, wait_until_gone};
+use crate::harness::relay::Relay;
+use crate::harness::session::Session;
+use crate::harness::{
     Harness, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
 };
+use crate::real::{TestServer, wait_until};
 
 const QUICK: &str = "wal_receiver_status_interval = '1s'";
 
-fn receiver(standby: &Server) -> Option<i32> {
+fn receiver(standby: &TestServer) -> Option<i32> {
     process::find(standby, "walreceiver")
 }
 
-fn pause(standby: &Server) {
+fn pause(standby: &TestServer) {
     let eye = Session::open(standby);
     eye.sql("select pg_wal_replay_pause()");
     wait_until("replay to pause", || eye.sql("select pg_get_wal_replay_pause_state()") == "paused");
@@ -81,7 +81,7 @@ fn an_emptied_conninfo_ends_a_walreceiver_while_replay_runs() {
 fn c5_a_walreceiver_without_its_credential_does_not_come_back() {
     let stage = Harness::new();
     let primary = stage.primary("n1", "");
-    let passwords = stage.folder("passwords");
+    let passwords = stage.directory("passwords");
     let eye = Session::open(&primary);
     eye.sql("create role repl replication login password 'one'");
     let hba = "local replication repl scram-sha-256\nlocal all all trust\n";
@@ -154,7 +154,7 @@ fn c5_the_view_is_empty_while_a_walreceiver_connects() {
     let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, QUICK);
-    let silent = stage.folder("silent");
+    let silent = stage.directory("silent");
     let _listener = UnixListener::bind(silent.join(".s.PGSQL.5432")).unwrap();
     let all = fs::Permissions::from_mode(0o777);
     fs::set_permissions(silent.join(".s.PGSQL.5432"), all).unwrap();
@@ -176,7 +176,7 @@ fn c5_the_view_is_empty_while_a_walreceiver_connects() {
 fn what_was_acknowledged_is_on_disk_when_a_walreceiver_has_ended() {
     let stage = Harness::new();
     let primary = stage.primary("n1", "");
-    let relay = Relay::new(&stage.folder("relay"), &primary);
+    let relay = Relay::new(&stage.directory("relay"), &primary);
     let mut standby = stage.server("n2", QUICK);
     standby.start_standby(Some(&relay.conninfo("n2")));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
@@ -225,7 +225,7 @@ fn the_receive_position_is_null_after_a_restart_and_goes_back_to_a_segments_star
     assert_eq!(eye.sql(received), "NULL");
 
     // Asked for from an upstream that never sends a byte: the place where it will begin.
-    let silent = stage.folder("silent");
+    let silent = stage.directory("silent");
     let _listener = UnixListener::bind(silent.join(".s.PGSQL.5432")).unwrap();
     set(&standby, "primary_conninfo", &format!("host={} port=5432 user=postgres", silent.display()));
     wait_until("a position", || eye.sql(received) != "NULL");

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use guard::client::Client;
-use guard::protocol::{Answer, Event, Request, Start, Status};
+use guard::protocol::{GuardEvent, GuardResponse, GuardStatus, NumberedRequest, StartRequest};
 use guard::tree;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use postgres::config::{ServerConfig, Transport};
 use postgres::{Keyring, NodeDir, Programs, RunAs, Secrets};
-use postgres::{LocalServer, Site};
+use postgres::{LocalServer, ServerEnvironment};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 
-use super::{Server, bin15};
+use super::{TestServer, bin15};
 
 /// A guard that starts a server, kills it, and says whether the postmaster lives. It
 /// sends signals, but fails at the second.
@@ -27,37 +27,39 @@ async fn guard(socket: &Path, pgdata: PathBuf, mut pid: Option<i32>) -> Client {
         let mut lines = BufReader::new(read).lines();
         let mut signals = 0;
         while let Ok(Some(line)) = lines.next_line().await {
-            let asked: Request<serde_json::Value> = serde_json::from_str(&line).unwrap();
+            let asked: NumberedRequest<serde_json::Value> = serde_json::from_str(&line).unwrap();
             let signal = asked.ask.pointer("/signal/signal").and_then(serde_json::Value::as_i64);
             signals += u32::from(signal.is_some());
             let answer = match signal.map(|n| Signal::try_from(n as i32).unwrap()) {
                 None if asked.ask == "kill" => {
                     pid = None;
                     assert!(tree::kill_all(&pgdata), "something of the server is left");
-                    Answer::Done
+                    GuardResponse::Done
                 }
                 None if asked.ask.get("start").is_some() => {
                     tree::remove_stale_pid_file(&pgdata);
                     let started = start(serde_json::from_value(asked.ask["start"].clone()).unwrap());
                     pid = Some(started);
-                    Answer::Started(started)
+                    GuardResponse::Started(started)
                 }
-                None => Answer::Status(Status { postmaster: pid, deadline_ms: None, fired: false }),
-                Some(_) if signals == 2 => Answer::Failed("not now".to_string()),
+                None => {
+                    GuardResponse::Status(GuardStatus { postmaster: pid, deadline_ms: None, fired: false })
+                }
+                Some(_) if signals == 2 => GuardResponse::Failed("not now".to_string()),
                 Some(signal) => {
                     kill(Pid::from_raw(pid.unwrap()), signal).unwrap();
-                    Answer::Done
+                    GuardResponse::Done
                 }
             };
             let said =
-                serde_json::to_string(&Event::Numbered { number: asked.number, answer }).unwrap() + "\n";
+                serde_json::to_string(&GuardEvent::Numbered { number: asked.number, answer }).unwrap() + "\n";
             write.write_all(said.as_bytes()).await.unwrap();
         }
     });
     client
 }
 
-fn start(order: Start) -> i32 {
+fn start(order: StartRequest) -> i32 {
     let log = std::fs::OpenOptions::new().create(true).append(true).open(&order.log).unwrap();
     let mut command = Command::new(&order.argv[0]);
     command.args(&order.argv[1..]).env_clear().envs(order.env).current_dir("/");
@@ -66,16 +68,16 @@ fn start(order: Start) -> i32 {
     command.spawn().unwrap().id() as i32
 }
 
-pub async fn attach(dir: &Path, server: &Server) -> LocalServer {
+pub async fn attach(dir: &Path, server: &TestServer) -> LocalServer {
     attach_with_pid(dir, server, Some(server.pid())).await
 }
 
 /// On a server that is down.
-pub async fn attach_stopped(dir: &Path, server: &Server) -> LocalServer {
+pub async fn attach_stopped(dir: &Path, server: &TestServer) -> LocalServer {
     attach_with_pid(dir, server, None).await
 }
 
-async fn attach_with_pid(dir: &Path, server: &Server, pid: Option<i32>) -> LocalServer {
+async fn attach_with_pid(dir: &Path, server: &TestServer, pid: Option<i32>) -> LocalServer {
     let node = NodeDir::with_sockets(server.dir.clone(), server.dir.clone()).unwrap();
     let config = ServerConfig {
         notice: None,
@@ -89,9 +91,9 @@ async fn attach_with_pid(dir: &Path, server: &Server, pid: Option<i32>) -> Local
         hba: Vec::new(),
         ident: Vec::new(),
         promotion: cluster::Promotion::Auto,
-        floor: postgres::config::Floor::default(),
+        floor: postgres::config::StandbyMinimums::default(),
     };
-    let site = Site {
+    let site = ServerEnvironment {
         log: server.dir.join("log"),
         dir: node,
         programs: Programs::find(&bin15()).unwrap(),

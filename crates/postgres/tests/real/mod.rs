@@ -17,7 +17,7 @@ use postgres::RunAs;
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// A server and its directory.
-pub struct Server {
+pub struct TestServer {
     pub bin: PathBuf,
     pub dir: PathBuf,
     pub pgdata: PathBuf,
@@ -75,7 +75,7 @@ pub fn waldump_last(bin: &Path, pg_wal: &Path, timeline: Timeline, start: Lsn) -
 }
 
 /// A directory with nothing but what the scanner reads.
-pub fn copy_wal(server: &Server, to: &Path) -> PathBuf {
+pub fn copy_wal(server: &TestServer, to: &Path) -> PathBuf {
     let pgdata = to.join("copy");
     run_ok(Command::new("rm").arg("-rf").arg(&pgdata));
     run_ok(Command::new("mkdir").arg("-p").arg(pgdata.join("global")));
@@ -84,9 +84,9 @@ pub fn copy_wal(server: &Server, to: &Path) -> PathBuf {
     pgdata
 }
 
-impl Server {
-    pub fn initdb(bin: &Path, dir: &Path, name: &str, segment_mb: u32) -> Server {
-        let server = Server::at(bin, dir, name);
+impl TestServer {
+    pub fn initdb(bin: &Path, dir: &Path, name: &str, segment_mb: u32) -> TestServer {
+        let server = TestServer::at(bin, dir, name);
         run_ok(
             Command::new(bin.join("initdb"))
                 .args(["-A", "trust", "-U", "postgres", "-k", "--no-sync", "-E", "UTF8", "--locale=C"])
@@ -99,14 +99,14 @@ impl Server {
     }
 
     /// A server in `<dir>/<name>/pgdata`, whatever is there.
-    pub fn at(bin: &Path, dir: &Path, name: &str) -> Server {
+    pub fn at(bin: &Path, dir: &Path, name: &str) -> TestServer {
         let dir = dir.join(name);
         if !dir.exists() {
             fs::create_dir(&dir).unwrap();
             RunAs::for_server().unwrap().own(&dir).unwrap();
         }
         let pgdata = dir.join("pgdata");
-        Server { bin: bin.to_path_buf(), pgdata, dir, port: 5432, running: None }
+        TestServer { bin: bin.to_path_buf(), pgdata, dir, port: 5432, running: None }
     }
 
     pub fn configure(&self) {
@@ -250,7 +250,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for TestServer {
     fn drop(&mut self) {
         if self.running.is_some() && !std::thread::panicking() {
             self.crash();

@@ -8,7 +8,7 @@ use crate::pool::gates::ShutdownMode;
 /// What can be looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
 #[strum(serialize_all = "snake_case")]
-pub enum Show {
+pub enum ShowTopic {
     /// The list of commands.
     Help,
     /// Who we are.
@@ -63,7 +63,7 @@ pub enum Command {
     /// Nothing at all.
     Empty,
     /// A table.
-    Show(Show),
+    Show(ShowTopic),
     /// A setting that some drivers look at before they begin.
     Setting(&'static str, &'static str),
     /// Whether anybody is there (`SELECT 1`).
@@ -96,7 +96,7 @@ pub enum Command {
 
 /// Why a command is not done: SQLSTATE, words and a hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct CommandError {
     /// SQLSTATE.
     pub code: &'static str,
     /// One sentence.
@@ -105,11 +105,11 @@ pub struct Refused {
     pub detail: String,
 }
 
-impl Refused {
+impl CommandError {
     /// With these words.
     #[must_use]
-    pub fn new(code: &'static str, message: impl Into<String>) -> Refused {
-        Refused { code, message: message.into(), detail: String::new() }
+    pub fn new(code: &'static str, message: impl Into<String>) -> CommandError {
+        CommandError { code, message: message.into(), detail: String::new() }
     }
 
     /// Appends it as an error.
@@ -144,8 +144,8 @@ const TRANSACTIONS: [(&str, &str); 6] = [
 ///
 /// # Errors
 /// 42601 for what is none, 22023 for what is named and can't be, 0A000 for what PgBouncer has and this has not.
-pub fn read(text: &str) -> Result<Command, Refused> {
-    let unknown = || Refused::new("42601", format!("invalid command '{}', use SHOW HELP;", text.trim()));
+pub fn read(text: &str) -> Result<Command, CommandError> {
+    let unknown = || CommandError::new("42601", format!("invalid command '{}', use SHOW HELP;", text.trim()));
     let words = split(text).ok_or_else(unknown)?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let Some((first, rest)) = words.split_first() else { return Ok(Command::Empty) };
@@ -158,7 +158,7 @@ pub fn read(text: &str) -> Result<Command, Refused> {
         [one] => Ok(Some((*one).to_string())),
         _ => Err(unknown()),
     };
-    let needed = || database()?.ok_or_else(|| Refused::new("42601", "a database is required"));
+    let needed = || database()?.ok_or_else(|| CommandError::new("42601", "a database is required"));
     match (verb.as_str(), rest) {
         ("show", [what]) => show(what).ok_or_else(unknown),
         ("select", ["1"]) => Ok(Command::One),
@@ -172,7 +172,7 @@ pub fn read(text: &str) -> Result<Command, Refused> {
         ("enable", _) => Ok(Command::Enable(needed()?)),
         ("kill", _) => Ok(Command::Kill(needed()?)),
         ("kill_client", [id]) => id.parse().map(Command::KillClient).map_err(|_| {
-            Refused::new("22023", format!("'{id}' is no id of a client: SHOW CLIENTS has them"))
+            CommandError::new("22023", format!("'{id}' is no id of a client: SHOW CLIENTS has them"))
         }),
         ("reload", []) => Ok(Command::Reload),
         ("shutdown", []) => Ok(Command::Shutdown(ShutdownMode::Now)),
@@ -182,7 +182,7 @@ pub fn read(text: &str) -> Result<Command, Refused> {
             _ => Err(unknown()),
         },
         ("suspend", []) => {
-            Err(Refused::new("0A000", "SUSPEND is not done here: PAUSE stops work between transactions"))
+            Err(CommandError::new("0A000", "SUSPEND is not done here: PAUSE stops work between transactions"))
         }
         _ => Err(unknown()),
     }
@@ -257,8 +257,8 @@ mod tests {
         for (text, command) in [
             ("", Command::Empty),
             (" ; ", Command::Empty),
-            ("SHOW POOLS;", Command::Show(Show::Pools)),
-            ("show\n stats_totals", Command::Show(Show::StatsTotals)),
+            ("SHOW POOLS;", Command::Show(ShowTopic::Pools)),
+            ("show\n stats_totals", Command::Show(ShowTopic::StatsTotals)),
             ("show DateStyle", Command::Setting("datestyle", "ISO")),
             ("select 1", Command::One),
             ("BEGIN", Command::Ignored("BEGIN")),

@@ -1,14 +1,18 @@
 //! SHOW CONFIG.
 
 use super::set::is_changeable;
-use super::table::{Column, Kind, Row};
+use super::table::{Column, ColumnType, Row};
 use crate::base::stats::STATS_PERIOD;
 use crate::config::Config;
 use crate::config::settings::schema::value::Value;
 use crate::config::settings::schema::{self, order};
 
-pub const COLUMNS: [Column; 4] =
-    [("key", Kind::Text), ("value", Kind::Text), ("default", Kind::Text), ("changeable", Kind::Text)];
+pub const COLUMNS: [Column; 4] = [
+    ("key", ColumnType::Text),
+    ("value", ColumnType::Text),
+    ("default", ColumnType::Text),
+    ("changeable", ColumnType::Text),
+];
 
 /// One row for each setting, and whether SET can change it.
 #[must_use]

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use tokio::time::{Instant, sleep_until};
 
 use super::ConsoleRole;
-use super::command::{Command, Refused, Show};
-use super::sockets::pin_words;
-use crate::base::control::Order;
+use super::command::{Command, CommandError, ShowTopic};
+use super::sockets::format_pins;
+use crate::base::control::ClientSignal;
 use crate::client::context::ClientEntry;
 use crate::config::is_console;
 use crate::config::live::keep;
@@ -25,17 +25,17 @@ const NAMED_MAX: usize = 5;
 ///
 /// # Errors
 /// 42501 if not.
-pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), Refused> {
+pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), CommandError> {
     let looks = match command {
         // The texts of statements may tell more than figures do.
-        Command::Show(show) => *show != Show::Prepared,
+        Command::Show(show) => *show != ShowTopic::Prepared,
         Command::Empty | Command::Setting(..) | Command::One | Command::Ignored(_) => true,
         _ => false,
     };
-    if looks || may == ConsoleRole::All {
+    if looks || may == ConsoleRole::Admin {
         return Ok(());
     }
-    Err(Refused::new("42501", "admin access needed: this user is in admin.stats_users only"))
+    Err(CommandError::new("42501", "admin access needed: this user is in admin.stats_users only"))
 }
 
 /// Does what a command changes, and gives its tag.
@@ -43,7 +43,7 @@ pub async fn run(
     reactor: &Rc<Reactor>,
     command: &Command,
     interrupt: &Interrupt,
-) -> Result<&'static str, Refused> {
+) -> Result<&'static str, CommandError> {
     match command {
         Command::Empty => return Ok(""),
         Command::Show(_) | Command::Setting(..) => return Ok("SHOW"),
@@ -75,7 +75,8 @@ pub async fn run(
         }
         Command::Reload => {
             let message = "RELOAD failed, see logs for additional details: nothing was changed";
-            reload(reactor).map_err(|detail| Refused { detail, ..Refused::new("F0000", message) })?;
+            reload(reactor)
+                .map_err(|detail| CommandError { detail, ..CommandError::new("F0000", message) })?;
             wait_until_applied(reactor).await;
             Ok("RELOAD")
         }
@@ -96,18 +97,18 @@ pub async fn run(
 
 /// Waits until every thread has run the jobs posted so far, so that a client's next query sees their effect.
 async fn wait_until_applied(reactor: &Reactor) {
-    reactor.threads.ask(|_| ()).await;
+    reactor.threads.call_all(|_| ()).await;
 }
 
-fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
+fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), CommandError> {
     let Some(name) = database else { return Ok(()) };
     if is_console(name.as_bytes()) {
-        return Err(Refused::new("22023", format!("'{name}' is the console itself")));
+        return Err(CommandError::new("22023", format!("'{name}' is the console itself")));
     }
     if reactor.config.has_database(name) {
         return Ok(());
     }
-    Err(Refused::new("3D000", format!("no such database: {name}")))
+    Err(CommandError::new("3D000", format!("no such database: {name}")))
 }
 
 /// The pools of a database, or all.
@@ -122,19 +123,23 @@ async fn apply(reactor: &Reactor) {
         for pool in reactor.pooler.pools() {
             pool.paused.set(reactor.pooler.global.gates.is_paused(&pool.key.database));
         }
-        reactor.frontend.order(Order::Look, |_| true);
+        reactor.frontend.order(ClientSignal::Wake, |_| true);
         reactor.pooler.pump_all();
     };
-    reactor.threads.ask(here).await;
+    reactor.threads.call_all(here).await;
 }
 
 /// No new transaction begins, and it is over when no connection to a server is left.
 /// What does not come to rest in time goes on as if nothing had been said.
-async fn pause(reactor: &Rc<Reactor>, database: Option<&str>, interrupt: &Interrupt) -> Result<(), Refused> {
+async fn pause(
+    reactor: &Rc<Reactor>,
+    database: Option<&str>,
+    interrupt: &Interrupt,
+) -> Result<(), CommandError> {
     exists(reactor, database)?;
     let gates = &reactor.pooler.global.gates;
     if gates.all_paused() {
-        return Err(Refused::new("55000", "already suspended/paused"));
+        return Err(CommandError::new("55000", "already suspended/paused"));
     }
     let fresh = match database {
         None => gates.set_all_paused(true),
@@ -174,11 +179,11 @@ async fn wait_until(
     database: Option<&str>,
     failure: &str,
     holds: impl Fn(&Rc<Reactor>) -> bool + Clone + Send + 'static,
-) -> Result<(), Refused> {
+) -> Result<(), CommandError> {
     let end = Instant::now() + reactor.config.admin.pause_timeout;
     let (code, why) = loop {
         let changed = reactor.pooler.global.emptied.notified();
-        let answers = reactor.threads.ask(holds.clone()).await;
+        let answers = reactor.threads.call_all(holds.clone()).await;
         // A thread that does not answer in time may hold anything.
         if answers.len() == reactor.threads.count() && answers.into_iter().all(|holds| holds) {
             return Ok(());
@@ -192,13 +197,13 @@ async fn wait_until(
             }
         }
     };
-    Err(Refused { code, message: format!("{failure}: {why}"), detail: holders(reactor, database).await })
+    Err(CommandError { code, message: format!("{failure}: {why}"), detail: holders(reactor, database).await })
 }
 
 /// Who still has a server, in words.
 async fn holders(reactor: &Reactor, database: Option<&str>) -> String {
     let name = database.map(str::to_string);
-    let all = reactor.threads.ask(move |reactor| holders_here(reactor, name.as_deref())).await.concat();
+    let all = reactor.threads.call_all(move |reactor| holders_here(reactor, name.as_deref())).await.concat();
     let more = all.len().saturating_sub(NAMED_MAX);
     let named = all.into_iter().take(NAMED_MAX).collect::<Vec<_>>().join("; ");
     if more > 0 { format!("{named}; and {more} more") } else { named }
@@ -210,7 +215,7 @@ fn holders_here(reactor: &Reactor, database: Option<&str>) -> Vec<String> {
         c.info.server.get() != 0 && database.is_none_or(|name| c.pool.key.database == name)
     };
     let words = |c: &ClientEntry| {
-        let pins = pin_words(c.info.pins.get());
+        let pins = format_pins(c.info.pins.get());
         let why = if pins.is_empty() { "is in a transaction or a session".to_string() } else { pins };
         let address = super::sockets::host(c.info.addresses.0);
         format!("client {} ({}@{} from {address}) {why}", c.info.id, c.pool.key.user, c.pool.key.database)
@@ -226,15 +231,15 @@ async fn open_gate(reactor: &Reactor, database: Option<&str>) {
     apply(reactor).await;
 }
 
-async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
+async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), CommandError> {
     let gates = &reactor.pooler.global.gates;
     match database {
         None if !gates.all_paused() => {
-            return Err(Refused::new("55000", "pooler is not paused/suspended"));
+            return Err(CommandError::new("55000", "pooler is not paused/suspended"));
         }
         Some(name) if !gates.is_paused_itself(name) => {
             exists(reactor, database)?;
-            return Err(Refused::new("55000", format!("database {name} is not paused")));
+            return Err(CommandError::new("55000", format!("database {name} is not paused")));
         }
         None | Some(_) => {}
     }
@@ -243,32 +248,32 @@ async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused
 }
 
 /// Ends all clients of a database; whoever comes waits until RESUME.
-async fn kill(reactor: &Reactor, database: &str) -> Result<(), Refused> {
+async fn kill(reactor: &Reactor, database: &str) -> Result<(), CommandError> {
     exists(reactor, Some(database))?;
     reactor.pooler.global.gates.pause(database);
     apply(reactor).await;
     let name = database.to_string();
     let here = move |reactor: &Rc<Reactor>| {
-        reactor.frontend.order(Order::End, |c| c.pool.key.database == name);
+        reactor.frontend.order(ClientSignal::End, |c| c.pool.key.database == name);
         pools(reactor, Some(&name)).iter().for_each(|pool| pool.close_idle());
     };
-    reactor.threads.ask(here).await;
+    reactor.threads.call_all(here).await;
     Ok(())
 }
 
-async fn kill_client(reactor: &Reactor, id: u32) -> Result<(), Refused> {
+async fn kill_client(reactor: &Reactor, id: u32) -> Result<(), CommandError> {
     let here = move |reactor: &Rc<Reactor>| {
         let control = reactor.frontend.clients.borrow().get(&id).map(|c| c.control.clone());
-        control.map(|control| control.give(Order::End)).is_some()
+        control.map(|control| control.give(ClientSignal::End)).is_some()
     };
-    if reactor.threads.ask(here).await.contains(&true) {
+    if reactor.threads.call_all(here).await.contains(&true) {
         return Ok(());
     }
-    Err(Refused::new("22023", format!("client {id} not found")))
+    Err(CommandError::new("22023", format!("client {id} not found")))
 }
 
 /// Connections that are there now are closed as soon as nobody uses them.
-async fn reconnect(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
+async fn reconnect(reactor: &Reactor, database: Option<&str>) -> Result<(), CommandError> {
     exists(reactor, database)?;
     let name = database.map(str::to_string);
     let here = move |reactor: &Rc<Reactor>| {
@@ -278,7 +283,7 @@ async fn reconnect(reactor: &Reactor, database: Option<&str>) -> Result<(), Refu
         ours.for_each(|s| s.close_needed.set(true));
         pools(reactor, name).iter().for_each(|pool| pool.close_idle());
     };
-    reactor.threads.ask(here).await;
+    reactor.threads.call_all(here).await;
     Ok(())
 }
 
@@ -286,7 +291,7 @@ async fn wait_close(
     reactor: &Rc<Reactor>,
     database: Option<&str>,
     interrupt: &Interrupt,
-) -> Result<(), Refused> {
+) -> Result<(), CommandError> {
     exists(reactor, database)?;
     let name = database.map(str::to_string);
     let closed = move |reactor: &Rc<Reactor>| {
@@ -299,7 +304,7 @@ async fn wait_close(
 }
 
 /// One setting is another from now on.
-fn set(reactor: &Rc<Reactor>, key: &str, value: &str) -> Result<(), Refused> {
+fn set(reactor: &Rc<Reactor>, key: &str, value: &str) -> Result<(), CommandError> {
     let config = super::set::changed(&reactor.config, key, value)?;
     if !super::set::is_changeable(key) {
         return Ok(());
@@ -308,9 +313,9 @@ fn set(reactor: &Rc<Reactor>, key: &str, value: &str) -> Result<(), Refused> {
         reactor.pooler.dialer.fixed_tls.borrow().clone()
     } else {
         let loaded = config.server_tls.check(&config).and_then(|()| Connector::load(&config.server_tls));
-        loaded.map_err(|why| Refused::new("22023", why))?
+        loaded.map_err(|why| CommandError::new("22023", why))?
     };
-    let config = keep(config).map_err(|why| Refused::new("53400", why))?;
+    let config = keep(config).map_err(|why| CommandError::new("53400", why))?;
     let here = move |reactor: &Rc<Reactor>| {
         reactor.pooler.set_fixed_tls(connector.clone());
         reactor.reconfigure(config);

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::exposition::{Form, Page};
+use api::exposition::{MetricsFormat, MetricsPage};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -24,13 +24,13 @@ use tokio::time::timeout;
 
 use super::show::{self, ObjectCounts};
 use super::stats;
-use super::tally::{self, Tally};
+use super::tally::{self, PoolCounts};
 use crate::base::RunError;
-use crate::base::stats::{Count, Sample};
+use crate::base::stats::{PoolStat, StatsSnapshot};
 use crate::config::Config;
 use crate::config::target::Target;
 use crate::pool::PoolKey;
-use crate::reactor::{Reactor, Threads};
+use crate::reactor::{Reactor, ReactorMailboxes};
 use crate::topology::routing::RouteRequest;
 
 /// Those who may ask at a time; whoever comes then is closed at once.
@@ -91,7 +91,7 @@ async fn answer(
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Form::Text.content_type()));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MetricsFormat::Text.content_type()));
     if status == StatusCode::METHOD_NOT_ALLOWED {
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
     }
@@ -100,7 +100,7 @@ async fn answer(
 
 /// What is counted on all threads.
 #[derive(Clone, Copy, Debug, derive_more::Add, derive_more::Sum)]
-struct Sums {
+struct MetricTotals {
     cancels: u64,
     logins_failed: u64,
     committed: u64,
@@ -110,8 +110,8 @@ struct Sums {
     busy: usize,
 }
 
-async fn sums(threads: &Threads) -> Sums {
-    let here = |reactor: &Rc<Reactor>| Sums {
+async fn sums(threads: &ReactorMailboxes) -> MetricTotals {
+    let here = |reactor: &Rc<Reactor>| MetricTotals {
         cancels: reactor.frontend.counters.cancels.get(),
         logins_failed: reactor.frontend.counters.logins_failed.get(),
         committed: reactor.frontend.counters.settled[0].get(),
@@ -120,14 +120,14 @@ async fn sums(threads: &Threads) -> Sums {
         lease_waits: reactor.frontend.lease.waits.get(),
         busy: reactor.frontend.busy.get(),
     };
-    threads.ask(here).await.into_iter().sum()
+    threads.call_all(here).await.into_iter().sum()
 }
 
 pub async fn text(reactor: &Rc<Reactor>) -> String {
     let threads = &reactor.threads;
     let (sums, object_counts) = (sums(threads).await, show::object_counts(threads).await);
     let (tallies, done) = (tally::by_key(threads).await, stats::by_database(threads).await);
-    let mut page = Page::new("tanist_proxy_", Form::Text, &[]);
+    let mut page = MetricsPage::new("tanist_proxy_", MetricsFormat::Text, &[]);
     whole(&mut page, reactor, &sums, object_counts);
     cluster(&mut page, reactor, &sums);
     pools(&mut page, &tallies);
@@ -135,7 +135,7 @@ pub async fn text(reactor: &Rc<Reactor>) -> String {
     page.end()
 }
 
-fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, object_counts: ObjectCounts) {
+fn whole(page: &mut MetricsPage, reactor: &Reactor, sums: &MetricTotals, object_counts: ObjectCounts) {
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     let started = reactor.started.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -159,7 +159,7 @@ fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, object_counts: ObjectC
     }
 }
 
-fn cluster(page: &mut Page, reactor: &Reactor, sums: &Sums) {
+fn cluster(page: &mut MetricsPage, reactor: &Reactor, sums: &MetricTotals) {
     let routing = reactor.pooler.routing.borrow();
     page.one("term", "gauge", "The term that is followed; 0 without a cluster.", routing.term);
     page.one(
@@ -188,8 +188,8 @@ fn cluster(page: &mut Page, reactor: &Reactor, sums: &Sums) {
 }
 
 /// Figures of each pool: a database, a user, and what for.
-fn pools(page: &mut Page, all: &BTreeMap<PoolKey, Tally>) {
-    let mut each = |name: &str, help: &str, of: &dyn Fn(&Tally) -> String| {
+fn pools(page: &mut MetricsPage, all: &BTreeMap<PoolKey, PoolCounts>) {
+    let mut each = |name: &str, help: &str, of: &dyn Fn(&PoolCounts) -> String| {
         page.family(name, "gauge", help);
         all.iter().for_each(|(key, tally)| page.value(name, &labels(key), of(tally)));
     };
@@ -223,29 +223,33 @@ fn labels(key: &PoolKey) -> [(&'static str, &str); 3] {
 
 /// What was done in each database since the start.
 fn databases(
-    page: &mut Page,
+    page: &mut MetricsPage,
     reactor: &Reactor,
-    tallies: &BTreeMap<PoolKey, Tally>,
-    all: &BTreeMap<String, (Sample, Sample)>,
+    tallies: &BTreeMap<PoolKey, PoolCounts>,
+    all: &BTreeMap<String, (StatsSnapshot, StatsSnapshot)>,
 ) {
-    let plain = |what: Count| move |s: &Sample| s[what as usize].to_string();
-    let time = |what: Count| move |s: &Sample| seconds(s[what as usize]);
-    let mut each = |name: &str, help: &str, of: &dyn Fn(&Sample) -> String| {
+    let plain = |what: PoolStat| move |s: &StatsSnapshot| s[what as usize].to_string();
+    let time = |what: PoolStat| move |s: &StatsSnapshot| seconds(s[what as usize]);
+    let mut each = |name: &str, help: &str, of: &dyn Fn(&StatsSnapshot) -> String| {
         page.family(name, "counter", help);
         all.iter().for_each(|(database, (now, _))| page.value(name, &[("database", database)], of(now)));
     };
-    each("transactions_total", "Transactions, and statements outside of any.", &plain(Count::Transactions));
-    each("queries_total", "Queries, and batches up to Sync.", &plain(Count::Queries));
-    each("received_bytes_total", "Bytes from clients.", &plain(Count::Received));
-    each("sent_bytes_total", "Bytes to clients.", &plain(Count::Sent));
-    each("assignments_total", "Connections to servers given to clients.", &plain(Count::Assignments));
-    each("transaction_seconds_total", "Time with a transaction on a server.", &time(Count::TransactionUs));
-    each("query_seconds_total", "Time in which clients waited for answers.", &time(Count::QueryUs));
-    each("wait_seconds_total", "Time in which clients waited for a server.", &time(Count::WaitUs));
-    each("client_parses_total", "Statements that clients prepared.", &plain(Count::ClientParses));
-    each("server_parses_total", "Statements prepared at servers.", &plain(Count::ServerParses));
-    each("binds_total", "Portals that were bound.", &plain(Count::Binds));
-    each("servers_closed_total", "Connections to servers that ended.", &plain(Count::Closed));
+    each(
+        "transactions_total",
+        "Transactions, and statements outside of any.",
+        &plain(PoolStat::Transactions),
+    );
+    each("queries_total", "Queries, and batches up to Sync.", &plain(PoolStat::Queries));
+    each("received_bytes_total", "Bytes from clients.", &plain(PoolStat::Received));
+    each("sent_bytes_total", "Bytes to clients.", &plain(PoolStat::Sent));
+    each("assignments_total", "Connections to servers given to clients.", &plain(PoolStat::Assignments));
+    each("transaction_seconds_total", "Time with a transaction on a server.", &time(PoolStat::TransactionUs));
+    each("query_seconds_total", "Time in which clients waited for answers.", &time(PoolStat::QueryUs));
+    each("wait_seconds_total", "Time in which clients waited for a server.", &time(PoolStat::WaitUs));
+    each("client_parses_total", "Statements that clients prepared.", &plain(PoolStat::ClientParses));
+    each("server_parses_total", "Statements prepared at servers.", &plain(PoolStat::ServerParses));
+    each("binds_total", "Portals that were bound.", &plain(PoolStat::Binds));
+    each("servers_closed_total", "Connections to servers that ended.", &plain(PoolStat::Closed));
     page.family("database_disabled", "gauge", "1 while an administrator lets nobody in.");
     for name in show::database_names(reactor, tallies) {
         let disabled = reactor.pooler.global.gates.is_disabled(&name);

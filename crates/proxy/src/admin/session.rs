@@ -11,11 +11,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use wire::back::{self, Diagnostic, Transaction};
+use wire::back::{self, Diagnostic, TransactionStatus};
 use wire::frame::{cstr, int16};
 use wire::front::{self, BindNames, Object, Parse};
 
-use super::command::{Command, Refused, read};
+use super::command::{Command, CommandError, read};
 use super::table::{self, Formats};
 use super::{ConsoleRole, execute, show};
 use crate::config::pgbouncer::settings;
@@ -62,7 +62,7 @@ pub async fn run(
     };
     while reactor.pooler.global.gates.stop() != ShutdownMode::Now {
         let Ok((tag, body)) = socket.message(MESSAGE_BYTES_MAX).await else { return };
-        let goes = while_there(socket, interrupt, session.handle(tag, &body)).await;
+        let goes = while_connected(socket, interrupt, session.handle(tag, &body)).await;
         let said = timeout(ANSWER_LIMIT, socket.write_all(&std::mem::take(&mut session.out))).await;
         if !goes || !matches!(said, Ok(Ok(()))) {
             break;
@@ -74,7 +74,7 @@ pub async fn run(
 }
 
 /// Does something, and stops what it waits for if the administrator leaves.
-async fn while_there<T>(
+async fn while_connected<T>(
     socket: &mut BufferedSocket,
     interrupt: &Interrupt,
     done: impl Future<Output = T>,
@@ -109,12 +109,12 @@ impl ConsoleSession<'_> {
         match tag {
             front::SYNC => {
                 self.skips = false;
-                back::ready(&mut self.out, Transaction::Idle);
+                back::ready(&mut self.out, TransactionStatus::Idle);
             }
             front::QUERY => self.query(body).await,
             front::FUNCTION_CALL => {
-                Refused::new("0A000", "the console has no functions").put(&mut self.out);
-                back::ready(&mut self.out, Transaction::Idle);
+                CommandError::new("0A000", "the console has no functions").put(&mut self.out);
+                back::ready(&mut self.out, TransactionStatus::Idle);
             }
             _ if self.skips => {}
             _ => {
@@ -135,11 +135,11 @@ impl ConsoleSession<'_> {
         if let Err(refused) = done {
             refused.put(&mut self.out);
         }
-        back::ready(&mut self.out, Transaction::Idle);
+        back::ready(&mut self.out, TransactionStatus::Idle);
     }
 
-    async fn extended(&mut self, tag: u8, body: &[u8]) -> Result<(), Refused> {
-        let malformed = || Refused::new("08P01", "malformed message");
+    async fn extended(&mut self, tag: u8, body: &[u8]) -> Result<(), CommandError> {
+        let malformed = || CommandError::new("08P01", "malformed message");
         match tag {
             front::PARSE => self.parse(&Parse::read(body).ok_or_else(malformed)?),
             front::BIND => self.bind(body),
@@ -163,22 +163,22 @@ impl ConsoleSession<'_> {
         }
     }
 
-    fn parse(&mut self, parse: &Parse<'_>) -> Result<(), Refused> {
+    fn parse(&mut self, parse: &Parse<'_>) -> Result<(), CommandError> {
         let text = String::from_utf8_lossy(parse.text);
         if text.contains('$') {
-            return Err(Refused::new("0A000", "commands of the console take no parameters"));
+            return Err(CommandError::new("0A000", "commands of the console take no parameters"));
         }
         let command = read(&text)?;
         if self.statements.len() >= NAMES_MAX {
-            return Err(Refused::new("53400", "too many prepared statements"));
+            return Err(CommandError::new("53400", "too many prepared statements"));
         }
         self.statements.insert(parse.name.to_vec(), command);
         back::bare(&mut self.out, back::PARSE_COMPLETE);
         Ok(())
     }
 
-    fn bind(&mut self, body: &[u8]) -> Result<(), Refused> {
-        let malformed = || Refused::new("08P01", "malformed Bind message");
+    fn bind(&mut self, body: &[u8]) -> Result<(), CommandError> {
+        let malformed = || CommandError::new("08P01", "malformed Bind message");
         let names = BindNames::read(body).ok_or_else(malformed)?;
         let formats = formats_of(&body[names.bytes..]).ok_or_else(malformed)?;
         let command = self.statement(names.statement)?.clone();
@@ -190,12 +190,12 @@ impl ConsoleSession<'_> {
         Ok(())
     }
 
-    fn statement(&self, name: &[u8]) -> Result<&Command, Refused> {
+    fn statement(&self, name: &[u8]) -> Result<&Command, CommandError> {
         let words = || format!("prepared statement \"{}\" does not exist", String::from_utf8_lossy(name));
-        self.statements.get(name).ok_or_else(|| Refused::new("26000", words()))
+        self.statements.get(name).ok_or_else(|| CommandError::new("26000", words()))
     }
 
-    fn describe(&mut self, object: Object<'_>) -> Result<(), Refused> {
+    fn describe(&mut self, object: Object<'_>) -> Result<(), CommandError> {
         let (command, formats) = match object {
             Object::Statement(name) => {
                 let command = self.statement(name)?.clone();
@@ -212,9 +212,14 @@ impl ConsoleSession<'_> {
     }
 
     /// Does one command and appends what it answers.
-    async fn run(&mut self, command: &Command, formats: &Formats, described: bool) -> Result<(), Refused> {
+    async fn run(
+        &mut self,
+        command: &Command,
+        formats: &Formats,
+        described: bool,
+    ) -> Result<(), CommandError> {
         execute::allowed(self.may, command)?;
-        if let Command::Show(super::command::Show::Help) = command {
+        if let Command::Show(super::command::ShowTopic::Help) = command {
             Diagnostic::notice("Console usage").detail(show::HELP).put(&mut self.out);
         }
         if let Some(columns) = show::columns(command) {
@@ -240,12 +245,12 @@ impl ConsoleSession<'_> {
     }
 }
 
-fn no_portal(name: &[u8]) -> Refused {
-    Refused::new("34000", format!("portal \"{}\" does not exist", String::from_utf8_lossy(name)))
+fn no_portal(name: &[u8]) -> CommandError {
+    CommandError::new("34000", format!("portal \"{}\" does not exist", String::from_utf8_lossy(name)))
 }
 
-fn text_of(body: &[u8]) -> Result<Command, Refused> {
-    let (text, _) = cstr(body).ok_or_else(|| Refused::new("08P01", "malformed query"))?;
+fn text_of(body: &[u8]) -> Result<Command, CommandError> {
+    let (text, _) = cstr(body).ok_or_else(|| CommandError::new("08P01", "malformed query"))?;
     read(&String::from_utf8_lossy(text))
 }
 

@@ -2,11 +2,11 @@
 //!
 //! It lasts until the next RELOAD or start, and stands in no file.
 
-use super::command::Refused;
+use super::command::CommandError;
 use crate::config::Config;
 use crate::config::pgbouncer::settings::idle;
 use crate::config::settings::schema::value::Value;
-use crate::config::settings::schema::{self, Setting, Zero};
+use crate::config::settings::schema::{self, Setting, ZeroMeaning};
 
 fn settable(name: &str) -> Option<&'static Setting> {
     schema::all().iter().find(|setting| setting.is_settable && setting.console_name() == name)
@@ -22,20 +22,20 @@ pub fn is_changeable(key: &str) -> bool {
 ///
 /// # Errors
 /// 22023 for a value that is none, 0A000 for what can't be set.
-pub fn changed(config: &Config, key: &str, value: &str) -> Result<Config, Refused> {
+pub fn changed(config: &Config, key: &str, value: &str) -> Result<Config, CommandError> {
     let mut config = config.clone();
-    let invalid = || Refused::new("22023", format!("'{value}' can't be the value of {key}"));
+    let invalid = || CommandError::new("22023", format!("'{value}' can't be the value of {key}"));
     match settable(key) {
         Some(setting) => match (setting.zero, usize::parse(value)) {
-            (Zero::Unlimited, Some(0)) => return Err(invalid()),
-            (Zero::Ignored(_), Some(0)) => {}
+            (ZeroMeaning::Unlimited, Some(0)) => return Err(invalid()),
+            (ZeroMeaning::Ignored(_), Some(0)) => {}
             _ => config.set(&setting.key, value).ok_or_else(invalid)?,
         },
         None if idle(key).is_some() => {}
         None => {
             let message =
                 format!("'{key}' can't be set while the proxy runs: change its configuration and restart it");
-            return Err(Refused::new("0A000", message));
+            return Err(CommandError::new("0A000", message));
         }
     }
     Ok(config)

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use super::command::{Command, Show};
-use super::table::{Column, Kind, Row, Value};
-use super::tally::{self, Tally};
+use super::command::{Command, ShowTopic};
+use super::table::{Column, ColumnType, ColumnValue, Row};
+use super::tally::{self, PoolCounts};
 use super::{VERSION, config, sockets, stats};
 use crate::client::Client;
 use crate::client::context::ClientEntry;
@@ -18,10 +18,10 @@ use crate::net::buffered::{BUFFER_BYTES, buffers_spare};
 use crate::net::stream;
 use crate::pool::pooled::PooledServer;
 use crate::pool::{Pool, PoolKey};
-use crate::reactor::{Reactor, Threads};
+use crate::reactor::{Reactor, ReactorMailboxes};
 use crate::topology::routing::RouteRequest;
 
-use Kind::{Big, Int, Text};
+use ColumnType::{Big, Int, Text};
 
 /// The database and the user under which the console lists itself.
 const CONSOLE: &str = CONSOLE_NAMES[1];
@@ -117,28 +117,32 @@ pub fn columns(command: &Command) -> Option<Vec<Column>> {
         _ => return None,
     };
     Some(match show {
-        Show::Help => return None,
-        Show::Version => vec![("version", Text)],
-        Show::Pools => POOLS.to_vec(),
-        Show::Clients | Show::Servers | Show::Sockets => sockets::COLUMNS.to_vec(),
-        Show::Databases => DATABASES.to_vec(),
-        Show::Users => USERS.to_vec(),
-        Show::Lists => vec![("list", Text), ("items", Int)],
-        Show::Config => config::COLUMNS.to_vec(),
-        Show::Mem => vec![("name", Text), ("size", Int), ("used", Int), ("free", Int), ("memtotal", Int)],
-        Show::State => vec![("key", Text), ("value", Text)],
-        Show::Stats | Show::StatsTotals | Show::StatsAverages | Show::Totals => stats::columns(show),
-        Show::Routes => {
+        ShowTopic::Help => return None,
+        ShowTopic::Version => vec![("version", Text)],
+        ShowTopic::Pools => POOLS.to_vec(),
+        ShowTopic::Clients | ShowTopic::Servers | ShowTopic::Sockets => sockets::COLUMNS.to_vec(),
+        ShowTopic::Databases => DATABASES.to_vec(),
+        ShowTopic::Users => USERS.to_vec(),
+        ShowTopic::Lists => vec![("list", Text), ("items", Int)],
+        ShowTopic::Config => config::COLUMNS.to_vec(),
+        ShowTopic::Mem => {
+            vec![("name", Text), ("size", Int), ("used", Int), ("free", Int), ("memtotal", Int)]
+        }
+        ShowTopic::State => vec![("key", Text), ("value", Text)],
+        ShowTopic::Stats | ShowTopic::StatsTotals | ShowTopic::StatsAverages | ShowTopic::Totals => {
+            stats::columns(show)
+        }
+        ShowTopic::Routes => {
             vec![("term", Big), ("primary", Text), ("replicas", Text), ("holding", Int), ("openings", Text)]
         }
-        Show::Pins => PINS.to_vec(),
-        Show::Prepared => {
+        ShowTopic::Pins => PINS.to_vec(),
+        ShowTopic::Prepared => {
             vec![("id", Big), ("name", Text), ("references", Int), ("bytes", Int), ("query", Text)]
         }
-        Show::DnsHosts => vec![("hostname", Text), ("ttl", Big), ("addrs", Text)],
-        Show::DnsZones => vec![("zonename", Text), ("serial", Big), ("count", Int)],
-        Show::Peers => vec![("peer_id", Int), ("host", Text), ("port", Int), ("pool_size", Int)],
-        Show::PeerPools => vec![
+        ShowTopic::DnsHosts => vec![("hostname", Text), ("ttl", Big), ("addrs", Text)],
+        ShowTopic::DnsZones => vec![("zonename", Text), ("serial", Big), ("count", Int)],
+        ShowTopic::Peers => vec![("peer_id", Int), ("host", Text), ("port", Int), ("pool_size", Int)],
+        ShowTopic::PeerPools => vec![
             ("peer_id", Int),
             ("cl_active_cancel_req", Int),
             ("cl_waiting_cancel_req", Int),
@@ -158,40 +162,45 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
     };
     let (threads, asked) = (&reactor.threads, Instant::now());
     match show {
-        Show::Version => vec![vec![VERSION.into()]],
-        Show::Clients => threads.ask(sockets::clients).await.concat(),
-        Show::Servers => threads.ask(move |r| sockets::servers(r, asked)).await.concat(),
-        Show::Sockets => {
-            threads.ask(move |r| [sockets::clients(r), sockets::servers(r, asked)].concat()).await.concat()
-        }
-        Show::Pins => threads.ask(|r| pins(r)).await.concat(),
-        Show::Prepared => threads.ask(|r| prepared(r)).await.concat(),
-        Show::Pools => pools(reactor, &tally::by_key(threads).await),
-        Show::Databases => {
+        ShowTopic::Version => vec![vec![VERSION.into()]],
+        ShowTopic::Clients => threads.call_all(sockets::clients).await.concat(),
+        ShowTopic::Servers => threads.call_all(move |r| sockets::servers(r, asked)).await.concat(),
+        ShowTopic::Sockets => threads
+            .call_all(move |r| [sockets::clients(r), sockets::servers(r, asked)].concat())
+            .await
+            .concat(),
+        ShowTopic::Pins => threads.call_all(|r| pins(r)).await.concat(),
+        ShowTopic::Prepared => threads.call_all(|r| prepared(r)).await.concat(),
+        ShowTopic::Pools => pools(reactor, &tally::by_key(threads).await),
+        ShowTopic::Databases => {
             databases(reactor, &tally::by_key(threads).await, object_counts(threads).await.consoles)
         }
-        Show::Users => users(reactor, &tally::by_key(threads).await, &console_users(threads).await),
-        Show::Lists => lists(reactor, &tally::by_key(threads).await, object_counts(threads).await),
-        Show::Mem => memory(object_counts(threads).await),
-        Show::Config => config::rows(&reactor.config),
-        Show::State => state(reactor),
-        Show::Stats | Show::StatsTotals | Show::StatsAverages | Show::Totals => {
+        ShowTopic::Users => users(reactor, &tally::by_key(threads).await, &console_users(threads).await),
+        ShowTopic::Lists => lists(reactor, &tally::by_key(threads).await, object_counts(threads).await),
+        ShowTopic::Mem => memory(object_counts(threads).await),
+        ShowTopic::Config => config::rows(&reactor.config),
+        ShowTopic::State => state(reactor),
+        ShowTopic::Stats | ShowTopic::StatsTotals | ShowTopic::StatsAverages | ShowTopic::Totals => {
             stats::rows(show, reactor).await
         }
-        Show::Routes => vec![routes(reactor)],
-        Show::Help | Show::DnsHosts | Show::DnsZones | Show::Peers | Show::PeerPools => Vec::new(),
+        ShowTopic::Routes => vec![routes(reactor)],
+        ShowTopic::Help
+        | ShowTopic::DnsHosts
+        | ShowTopic::DnsZones
+        | ShowTopic::Peers
+        | ShowTopic::PeerPools => Vec::new(),
     }
 }
 
-type Tallies = BTreeMap<PoolKey, Tally>;
+type CountsByPool = BTreeMap<PoolKey, PoolCounts>;
 
 /// One row for each database and user, as exporters expect; those who only read are in it.
-fn pools(reactor: &Rc<Reactor>, tallies: &Tallies) -> Vec<Row> {
+fn pools(reactor: &Rc<Reactor>, tallies: &CountsByPool) -> Vec<Row> {
     let all = tally::by(tallies, |key| (key.database.clone(), key.user.clone()));
     all.into_iter().map(|((database, user), tally)| pool(reactor, &database, &user, &tally)).collect()
 }
 
-fn pool(reactor: &Reactor, database: &str, user: &str, tally: &Tally) -> Row {
+fn pool(reactor: &Reactor, database: &str, user: &str, tally: &PoolCounts) -> Row {
     vec![
         database.into(),
         user.into(),
@@ -209,7 +218,7 @@ fn pool(reactor: &Reactor, database: &str, user: &str, tally: &Tally) -> Row {
         (tally.longest_wait_ms / 1_000).into(),
         (tally.longest_wait_ms % 1_000 * 1_000).into(),
         reactor.config.mode(database, user).show("").into(),
-        Value::Null,
+        ColumnValue::Null,
         tally.reads.into(),
         tally.size.into(),
         tally.paused.into(),
@@ -217,12 +226,12 @@ fn pool(reactor: &Reactor, database: &str, user: &str, tally: &Tally) -> Row {
 }
 
 /// Databases that are configured, or that somebody has asked for.
-pub fn database_names(reactor: &Reactor, tallies: &Tallies) -> BTreeSet<String> {
+pub fn database_names(reactor: &Reactor, tallies: &CountsByPool) -> BTreeSet<String> {
     let configured = reactor.config.databases.iter().map(|d| d.name.clone()).filter(|n| n != ANY);
     configured.chain(tallies.keys().map(|key| key.database.clone())).collect()
 }
 
-fn databases(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: usize) -> Vec<Row> {
+fn databases(reactor: &Rc<Reactor>, tallies: &CountsByPool, consoles: usize) -> Vec<Row> {
     let all = tally::by(tallies, |key| key.database.clone());
     let tally = |name: &String| all.get(name).copied().unwrap_or_default();
     let mut names = database_names(reactor, tallies);
@@ -240,7 +249,7 @@ fn console_database(reactor: &Reactor, consoles: usize) -> Row {
     let port = config.listen.first().map(|address| stream::split_address(address).1);
     vec![
         CONSOLE.into(),
-        Value::Null,
+        ColumnValue::Null,
         port.or(config.unix_socket.as_ref().and_then(|socket| socket.port).map(Into::into)).into(),
         CONSOLE.into(),
         CONSOLE.into(),
@@ -249,7 +258,7 @@ fn console_database(reactor: &Reactor, consoles: usize) -> Row {
         0_u64.into(),
         config.pool.lifetime.map_or(0, |l| l.as_secs()).into(),
         "statement".into(),
-        Value::Null,
+        ColumnValue::Null,
         config.limits.database_connections.into(),
         0_u64.into(),
         config.limits.database_clients.into(),
@@ -260,14 +269,14 @@ fn console_database(reactor: &Reactor, consoles: usize) -> Row {
 }
 
 /// The user of each open console.
-async fn console_users(threads: &Threads) -> Vec<String> {
+async fn console_users(threads: &ReactorMailboxes) -> Vec<String> {
     let here = |reactor: &Rc<Reactor>| {
         reactor.consoles.borrow().values().map(|c| c.user.clone()).collect::<Vec<_>>()
     };
-    threads.ask(here).await.concat()
+    threads.call_all(here).await.concat()
 }
 
-fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
+fn database(reactor: &Rc<Reactor>, name: &str, tally: &PoolCounts) -> Row {
     let entry = reactor.config.database(name);
     let wants = RouteRequest::of(&reactor.config, name, Target::Primary);
     let primary = reactor.pooler.routing.borrow().primary_for(wants).cloned();
@@ -287,7 +296,7 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
         reactor.config.reserve_of_database(name).into(),
         reactor.config.age(name).lifetime.map_or(0, |l| l.as_secs()).into(),
         entry.0.and_then(|d| d.mode).map(|mode| mode.show("")).into(),
-        Value::Null,
+        ColumnValue::Null,
         reactor.config.connections_of_database(name).into(),
         tally.servers().into(),
         reactor.config.clients_of_database(name).into(),
@@ -297,7 +306,7 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
     ]
 }
 
-fn user_names(reactor: &Reactor, tallies: &Tallies) -> BTreeSet<String> {
+fn user_names(reactor: &Reactor, tallies: &CountsByPool) -> BTreeSet<String> {
     let configured = reactor.config.users.iter().map(|u| u.name.clone()).filter(|n| n != ANY);
     let (admin, secrets) = (&reactor.config.admin, reactor.auth.secrets.borrow());
     let listed = secrets.common.names.iter().chain(&admin.users).chain(&admin.stats_users).cloned();
@@ -305,7 +314,7 @@ fn user_names(reactor: &Reactor, tallies: &Tallies) -> BTreeSet<String> {
     configured.chain(listed).chain(seen).chain([CONSOLE.to_string()]).collect()
 }
 
-fn users(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: &[String]) -> Vec<Row> {
+fn users(reactor: &Rc<Reactor>, tallies: &CountsByPool, consoles: &[String]) -> Vec<Row> {
     let all = tally::by(tallies, |key| key.user.clone());
     let row = |name: String| {
         let limits = reactor.config.user(&name);
@@ -316,7 +325,7 @@ fn users(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: &[String]) -> Vec<R
             name.into(),
             limits.and_then(|u| u.pool_size).map_or(String::new(), |n| n.to_string()).into(),
             limits.and_then(|u| u.reserve_pool_size).map_or(String::new(), |n| n.to_string()).into(),
-            limits.and_then(|u| u.mode).map_or(Value::Null, |m| m.show("").into()),
+            limits.and_then(|u| u.mode).map_or(ColumnValue::Null, |m| m.show("").into()),
             most.0.into(),
             tally.servers().into(),
             most.1.into(),
@@ -339,7 +348,7 @@ pub struct ObjectCounts {
     buffers: usize,
 }
 
-pub async fn object_counts(threads: &Threads) -> ObjectCounts {
+pub async fn object_counts(threads: &ReactorMailboxes) -> ObjectCounts {
     let asked = Instant::now();
     let here = move |reactor: &Rc<Reactor>| ObjectCounts {
         clients: reactor.frontend.clients.borrow().len(),
@@ -349,10 +358,10 @@ pub async fn object_counts(threads: &Threads) -> ObjectCounts {
         prepared: reactor.frontend.statement_cache.borrow().len(),
         buffers: buffers_spare(),
     };
-    threads.ask(here).await.into_iter().sum()
+    threads.call_all(here).await.into_iter().sum()
 }
 
-fn lists(reactor: &Reactor, tallies: &Tallies, object_counts: ObjectCounts) -> Vec<Row> {
+fn lists(reactor: &Reactor, tallies: &CountsByPool, object_counts: ObjectCounts) -> Vec<Row> {
     let rows = [
         ("databases", database_names(reactor, tallies).len() + 1),
         ("users", user_names(reactor, tallies).len()),
@@ -398,7 +407,7 @@ fn state(reactor: &Reactor) -> Vec<Row> {
 
 fn routes(reactor: &Reactor) -> Row {
     let routing = reactor.pooler.routing.borrow();
-    let opening = |o: &api::routes::Opening| {
+    let opening = |o: &api::routes::TermOpening| {
         let from = o.next_xid.map_or("unknown".to_string(), |xid| xid.to_string());
         format!("{}: from {from}{}", o.term, if o.survives { "" } else { ", lost" })
     };
@@ -425,7 +434,7 @@ fn pins(reactor: &Reactor) -> Vec<Row> {
             c.info.application_name.clone().into(),
             sockets::host(c.info.addresses.0).into(),
             server.map(|s| s.address.to_string()).into(),
-            sockets::pin_words(c.info.pins.get()).into(),
+            sockets::format_pins(c.info.pins.get()).into(),
         ]
     };
     pinned.map(row).collect()
@@ -433,7 +442,7 @@ fn pins(reactor: &Reactor) -> Vec<Row> {
 
 fn prepared(reactor: &Reactor) -> Vec<Row> {
     let statement_cache = reactor.frontend.statement_cache.borrow();
-    let row = |shared: &route::prepared::Shared| {
+    let row = |shared: &route::prepared::SharedStatement| {
         let s = &shared.statement;
         vec![
             s.id.into(),

@@ -6,16 +6,16 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
-use super::table::{Column, Kind, Row, Value};
+use super::table::{Column, ColumnType, ColumnValue, Row};
 use crate::base::stats::micros;
 use crate::client::context::ClientEntry;
 use crate::client::info::ClientInfo;
-use crate::client::replication::word;
+use crate::client::replication::replication_label;
 use crate::net::stream;
 use crate::pool::server_info::ServerInfo;
-use crate::reactor::{Console, Reactor};
+use crate::reactor::{ConsoleEntry, Reactor};
 
-use Kind::{Big, Int, Text};
+use ColumnType::{Big, Int, Text};
 
 /// PgBouncer's, then ours.
 pub const COLUMNS: [Column; 24] = [
@@ -59,7 +59,7 @@ fn client(entry: &ClientEntry) -> Row {
 }
 
 /// As PgBouncer has them: clients of a database of that name, which are always at work.
-fn console(console: &Console) -> Row {
+fn console(console: &ConsoleEntry) -> Row {
     row(&console.info, &console.user, "pgbouncer", "active", "")
 }
 
@@ -70,14 +70,14 @@ fn row(info: &ClientInfo, user: &str, database: &str, state: &str, target: &str)
         "C".into(),
         user.into(),
         database.into(),
-        word(info.replication.get()).into(),
+        replication_label(info.replication.get()).into(),
         state.into(),
         host(info.addresses.0).into(),
         port(info.addresses.0),
         host(info.addresses.1).into(),
         port(info.addresses.1),
-        moment(info.connected).into(),
-        moment(at(info.requested.get())).into(),
+        format_timestamp(info.connected).into(),
+        format_timestamp(at(info.requested.get())).into(),
         (waited / 1_000_000).into(),
         (waited % 1_000_000).into(),
         0_u64.into(),
@@ -89,7 +89,7 @@ fn row(info: &ClientInfo, user: &str, database: &str, state: &str, target: &str)
         info.prepared.get().into(),
         u64::from(info.id).into(),
         target.into(),
-        if linked == 0 { String::new() } else { pin_words(info.pins.get()) }.into(),
+        if linked == 0 { String::new() } else { format_pins(info.pins.get()) }.into(),
         "".into(),
     ]
 }
@@ -114,14 +114,14 @@ fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
         "S".into(),
         info.pool.key.user.clone().into(),
         info.pool.key.database.clone().into(),
-        word(info.replication.get()).into(),
+        replication_label(info.replication.get()).into(),
         info.state().into(),
         remote.into(),
         remote_port.into(),
         host(info.local).into(),
         port(info.local),
-        moment(info.connected).into(),
-        moment(at(info.requested.get())).into(),
+        format_timestamp(info.connected).into(),
+        format_timestamp(at(info.requested.get())).into(),
         0_u64.into(),
         0_u64.into(),
         info.close_needed.get().into(),
@@ -133,14 +133,14 @@ fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
         info.prepared.get().into(),
         info.id.into(),
         <&str>::from(info.pool.key.target).into(),
-        client.map_or(String::new(), |c| pin_words(c.info.pins.get())).into(),
+        client.map_or(String::new(), |c| format_pins(c.info.pins.get())).into(),
         role.into(),
     ]
 }
 
 /// Why a client keeps its server, in words.
 #[must_use]
-pub fn pin_words(pins: route::Pins) -> String {
+pub fn format_pins(pins: route::Pins) -> String {
     pins.iter().map(|pin| pin.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -150,7 +150,7 @@ pub fn host(address: Option<SocketAddr>) -> String {
     address.map_or("unix".to_string(), |a| a.ip().to_string())
 }
 
-fn port(address: Option<SocketAddr>) -> Value {
+fn port(address: Option<SocketAddr>) -> ColumnValue {
     u64::from(address.map_or(0, |a| a.port())).into()
 }
 
@@ -160,7 +160,7 @@ fn at(moment: Instant) -> SystemTime {
 
 /// A moment as PgBouncer writes it, in UTC: `2026-11-27 09:33:46 UTC`.
 #[must_use]
-pub fn moment(at: SystemTime) -> String {
+pub fn format_timestamp(at: SystemTime) -> String {
     Timestamp::try_from(at).unwrap_or_default().strftime("%F %T UTC").to_string()
 }
 
@@ -177,7 +177,7 @@ mod tests {
             (951_868_799, "2000-02-29 23:59:59 UTC"),
             (1_795_772_026, "2026-11-27 09:33:46 UTC"),
         ] {
-            assert_eq!(moment(UNIX_EPOCH + Duration::from_secs(seconds)), text);
+            assert_eq!(format_timestamp(UNIX_EPOCH + Duration::from_secs(seconds)), text);
         }
     }
 }

@@ -3,7 +3,7 @@
 use wire::{back, put};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ColumnType {
     Text,
     /// `int4`.
     Int,
@@ -13,23 +13,23 @@ pub enum Kind {
     Numeric,
 }
 
-impl Kind {
+impl ColumnType {
     /// Its number and length in pg_type.
     fn of(self) -> (u32, i16) {
         match self {
-            Kind::Text => (25, -1),
-            Kind::Int => (23, 4),
-            Kind::Big => (20, 8),
-            Kind::Numeric => (1700, -1),
+            ColumnType::Text => (25, -1),
+            ColumnType::Int => (23, 4),
+            ColumnType::Big => (20, 8),
+            ColumnType::Numeric => (1700, -1),
         }
     }
 }
 
 /// Name and type of a column.
-pub type Column = (&'static str, Kind);
+pub type Column = (&'static str, ColumnType);
 
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::From)]
-pub enum Value {
+pub enum ColumnValue {
     Null,
     /// In a column of type text.
     #[from(String, &str)]
@@ -39,19 +39,19 @@ pub enum Value {
     Number(u64),
 }
 
-impl From<usize> for Value {
-    fn from(number: usize) -> Value {
-        Value::Number(number as u64)
+impl From<usize> for ColumnValue {
+    fn from(number: usize) -> ColumnValue {
+        ColumnValue::Number(number as u64)
     }
 }
 
-impl<T: Into<Value>> From<Option<T>> for Value {
-    fn from(value: Option<T>) -> Value {
-        value.map_or(Value::Null, Into::into)
+impl<T: Into<ColumnValue>> From<Option<T>> for ColumnValue {
+    fn from(value: Option<T>) -> ColumnValue {
+        value.map_or(ColumnValue::Null, Into::into)
     }
 }
 
-pub type Row = Vec<Value>;
+pub type Row = Vec<ColumnValue>;
 
 /// In which format each column is wanted, as Bind says it: none is text, one is for all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,32 +89,32 @@ pub fn describe(out: &mut Vec<u8>, columns: &[Column], formats: &Formats) {
 /// When the row does not fit its columns: a bug of ours.
 pub fn row(out: &mut Vec<u8>, columns: &[Column], formats: &Formats, row: &Row) {
     assert_eq!(columns.len(), row.len(), "a row has its columns: {columns:?}");
-    let field = |(at, value): (usize, &Value)| match (value, formats.of(at)) {
-        (Value::Null, _) => None,
-        (Value::Text(text), _) => Some(text.as_bytes().to_vec()),
-        (Value::Number(n), 0) => Some(as_text(columns[at].1, *n)),
-        (Value::Number(n), _) => Some(as_binary(columns[at].1, *n)),
+    let field = |(at, value): (usize, &ColumnValue)| match (value, formats.of(at)) {
+        (ColumnValue::Null, _) => None,
+        (ColumnValue::Text(text), _) => Some(text.as_bytes().to_vec()),
+        (ColumnValue::Number(n), 0) => Some(as_text(columns[at].1, *n)),
+        (ColumnValue::Number(n), _) => Some(as_binary(columns[at].1, *n)),
     };
     let fields: Vec<_> = row.iter().enumerate().map(field).collect();
     back::text_row(out, fields.iter().map(Option::as_deref));
 }
 
 /// What does not fit a type is shown as its greatest.
-fn as_text(kind: Kind, n: u64) -> Vec<u8> {
+fn as_text(kind: ColumnType, n: u64) -> Vec<u8> {
     match kind {
-        Kind::Int => i32::try_from(n).unwrap_or(i32::MAX).to_string(),
-        Kind::Big => i64::try_from(n).unwrap_or(i64::MAX).to_string(),
-        Kind::Text | Kind::Numeric => n.to_string(),
+        ColumnType::Int => i32::try_from(n).unwrap_or(i32::MAX).to_string(),
+        ColumnType::Big => i64::try_from(n).unwrap_or(i64::MAX).to_string(),
+        ColumnType::Text | ColumnType::Numeric => n.to_string(),
     }
     .into_bytes()
 }
 
-fn as_binary(kind: Kind, n: u64) -> Vec<u8> {
+fn as_binary(kind: ColumnType, n: u64) -> Vec<u8> {
     match kind {
-        Kind::Int => i32::try_from(n).unwrap_or(i32::MAX).to_be_bytes().to_vec(),
-        Kind::Big => i64::try_from(n).unwrap_or(i64::MAX).to_be_bytes().to_vec(),
-        Kind::Text => n.to_string().into_bytes(),
-        Kind::Numeric => numeric(n),
+        ColumnType::Int => i32::try_from(n).unwrap_or(i32::MAX).to_be_bytes().to_vec(),
+        ColumnType::Big => i64::try_from(n).unwrap_or(i64::MAX).to_be_bytes().to_vec(),
+        ColumnType::Text => n.to_string().into_bytes(),
+        ColumnType::Numeric => numeric(n),
     }
 }
 
@@ -137,8 +137,8 @@ mod tests {
 
     #[test]
     fn numbers_are_of_their_types() {
-        assert_eq!(as_text(Kind::Int, 1 << 40), b"2147483647");
-        assert_eq!(as_binary(Kind::Big, 258), [0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(as_text(ColumnType::Int, 1 << 40), b"2147483647");
+        assert_eq!(as_binary(ColumnType::Big, 258), [0, 0, 0, 0, 0, 0, 1, 2]);
         // 12345678 is 1234 and 5678 to base 10000.
         assert_eq!(numeric(12_345_678), [0, 2, 0, 1, 0, 0, 0, 0, 0x04, 0xd2, 0x16, 0x2e]);
         assert_eq!(numeric(0), [0; 8]);

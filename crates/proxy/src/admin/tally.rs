@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use crate::config::target::Target;
 use crate::pool::PoolKey;
-use crate::reactor::{Reactor, Threads};
+use crate::reactor::{Reactor, ReactorMailboxes};
 
 /// Of one pool, or of several together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct PoolCounts {
     pub clients: usize,
     /// Of those, who waits for a server.
     pub waiting: usize,
@@ -35,13 +35,13 @@ pub struct Tally {
     pub paused: bool,
 }
 
-impl Tally {
+impl PoolCounts {
     #[must_use]
     pub fn servers(&self) -> usize {
         self.active + self.idle + self.active_cancel + self.being_canceled
     }
 
-    fn add(&mut self, other: &Tally) {
+    fn add(&mut self, other: &PoolCounts) {
         self.clients += other.clients;
         self.waiting += other.waiting;
         self.active += other.active;
@@ -58,22 +58,22 @@ impl Tally {
 }
 
 /// Pool by pool, of all threads together.
-pub async fn by_key(threads: &Threads) -> BTreeMap<PoolKey, Tally> {
-    let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
+pub async fn by_key(threads: &ReactorMailboxes) -> BTreeMap<PoolKey, PoolCounts> {
+    let mut all: BTreeMap<PoolKey, PoolCounts> = BTreeMap::new();
     let asked = Instant::now();
-    for (key, tally) in threads.ask(move |reactor| here(reactor, asked)).await.into_iter().flatten() {
+    for (key, tally) in threads.call_all(move |reactor| here(reactor, asked)).await.into_iter().flatten() {
         let sum = all.entry(key).or_default();
         // A pool has its size once, on however many threads it is.
         let size = tally.size;
-        sum.add(&Tally { size: 0, ..tally });
+        sum.add(&PoolCounts { size: 0, ..tally });
         sum.size = size;
     }
     all
 }
 
 /// Pool by pool, on this thread.
-fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, Tally> {
-    let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
+fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, PoolCounts> {
+    let mut all: BTreeMap<PoolKey, PoolCounts> = BTreeMap::new();
     for pool in reactor.pooler.pools() {
         let tally = all.entry(pool.key.clone()).or_default();
         tally.logins = pool.opening.get();
@@ -103,8 +103,11 @@ fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, Tally> {
 
 /// Those together whose keys have the same part.
 #[must_use]
-pub fn by<K: Ord>(tallies: &BTreeMap<PoolKey, Tally>, part: impl Fn(&PoolKey) -> K) -> BTreeMap<K, Tally> {
-    let mut all: BTreeMap<K, Tally> = BTreeMap::new();
+pub fn by<K: Ord>(
+    tallies: &BTreeMap<PoolKey, PoolCounts>,
+    part: impl Fn(&PoolKey) -> K,
+) -> BTreeMap<K, PoolCounts> {
+    let mut all: BTreeMap<K, PoolCounts> = BTreeMap::new();
     tallies.iter().for_each(|(key, tally)| all.entry(part(key)).or_default().add(tally));
     all
 }

@@ -26,8 +26,8 @@ use tokio::time::timeout;
 use wire::front;
 
 use super::password::Secret;
-use super::verifiers::KEPT;
-use super::{AuthRequest, Denied};
+use super::verifiers::CACHE_TTL;
+use super::{AuthRequest, LoginError};
 use crate::config::auth_query::AuthQuery;
 use crate::config::is_console;
 use crate::pool::PoolKey;
@@ -48,19 +48,19 @@ const STATEMENT: &[u8] = b"tanist_auth_query";
 type CacheKey = (String, String);
 
 /// The result of a lookup: `None` if the user does not exist, `Some(None)` if it has no password.
-pub type Found = Option<Option<Secret>>;
+pub type LookupResult = Option<Option<Secret>>;
 
 /// What was asked for, on any thread: a password that was changed counts everywhere.
 #[derive(Default)]
 pub struct LookupCache {
-    kept: Mutex<BTreeMap<CacheKey, (Instant, Found)>>,
+    kept: Mutex<BTreeMap<CacheKey, (Instant, LookupResult)>>,
     open: AtomicUsize,
 }
 
 /// One open question; closed when it is dropped.
-struct Open<'a>(&'a AtomicUsize);
+struct LookupGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Open<'_> {
+impl Drop for LookupGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -76,7 +76,7 @@ impl LookupCache {
         ctx: &Rc<PoolContext>,
         listed: &BTreeMap<String, Secret>,
         request: AuthRequest<'_>,
-    ) -> Result<Found, Denied> {
+    ) -> Result<LookupResult, LoginError> {
         let Some(plan) = ctx.config.lookup(request.database) else { return Ok(None) };
         if is_console(plan.database.as_bytes()) {
             tracing::warn!(database = plan.database, "the console has no users: set auth.query_database");
@@ -84,21 +84,21 @@ impl LookupCache {
         }
         let key = (plan.database.to_string(), request.user.to_string());
         if let Some((at, secret)) = self.kept.lock().get(&key)
-            && at.elapsed() < KEPT
+            && at.elapsed() < CACHE_TTL
         {
             return Ok(secret.clone());
         }
         let before = self.open.fetch_add(1, Ordering::Relaxed);
-        let _open = Open(&self.open);
+        let _open = LookupGuard(&self.open);
         if before >= LOOKUPS_MAX {
-            return Err(Denied::new("53300", "too many users are being looked up"));
+            return Err(LoginError::new("53300", "too many users are being looked up"));
         }
-        let proof = listed.get(plan.user).and_then(Secret::proof);
-        let answer = timeout(LOOKUP_LIMIT, ask(ctx, plan, proof, request)).await;
+        let proof = listed.get(plan.user).and_then(Secret::server_credential);
+        let answer = timeout(LOOKUP_LIMIT, run_auth_query(ctx, plan, proof, request)).await;
         let answer = answer.unwrap_or_else(|_| Err("it took too long".to_string()));
         let secret = answer.map_err(|why| {
             tracing::warn!(user = request.user, database = plan.database, %why, "a user could not be looked up");
-            Denied::Rejected("57P03", format!("user \"{}\" can't be looked up now", request.user))
+            LoginError::Rejected("57P03", format!("user \"{}\" can't be looked up now", request.user))
         })?;
         self.keep(key, secret.clone());
         Ok(secret)
@@ -109,7 +109,7 @@ impl LookupCache {
         self.kept.lock().retain(|(_, kept), _| kept != user);
     }
 
-    fn keep(&self, key: CacheKey, secret: Found) {
+    fn keep(&self, key: CacheKey, secret: LookupResult) {
         let mut kept = self.kept.lock();
         if kept.len() >= ANSWERS_MAX {
             kept.clear();
@@ -118,12 +118,12 @@ impl LookupCache {
     }
 }
 
-async fn ask(
+async fn run_auth_query(
     ctx: &Rc<PoolContext>,
     plan: AuthQuery<'_>,
     proof: Option<ServerCredential>,
     request: AuthRequest<'_>,
-) -> Result<Found, String> {
+) -> Result<LookupResult, String> {
     if !ctx.config.has_database(plan.database) {
         return Err(format!("database \"{}\" does not exist in this proxy", plan.database));
     }

@@ -6,10 +6,10 @@
 
 use std::net::IpAddr;
 
-use api::hba::{Commas, Rule, Rules, fields};
+use api::hba::{CommaStyle, HbaRule, HbaRules, fields};
 use tokio::time::{Instant, timeout_at};
 
-use self::matching::{Client, Endpoint, Facts, Undecided, first_match};
+use self::matching::{ClientEndpoint, ClientLookups, HbaClient, UndecidedReason, first_match};
 use crate::net::origin::Origin;
 use crate::topology::hba_source::HbaSource;
 
@@ -25,7 +25,7 @@ const BUILT_IN_ROLES: [&str; 3] = ["tanist_replication", "tanist_rewind", "tanis
 const LINK_ROLE_PREFIX: &str = "tanist_link_";
 
 /// Why a client is refused: a SQLSTATE and a message.
-pub type Refusal = (&'static str, String);
+pub type HbaRejection = (&'static str, String);
 
 /// Checks a client that is to be `user` in `database` on the server. `server_tls` says whether the proxy's
 /// own connections are encrypted.
@@ -38,10 +38,10 @@ pub async fn check(
     server_tls: bool,
     origin: &Origin,
     (database, user): (&str, &str),
-) -> Result<(), Refusal> {
+) -> Result<(), HbaRejection> {
     let known = timeout_at(deadline, source.current()).await;
     let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
-    let own = Endpoint { address: known.own_address, is_tls: server_tls };
+    let own = ClientEndpoint { address: known.own_address, is_tls: server_tls };
     apply(source, deadline, &known.rules, own, origin, (database, user)).await
 }
 
@@ -49,17 +49,17 @@ pub async fn check(
 async fn apply(
     source: &HbaSource,
     deadline: Instant,
-    rules: &Rules,
-    own: Endpoint,
+    rules: &HbaRules,
+    own: ClientEndpoint,
     origin: &Origin,
     (database, user): (&str, &str),
-) -> Result<(), Refusal> {
+) -> Result<(), HbaRejection> {
     if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
         return Ok(());
     }
     let endpoints = endpoints(origin, own);
     let (database, user) = (truncated(database), truncated(user));
-    let mut client = Client { endpoints, database, user, is_physical: origin.is_physical };
+    let mut client = HbaClient { endpoints, database, user, is_physical: origin.is_physical };
     let mut rule = find(source, deadline, rules, &client).await?;
     // The proxy's catch-all, unlike the server's, admits clients without TLS. That must not let one skip a
     // `hostssl` rule that would refuse it.
@@ -70,7 +70,7 @@ async fn apply(
     verdict(rule, rules, origin, &client)
 }
 
-fn unavailable(what: &str) -> Refusal {
+fn unavailable(what: &str) -> HbaRejection {
     ("57P03", format!("could not check the cluster's pg_hba.conf: {what}"))
 }
 
@@ -78,21 +78,21 @@ fn unavailable(what: &str) -> Refusal {
 async fn find<'a>(
     source: &HbaSource,
     deadline: Instant,
-    rules: &'a Rules,
-    client: &Client<'_>,
-) -> Result<Option<&'a Rule>, Refusal> {
-    let mut facts = Facts::default();
+    rules: &'a HbaRules,
+    client: &HbaClient<'_>,
+) -> Result<Option<&'a HbaRule>, HbaRejection> {
+    let mut facts = ClientLookups::default();
     // Each kind of fact is requested at most once.
     loop {
         match first_match(&rules.hba, client, &facts) {
             Ok(rule) => return Ok(rule),
-            Err(Undecided::Unsupported(line)) => return Err(unsupported(line, "its syntax")),
-            Err(Undecided::Conditions) => {
+            Err(UndecidedReason::Unsupported(line)) => return Err(unsupported(line, "its syntax")),
+            Err(UndecidedReason::Conditions) => {
                 let asked = source.evaluate(matching::conditions(&rules.hba, client));
                 let held = timeout_at(deadline, asked).await;
                 facts.conditions = Some(held.map_err(|_| unavailable("no server is available"))?);
             }
-            Err(Undecided::HostNames) => {
+            Err(UndecidedReason::HostNames) => {
                 let mut names = Vec::new();
                 for endpoint in &client.endpoints {
                     let name = timeout_at(deadline, source.host_name(endpoint.address)).await;
@@ -112,8 +112,8 @@ pub fn is_local(origin: &Origin) -> bool {
 
 /// To the cluster, a client on the proxy's host is at that host's address, and is as encrypted as
 /// the proxy's `own` connections. A loopback client also matches rules for its loopback address.
-fn endpoints(origin: &Origin, own: Endpoint) -> Vec<Endpoint> {
-    let actual = origin.host().map(|address: IpAddr| Endpoint { address, is_tls: origin.is_tls });
+fn endpoints(origin: &Origin, own: ClientEndpoint) -> Vec<ClientEndpoint> {
+    let actual = origin.host().map(|address: IpAddr| ClientEndpoint { address, is_tls: origin.is_tls });
     let is_also_own = origin.is_unix || is_local(origin) && !own.address.is_loopback();
     actual.into_iter().chain(is_also_own.then_some(own)).collect()
 }
@@ -122,9 +122,14 @@ fn truncated(name: &str) -> &str {
     (0..=NAME_BYTES_MAX).rev().find_map(|end| name.get(..end)).unwrap_or_default()
 }
 
-fn verdict(rule: Option<&Rule>, rules: &Rules, origin: &Origin, client: &Client<'_>) -> Result<(), Refusal> {
+fn verdict(
+    rule: Option<&HbaRule>,
+    rules: &HbaRules,
+    origin: &Origin,
+    client: &HbaClient<'_>,
+) -> Result<(), HbaRejection> {
     let refuse = |start: &str| {
-        let (host, user) = (origin.host_words(), client.user);
+        let (host, user) = (origin.host_label(), client.user);
         let what = if client.is_physical {
             "replication".into()
         } else {
@@ -149,7 +154,7 @@ fn verdict(rule: Option<&Rule>, rules: &Rules, origin: &Origin, client: &Client<
 }
 
 /// Checks what the method `cert` and the option `clientcert` require.
-fn certificate(rule: &Rule, rules: &Rules, origin: &Origin, user: &str) -> Result<(), Refusal> {
+fn certificate(rule: &HbaRule, rules: &HbaRules, origin: &Origin, user: &str) -> Result<(), HbaRejection> {
     let must_name_user = match (rule.method.as_str(), rule.clientcert.as_deref()) {
         ("cert", _) => true,
         (_, None | Some("0" | "no-verify")) => return Ok(()),
@@ -172,13 +177,13 @@ fn certificate(rule: &Rule, rules: &Rules, origin: &Origin, user: &str) -> Resul
 
 /// Whether a line of `pg_ident.conf` maps `name` to `user`. A pattern or a group maps nobody.
 fn maps(line: &str, map: &str, name: &str, user: &str) -> bool {
-    let words = fields(line, Commas::PostgreSql).unwrap_or_default().concat();
+    let words = fields(line, CommaStyle::PostgreSql).unwrap_or_default().concat();
     let [its_map, system, role] = words.as_slice() else { return false };
     let is_user = role.text == user || !role.quoted && role.text == "all";
     its_map.text == map && system.text == name && !name.starts_with('/') && is_user
 }
 
-fn unsupported(line: usize, what: &str) -> Refusal {
+fn unsupported(line: usize, what: &str) -> HbaRejection {
     let message = format!(
         "TAN0821: the proxy cannot apply line {line} of the cluster's pg_hba.conf rules, as it does not \
          support {what}; connect to the server directly, or add a rule for this client before that line"

@@ -72,7 +72,7 @@ impl Secret {
 
     /// What it is good for at a server, without a client's help.
     #[must_use]
-    pub fn proof(&self) -> Option<ServerCredential> {
+    pub fn server_credential(&self) -> Option<ServerCredential> {
         match self {
             Secret::Scram(_) => None,
             Secret::Md5(stored) => Some(ServerCredential::Md5(stored.clone())),
@@ -117,10 +117,10 @@ mod tests {
         assert_eq!(scram.md5("clerk"), None);
         let salt = [1, 2, 3, 4];
         let right = wire::md5::response(b"clerk", b"secret", salt);
-        assert_eq!(plain.proof().and_then(|p| p.for_md5(b"clerk", salt)), Some(right.clone()));
-        let md5_proof = md5.proof().expect("it is as good as a password");
+        assert_eq!(plain.server_credential().and_then(|p| p.for_md5(b"clerk", salt)), Some(right.clone()));
+        let md5_proof = md5.server_credential().expect("it is as good as a password");
         assert_eq!((md5_proof.for_md5(b"clerk", salt), md5_proof.for_scram().is_none()), (Some(right), true));
-        assert!(scram.proof().is_none());
+        assert!(scram.server_credential().is_none());
     }
 
     #[test]

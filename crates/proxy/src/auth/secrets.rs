@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use super::auth_query::LookupCache;
 use super::password::Secret;
-use super::verifiers::Verifiers;
+use super::verifiers::VerifierCache;
 use crate::config::Config;
 use crate::config::auth::userlist;
 use crate::config::file_mode::{OTHERS, open_to};
 use crate::config::hba::Hba;
-use crate::config::types::{AuthKind, Method};
+use crate::config::types::{AuthKind, AuthMethod};
 
 /// The largest `auth.file`: about 400,000 users with verifiers.
 const LIST_BYTES_MAX: u64 = 64 << 20;
@@ -27,7 +27,7 @@ pub struct SharedSecrets {
     /// Who may come in, and how; without rules `method` is for all.
     pub hba: Option<Arc<Hba>>,
     /// How, where no rules are.
-    pub method: Method,
+    pub method: AuthMethod,
     /// What a server was asked for.
     pub answers: Arc<LookupCache>,
 }
@@ -36,9 +36,9 @@ pub struct SharedSecrets {
 #[derive(Clone)]
 pub enum SecretSource {
     /// Nobody: they have none.
-    Nobody,
+    FileOnly,
     /// The cluster's agents; answers are kept for a while.
-    Cluster(Verifiers),
+    Cluster(VerifierCache),
     /// A server, by a query; answers are kept for a while.
     Query,
 }
@@ -54,9 +54,9 @@ pub struct Secrets {
 
 impl SecretSource {
     /// As configured, for a cluster that is asked by `cluster`.
-    pub fn of(kind: AuthKind, cluster: Option<Verifiers>) -> Result<SecretSource, String> {
+    pub fn of(kind: AuthKind, cluster: Option<VerifierCache>) -> Result<SecretSource, String> {
         match (kind, cluster) {
-            (AuthKind::Trust | AuthKind::File, _) => Ok(SecretSource::Nobody),
+            (AuthKind::Trust | AuthKind::File, _) => Ok(SecretSource::FileOnly),
             (AuthKind::Query, _) => Ok(SecretSource::Query),
             (AuthKind::Cluster, Some(cluster)) => Ok(SecretSource::Cluster(cluster)),
             (AuthKind::Cluster, None) => {
@@ -73,7 +73,7 @@ impl Secrets {
         let asks = match &self.asks {
             SecretSource::Cluster(cluster) => SecretSource::Cluster(cluster.clone()),
             _ if kind == AuthKind::Query => SecretSource::Query,
-            _ => SecretSource::Nobody,
+            _ => SecretSource::FileOnly,
         };
         Secrets { common, asks, mock: self.mock }
     }
@@ -103,7 +103,7 @@ impl SharedSecrets {
     /// Says once who can't come in by SCRAM, as the client would only be told that its password is wrong.
     fn warn_of_useless(&self) {
         let useless = self.list.values().filter(|secret| secret.verifier().is_none()).count();
-        if useless > 0 && self.method == Method::Scram && self.hba.is_none() {
+        if useless > 0 && self.method == AuthMethod::Scram && self.hba.is_none() {
             tracing::warn!(
                 users = useless,
                 "users with an MD5 secret can't log in by SCRAM: set auth.method = \"md5\", or give them a verifier"

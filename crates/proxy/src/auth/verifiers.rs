@@ -8,22 +8,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::verifier::Known;
+use api::verifier::VerifierLookup;
 use wire::scram::Verifier;
 
 use super::password::Secret;
 
 /// How long an answer is believed.
-pub const KEPT: Duration = Duration::from_secs(5);
+pub const CACHE_TTL: Duration = Duration::from_secs(5);
 /// Most logins that one thread holds: a client that gives up is not noticed, and may come again and again.
 const HELD_MAX: usize = 256;
 /// Between two questions while nobody can answer.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Users that are kept at a time.
 const USERS_MAX: usize = 10_000;
 
 #[derive(Clone)]
-pub struct Verifiers {
+pub struct VerifierCache {
     identity: peers::Identity,
     agents: Vec<String>,
     kept: RefCell<BTreeMap<String, (Instant, Option<Secret>)>>,
@@ -32,10 +32,10 @@ pub struct Verifiers {
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Verifiers {
+impl VerifierCache {
     #[must_use]
-    pub fn new(identity: peers::Identity, agents: Vec<String>) -> Verifiers {
-        Verifiers { identity, agents, kept: RefCell::default(), turn: Arc::default() }
+    pub fn new(identity: peers::Identity, agents: Vec<String>) -> VerifierCache {
+        VerifierCache { identity, agents, kept: RefCell::default(), turn: Arc::default() }
     }
 
     /// What is known of a user; `None` if there is none who may log in by SCRAM.
@@ -44,13 +44,13 @@ impl Verifiers {
     /// When no agent answers.
     pub async fn get(&self, user: &str) -> Result<Option<Secret>, String> {
         if let Some((at, secret)) = self.kept.borrow().get(user)
-            && at.elapsed() < KEPT
+            && at.elapsed() < CACHE_TTL
         {
             return Ok(secret.clone());
         }
         let mut why = "no agent is configured".to_string();
         for agent in &self.agents {
-            match ask(&self.identity, agent, user).await {
+            match fetch_verifier(&self.identity, agent, user).await {
                 Ok(answer) => {
                     let verifier = answer.and_then(|text| Verifier::parse(&text).ok());
                     let secret = verifier.map(Secret::Scram);
@@ -84,7 +84,7 @@ impl Verifiers {
                 if let Ok(secret) = self.get(user).await {
                     return secret;
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         };
         tokio::time::timeout_at(until, again).await.map_err(|_| why)
@@ -100,13 +100,19 @@ impl Verifiers {
 }
 
 /// The verifier of a user, as one agent knows it; `None` if there is none.
-async fn ask(identity: &peers::Identity, agent: &str, user: &str) -> Result<Option<String>, String> {
+async fn fetch_verifier(
+    identity: &peers::Identity,
+    agent: &str,
+    user: &str,
+) -> Result<Option<String>, String> {
     let name = bytes::Bytes::copy_from_slice(user.as_bytes());
     let answer = peers::ask_verifier(identity, agent, name).await.map_err(|e| e.to_string())?;
-    match Known::from_bytes(&answer) {
-        Some(Known::Scram(text)) => Ok(Some(text)),
-        Some(Known::Nobody) => Ok(None),
-        Some(Known::NotNow) | None => Err(format!("the agent at {agent} has no server that could be asked")),
+    match VerifierLookup::from_bytes(&answer) {
+        Some(VerifierLookup::Scram(text)) => Ok(Some(text)),
+        Some(VerifierLookup::Nobody) => Ok(None),
+        Some(VerifierLookup::NotNow) | None => {
+            Err(format!("the agent at {agent} has no server that could be asked"))
+        }
     }
 }
 
@@ -119,11 +125,11 @@ mod tests {
     #[tokio::test]
     async fn so_many_logins_are_held_and_no_more() {
         let (dir, name) = (tempfile::tempdir().unwrap(), cluster::NodeId::new("app").unwrap());
-        let authority = peers::certs::Authority::create("shop").unwrap();
+        let authority = peers::certs::CertificateAuthority::create("shop").unwrap();
         authority.issue_to_proxy(&name).unwrap().save_as(dir.path(), "proxy").unwrap();
         let [ca, cert, key] = ["ca.crt", "proxy.crt", "proxy.key"].map(|file| dir.path().join(file));
         std::fs::write(&ca, authority.certificate()).unwrap();
-        let nobody = Verifiers::new(peers::Identity::load(&ca, &cert, &key).unwrap(), Vec::new());
+        let nobody = VerifierCache::new(peers::Identity::load(&ca, &cert, &key).unwrap(), Vec::new());
         let log_in = || {
             let mut login = Box::pin(nobody.wait_for("shop", Duration::from_secs(3600)));
             login.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending().then_some(login)

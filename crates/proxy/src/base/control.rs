@@ -6,33 +6,33 @@ use std::cell::{Cell, RefCell};
 use std::task::Waker;
 
 #[derive(Debug, Default)]
-pub struct Control {
+pub struct ClientControl {
     orders: Cell<u8>,
     waker: RefCell<Option<Waker>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum ClientSignal {
     /// Cancel what is under way.
     Cancel = 1,
     /// The server that it has is not the leader any more.
-    Cut = 2,
+    ServerDemoted = 2,
     /// End; this client was killed, or we stop.
     End = 4,
     /// End between two transactions: we are about to stop.
-    Leave = 16,
+    Drain = 16,
     /// It has taken too long over something.
-    Late = 32,
+    Timeout = 32,
     /// It waits for long: its client is to be told.
-    Wait = 64,
+    WaitNotice = 64,
     /// Check whether its server's host still acknowledges.
-    Check = 128,
+    CheckLiveness = 128,
     /// Look again: something that it waits for has come.
-    Look = 8,
+    Wake = 8,
 }
 
-impl Control {
-    pub fn give(&self, order: Order) {
+impl ClientControl {
+    pub fn give(&self, order: ClientSignal) {
         self.orders.set(self.orders.get() | order as u8);
         if let Some(waker) = self.waker.borrow().as_ref() {
             waker.wake_by_ref();
@@ -40,7 +40,7 @@ impl Control {
     }
 
     /// Whether this was asked since the last look.
-    pub fn take(&self, order: Order) -> bool {
+    pub fn take(&self, order: ClientSignal) -> bool {
         let was = self.orders.get();
         self.orders.set(was & !(order as u8));
         was & order as u8 != 0

@@ -55,7 +55,7 @@ impl<T> Mailboxes<T> {
     }
 
     /// Asks every thread, and gives their answers.
-    pub async fn ask<R: Send + 'static>(
+    pub async fn call_all<R: Send + 'static>(
         &self,
         what: impl Fn(&Rc<T>) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
@@ -75,7 +75,7 @@ impl<T> Mailboxes<T> {
     }
 
     /// Asks one thread; `None` if it does not answer.
-    pub async fn ask_one<R: Send + 'static>(
+    pub async fn call_one<R: Send + 'static>(
         &self,
         to: usize,
         what: impl FnOnce(&Rc<T>) -> R + Send + 'static,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// What is counted per pool, in the order of PgBouncer's SHOW STATS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Count {
+pub enum PoolStat {
     /// A server was given to a client.
     Assignments,
     /// Transactions, and statements outside of any.
@@ -34,41 +34,41 @@ pub enum Count {
     LifetimeUs,
 }
 
-/// Kinds of `Count`.
-pub const COUNTS: usize = Count::LifetimeUs as usize + 1;
+/// Kinds of `PoolStat`.
+pub const COUNTS: usize = PoolStat::LifetimeUs as usize + 1;
 
 /// All counts at one time.
-pub type Sample = [u64; COUNTS];
+pub type StatsSnapshot = [u64; COUNTS];
 
 /// The counts of one pool since the start.
 #[derive(Debug, Default)]
-pub struct Totals {
+pub struct PoolTotals {
     counts: [Cell<u64>; COUNTS],
-    older: Cell<Sample>,
-    newer: Cell<Sample>,
+    older: Cell<StatsSnapshot>,
+    newer: Cell<StatsSnapshot>,
 }
 
-impl Totals {
+impl PoolTotals {
     #[inline]
-    pub fn add(&self, what: Count, n: u64) {
+    pub fn add(&self, what: PoolStat, n: u64) {
         let cell = &self.counts[what as usize];
         cell.set(cell.get().wrapping_add(n));
     }
 
     /// Adds a time, for those counts that are times.
     #[inline]
-    pub fn add_time(&self, what: Count, time: Duration) {
+    pub fn add_time(&self, what: PoolStat, time: Duration) {
         self.add(what, micros(time));
     }
 
     #[must_use]
-    pub fn now(&self) -> Sample {
+    pub fn now(&self) -> StatsSnapshot {
         std::array::from_fn(|i| self.counts[i].get())
     }
 
     /// As they were when the period before the present one began.
     #[must_use]
-    pub fn before(&self) -> Sample {
+    pub fn before(&self) -> StatsSnapshot {
         self.older.get()
     }
 
@@ -85,7 +85,7 @@ pub fn micros(time: Duration) -> u64 {
 
 /// What is counted for the whole proxy, on one thread of it.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub struct ProxyCounters {
     /// Cancels that clients sent and that named one of ours.
     pub cancels: Cell<u64>,
     pub logins_failed: Cell<u64>,
@@ -111,13 +111,13 @@ mod tests {
 
     #[test]
     fn averages_are_of_the_last_period() {
-        let totals = Totals::default();
-        totals.add(Count::Queries, 5);
+        let totals = PoolTotals::default();
+        totals.add(PoolStat::Queries, 5);
         totals.roll();
-        totals.add(Count::Queries, 7);
-        assert_eq!(totals.before()[Count::Queries as usize], 0);
+        totals.add(PoolStat::Queries, 7);
+        assert_eq!(totals.before()[PoolStat::Queries as usize], 0);
         totals.roll();
-        assert_eq!(totals.before()[Count::Queries as usize], 5);
-        assert_eq!(totals.now()[Count::Queries as usize], 12);
+        assert_eq!(totals.before()[PoolStat::Queries as usize], 5);
+        assert_eq!(totals.now()[PoolStat::Queries as usize], 12);
     }
 }

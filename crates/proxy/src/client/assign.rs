@@ -5,20 +5,20 @@ use std::task::Context;
 use route::read_after::READ_AFTER;
 use wire::back::Diagnostic;
 
-use super::{Client, End, read_after};
-use crate::base::stats::Count;
+use super::{Client, SessionEnd, read_after};
+use crate::base::stats::PoolStat;
 use crate::config::target::Target;
 use crate::pool::pooled::PooledServer;
-use crate::server::Refusal;
+use crate::server::ConnectError;
 
 impl Client {
     /// What came of waiting for a server.
-    pub(super) fn linked(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    pub(super) fn linked(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let Some(got) = self.waiting.as_ref().and_then(|w| w.got.borrow_mut().take()) else {
             return Ok(false);
         };
         let waited = self.waiting.take().map(|w| w.since.elapsed()).unwrap_or_default();
-        self.pool.totals.add_time(Count::WaitUs, waited);
+        self.pool.totals.add_time(PoolStat::WaitUs, waited);
         self.unread = true;
         match got {
             Ok(server) => self.link(cx, server)?,
@@ -27,10 +27,10 @@ impl Client {
         Ok(true)
     }
 
-    fn turned_down(&mut self, cx: &mut Context<'_>, refusal: &Refusal) -> Result<(), End> {
+    fn turned_down(&mut self, cx: &mut Context<'_>, refusal: &ConnectError) -> Result<(), SessionEnd> {
         if refusal.ends {
-            self.last_words(cx, &Diagnostic::fatal(&refusal.code, &refusal.message));
-            return Err(End);
+            self.send_diagnostic(cx, &Diagnostic::fatal(&refusal.code, &refusal.message));
+            return Err(SessionEnd);
         }
         self.session.refuse(Diagnostic::error(&refusal.code, &refusal.message));
         Ok(())
@@ -38,7 +38,7 @@ impl Client {
 
     /// Takes a server, as soon as it shows what this client must see. The client may be left with neither a server
     /// nor a place in the queue, and then asks again.
-    pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<PooledServer>) -> Result<(), End> {
+    pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<PooledServer>) -> Result<(), SessionEnd> {
         // A statement has only one more try. Older connections to the server that was just lost may be about to
         // end as well, so they are closed: only a later login shows that the server still works.
         if self

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::base::control::{Control, Order};
+use crate::base::control::{ClientControl, ClientSignal};
 use crate::net::cancel_key;
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PooledServer;
@@ -18,7 +18,7 @@ use crate::pool::pooled::PooledServer;
 const CANCELS_MAX: u32 = 3;
 
 /// Carries a cancel to the server that this client has.
-pub fn forward(server: &PooledServer, control: &Rc<Control>) {
+pub fn forward(server: &PooledServer, control: &Rc<ClientControl>) {
     if server.cancels.get() >= CANCELS_MAX {
         return;
     }
@@ -27,18 +27,19 @@ pub fn forward(server: &PooledServer, control: &Rc<Control>) {
     let tls = tls_of(server);
     cancels.set(cancels.get() + 1);
     tokio::task::spawn_local(async move {
-        if let Ok(Err(why)) = timeout(limit, say(tls, &address, &key)).await {
+        if let Ok(Err(why)) = timeout(limit, send_cancel_request(tls, &address, &key)).await {
             tracing::debug!(%address, %why, "a cancel did not arrive");
         }
         cancels.set(cancels.get() - 1);
-        control.give(Order::Look);
+        control.give(ClientSignal::Wake);
     });
 }
 
 /// Stops what runs on a server whose client has left, and closes it.
 pub fn send(server: Box<PooledServer>) {
     tokio::task::spawn_local(async move {
-        let _ = timeout(limit(&server), say(tls_of(&server), &server.address, &server.key)).await;
+        let _ =
+            timeout(limit(&server), send_cancel_request(tls_of(&server), &server.address, &server.key)).await;
         drop(server);
     });
 }
@@ -53,7 +54,11 @@ fn tls_of(server: &PooledServer) -> Option<Rc<PoolContext>> {
     (server.socket.stream().is_tls() && ctx.dialer.has_fixed_tls()).then_some(ctx)
 }
 
-async fn say(tls: Option<Rc<PoolContext>>, address: &str, (pid, secret): &(u32, Vec<u8>)) -> io::Result<()> {
+async fn send_cancel_request(
+    tls: Option<Rc<PoolContext>>,
+    address: &str,
+    (pid, secret): &(u32, Vec<u8>),
+) -> io::Result<()> {
     if secret.len() < wire::start::CANCEL_KEY_BYTES_MIN {
         return Ok(());
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use route::{Out, Rules, StatementCache};
+use route::{SendPlans, SessionOptions, StatementCache};
 
 use super::global::GlobalClients;
 use super::info::ClientInfo;
-use crate::auth::Denied;
-use crate::base::control::{Control, Order};
-use crate::base::stats::Counters;
+use crate::auth::LoginError;
+use crate::base::control::{ClientControl, ClientSignal};
+use crate::base::stats::ProxyCounters;
 use crate::config::live::LiveConfig;
 use crate::net::liveness;
 use crate::pool::context::PoolContext;
@@ -23,7 +23,7 @@ use crate::topology::lease_gate::LeaseGate;
 
 /// One client, for whoever wants something of it.
 pub struct ClientEntry {
-    pub control: Rc<Control>,
+    pub control: Rc<ClientControl>,
     /// What a cancel must show.
     pub secret: Vec<u8>,
     pub pool: Rc<Pool>,
@@ -37,7 +37,7 @@ pub struct ClientContext {
     pub pooler: Rc<PoolContext>,
     /// By the process ID in their cancel keys.
     pub clients: RefCell<BTreeMap<u32, ClientEntry>>,
-    pub counters: Counters,
+    pub counters: ProxyCounters,
     /// Prepared statements.
     pub statement_cache: RefCell<StatementCache>,
     /// Holds strict reads while no lease covers the term.
@@ -45,7 +45,7 @@ pub struct ClientContext {
     /// Clients with a transaction on the primary.
     pub busy: Cell<usize>,
     /// Scratch space for the bytes to be sent.
-    pub(super) out: RefCell<Out>,
+    pub(super) out: RefCell<SendPlans>,
     /// Cancel requests that are being forwarded to other proxies.
     pub(super) forwards: Cell<usize>,
     /// How often any client was polled.
@@ -82,7 +82,7 @@ impl ClientContext {
             config,
             pooler,
             clients: RefCell::default(),
-            counters: Counters::default(),
+            counters: ProxyCounters::default(),
             statement_cache: RefCell::new(statement_cache),
             lease: LeaseGate::default(),
             busy: Cell::new(0),
@@ -94,7 +94,7 @@ impl ClientContext {
     }
 
     /// Gives an order to each client for which `which` holds.
-    pub fn order(&self, order: Order, which: impl Fn(&ClientEntry) -> bool) {
+    pub fn order(&self, order: ClientSignal, which: impl Fn(&ClientEntry) -> bool) {
         self.clients
             .borrow()
             .values()
@@ -126,18 +126,18 @@ impl ClientContext {
             let waits =
                 entry.info.busy_since.get().is_some_and(|since| now >= since + liveness::CHECK_INTERVAL);
             if waits || entry.info.replication.get() != wire::start::Replication::Off {
-                entry.control.give(Order::Check);
+                entry.control.give(ClientSignal::CheckLiveness);
             }
         }
     }
 
     /// What sessions of a user of a database follow.
     #[must_use]
-    pub fn rules_of(&self, database: &str, user: &str) -> Rules {
+    pub fn rules_of(&self, database: &str, user: &str) -> SessionOptions {
         let rides = self.config.cluster.is_some();
         // RDS may restart a server within a term, which then gives a lost transaction's number to another.
         let settles = rides && self.config.rds.is_none();
-        Rules {
+        SessionOptions {
             mode: self.config.mode(database, user).into(),
             rides,
             settle_commits: settles && self.config.pool.settle_commits,
@@ -146,19 +146,19 @@ impl ClientContext {
     }
 
     /// Whether a client that has proven itself may come in, or, if it is `registered`, stay.
-    pub fn may_enter(&self, database: &str, user: &str, registered: bool) -> Result<(), Denied> {
+    pub fn may_enter(&self, database: &str, user: &str, registered: bool) -> Result<(), LoginError> {
         if self.pooler.global.gates.stop() != ShutdownMode::No {
-            return Err(Denied::new("57P03", "this proxy is shutting down"));
+            return Err(LoginError::new("57P03", "this proxy is shutting down"));
         }
         if !self.config.has_database(database) {
-            return Err(Denied::new(
+            return Err(LoginError::new(
                 "3D000",
                 format!("database \"{database}\" does not exist in this proxy"),
             ));
         }
         if self.pooler.global.gates.is_disabled(database) {
             let words = format!("database \"{database}\" was disabled by an administrator");
-            return Err(Denied::Rejected("55000", words));
+            return Err(LoginError::Rejected("55000", words));
         }
         let clients = |ours: &dyn Fn(&PoolKey) -> bool| {
             self.pooler.global.sum(ours, SharedPool::clients) - usize::from(registered)
@@ -167,13 +167,13 @@ impl ClientContext {
         if is_full(most, clients(&|key| key.database == database)) {
             let words =
                 format!("too many clients for database \"{database}\" already (max_db_client_connections)");
-            return Err(Denied::Rejected("53300", words));
+            return Err(LoginError::Rejected("53300", words));
         }
         let most = self.config.clients_of_user(user);
         if is_full(most, clients(&|key| key.user == user)) {
             let message =
                 format!("too many clients of user \"{user}\" already (max_user_client_connections)");
-            return Err(Denied::new("53300", message));
+            return Err(LoginError::new("53300", message));
         }
         self.has_slot(registered)
     }
@@ -182,9 +182,9 @@ impl ClientContext {
     ///
     /// # Errors
     /// 53300 if not.
-    pub fn has_slot(&self, registered: bool) -> Result<(), Denied> {
+    pub fn has_slot(&self, registered: bool) -> Result<(), LoginError> {
         if self.global.clients() - usize::from(registered) >= self.config.clients_max {
-            return Err(Denied::new("53300", "sorry, too many clients already (max_client_conn)"));
+            return Err(LoginError::new("53300", "sorry, too many clients already (max_client_conn)"));
         }
         Ok(())
     }

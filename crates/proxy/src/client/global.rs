@@ -6,30 +6,30 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use os::sync::Mutex;
 
 use super::pending_logins::PendingLogins;
-use crate::topology::subscription::Follower;
+use crate::topology::subscription::TopologySubscriber;
 
 /// Shared by all threads.
 pub struct GlobalClients {
     clients: Box<[AtomicUsize]>,
     turn: AtomicUsize,
-    drained: Mutex<Drained>,
-    follower: Option<Arc<Follower>>,
+    drained: Mutex<DrainState>,
+    follower: Option<Arc<TopologySubscriber>>,
     /// Connections that have not finished logging in.
     pub logins: PendingLogins,
 }
 
 /// The term in which each thread has no transaction on the leader any more, and what the agents were told.
-struct Drained {
+struct DrainState {
     threads: Box<[Option<u64>]>,
     told: Option<u64>,
 }
 
 impl GlobalClients {
-    pub fn new(threads: usize, follower: Option<Arc<Follower>>) -> GlobalClients {
+    pub fn new(threads: usize, follower: Option<Arc<TopologySubscriber>>) -> GlobalClients {
         GlobalClients {
             clients: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             turn: AtomicUsize::new(0),
-            drained: Mutex::new(Drained { threads: vec![None; threads].into(), told: None }),
+            drained: Mutex::new(DrainState { threads: vec![None; threads].into(), told: None }),
             follower,
             logins: PendingLogins::default(),
         }
@@ -38,7 +38,7 @@ impl GlobalClients {
     /// The thread with the fewest clients: the next is for that one. Those who are on their way in are not
     /// counted yet, so among equals they take turns.
     #[must_use]
-    pub fn idlest(&self) -> usize {
+    pub fn least_loaded_thread(&self) -> usize {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let clients = self.clients.iter().map(|n| n.load(Ordering::Relaxed)).enumerate();
         let behind =
@@ -81,12 +81,12 @@ mod tests {
     #[test]
     fn the_next_client_is_for_whoever_has_the_fewest() {
         let threads = GlobalClients::new(3, None);
-        assert_eq!((threads.idlest(), threads.idlest()), (0, 1), "they take turns");
+        assert_eq!((threads.least_loaded_thread(), threads.least_loaded_thread()), (0, 1), "they take turns");
         threads.entered(0);
         threads.entered(1);
-        assert_eq!(threads.idlest(), 2);
+        assert_eq!(threads.least_loaded_thread(), 2);
         threads.entered(2);
         threads.left(1);
-        assert_eq!((threads.idlest(), threads.clients()), (1, 2));
+        assert_eq!((threads.least_loaded_thread(), threads.clients()), (1, 2));
     }
 }

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Instant, SystemTime};
 
-use route::session::Counts;
+use route::session::SessionCounters;
 use route::{Pins, Session};
 use wire::start::Replication;
 
-use crate::base::stats::{Count, Totals};
+use crate::base::stats::{PoolStat, PoolTotals};
 use crate::net::origin::Origin;
 use crate::pool::Pool;
 use crate::pool::pooled::PooledServer;
@@ -41,7 +41,7 @@ pub struct ClientInfo {
     pub prepared: Cell<usize>,
     /// Whether, and what, it replicates.
     pub replication: Cell<Replication>,
-    seen: Cell<Counts>,
+    seen: Cell<SessionCounters>,
     /// Since when it waits for the answer to a request.
     pub(super) busy_since: Cell<Option<Instant>>,
     /// Since when it has a transaction, or a statement, on a server.
@@ -89,35 +89,35 @@ impl ClientInfo {
             self.pins.set(session.pins());
         }
         let open = server.is_some() && !session.is_between();
-        timed(&self.open_since, open, now, &pool.totals, Count::TransactionUs);
+        timed(&self.open_since, open, now, &pool.totals, PoolStat::TransactionUs);
         let busy = session.is_busy();
         if !busy && self.busy_since.get().is_some() {
             self.rests_since.set(now);
         }
-        timed(&self.busy_since, busy, now, &pool.totals, Count::QueryUs);
+        timed(&self.busy_since, busy, now, &pool.totals, PoolStat::QueryUs);
     }
 
-    fn count(&self, now: Instant, totals: &Totals, counts: Counts) {
+    fn count(&self, now: Instant, totals: &PoolTotals, counts: SessionCounters) {
         let seen = self.seen.replace(counts);
         // The session may never look idle between two requests: the client can pipeline them, and the proxy's own
         // queries can follow the first.
         if counts.answers != seen.answers {
-            timed(&self.busy_since, false, now, totals, Count::QueryUs);
+            timed(&self.busy_since, false, now, totals, PoolStat::QueryUs);
             self.rests_since.set(now);
         }
         if counts.transactions != seen.transactions {
-            timed(&self.open_since, false, now, totals, Count::TransactionUs);
+            timed(&self.open_since, false, now, totals, PoolStat::TransactionUs);
         }
         let more = |now: u32, then: u32| u64::from(now.wrapping_sub(then));
         let requests = more(counts.requests, seen.requests);
         if requests > 0 {
             self.requested.set(now);
         }
-        totals.add(Count::Queries, requests);
-        totals.add(Count::Transactions, more(counts.transactions, seen.transactions));
-        totals.add(Count::ClientParses, more(counts.parses, seen.parses));
-        totals.add(Count::ServerParses, more(counts.server_parses, seen.server_parses));
-        totals.add(Count::Binds, more(counts.binds, seen.binds));
+        totals.add(PoolStat::Queries, requests);
+        totals.add(PoolStat::Transactions, more(counts.transactions, seen.transactions));
+        totals.add(PoolStat::ClientParses, more(counts.parses, seen.parses));
+        totals.add(PoolStat::ServerParses, more(counts.server_parses, seen.server_parses));
+        totals.add(PoolStat::Binds, more(counts.binds, seen.binds));
     }
 
     /// What it does: the words of PgBouncer's SHOW CLIENTS.
@@ -132,7 +132,7 @@ impl ClientInfo {
 }
 
 #[inline]
-fn timed(since: &Cell<Option<Instant>>, is: bool, now: Instant, totals: &Totals, what: Count) {
+fn timed(since: &Cell<Option<Instant>>, is: bool, now: Instant, totals: &PoolTotals, what: PoolStat) {
     match (since.get(), is) {
         (None, true) => since.set(Some(now)),
         (Some(then), false) => {
@@ -165,11 +165,11 @@ mod tests {
 
     #[test]
     fn times_are_counted_from_the_first_tick_to_the_last() {
-        let (totals, since, start) = (Totals::default(), Cell::new(None), Instant::now());
+        let (totals, since, start) = (PoolTotals::default(), Cell::new(None), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         for (ms, is) in [(0, true), (100, true), (300, false), (400, false)] {
-            timed(&since, is, at(ms), &totals, Count::QueryUs);
+            timed(&since, is, at(ms), &totals, PoolStat::QueryUs);
         }
-        assert_eq!(totals.now()[Count::QueryUs as usize], 300_000);
+        assert_eq!(totals.now()[PoolStat::QueryUs as usize], 300_000);
     }
 }

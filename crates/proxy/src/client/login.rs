@@ -14,16 +14,16 @@ use wire::start::{Startup, Version, negotiate};
 use super::context::{ClientContext, ClientEntry, ClientSlot};
 use super::info::ClientInfo;
 use super::task::ClientTask;
-use super::{Client, LAST_WORDS_LIMIT, startup_params};
-use crate::auth::{self, AuthRequest, Authenticator, Denied};
-use crate::base::control::Control;
+use super::{CLOSE_TIMEOUT, Client, startup_params};
+use crate::auth::{self, AuthRequest, Authenticator, LoginError};
+use crate::base::control::ClientControl;
 use crate::base::stats::count;
 use crate::config::settings::ClientTls;
 use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::cancel_key::{self, Owner};
 use crate::net::origin::Origin;
-use crate::pool::parameter_cache::Reported;
+use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::{Pool, PoolKey};
 use crate::server::QueryError;
 
@@ -34,7 +34,7 @@ const APPLICATION_NAME: &str = "application_name";
 const TRIES_MAX: u32 = 50;
 
 /// How to reach a client that is in, and what is told of it.
-pub(crate) type Handles = (Rc<Control>, Rc<ClientInfo>);
+pub(crate) type ClientHandles = (Rc<ClientControl>, Rc<ClientInfo>);
 
 /// One connection whose login is in progress.
 pub struct Login<'a> {
@@ -64,18 +64,18 @@ impl Login<'_> {
     /// Counts and logs a failed login, and turns it into the bytes for the client.
     pub(crate) fn outcome<T>(
         &self,
-        result: Result<Result<T, Denied>, Elapsed>,
+        result: Result<Result<T, LoginError>, Elapsed>,
         startup: &Startup,
         origin: &Origin,
     ) -> Result<T, Vec<u8>> {
         let late = |_| Diagnostic::fatal("08006", "authentication took too long").to_bytes();
         result.map_err(late)?.map_err(|denied| {
             count(&self.ctx.counters.logins_failed);
-            let Denied::Rejected(code, why) = denied else { return Vec::new() };
+            let LoginError::Rejected(code, why) = denied else { return Vec::new() };
             // A stranger chose the names.
             let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
             let (user, database) = (text(startup.user()), text(startup.database()));
-            let from = origin.host_words();
+            let from = origin.host_label();
             tracing::info!(target: "proxy::auth", %from, user, database, code, %why, "a login was refused");
             Diagnostic::fatal(code, &why).to_bytes()
         })
@@ -86,7 +86,7 @@ impl Login<'_> {
         socket: &mut BufferedSocket,
         startup: &Startup,
         origin: &Origin,
-    ) -> Result<(Rc<Pool>, Session, Handles, ClientSlot), Denied> {
+    ) -> Result<(Rc<Pool>, Session, ClientHandles, ClientSlot), LoginError> {
         let version = self.begin(socket, startup).await?;
         let (user, database) = names(startup)?;
         self.ctx.has_slot(false)?;
@@ -113,7 +113,7 @@ impl Login<'_> {
         &self,
         socket: &mut BufferedSocket,
         request: AuthRequest<'_>,
-    ) -> Result<Rc<Pool>, Denied> {
+    ) -> Result<Rc<Pool>, LoginError> {
         let (database, target) = (request.database, request.target);
         let (user, forced) = self.auth.server_identity(database, request.user);
         let dbname = self.ctx.config.database(database).dbname(database);
@@ -135,12 +135,12 @@ impl Login<'_> {
         version: Version,
         origin: &Origin,
         application: String,
-    ) -> Result<(Handles, Vec<u8>, ClientSlot), Denied> {
+    ) -> Result<(ClientHandles, Vec<u8>, ClientSlot), LoginError> {
         let secret = cancel_key::secret(version)?;
         let owner = Owner::at(self.ctx.config.peer_id, self.ctx.pooler.index);
         let pid = owner.free_pid(|pid| !self.ctx.clients.borrow().contains_key(&pid))?;
-        let pid = pid.ok_or_else(|| Denied::new("53300", "sorry, too many clients already"))?;
-        let control = Rc::new(Control::default());
+        let pid = pid.ok_or_else(|| LoginError::new("53300", "sorry, too many clients already"))?;
+        let control = Rc::new(ClientControl::default());
         let info = ClientInfo::new(pid, origin, application, self.ctx.pooler.now.get());
         let handles = (control.clone(), info.clone());
         let entry = ClientEntry { control, secret: secret.clone(), pool: pool.clone(), info };
@@ -159,7 +159,7 @@ impl Login<'_> {
         &self,
         socket: &mut BufferedSocket,
         startup: &Startup,
-    ) -> Result<Version, Denied> {
+    ) -> Result<Version, LoginError> {
         let tls_required = self.ctx.config.tls.as_ref().is_some_and(ClientTls::is_required);
         let negotiation = negotiate(startup);
         if negotiation.owed {
@@ -168,7 +168,7 @@ impl Login<'_> {
             socket.write_all(&out).await?;
         }
         if tls_required && !socket.stream().is_tls() && !socket.stream().is_unix() {
-            return Err(Denied::new("28000", "this proxy takes only connections with TLS"));
+            return Err(LoginError::new("28000", "this proxy takes only connections with TLS"));
         }
         Ok(negotiation.version)
     }
@@ -181,28 +181,29 @@ impl Login<'_> {
 
 /// Sends the error of a failed login, and closes the connection.
 pub(super) async fn close_with(socket: &mut BufferedSocket, error: &[u8]) {
-    let _ = timeout(LAST_WORDS_LIMIT, socket.write_all(error)).await;
-    let _ = timeout(LAST_WORDS_LIMIT, poll_fn(|cx| socket.poll_close(cx))).await;
+    let _ = timeout(CLOSE_TIMEOUT, socket.write_all(error)).await;
+    let _ = timeout(CLOSE_TIMEOUT, poll_fn(|cx| socket.poll_close(cx))).await;
 }
 
 /// Who a client says that it is, and which database it asks for.
 ///
 /// # Errors
 /// They are not in UTF-8.
-pub(crate) fn names(startup: &Startup) -> Result<(String, String), Denied> {
+pub(crate) fn names(startup: &Startup) -> Result<(String, String), LoginError> {
     let text = |b: &[u8]| String::from_utf8(b.to_vec());
     match (text(startup.user()), text(startup.database())) {
         (Ok(user), Ok(database)) => Ok((user, database)),
-        _ => Err(Denied::new("22021", "user and database must be named in UTF-8")),
+        _ => Err(LoginError::new("22021", "user and database must be named in UTF-8")),
     }
 }
 
 /// What the client's startup message sets.
-fn settings(startup: &Startup) -> Result<Settings, Denied> {
-    let pairs = startup.settings().map_err(|e| Denied::Rejected(e.sqlstate(), e.to_string()))?;
+fn settings(startup: &Startup) -> Result<Settings, LoginError> {
+    let pairs = startup.settings().map_err(|e| LoginError::Rejected(e.sqlstate(), e.to_string()))?;
     let mut settings = Settings::new();
     for pair in pairs {
-        let text = |b| String::from_utf8(b).map_err(|_| Denied::new("22021", "a setting is not in UTF-8"));
+        let text =
+            |b| String::from_utf8(b).map_err(|_| LoginError::new("22021", "a setting is not in UTF-8"));
         let name = text(pair.name)?;
         let lower = name.to_ascii_lowercase();
         settings.insert(canonical(&lower).to_string(), text(pair.value)?);
@@ -228,7 +229,7 @@ fn canonical(lower: &str) -> &str {
 
 /// What a server of this pool reports of itself to a client with these settings. One that nobody had before is
 /// tried at once: PostgreSQL lets nobody in whose settings it can't take, and knows how it reports them.
-async fn welcome(pool: &Rc<Pool>, settings: &Settings) -> Result<Reported, Denied> {
+async fn welcome(pool: &Rc<Pool>, settings: &Settings) -> Result<ServerParameters, LoginError> {
     let mut tried = settings.clone();
     // Taken whatever it is, and unlike the others seldom the same twice.
     let name = tried.remove(APPLICATION_NAME);
@@ -236,7 +237,7 @@ async fn welcome(pool: &Rc<Pool>, settings: &Settings) -> Result<Reported, Denie
     tried.remove(READ_AFTER);
     // Without a connection or a stored greeting, the client waits for a server login in any case.
     if pool.share.taken() > 0 || pool.share.parameters.get(&tried).is_some() {
-        pool.check_login().await.map_err(|r| Denied::Rejected(known_code(&r.code), r.message))?;
+        pool.check_login().await.map_err(|r| LoginError::Rejected(known_code(&r.code), r.message))?;
     }
     let known = pool.share.parameters.get(&tried);
     let told = match known {
@@ -249,20 +250,21 @@ async fn welcome(pool: &Rc<Pool>, settings: &Settings) -> Result<Reported, Denie
     Ok(Arc::new(told))
 }
 
-async fn try_out(pool: &Rc<Pool>, settings: Settings) -> Result<Reported, Denied> {
+async fn try_out(pool: &Rc<Pool>, settings: Settings) -> Result<ServerParameters, LoginError> {
     let settings = Arc::new(settings);
     let mut tries = 0;
     let server = loop {
-        let mut server = pool.get().await.map_err(|r| Denied::Rejected(known_code(&r.code), r.message))?;
+        let mut server =
+            pool.get().await.map_err(|r| LoginError::Rejected(known_code(&r.code), r.message))?;
         let Err(why) = server.set_up(&settings).await else { break server };
         let Some(said) = QueryError::of(&why) else {
-            return Err(Denied::Rejected("08006", format!("the server was lost during login: {why}")));
+            return Err(LoginError::Rejected("08006", format!("the server was lost during login: {why}")));
         };
         tries += 1;
         if tries < TRIES_MAX && route::session::is_spent(&said.code, &said.message) {
             continue;
         }
-        let denied = Denied::Rejected(known_code(&said.code), said.message.clone());
+        let denied = LoginError::Rejected(known_code(&said.code), said.message.clone());
         pool.give_back(server);
         return Err(denied);
     };

@@ -2,25 +2,25 @@
 
 use std::task::Context;
 
-use route::session::Loss;
+use route::session::ConnectionLoss;
 use wire::back::Diagnostic;
 
-use super::{Client, End, TOLD_TO_END, cancel, timeouts};
-use crate::base::control::Order;
+use super::{ADMIN_SHUTDOWN_MESSAGE, Client, SessionEnd, cancel, timeouts};
+use crate::base::control::ClientSignal;
 use crate::pool::pooled::PooledServer;
 use crate::pool::wait_timeout;
 
 impl Client {
     #[cold]
-    pub(super) fn obey(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let _ = self.control.take(Order::Look);
+    pub(super) fn obey(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
+        let _ = self.control.take(ClientSignal::Wake);
         self.unread = true;
-        if self.control.take(Order::End) {
-            self.last_words(cx, &Diagnostic::fatal("57P01", TOLD_TO_END));
-            return Err(End);
+        if self.control.take(ClientSignal::End) {
+            self.send_diagnostic(cx, &Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
+            return Err(SessionEnd);
         }
-        self.leaving |= self.control.take(Order::Leave);
-        if self.control.take(Order::Cut) {
+        self.leaving |= self.control.take(ClientSignal::Drain);
+        if self.control.take(ClientSignal::ServerDemoted) {
             let kept = |s: &PooledServer| {
                 self.ctx.pooler.routing.borrow().keeps(s.slot.pool.wants.get(), &s.address, s.led)
             };
@@ -28,39 +28,39 @@ impl Client {
                 // What it has said before it went counts.
                 let heard = self.poll_server(cx)?;
                 if self.server.is_some() && !heard {
-                    self.lose(cx, Loss::Silent, None)?;
+                    self.lose(cx, ConnectionLoss::Silent, None)?;
                 } else {
-                    self.control.give(Order::Cut);
+                    self.control.give(ClientSignal::ServerDemoted);
                 }
             }
         }
-        if self.control.take(Order::Check)
+        if self.control.take(ClientSignal::CheckLiveness)
             && self.server.as_ref().is_some_and(|s| s.socket.stream().is_dead())
         {
             // Answers that arrived before the silence count.
             while self.poll_server(cx)? {}
-            self.lose(cx, Loss::Silent, None)?;
+            self.lose(cx, ConnectionLoss::Silent, None)?;
         }
-        if self.control.take(Order::Cancel) {
+        if self.control.take(ClientSignal::Cancel) {
             self.cancel();
         }
-        if self.control.take(Order::Late) {
+        if self.control.take(ClientSignal::Timeout) {
             self.end_if_late(cx)?;
         }
-        if self.control.take(Order::Wait) && self.waiting.is_some() {
-            self.last_words(cx, &wait_timeout::words(&self.ctx.pooler, &self.pool));
+        if self.control.take(ClientSignal::WaitNotice) && self.waiting.is_some() {
+            self.send_diagnostic(cx, &wait_timeout::wait_notice(&self.ctx.pooler, &self.pool));
         }
         Ok(true)
     }
 
     /// Ends it if it has really taken too long: what it waited for may have come since it was looked at.
-    fn end_if_late(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn end_if_late(&mut self, cx: &mut Context<'_>) -> Result<(), SessionEnd> {
         let _ = self.poll_server(cx)?;
         self.account();
         let late = timeouts::overdue(&self.pool.timeouts.get(), self.ctx.pooler.now.get(), &self.info);
         let Some(late) = late else { return Ok(()) };
-        self.last_words(cx, &late.words(self.info.id, &self.pool.key));
-        Err(End)
+        self.send_diagnostic(cx, &late.timeout_diagnostic(self.info.id, &self.pool.key));
+        Err(SessionEnd)
     }
 
     fn cancel(&mut self) {

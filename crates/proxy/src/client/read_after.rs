@@ -17,16 +17,16 @@ use std::time::Duration;
 use route::read_after::{READ_AFTER, position as parse};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::base::control::Control;
+use crate::base::control::ClientControl;
 use crate::config::target::Target;
-use crate::config::types::Late;
+use crate::config::types::LateReplicaPolicy;
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PooledServer;
 use crate::pool::waiter::Waiter;
-use crate::server::Refusal;
+use crate::server::ConnectError;
 
 /// Shortest and longest time between two questions.
-const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
+const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 /// Longest that one answer may take.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ pub fn begin(
     ctx: &Rc<PoolContext>,
     server: Box<PooledServer>,
     lsn: u64,
-    control: &Rc<Control>,
+    control: &Rc<ClientControl>,
 ) -> Rc<Waiter> {
     let waiter = Waiter::new(control);
     let (ctx, later) = (ctx.clone(), waiter.clone());
@@ -63,9 +63,9 @@ async fn wait(
     mut server: Box<PooledServer>,
     lsn: u64,
     waiter: &Waiter,
-) -> Result<Box<PooledServer>, Refusal> {
+) -> Result<Box<PooledServer>, ConnectError> {
     let limit = ctx.config.pool.read_after_timeout;
-    let (end, mut pause) = (Instant::now() + limit, ASK_AGAIN.0);
+    let (end, mut pause) = (Instant::now() + limit, POLL_INTERVAL_RANGE.0);
     let pool = server.slot.pool.clone();
     while Instant::now() < end && !waiter.gone.get() {
         match timeout(ANSWER_LIMIT, replayed(&mut server)).await {
@@ -84,7 +84,7 @@ async fn wait(
             return Ok(server);
         }
         sleep(pause).await;
-        pause = (pause * 2).min(ASK_AGAIN.1);
+        pause = (pause * 2).min(POLL_INTERVAL_RANGE.1);
     }
     if waiter.gone.get() {
         return Ok(server);
@@ -93,15 +93,15 @@ async fn wait(
     let late = ctx.config.pool.read_after_late;
     pool.give_back(server);
     match late {
-        Late::Leader => pool.sibling(ctx, Target::Primary).get().await,
-        Late::Fail => {
+        LateReplicaPolicy::Leader => pool.sibling(ctx, Target::Primary).get().await,
+        LateReplicaPolicy::Fail => {
             let message = format!(
                 "no replica has replayed {} within {} ms (it has {}): {READ_AFTER}",
                 shown(lsn),
                 limit.as_millis(),
                 shown(so_far)
             );
-            Err(Refusal::for_now("57014", message))
+            Err(ConnectError::for_now("57014", message))
         }
     }
 }

@@ -26,10 +26,10 @@ use wire::start::{Replication, Startup};
 use super::context::{ClientContext, ClientSlot};
 use super::info::ClientInfo;
 use super::login::{Login, close_with, known_code, names};
-use super::{End, LAST_WORDS_LIMIT, TOLD_TO_END, cancel};
-use crate::auth::{self, AuthRequest, Denied};
-use crate::base::control::{Control, Order};
-use crate::base::stats::Count;
+use super::{ADMIN_SHUTDOWN_MESSAGE, CLOSE_TIMEOUT, SessionEnd, cancel};
+use crate::auth::{self, AuthRequest, LoginError};
+use crate::base::control::{ClientControl, ClientSignal};
+use crate::base::stats::PoolStat;
 use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::origin::Origin;
@@ -37,7 +37,7 @@ use crate::pool::backoff::PAUSE_MAX;
 use crate::pool::pooled::{PoolSlot, PooledServer};
 use crate::pool::server_info::ServerInfo;
 use crate::pool::{Pool, open};
-use crate::server::Refusal;
+use crate::server::ConnectError;
 use crate::topology::routing::{RouteRequest, Routing};
 
 /// Names of a startup message that the login at a server sets by itself.
@@ -64,7 +64,7 @@ async fn enter(
     socket: &mut BufferedSocket,
     startup: &Startup,
     origin: &Origin,
-) -> Result<(Box<PooledServer>, Rc<Control>, Rc<ClientInfo>, ClientSlot), Denied> {
+) -> Result<(Box<PooledServer>, Rc<ClientControl>, Rc<ClientInfo>, ClientSlot), LoginError> {
     let ctx = login.ctx;
     let version = login.begin(socket, startup).await?;
     let (user, database) = names(startup)?;
@@ -82,7 +82,7 @@ async fn enter(
     let mut out = Vec::new();
     auth::greeting(&mut out, server.backend.reported.iter(), info.id, &secret);
     socket.write_all(&out).await?;
-    pool.totals.add(Count::Assignments, 1);
+    pool.totals.add(PoolStat::Assignments, 1);
     Ok((server, control, info, slot))
 }
 
@@ -91,7 +91,7 @@ async fn wait_for_slot(
     ctx: &Rc<ClientContext>,
     pool: &Rc<Pool>,
     address: &Rc<str>,
-) -> Result<PoolSlot, Denied> {
+) -> Result<PoolSlot, LoginError> {
     let limit = ctx.config.hold.timeout;
     let end = tokio::time::Instant::now() + limit;
     loop {
@@ -101,7 +101,7 @@ async fn wait_for_slot(
         }
         if timeout_at(end, changed).await.is_err() {
             let words = format!("no connection to a server became free within {} s", limit.as_secs_f64());
-            return Err(Denied::Rejected("57P03", words));
+            return Err(LoginError::Rejected("57P03", words));
         }
     }
 }
@@ -111,13 +111,13 @@ async fn connect(
     ctx: &Rc<ClientContext>,
     pool: &Rc<Pool>,
     startup: &Startup,
-) -> Result<Box<PooledServer>, Denied> {
+) -> Result<Box<PooledServer>, LoginError> {
     let ours = |name: &[u8]| OURS.contains(&name) || name.starts_with(PROTOCOL_OPTION);
     let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).collect();
     let end = Instant::now() + ctx.config.hold.timeout;
     loop {
         let refusal = match next(ctx, pool) {
-            None => Refusal::for_now("57P03", ctx.pooler.why_waiting(pool.wants.get())),
+            None => ConnectError::for_now("57P03", ctx.pooler.why_waiting(pool.wants.get())),
             // If the login fails, its place goes with it.
             Some(address) => {
                 let slot = wait_for_slot(ctx, pool, &address).await?;
@@ -138,7 +138,7 @@ async fn connect(
             }
         };
         if refusal.ends || Instant::now() >= end {
-            return Err(Denied::Rejected(known_code(&refusal.code), refusal.message));
+            return Err(LoginError::Rejected(known_code(&refusal.code), refusal.message));
         }
         sleep(PAUSE_MAX).await;
     }
@@ -200,7 +200,7 @@ struct Relay {
     ctx: Rc<ClientContext>,
     client: BufferedSocket,
     server: Box<PooledServer>,
-    control: Rc<Control>,
+    control: Rc<ClientControl>,
     info: Rc<ClientInfo>,
     /// What goes to the client.
     frames: FrameTracker,
@@ -210,11 +210,11 @@ impl Relay {
     async fn run(mut self) {
         let words = poll_fn(|cx| self.poll(cx)).await;
         if let Some(words) = words.filter(|_| self.frames.is_between()) {
-            let _ = timeout(LAST_WORDS_LIMIT, self.client.write_all(&words.to_bytes())).await;
+            let _ = timeout(CLOSE_TIMEOUT, self.client.write_all(&words.to_bytes())).await;
         }
         drop(self.server);
         let closed = poll_fn(|cx| self.client.poll_close(cx));
-        let _ = timeout(LAST_WORDS_LIMIT, closed).await;
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
     }
 
     /// Carries bytes until it is over; with what the client is to be told.
@@ -233,35 +233,35 @@ impl Relay {
             client,
             || true,
             |bytes| {
-                totals.add(Count::Sent, bytes.len() as u64);
+                totals.add(PoolStat::Sent, bytes.len() as u64);
                 self.frames.pass(bytes)
             },
         );
         let may = || may_pass(&self.ctx, &self.info, &self.control, &self.server.info);
         let to_server = carry(cx, client, server, may, |bytes| {
-            totals.add(Count::Received, bytes.len() as u64);
+            totals.add(PoolStat::Received, bytes.len() as u64);
             self.info.requested.set(self.ctx.pooler.now.get());
             true
         });
         match (to_client, to_server) {
             (Poll::Pending, Poll::Pending) => Poll::Pending,
-            (Poll::Ready(End), _) | (_, Poll::Ready(End)) => Poll::Ready(None),
+            (Poll::Ready(SessionEnd), _) | (_, Poll::Ready(SessionEnd)) => Poll::Ready(None),
         }
     }
 
     fn obey(&mut self) -> Option<Diagnostic<'static>> {
-        let _ = self.control.take(Order::Look);
-        let _ = self.control.take(Order::Late);
-        let _ = self.control.take(Order::Cut);
-        if self.control.take(Order::Check) && self.server.socket.stream().is_dead() {
+        let _ = self.control.take(ClientSignal::Wake);
+        let _ = self.control.take(ClientSignal::Timeout);
+        let _ = self.control.take(ClientSignal::ServerDemoted);
+        if self.control.take(ClientSignal::CheckLiveness) && self.server.socket.stream().is_dead() {
             return Some(Diagnostic::fatal("08006", "the server's host does not answer"));
         }
-        if self.control.take(Order::Cancel) {
+        if self.control.take(ClientSignal::Cancel) {
             cancel::forward(&self.server, &self.control);
         }
         // A stream is never between two transactions: whoever must go goes now.
-        if self.control.take(Order::End) | self.control.take(Order::Leave) {
-            return Some(Diagnostic::fatal("57P01", TOLD_TO_END));
+        if self.control.take(ClientSignal::End) | self.control.take(ClientSignal::Drain) {
+            return Some(Diagnostic::fatal("57P01", ADMIN_SHUTDOWN_MESSAGE));
         }
         let (routing, wants) = (self.ctx.pooler.routing.borrow(), self.server.info.pool.wants.get());
         leads_elsewhere(&routing, wants, &self.server.address).then(|| {
@@ -273,7 +273,12 @@ impl Relay {
 
 /// Whether what a client has said may go to its server: strictly, only while that surely leads. Else the client looks
 /// again when it does.
-fn may_pass(ctx: &ClientContext, info: &ClientInfo, control: &Rc<Control>, server: &ServerInfo) -> bool {
+fn may_pass(
+    ctx: &ClientContext,
+    info: &ClientInfo,
+    control: &Rc<ClientControl>,
+    server: &ServerInfo,
+) -> bool {
     let routing = ctx.pooler.routing.borrow();
     let needs = server.pool.strict.get() && routing.primary.as_ref() == Some(&server.address);
     let may = !needs || ctx.lease.covers(routing.term);
@@ -290,23 +295,23 @@ fn carry(
     to: &mut BufferedSocket,
     may: impl Fn() -> bool,
     mut look: impl FnMut(&[u8]) -> bool,
-) -> Poll<End> {
+) -> Poll<SessionEnd> {
     loop {
         if ready!(to.poll_drain(cx)).is_err() {
-            return Poll::Ready(End);
+            return Poll::Ready(SessionEnd);
         }
         if from.input.filled().is_empty() && !matches!(ready!(from.poll_fill(cx)), Ok(1..)) {
-            return Poll::Ready(End);
+            return Poll::Ready(SessionEnd);
         }
         if !may() {
             return Poll::Pending;
         }
         let bytes = from.input.filled();
-        let mut plan = route::Plan::default();
+        let mut plan = route::SendPlan::default();
         plan.pass(0..bytes.len());
         let sent = to.send(cx, &plan, bytes);
         if !look(bytes) || sent.is_err() {
-            return Poll::Ready(End);
+            return Poll::Ready(SessionEnd);
         }
         let n = bytes.len();
         from.input.consume(n);
@@ -315,7 +320,7 @@ fn carry(
 
 /// PgBouncer's word for what a connection replicates.
 #[must_use]
-pub fn word(replication: Replication) -> &'static str {
+pub fn replication_label(replication: Replication) -> &'static str {
     match replication {
         Replication::Off => "none",
         Replication::Physical => "physical",

@@ -8,12 +8,12 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use api::routes::{self, RanIn};
-use route::session::Fate;
+use api::routes::{self, TransactionOrigin};
+use route::session::CommitOutcome;
 use tokio::time::{Instant, sleep};
 
 use super::context::ClientContext;
-use crate::base::control::{Control, Order};
+use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::count;
 use crate::config::target::Target;
 use crate::pool::Pool;
@@ -26,14 +26,14 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 pub fn begin(
     ctx: &Rc<ClientContext>,
     pool: &Rc<Pool>,
-    ran_in: RanIn,
+    ran_in: TransactionOrigin,
     xid: u64,
-    control: &Rc<Control>,
-) -> Rc<RefCell<Option<Fate>>> {
+    control: &Rc<ClientControl>,
+) -> Rc<RefCell<Option<CommitOutcome>>> {
     let result = Rc::new(RefCell::new(None));
     let (ctx, pool, control, found) = (ctx.clone(), pool.clone(), control.clone(), result.clone());
     tokio::task::spawn_local(async move {
-        let fate = ask(&ctx, &pool, ran_in, xid).await;
+        let fate = query_commit_outcome(&ctx, &pool, ran_in, xid).await;
         tracing::info!(
             term = ran_in.term,
             timeline = ran_in.timeline,
@@ -43,29 +43,34 @@ pub fn begin(
         );
         let [committed, not_committed, unknown] = &ctx.counters.settled;
         count(match fate {
-            Fate::Committed => committed,
-            Fate::NotCommitted => not_committed,
-            Fate::Unknown => unknown,
+            CommitOutcome::Committed => committed,
+            CommitOutcome::NotCommitted => not_committed,
+            CommitOutcome::Unknown => unknown,
         });
         *found.borrow_mut() = Some(fate);
-        control.give(Order::Look);
+        control.give(ClientSignal::Wake);
     });
     result
 }
 
-async fn ask(ctx: &ClientContext, pool: &Rc<Pool>, ran_in: RanIn, xid: u64) -> Fate {
+async fn query_commit_outcome(
+    ctx: &ClientContext,
+    pool: &Rc<Pool>,
+    ran_in: TransactionOrigin,
+    xid: u64,
+) -> CommitOutcome {
     // Only the leader knows; a reader may have written there while no replica would do.
     let pool = &pool.sibling(&ctx.pooler, Target::Primary);
     let end = Instant::now() + ctx.config.hold.timeout;
     while Instant::now() < end {
-        let Ok(mut server) = pool.get().await else { return Fate::Unknown };
+        let Ok(mut server) = pool.get().await else { return CommitOutcome::Unknown };
         let openings = ctx.pooler.routing.borrow().openings.clone();
         // Nobody's while no term is open, or while this is not the server that leads it.
-        let fate = match routes::fate_of(&openings, ran_in, xid, server.backend.timeline) {
+        let fate = match routes::commit_resolution_of(&openings, ran_in, xid, server.backend.timeline) {
             None => Ok(None),
-            Some(routes::Fate::NotCommitted) => Ok(Some(Fate::NotCommitted)),
-            Some(routes::Fate::Unknown) => Ok(Some(Fate::Unknown)),
-            Some(routes::Fate::AskXactStatus) => status(&mut server, xid).await,
+            Some(routes::CommitResolution::NotCommitted) => Ok(Some(CommitOutcome::NotCommitted)),
+            Some(routes::CommitResolution::Unknown) => Ok(Some(CommitOutcome::Unknown)),
+            Some(routes::CommitResolution::AskXactStatus) => status(&mut server, xid).await,
         };
         match fate {
             Ok(Some(fate)) => {
@@ -78,18 +83,18 @@ async fn ask(ctx: &ClientContext, pool: &Rc<Pool>, ran_in: RanIn, xid: u64) -> F
         }
         sleep(LOOK_AGAIN).await;
     }
-    Fate::Unknown
+    CommitOutcome::Unknown
 }
 
-async fn status(server: &mut PooledServer, xid: u64) -> io::Result<Option<Fate>> {
+async fn status(server: &mut PooledServer, xid: u64) -> io::Result<Option<CommitOutcome>> {
     server.query(route::session::BARRIER).await?;
     let rows = server.query(&format!("SELECT pg_catalog.txid_status({xid})")).await?;
     let said = rows.into_iter().flatten().flatten().next();
     Ok(match said.as_deref() {
-        Some("committed") => Some(Fate::Committed),
-        Some("aborted") => Some(Fate::NotCommitted),
+        Some("committed") => Some(CommitOutcome::Committed),
+        Some("aborted") => Some(CommitOutcome::NotCommitted),
         Some(_) => None,
         // Too old for the server to know.
-        None => Some(Fate::Unknown),
+        None => Some(CommitOutcome::Unknown),
     })
 }

@@ -3,18 +3,18 @@
 use std::task::Context;
 use std::time::Instant;
 
-use route::routes::RanIn;
-use route::session::{Loss, Outcome};
-use route::{Out, Session};
+use route::routes::TransactionOrigin;
+use route::session::{ConnectionLoss, LossAction};
+use route::{SendPlans, Session};
 
-use super::{Client, End, resolve_commit};
+use super::{Client, SessionEnd, resolve_commit};
 
 impl Client {
     /// What came of asking for the fate of a commit.
-    pub(super) fn settled(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    pub(super) fn settled(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let Some(fate) = self.settling.as_ref().and_then(|s| s.borrow_mut().take()) else { return Ok(false) };
         self.settling = None;
-        self.after_loss(cx, RanIn::default(), |session, out| session.settled(fate, out))?;
+        self.after_loss(cx, TransactionOrigin::default(), |session, out| session.commit_resolved(fate, out))?;
         Ok(true)
     }
 
@@ -23,16 +23,17 @@ impl Client {
     pub(super) fn lose(
         &mut self,
         cx: &mut Context<'_>,
-        loss: Loss,
+        loss: ConnectionLoss,
         last_words: Option<&[u8]>,
-    ) -> Result<(), End> {
+    ) -> Result<(), SessionEnd> {
         let termination = self.termination.take();
-        let (loss, last_words) =
-            termination.as_ref().map_or((loss, last_words), |t| (Loss::Ended, Some(&t.last_words[..])));
+        let (loss, last_words) = termination
+            .as_ref()
+            .map_or((loss, last_words), |t| (ConnectionLoss::Ended, Some(&t.last_words[..])));
         let Some(server) = self.server.take() else { return Ok(()) };
         // Whatever waited for a lease at that server is answered otherwise.
         self.unsure = None;
-        let ran_in = server.backend.ran_in();
+        let ran_in = server.backend.transaction_origin();
         self.lost = Some(Box::new((server.address.clone(), Instant::now())));
         drop(server);
         self.after_loss(cx, ran_in, |session, out| session.lost(loss, last_words, out))
@@ -42,22 +43,22 @@ impl Client {
     fn after_loss(
         &mut self,
         cx: &mut Context<'_>,
-        ran_in: RanIn,
-        decide: impl FnOnce(&mut Session, &mut Out) -> Outcome,
-    ) -> Result<(), End> {
+        ran_in: TransactionOrigin,
+        decide: impl FnOnce(&mut Session, &mut SendPlans) -> LossAction,
+    ) -> Result<(), SessionEnd> {
         let mut out = self.ctx.out.borrow_mut();
         out.clear();
         let outcome = decide(&mut self.session, &mut out);
-        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| SessionEnd)?;
         self.unread = true;
         match outcome {
-            Outcome::Goes => self.lost = None,
-            Outcome::End => {
+            LossAction::Goes => self.lost = None,
+            LossAction::End => {
                 let _ = self.socket.poll_drain(cx);
-                return Err(End);
+                return Err(SessionEnd);
             }
-            Outcome::Again => self.socket.input.prepend(&self.session.take_retry()),
-            Outcome::Settle(xid) => {
+            LossAction::Again => self.socket.input.prepend(&self.session.take_retry()),
+            LossAction::Settle(xid) => {
                 self.settling =
                     Some(resolve_commit::begin(&self.ctx, &self.pool, ran_in, xid, &self.control));
             }

@@ -9,7 +9,7 @@
 use route::Settings;
 use route::read_after::READ_AFTER;
 
-use crate::auth::Denied;
+use crate::auth::LoginError;
 use crate::config::target::Target;
 
 /// What settings of ours begin with; none of them means anything to a server.
@@ -21,7 +21,7 @@ pub const TARGET: &str = "tanist.target";
 ///
 /// # Errors
 /// There is no such setting, or not with that value.
-pub fn take(settings: &mut Settings) -> Result<Option<Target>, Denied> {
+pub fn take(settings: &mut Settings) -> Result<Option<Target>, LoginError> {
     if let Some(lsn) = settings.get(READ_AFTER) {
         route::read_after::position(lsn)
             .ok_or_else(|| invalid(READ_AFTER, lsn, "It is an LSN, as SHOW tanist.lsn gives it."))?;
@@ -32,14 +32,14 @@ pub fn take(settings: &mut Settings) -> Result<Option<Target>, Denied> {
         // PostgreSQL's words for a prefix that somebody has reserved (`assignable_custom_variable_name` in guc.c).
         let words =
             format!("invalid configuration parameter name \"{name}\": \"tanist\" is a reserved prefix");
-        return Err(Denied::Rejected("42602", words));
+        return Err(LoginError::Rejected("42602", words));
     }
     let unknown = |text: &str| invalid(TARGET, text, "Available values: write, read, any.");
     target.map(|text| text.parse().map_err(|_| unknown(&text))).transpose()
 }
 
-fn invalid(name: &str, value: &str, hint: &str) -> Denied {
-    Denied::Rejected("22023", format!("invalid value for parameter \"{name}\": \"{value}\". {hint}"))
+fn invalid(name: &str, value: &str, hint: &str) -> LoginError {
+    LoginError::Rejected("22023", format!("invalid value for parameter \"{name}\": \"{value}\". {hint}"))
 }
 
 #[cfg(test)]
@@ -51,7 +51,7 @@ mod tests {
         let said = |pairs: &[(&str, &str)]| {
             let mut settings: Settings = pairs.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
             let taken = take(&mut settings).map_err(|denied| match denied {
-                Denied::Rejected(code, words) => format!("{code} {words}"),
+                LoginError::Rejected(code, words) => format!("{code} {words}"),
                 other => format!("{other:?}"),
             });
             (taken, settings.keys().cloned().collect::<Vec<_>>().join(" "))

@@ -2,15 +2,15 @@
 
 use std::task::Context;
 
-use route::session::Loss;
+use route::session::ConnectionLoss;
 use wire::back::Diagnostic;
 
-use super::{Client, End};
+use super::{Client, SessionEnd};
 use crate::config::target::Target;
 
 impl Client {
     /// Whether what it has said may go on now; else it waits for a lease.
-    pub(super) fn is_sure(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    pub(super) fn is_sure(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         if self.must_wait() {
             return self.wait_until_sure(cx).map(|()| false);
         }
@@ -41,7 +41,7 @@ impl Client {
 
     /// What it has said stays where it is until there is a lease, for as long as anything may be held.
     #[cold]
-    fn wait_until_sure(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn wait_until_sure(&mut self, cx: &mut Context<'_>) -> Result<(), SessionEnd> {
         let (limit, most) = (self.ctx.config.hold.timeout, self.ctx.config.hold.clients_max);
         if self.unsure.is_none() && self.server.is_none() && self.ctx.lease.count() >= most {
             self.refuse("53300", "too many clients wait until somebody confirms that the leader leads");
@@ -56,7 +56,7 @@ impl Client {
         }
         self.unsure = None;
         if !self.session.is_between() {
-            return self.lose(cx, Loss::Silent, None);
+            return self.lose(cx, ConnectionLoss::Silent, None);
         }
         // Others may have its server, unless something of its own is there.
         self.fresh = false;
@@ -64,8 +64,8 @@ impl Client {
         let seconds = limit.as_secs_f64();
         let why = format!("for {seconds} s nobody could confirm that the leader still leads");
         if self.server.is_some() {
-            self.last_words(cx, &Diagnostic::fatal("57P03", &why));
-            return Err(End);
+            self.send_diagnostic(cx, &Diagnostic::fatal("57P03", &why));
+            return Err(SessionEnd);
         }
         self.refuse("57P03", &why);
         Ok(())

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::time::{Sleep, sleep};
 
 use super::context::ClientSlot;
-use super::{Client, LAST_WORDS_LIMIT};
+use super::{CLOSE_TIMEOUT, Client};
 
 /// Serves a client until it leaves.
 pub(crate) struct ClientTask {
@@ -31,7 +31,7 @@ impl Future for ClientTask {
             this.client.leave();
         }
         // Whoever does not take its last words in time has them not.
-        let ends = this.ends.get_or_insert_with(|| Box::pin(sleep(LAST_WORDS_LIMIT)));
+        let ends = this.ends.get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
         match this.client.socket.poll_close(cx) {
             Poll::Ready(_) => Poll::Ready(()),
             Poll::Pending => ends.as_mut().poll(cx),

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use route::session::Loss;
+use route::session::ConnectionLoss;
 use tokio::time::timeout;
 
-use super::{Client, End};
+use super::{Client, SessionEnd};
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PoolSlot;
 use crate::pool::{Pool, open};
@@ -28,10 +28,10 @@ pub(super) struct Termination {
 impl Client {
     /// Its server has sent a FATAL error with this body.
     #[cold]
-    pub(super) fn terminated(&mut self, cx: &mut Context<'_>, last_words: Vec<u8>) -> Result<(), End> {
+    pub(super) fn terminated(&mut self, cx: &mut Context<'_>, last_words: Vec<u8>) -> Result<(), SessionEnd> {
         let Some(server) = self.server.as_ref().filter(|_| self.session.may_be_deliberate(&last_words))
         else {
-            return self.lose(cx, Loss::Ended, Some(&last_words));
+            return self.lose(cx, ConnectionLoss::Ended, Some(&last_words));
         };
         let check = keeps_running(self.ctx.pooler.clone(), server.slot.pool.clone(), server.address.clone());
         self.termination = Some(Box::new(Termination { last_words, is_deliberate: Box::pin(check) }));
@@ -40,19 +40,19 @@ impl Client {
 
     /// Acts on the cause once it is known; whether it was.
     #[cold]
-    pub(super) fn poll_termination(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    pub(super) fn poll_termination(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let Some(termination) = self.termination.as_mut() else { return Ok(false) };
         let Poll::Ready(is_deliberate) = termination.is_deliberate.as_mut().poll(cx) else {
             return Ok(false);
         };
         if !is_deliberate {
-            return self.lose(cx, Loss::Ended, None).map(|()| true);
+            return self.lose(cx, ConnectionLoss::Ended, None).map(|()| true);
         }
         let mut error = self.session.take_interrupted_answer();
         wire::put::message(&mut error, wire::back::ERROR, |to| to.extend_from_slice(&termination.last_words));
         let _ = self.socket.send_bytes(cx, &error);
         self.server = None;
-        Err(End)
+        Err(SessionEnd)
     }
 }
 

@@ -15,36 +15,36 @@ use wire::back::Diagnostic;
 
 use super::context::ClientContext;
 use super::info::ClientInfo;
-use crate::base::control::Order;
+use crate::base::control::ClientSignal;
 use crate::config::timeouts::Timeouts;
 use crate::pool::PoolKey;
 use crate::pool::wait_timeout::QUERY_TIMEOUT;
 
 /// Whether a client has taken longer, and over what.
 #[must_use]
-pub fn overdue(limits: &Timeouts, now: Instant, info: &ClientInfo) -> Option<Overdue> {
+pub fn overdue(limits: &Timeouts, now: Instant, info: &ClientInfo) -> Option<TimeoutKind> {
     let over = |limit: Option<Duration>, since: Option<Instant>| match (limit, since) {
         (Some(limit), Some(since)) => now.saturating_duration_since(since) > limit,
         _ => false,
     };
     let (busy, open, rests) = (info.busy_since.get(), info.open_since.get(), Some(info.rests_since.get()));
     if over(limits.transaction, open) {
-        return Some(Overdue::Transaction);
+        return Some(TimeoutKind::Transaction);
     }
     // One that waits at its server for a lease has asked for something.
     let busy = busy.or(open.and(info.waits.get()));
     match (busy, open) {
-        (Some(_), _) => over(limits.query, busy).then_some(Overdue::Query),
+        (Some(_), _) => over(limits.query, busy).then_some(TimeoutKind::Query),
         // It waits for a server: that is not its own doing, and its queue has a limit.
         (None, _) if info.waits.get().is_some() => None,
-        (None, Some(_)) => over(limits.idle_transaction, rests).then_some(Overdue::IdleTransaction),
-        (None, None) => over(limits.client_idle, rests).then_some(Overdue::ClientIdle),
+        (None, Some(_)) => over(limits.idle_transaction, rests).then_some(TimeoutKind::IdleTransaction),
+        (None, None) => over(limits.client_idle, rests).then_some(TimeoutKind::ClientIdle),
     }
 }
 
 /// What a client has taken too long over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overdue {
+pub enum TimeoutKind {
     /// One request.
     Query,
     /// A transaction in which it asks for nothing.
@@ -55,24 +55,24 @@ pub enum Overdue {
     ClientIdle,
 }
 
-impl Overdue {
+impl TimeoutKind {
     /// What this client is told at its end, which is logged, too: PostgreSQL's own words (`ProcessInterrupts` in
     /// tcop/postgres.c), but for the first, which has none there, and the name by which PgBouncer knows the limit, so
     /// that nobody looks for it in PostgreSQL.
     #[must_use]
-    pub fn words(self, client: u32, key: &PoolKey) -> Diagnostic<'static> {
+    pub fn timeout_diagnostic(self, client: u32, key: &PoolKey) -> Diagnostic<'static> {
         tracing::info!(client, user = key.user, database = key.database, late = ?self, "a client took too long");
         match self {
-            Overdue::Query => Diagnostic::fatal("57014", QUERY_TIMEOUT),
-            Overdue::IdleTransaction => Diagnostic::fatal(
+            TimeoutKind::Query => Diagnostic::fatal("57014", QUERY_TIMEOUT),
+            TimeoutKind::IdleTransaction => Diagnostic::fatal(
                 "25P03",
                 "terminating connection due to idle-in-transaction timeout (idle_transaction_timeout)",
             ),
-            Overdue::Transaction => Diagnostic::fatal(
+            TimeoutKind::Transaction => Diagnostic::fatal(
                 "25P04",
                 "terminating connection due to transaction timeout (transaction_timeout)",
             ),
-            Overdue::ClientIdle => Diagnostic::fatal(
+            TimeoutKind::ClientIdle => Diagnostic::fatal(
                 "57P05",
                 "terminating connection due to idle-session timeout (client_idle_timeout)",
             ),
@@ -89,7 +89,7 @@ impl ClientContext {
         let now = self.pooler.now.get();
         for entry in self.clients.borrow().values() {
             if overdue(&entry.pool.timeouts.get(), now, &entry.info).is_some() {
-                entry.control.give(Order::Late);
+                entry.control.give(ClientSignal::Timeout);
             }
         }
     }
@@ -108,19 +108,19 @@ mod tests {
         let at = |n: u64| start + Duration::from_secs(n);
         for (busy, open, rests, now, late) in [
             (None, None, 0, 60, None),
-            (None, None, 0, 61, Some(Overdue::ClientIdle)),
+            (None, None, 0, 61, Some(TimeoutKind::ClientIdle)),
             (Some(0), Some(0), 0, 10, None),
-            (Some(0), Some(0), 0, 11, Some(Overdue::Query)),
+            (Some(0), Some(0), 0, 11, Some(TimeoutKind::Query)),
             (None, Some(0), 20, 25, None),
-            (None, Some(0), 20, 26, Some(Overdue::IdleTransaction)),
-            (Some(29), Some(0), 0, 31, Some(Overdue::Transaction)),
+            (None, Some(0), 20, 26, Some(TimeoutKind::IdleTransaction)),
+            (Some(29), Some(0), 0, 31, Some(TimeoutKind::Transaction)),
         ] {
             let info = ClientInfo::at(start, busy.map(at), open.map(at), at(rests));
             assert_eq!(overdue(&limits, at(now), &info), late, "{busy:?} {open:?} {rests} {now}");
             assert_eq!(overdue(&Timeouts::default(), at(now), &info), None);
             info.waits.set(Some(at(0)));
             let waits = overdue(&limits, at(now), &info);
-            assert!(matches!(waits, None | Some(Overdue::Query | Overdue::Transaction)), "{waits:?}");
+            assert!(matches!(waits, None | Some(TimeoutKind::Query | TimeoutKind::Transaction)), "{waits:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::base::RunError;
 use crate::config::settings::ClientTls;
-use crate::config::types::Verify;
+use crate::config::types::ClientCertMode;
 use crate::net::certificate::verify::ClientVerifier;
 use crate::net::certificate::{self, in_file};
 
@@ -30,7 +30,7 @@ impl TlsTerminator {
         let builder = builder.map_err(|e| RunError::File(in_file(&tls.cert, &e)))?;
         let builder = match &tls.client_ca {
             Some(ca) => {
-                let verifier = ClientVerifier::new(ca, tls.verify == Verify::Required, provider);
+                let verifier = ClientVerifier::new(ca, tls.verify == ClientCertMode::Required, provider);
                 builder.with_client_cert_verifier(Arc::new(verifier.map_err(RunError::File)?))
             }
             None => builder.with_no_client_auth(),

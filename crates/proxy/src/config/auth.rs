@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Config;
 use super::hba::Hba;
 use super::settings::Auth;
-use super::types::{AuthKind, Method};
+use super::types::{AuthKind, AuthMethod};
 
 impl Auth {
     /// What can't be, of the section and of the rules in the same file.
@@ -28,13 +28,13 @@ impl Auth {
         }
         let has_ca = config.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         match self.method() {
-            Method::Cert if !has_ca => {
+            AuthMethod::Cert if !has_ca => {
                 return Err("auth.method is \"cert\" and tls.client_ca is missing".into());
             }
-            Method::Peer if config.unix_socket.is_none() => {
+            AuthMethod::Peer if config.unix_socket.is_none() => {
                 return Err("auth.method is \"peer\" and there is no [unix_socket]".into());
             }
-            Method::Reject => return Err("auth.method is \"reject\": nobody could come in".into()),
+            AuthMethod::Reject => return Err("auth.method is \"reject\": nobody could come in".into()),
             _ => {}
         }
         // Files are read when it starts, and again on RELOAD.
@@ -46,8 +46,8 @@ impl Auth {
 
     /// How clients prove themselves, where no rules are.
     #[must_use]
-    pub fn method(&self) -> Method {
-        let usual = if self.kind == AuthKind::Trust { Method::Trust } else { Method::Scram };
+    pub fn method(&self) -> AuthMethod {
+        let usual = if self.kind == AuthKind::Trust { AuthMethod::Trust } else { AuthMethod::Scram };
         self.method.unwrap_or(usual)
     }
 }

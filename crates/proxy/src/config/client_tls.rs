@@ -1,23 +1,23 @@
 //! The section `[tls]`: TLS towards clients.
 
 use super::settings::ClientTls;
-use super::types::Verify;
+use super::types::ClientCertMode;
 
 impl ClientTls {
     /// What can't be.
     pub fn check(&self) -> Result<(), String> {
         self.policy.provider().map_err(|why| format!("tls.{why}"))?;
         match (self.verify, &self.client_ca) {
-            (Verify::Required, None) => {
+            (ClientCertMode::Required, None) => {
                 Err("tls.verify is \"required\" and tls.client_ca is missing".to_string())
             }
-            (Verify::Required, Some(_)) | (Verify::Optional, _) => Ok(()),
+            (ClientCertMode::Required, Some(_)) | (ClientCertMode::Optional, _) => Ok(()),
         }
     }
 
     /// Whether who speaks no TLS is sent away.
     #[must_use]
     pub fn is_required(&self) -> bool {
-        self.required || self.verify == Verify::Required
+        self.required || self.verify == ClientCertMode::Required
     }
 }

@@ -139,10 +139,10 @@ impl Config {
 
     /// Of the pools of a user of a database: the user's own before the database's.
     #[must_use]
-    pub fn reserve(&self, database: &str, user: &str) -> Reserve {
+    pub fn reserve(&self, database: &str, user: &str) -> ReservePool {
         let own = self.user(user).and_then(|u| u.reserve_pool_size);
         let size = own.unwrap_or_else(|| self.reserve_of_database(database));
-        Reserve { size, after: self.pool.reserve_timeout }
+        ReservePool { size, after: self.pool.reserve_timeout }
     }
 
     /// Connections in reserve for each pool of a database.
@@ -201,7 +201,7 @@ impl Retention {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reserve {
+pub struct ReservePool {
     /// Connections on top of the pool's size; 0: none.
     pub size: usize,
     /// They are for those who have waited for so long; `None`: for nobody.

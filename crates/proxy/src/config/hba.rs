@@ -10,10 +10,10 @@
 
 use std::path::PathBuf;
 
-use self::ident::Maps;
+use self::ident::IdentMaps;
 use super::settings::{IdentEntry, RuleEntry};
-use super::types::Method;
-use crate::net::cidr::Network;
+use super::types::AuthMethod;
+use crate::net::cidr::Cidr;
 use crate::net::origin::Origin;
 
 pub mod ident;
@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Kinds of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
-pub enum Kind {
+pub enum ConnectionType {
     /// By unix socket.
     Local,
     /// By TCP.
@@ -38,7 +38,7 @@ pub enum Kind {
 
 /// One name of a list of databases or users.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Name {
+pub enum NamePattern {
     /// Every one.
     All,
     /// The database that is called as the user is.
@@ -51,28 +51,28 @@ pub enum Name {
 
 /// Addresses of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Addresses {
+pub enum AddressPattern {
     /// Any.
     All,
     /// Those of this host.
     SameHost,
     /// Those of a network.
-    In(Network),
+    In(Cidr),
 }
 
 /// One rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rule {
+pub struct HbaRule {
     /// What it is about.
-    pub kind: Kind,
+    pub kind: ConnectionType,
     /// Databases, as clients name them.
-    pub databases: Vec<Name>,
+    pub databases: Vec<NamePattern>,
     /// Users.
-    pub users: Vec<Name>,
+    pub users: Vec<NamePattern>,
     /// Where from; nothing to a unix socket.
-    pub addresses: Addresses,
+    pub addresses: AddressPattern,
     /// How.
-    pub method: Method,
+    pub method: AuthMethod,
     /// Which other names stand for a user; for `cert` and `peer`.
     pub map: Option<String>,
 }
@@ -81,14 +81,14 @@ pub struct Rule {
 #[derive(Clone, Debug, Default)]
 pub struct Hba {
     /// In their order.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<HbaRule>,
     /// Maps.
-    pub maps: Maps,
+    pub maps: IdentMaps,
 }
 
 /// Where rules stand.
 #[derive(Clone, Copy, Debug)]
-pub struct Sources<'a> {
+pub struct HbaSources<'a> {
     /// Rules of our own configuration.
     pub lines: &'a [RuleEntry],
     /// Maps of our own configuration.
@@ -104,7 +104,7 @@ impl Hba {
     ///
     /// # Errors
     /// What is wrong and where, in words.
-    pub fn load(from: Sources<'_>) -> Result<Option<Hba>, String> {
+    pub fn load(from: HbaSources<'_>) -> Result<Option<Hba>, String> {
         if from.file.is_some() && !from.lines.is_empty() {
             return Err("there are rules in auth.hba_file and in [[hba]]: one of them must go".to_string());
         }
@@ -125,8 +125,8 @@ impl Hba {
             }
         };
         let maps = match from.ident_file {
-            Some(path) => Maps::read(&text(path)?).map_err(|e| at(path, e))?,
-            None => Maps::of(from.idents),
+            Some(path) => IdentMaps::read(&text(path)?).map_err(|e| at(path, e))?,
+            None => IdentMaps::of(from.idents),
         };
         let hba = Hba { rules, maps };
         let lost = hba.rules.iter().filter_map(|r| r.map.as_ref()).find(|map| !hba.maps.has(map));
@@ -140,48 +140,48 @@ impl Hba {
     ///
     /// # Errors
     /// What PostgreSQL says when no rule fits, or one that rejects.
-    pub fn find(&self, origin: &Origin, database: &str, user: &str) -> Result<&Rule, String> {
+    pub fn find(&self, origin: &Origin, database: &str, user: &str) -> Result<&HbaRule, String> {
         let found = self.rules.iter().find(|rule| rule.fits(origin, database, user));
         let words = |begin: &str| {
-            let host = origin.host_words();
+            let host = origin.host_label();
             let secrecy = if origin.is_tls { "SSL encryption" } else { "no encryption" };
             format!("{begin} for host \"{host}\", user \"{user}\", database \"{database}\", {secrecy}")
         };
         match found {
             None => Err(words("no pg_hba.conf entry")),
-            Some(rule) if rule.method == Method::Reject => Err(words("pg_hba.conf rejects connection")),
+            Some(rule) if rule.method == AuthMethod::Reject => Err(words("pg_hba.conf rejects connection")),
             Some(rule) => Ok(rule),
         }
     }
 }
 
-impl Rule {
+impl HbaRule {
     fn fits(&self, origin: &Origin, database: &str, user: &str) -> bool {
         let host = origin.host();
         let kind = match self.kind {
-            Kind::Local => origin.is_unix,
-            Kind::Host => !origin.is_unix,
-            Kind::HostSsl => !origin.is_unix && origin.is_tls,
-            Kind::HostNoSsl => !origin.is_unix && !origin.is_tls,
+            ConnectionType::Local => origin.is_unix,
+            ConnectionType::Host => !origin.is_unix,
+            ConnectionType::HostSsl => !origin.is_unix && origin.is_tls,
+            ConnectionType::HostNoSsl => !origin.is_unix && !origin.is_tls,
         };
         let address = match (self.addresses, host) {
             // A socket that is no unix socket and has no address any more fits nothing.
             (_, None) => origin.is_unix,
-            (Addresses::All, Some(_)) => true,
-            (Addresses::SameHost, Some(_)) => origin.is_same_host(),
-            (Addresses::In(network), Some(host)) => network.has(host),
+            (AddressPattern::All, Some(_)) => true,
+            (AddressPattern::SameHost, Some(_)) => origin.is_same_host(),
+            (AddressPattern::In(network), Some(host)) => network.has(host),
         };
         let physical = origin.is_physical;
         let database = self.databases.iter().any(|name| match name {
-            Name::Replication => physical,
-            Name::All => !physical,
-            Name::SameUser => !physical && database == user,
-            Name::Is(name) => !physical && name == database,
+            NamePattern::Replication => physical,
+            NamePattern::All => !physical,
+            NamePattern::SameUser => !physical && database == user,
+            NamePattern::Is(name) => !physical && name == database,
         });
         let user = self.users.iter().any(|name| match name {
-            Name::All => true,
-            Name::Is(name) => name == user,
-            Name::Replication | Name::SameUser => false,
+            NamePattern::All => true,
+            NamePattern::Is(name) => name == user,
+            NamePattern::Replication | NamePattern::SameUser => false,
         });
         kind && address && database && user
     }
@@ -215,28 +215,28 @@ mod tests {
 
     #[test]
     fn the_first_rule_that_fits_is_found() {
-        let hba = Hba { rules: read::rules(RULES).expect("they are right"), maps: Maps::default() };
+        let hba = Hba { rules: read::rules(RULES).expect("they are right"), maps: IdentMaps::default() };
         for (host, tls, database, user, method) in [
-            ("unix", false, "tills", "clerk", Some(Method::Peer)),
-            ("unix", false, "other", "clerk", Some(Method::Md5)),
-            ("10.1.1.1", true, "any", "clerk", Some(Method::Cert)),
-            ("::ffff:10.1.1.1", true, "any", "clerk", Some(Method::Cert)),
+            ("unix", false, "tills", "clerk", Some(AuthMethod::Peer)),
+            ("unix", false, "other", "clerk", Some(AuthMethod::Md5)),
+            ("10.1.1.1", true, "any", "clerk", Some(AuthMethod::Cert)),
+            ("::ffff:10.1.1.1", true, "any", "clerk", Some(AuthMethod::Cert)),
             ("10.1.1.1", false, "any", "clerk", None),
-            ("11.1.1.1", false, "any", "clerk", Some(Method::Md5)),
+            ("11.1.1.1", false, "any", "clerk", Some(AuthMethod::Md5)),
             ("11.1.1.1", true, "any", "clerk", None),
-            ("12.1.1.1", true, "c", "boss", Some(Method::Trust)),
+            ("12.1.1.1", true, "c", "boss", Some(AuthMethod::Trust)),
             ("12.1.1.1", true, "d", "boss", None),
             ("12.1.1.1", true, "c", "other", None),
-            ("13.1.1.1", true, "all", "all", Some(Method::Password)),
+            ("13.1.1.1", true, "all", "all", Some(AuthMethod::Password)),
             ("13.1.1.1", true, "any", "all", None),
-            ("13.1.1.1", true, "a\"b", "x , y", Some(Method::Trust)),
-            ("14.1.1.1", true, "clerk", "clerk", Some(Method::Scram)),
+            ("13.1.1.1", true, "a\"b", "x , y", Some(AuthMethod::Trust)),
+            ("14.1.1.1", true, "clerk", "clerk", Some(AuthMethod::Scram)),
             ("14.1.1.1", true, "clerk", "boss", None),
-            ("127.0.0.1", false, "any", "clerk", Some(Method::Trust)),
-            ("192.0.2.1", false, "any", "clerk", Some(Method::Trust)),
+            ("127.0.0.1", false, "any", "clerk", Some(AuthMethod::Trust)),
+            ("192.0.2.1", false, "any", "clerk", Some(AuthMethod::Trust)),
             ("15.1.1.1", false, "replication", "clerk", None),
             ("15.1.1.1", false, "any", "banned", None),
-            ("2001:db8::7", false, "sum", "clerk", Some(Method::Scram)),
+            ("2001:db8::7", false, "sum", "clerk", Some(AuthMethod::Scram)),
             ("2001:db9::7", false, "sum", "clerk", None),
         ] {
             let found = hba.find(&origin(host, tls), database, user).map(|rule| rule.method);

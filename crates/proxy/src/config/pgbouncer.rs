@@ -36,7 +36,7 @@ pub struct Import {
 
 /// What is being made.
 #[derive(Debug, Default)]
-pub struct Draft {
+pub struct ImportBuilder {
     /// Our configuration.
     pub table: Table,
     /// What was left out.
@@ -47,7 +47,7 @@ pub struct Draft {
     places: BTreeMap<String, String>,
 }
 
-impl Draft {
+impl ImportBuilder {
     /// Sets a key of a section; the empty section is the top.
     pub fn set(&mut self, section: &str, key: &str, value: impl Into<Value>) {
         value::insert(&mut self.table, format!("{section}.{key}").trim_start_matches('.'), value.into());
@@ -97,7 +97,7 @@ fn invalid(key: &str, value: &str, problem: &str) -> String {
 pub fn import(path: &Path) -> Result<Import, ConfigError> {
     let file = ini::read(path)?;
     let places = file.of("pgbouncer").map(|entry| (entry.key.clone(), entry.place.clone())).collect();
-    let mut draft = Draft { places, ..Draft::default() };
+    let mut draft = ImportBuilder { places, ..ImportBuilder::default() };
     settings::translate(&file, &mut draft);
     database::translate(&file, &mut draft);
     peers::translate(&file, &mut draft);
@@ -121,8 +121,8 @@ mod input_tests;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::database::{Reserve, Retention};
-    use crate::config::types::{AuthKind, Method, PoolMode};
+    use crate::config::database::{ReservePool, Retention};
+    use crate::config::types::{AuthKind, AuthMethod, PoolMode};
     use std::time::Duration;
 
     pub(super) fn imported(text: &str) -> Result<(Config, Vec<String>), String> {
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!((config.age("shop"), config.age("else").lifetime), (nine, None));
         let half = Some(Duration::from_millis(500));
         for (database, user, size) in [("shop", "x", 4), ("shop", "clerk", 1), ("else", "x", 6)] {
-            assert_eq!(config.reserve(database, user), Reserve { size, after: half });
+            assert_eq!(config.reserve(database, user), ReservePool { size, after: half });
         }
         let of_clerk = config.timeouts("shop", "clerk");
         assert_eq!(of_clerk.query, Some(Duration::from_millis(2500)));
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(config.servers[0].address, "/run/postgresql:5433");
         assert_eq!((config.peer_id, config.peers.len(), config.peers[0].id), (1, 1, 2));
         assert_eq!(config.peers[0].address, "/run/two:7000");
-        assert_eq!((config.auth.kind, config.auth.method()), (AuthKind::Query, Method::Md5));
+        assert_eq!((config.auth.kind, config.auth.method()), (AuthKind::Query, AuthMethod::Md5));
         let plan = config.lookup("shop").expect("it is looked up");
         assert_eq!((plan.user, plan.database, plan.query), ("asker", "till", "SELECT * FROM f($1)"));
         assert_eq!(config.lookup("till"), None);

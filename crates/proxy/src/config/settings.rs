@@ -18,9 +18,12 @@ pub(crate) mod schema;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use self::schema::{Zero, section};
-use super::types::{AuthKind, Late, Method, Password, PoolMode, ReadConsistency, Sigterm, SslMode, Verify};
-use crate::net::cidr::Network;
+use self::schema::{ZeroMeaning, section};
+use super::types::{
+    AuthKind, AuthMethod, ClientCertMode, LateReplicaPolicy, Password, PoolMode, ReadConsistency,
+    SigtermMode, SslMode,
+};
+use crate::net::cidr::Cidr;
 use crate::net::tls_policy::TlsPolicy;
 
 /// The query, unless the configuration has another.
@@ -77,7 +80,7 @@ section! {
         threads: usize = 0 => restart();
         /// On SIGTERM, `drain` disconnects each client between transactions and all others after 30 s;
         /// `wait-for-clients` waits until every client has left.
-        sigterm: Sigterm = Sigterm::Drain;
+        sigterm: SigtermMode = SigtermMode::Drain;
         /// The number of this proxy among its peers, from 1 to 255; 0 if it has none. It is part of every cancel key.
         peer_id: u8 = 0 => translated(&["peer_id"]).restart().show();
         /// Other proxies, to which cancel requests for their clients are forwarded.
@@ -127,7 +130,7 @@ section! {
         /// How long a client keeps its server connection.
         mode: PoolMode = PoolMode::Transaction => pgbouncer("pool_mode").pgbouncer_default("session").show().set();
         /// Maximum number of connections in a pool.
-        size: usize = 20 => pgbouncer("default_pool_size").zero(Zero::Unlimited).show().set();
+        size: usize = 20 => pgbouncer("default_pool_size").zero(ZeroMeaning::Unlimited).show().set();
         /// Connections that stay open while the pool has a client, up to `size`.
         min_size: usize = 0 => pgbouncer("min_pool_size").show().set();
         /// Connections beyond `size`, for clients that have waited for `reserve_timeout_s`.
@@ -138,7 +141,7 @@ section! {
         /// Prepared statements that are kept on each connection.
         prepared_max: usize = route::backend::PREPARED_MAX
             => pgbouncer("max_prepared_statements").show().set()
-                .zero(Zero::Ignored("prepared statements follow their clients anyway"));
+                .zero(ZeroMeaning::Ignored("prepared statements follow their clients anyway"));
         /// Closes a connection that has been unused for this long; 0 disables it.
         idle_timeout as "idle_timeout_s": Option<Duration> = Some(seconds(600))
             => pgbouncer("server_idle_timeout").show().set();
@@ -157,7 +160,7 @@ section! {
         /// How long a reader waits for a replica to replay up to `tanist.read_after`.
         read_after_timeout as "read_after_timeout_s": Duration = seconds(1);
         /// After that time, `leader` sends the reader to the primary and `fail` fails its statement with 57014.
-        read_after_late: Late = Late::Leader;
+        read_after_late: LateReplicaPolicy = LateReplicaPolicy::Leader;
     }
 }
 
@@ -230,7 +233,7 @@ section! {
         /// SQL that runs on each new server connection before its first client.
         connect_query: Option<String> = None => translated(&["connect_query", "client_encoding", "datestyle", "timezone"]);
         /// Overrides `pool.size`.
-        pool_size: Option<usize> = None => pgbouncer("pool_size").zero(Zero::Unlimited);
+        pool_size: Option<usize> = None => pgbouncer("pool_size").zero(ZeroMeaning::Unlimited);
         /// Overrides `pool.reserve_size`.
         reserve_pool_size: Option<usize> = None => pgbouncer("reserve_pool_size").pgbouncer("reserve_pool");
         /// Overrides `pool.min_size`.
@@ -268,7 +271,7 @@ section! {
         /// Overrides `limits.user_clients`.
         max_clients: Option<usize> = None => pgbouncer("max_user_client_connections");
         /// Overrides `pool.size`.
-        pool_size: Option<usize> = None => pgbouncer("pool_size").zero(Zero::Unlimited);
+        pool_size: Option<usize> = None => pgbouncer("pool_size").zero(ZeroMeaning::Unlimited);
         /// Overrides `pool.reserve_size`.
         reserve_pool_size: Option<usize> = None => pgbouncer("reserve_pool_size");
         /// Overrides `pool.mode`.
@@ -306,7 +309,7 @@ section! {
         file: Option<PathBuf> = None => translated(&["auth_file"]).show();
         /// The method for all clients if there are no access rules. If unset, it is `trust` for that `kind` and
         /// `scram-sha-256` otherwise. `reject` is for rules only.
-        method: Option<Method> = None => translated(&["auth_type"]);
+        method: Option<AuthMethod> = None => translated(&["auth_type"]);
         /// Makes `trust`, `cert` and `peer` admit only users that are in `file` or are found by a lookup.
         known_users_only: bool = false;
         /// Does not apply the cluster's `pg_hba.conf` rules to the clients of this proxy.
@@ -336,7 +339,7 @@ section! {
         /// `all`, `samehost` or a network. Every type but `local` requires it.
         address: Option<String> = None;
         /// The authentication method.
-        method: Method;
+        method: AuthMethod;
         /// The name of a user name map, for `cert` and `peer`.
         map: Option<String> = None;
     }
@@ -368,7 +371,7 @@ section! {
         /// The CAs that sign client certificates. If unset, clients are not asked for one.
         client_ca: Option<PathBuf> = None => translated(&["client_tls_ca_file"]).show();
         /// Whether clients must present a certificate. One that is presented is always verified.
-        verify: Verify = Verify::Optional => translated(&["client_tls_sslmode"]);
+        verify: ClientCertMode = ClientCertMode::Optional => translated(&["client_tls_sslmode"]);
         /// The lists `protocols`, `ciphers` and `groups` restrict what is negotiated; an empty list allows all.
         policy: TlsPolicy = TlsPolicy::default()
             => translated(&["client_tls_protocols", "client_tls_ciphers", "client_tls13_ciphers", "client_tls_ecdhcurve"]);
@@ -444,7 +447,7 @@ section! {
         /// Expects a PROXY protocol header from the `balancers`.
         proxy_protocol: bool = false;
         /// The addresses of the load balancers. A connection from any other address is an ordinary client.
-        balancers: Vec<Network> = Vec::new();
+        balancers: Vec<Cidr> = Vec::new();
     }
 }
 

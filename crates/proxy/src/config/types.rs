@@ -1,19 +1,19 @@
 //! The value types of settings: keywords and passwords.
 
-use route::Mode;
+use route::PoolingMode;
 use serde::Deserialize;
 
 /// What becomes of a reader whose replica does not show in time what it must see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Late {
+pub enum LateReplicaPolicy {
     /// It is sent to the leader.
     Leader,
     /// Its statement fails (57014).
     Fail,
 }
 
-/// `Mode`, as it is written.
+/// `PoolingMode`, as it is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PoolMode {
@@ -25,12 +25,12 @@ pub enum PoolMode {
     Statement,
 }
 
-impl From<PoolMode> for Mode {
-    fn from(mode: PoolMode) -> Mode {
+impl From<PoolMode> for PoolingMode {
+    fn from(mode: PoolMode) -> PoolingMode {
         match mode {
-            PoolMode::Session => Mode::Session,
-            PoolMode::Transaction => Mode::Transaction,
-            PoolMode::Statement => Mode::Statement,
+            PoolMode::Session => PoolingMode::Session,
+            PoolMode::Transaction => PoolingMode::Transaction,
+            PoolMode::Statement => PoolingMode::Statement,
         }
     }
 }
@@ -62,7 +62,7 @@ pub enum AuthKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, strum::EnumString)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "lowercase")]
-pub enum Method {
+pub enum AuthMethod {
     /// Not at all.
     Trust,
     /// It can't.
@@ -81,13 +81,13 @@ pub enum Method {
     Peer,
 }
 
-impl Method {
+impl AuthMethod {
     /// Whether it asks for something that only a secret can tell right from wrong.
     #[must_use]
     pub fn needs_secrets(self) -> bool {
         match self {
-            Method::Scram | Method::Md5 | Method::Password => true,
-            Method::Trust | Method::Reject | Method::Cert | Method::Peer => false,
+            AuthMethod::Scram | AuthMethod::Md5 | AuthMethod::Password => true,
+            AuthMethod::Trust | AuthMethod::Reject | AuthMethod::Cert | AuthMethod::Peer => false,
         }
     }
 }
@@ -101,7 +101,7 @@ pub struct Password(pub(crate) String);
 /// Whether clients must show a certificate. One that is shown must be good, whatever this says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verify {
+pub enum ClientCertMode {
     /// They may.
     #[default]
     Optional,
@@ -140,7 +140,7 @@ impl SslMode {
 /// The shutdown mode that SIGTERM selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Sigterm {
+pub enum SigtermMode {
     /// Disconnect each client between transactions, and all remaining clients after 30 s.
     Drain,
     /// Wait until every client has disconnected, as PgBouncer does.

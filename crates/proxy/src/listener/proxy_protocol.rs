@@ -12,9 +12,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use tokio::io::AsyncReadExt as _;
-use wire::proxy_header::{self, Look, V1_BYTES_MAX, V2_BYTES_MAX};
+use wire::proxy_header::{self, HeaderStatus, V1_BYTES_MAX, V2_BYTES_MAX};
 
-use crate::net::cidr::Network;
+use crate::net::cidr::Cidr;
 use crate::net::stream::Stream;
 
 /// Longest header of either version.
@@ -25,7 +25,7 @@ const HEADER_BYTES_MAX: usize = if V1_BYTES_MAX > V2_BYTES_MAX { V1_BYTES_MAX } 
 ///
 /// # Errors
 /// A header that is missing or is not understood, or what the socket says.
-pub async fn source_address(socket: &mut Stream, balancers: &[Network]) -> io::Result<Option<SocketAddr>> {
+pub async fn source_address(socket: &mut Stream, balancers: &[Cidr]) -> io::Result<Option<SocketAddr>> {
     let Stream::Tcp(socket) = socket else { return Ok(None) };
     if balancers.is_empty() {
         return Ok(None);
@@ -36,15 +36,17 @@ pub async fn source_address(socket: &mut Stream, balancers: &[Network]) -> io::R
     }
     let mut header = Vec::new();
     loop {
-        match proxy_header::look(&header).map_err(io::Error::other) {
+        match proxy_header::decode(&header).map_err(io::Error::other) {
             // As many bytes as there must be at least, and not one more.
-            Ok(Look::NeedMore { at_least }) if (header.len() + 1..=HEADER_BYTES_MAX).contains(&at_least) => {
+            Ok(HeaderStatus::NeedMore { at_least })
+                if (header.len() + 1..=HEADER_BYTES_MAX).contains(&at_least) =>
+            {
                 let there = header.len();
                 header.resize(at_least, 0);
                 socket.read_exact(&mut header[there..]).await?;
             }
-            Ok(Look::Found { source, .. }) => return Ok(source.map(SocketAddr::from)),
-            Ok(Look::NeedMore { .. } | Look::NotOne) => {
+            Ok(HeaderStatus::Found { source, .. }) => return Ok(source.map(SocketAddr::from)),
+            Ok(HeaderStatus::NeedMore { .. } | HeaderStatus::NotOne) => {
                 tracing::warn!(%peer, "a balancer sent no PROXY header: its connection was closed");
                 return Err(io::ErrorKind::InvalidData.into());
             }

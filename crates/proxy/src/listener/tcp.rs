@@ -9,13 +9,13 @@ use super::BACKLOG;
 use crate::base::RunError;
 use crate::config::Config;
 use crate::config::target::Target;
-use crate::net::cidr::Network;
+use crate::net::cidr::Cidr;
 
 /// A socket, what its clients want, and whom it believes in what they say of theirs.
-type Listening = (TcpListener, Target, Arc<[Network]>);
+type BoundListener = (TcpListener, Target, Arc<[Cidr]>);
 
 /// Listens on all configured addresses.
-pub async fn listen_all(config: &Config) -> Result<Vec<Listening>, RunError> {
+pub async fn listen_all(config: &Config) -> Result<Vec<BoundListener>, RunError> {
     let write = config.listen.iter().map(|a| (a, Target::Primary, [].as_slice()));
     let read = config.listen_read.iter().map(|a| (a, Target::Replica, [].as_slice()));
     let others = config.listeners.iter().map(|l| {

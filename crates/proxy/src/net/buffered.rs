@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use route::Plan;
+use route::SendPlan;
 
 use super::stream::Stream;
 
@@ -36,13 +36,13 @@ pub fn buffers_spare() -> usize {
 
 /// What came in and was not used yet.
 #[derive(Debug, Default)]
-pub struct Input {
+pub struct InputBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
 }
 
-impl Input {
+impl InputBuffer {
     /// What is there.
     #[must_use]
     pub fn filled(&self) -> &[u8] {
@@ -106,7 +106,7 @@ impl Input {
 pub struct BufferedSocket {
     stream: Stream,
     /// What it said.
-    pub input: Input,
+    pub input: InputBuffer,
     /// Bytes needed from the first unused one on, before the next look.
     pub whole: usize,
     rest: Vec<u8>,
@@ -123,7 +123,7 @@ impl BufferedSocket {
     pub fn new(stream: Stream) -> BufferedSocket {
         BufferedSocket {
             stream,
-            input: Input::default(),
+            input: InputBuffer::default(),
             whole: 0,
             rest: Vec::new(),
             rest_at: 0,
@@ -225,11 +225,11 @@ impl BufferedSocket {
     /// # Errors
     /// What the socket says: it is of no more use.
     #[inline]
-    pub fn send(&mut self, cx: &mut Context<'_>, plan: &Plan, came_in: &[u8]) -> io::Result<()> {
+    pub fn send(&mut self, cx: &mut Context<'_>, plan: &SendPlan, came_in: &[u8]) -> io::Result<()> {
         if plan.is_empty() { Ok(()) } else { self.send_some(cx, plan, came_in) }
     }
 
-    fn send_some(&mut self, cx: &mut Context<'_>, plan: &Plan, came_in: &[u8]) -> io::Result<()> {
+    fn send_some(&mut self, cx: &mut Context<'_>, plan: &SendPlan, came_in: &[u8]) -> io::Result<()> {
         self.run = 0;
         if !self.rest.is_empty() {
             plan.slices(came_in).for_each(|slice| self.rest.extend_from_slice(slice));
@@ -256,7 +256,7 @@ impl BufferedSocket {
         Ok(())
     }
 
-    fn send_pieces(&mut self, cx: &mut Context<'_>, plan: &Plan, came_in: &[u8]) -> io::Result<()> {
+    fn send_pieces(&mut self, cx: &mut Context<'_>, plan: &SendPlan, came_in: &[u8]) -> io::Result<()> {
         let mut buffer = [0; GATHER_BYTES_MAX];
         if let Some(all) = gather(plan.slices(came_in), &mut buffer) {
             return self.send_one(cx, all);
@@ -289,7 +289,7 @@ impl BufferedSocket {
     /// # Errors
     /// As `send`.
     pub fn send_bytes(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<()> {
-        let mut plan = Plan::default();
+        let mut plan = SendPlan::default();
         plan.make(|to| to.extend_from_slice(bytes));
         self.send(cx, &plan, &[])
     }

@@ -147,7 +147,7 @@ pub async fn send_cancel(address: &str, pid: u32, secret: &[u8]) -> io::Result<(
 pub async fn cancel_on(stream: Stream, pid: u32, secret: &[u8]) -> io::Result<()> {
     let mut socket = BufferedSocket::new(stream);
     let mut bytes = Vec::new();
-    wire::start::ask::cancel(pid, secret, &mut bytes);
+    wire::start::request::cancel(pid, secret, &mut bytes);
     socket.write_all(&bytes).await?;
     poll_fn(|cx| socket.poll_fill(cx)).await.map(drop)
 }

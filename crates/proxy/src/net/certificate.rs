@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn names_and_hashes_are_read() {
-        let authority = peers::certs::Authority::create("shop").expect("an authority");
+        let authority = peers::certs::CertificateAuthority::create("shop").expect("an authority");
         let issued =
             authority.issue_to_proxy(&cluster::NodeId::new("clerk").expect("a name")).expect("a certificate");
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).expect("it is one");

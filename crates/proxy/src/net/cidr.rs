@@ -7,11 +7,11 @@ use serde::Deserialize;
 
 /// A network, as `10.0.0.0/8` or `::1/128`; an address alone is a network of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
-pub struct Network(IpNet);
+pub struct Cidr(IpNet);
 
-impl Network {
+impl Cidr {
     /// Reads `address/bits`, or an address.
-    pub fn parse(text: &str) -> Result<Network, String> {
+    pub fn parse(text: &str) -> Result<Cidr, String> {
         let bad = || format!("\"{text}\" is no network such as 10.0.0.0/8");
         // Unlike here, the prefix length is mandatory for the parser of `IpNet`.
         let network = match text.split_once('/') {
@@ -22,16 +22,16 @@ impl Network {
                 .and_then(|(address, bits)| IpNet::new(address, bits).ok()),
             None => text.parse::<IpAddr>().ok().map(IpNet::from),
         };
-        network.map(Network).ok_or_else(bad)
+        network.map(Cidr).ok_or_else(bad)
     }
 
     /// An address with a mask, as `255.255.0.0`.
-    pub fn masked(address: &str, mask: &str) -> Result<Network, String> {
+    pub fn masked(address: &str, mask: &str) -> Result<Cidr, String> {
         let bad = || format!("\"{address} {mask}\" is no address with a mask");
         let (address, mask): (IpAddr, IpAddr) =
             (address.parse().map_err(|_| bad())?, mask.parse().map_err(|_| bad())?);
         let network = IpNet::with_netmask(address, mask).ok().filter(|_| address.is_ipv4() == mask.is_ipv4());
-        network.map(Network).ok_or_else(bad)
+        network.map(Cidr).ok_or_else(bad)
     }
 
     /// Whether an address is in it. One of IPv4 that comes by way of IPv6 is one of IPv4.
@@ -41,9 +41,9 @@ impl Network {
     }
 }
 
-impl<'de> Deserialize<'de> for Network {
-    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Network, D::Error> {
-        Network::parse(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+impl<'de> Deserialize<'de> for Cidr {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Cidr, D::Error> {
+        Cidr::parse(&String::deserialize(from)?).map_err(serde::de::Error::custom)
     }
 }
 
@@ -67,12 +67,12 @@ mod tests {
             ("1.2.3.4", "1.2.3.5", false),
             ("128.0.0.0/1", "254.1.1.1", true),
         ] {
-            let parsed = Network::parse(network).expect(network);
+            let parsed = Cidr::parse(network).expect(network);
             assert_eq!(parsed.has(address.parse().expect(address)), has, "{network} {address}");
         }
-        let masked = Network::masked("127.0.0.0", "255.255.255.0").expect("it is a mask");
+        let masked = Cidr::masked("127.0.0.0", "255.255.255.0").expect("it is a mask");
         assert_eq!(masked.to_string(), "127.0.0.0/24");
-        assert_eq!(Network::masked("::", "ffff::").map(|n| n.to_string()), Ok("::/16".to_string()));
+        assert_eq!(Cidr::masked("::", "ffff::").map(|n| n.to_string()), Ok("::/16".to_string()));
     }
 
     #[test]
@@ -80,12 +80,12 @@ mod tests {
         for bad in
             ["", "10.0.0.0/33", "::/129", "10.0.0/8", "db", "10.0.0.0/-1", "10.0.0.0/8/8", "010.0.0.0/8"]
         {
-            assert!(Network::parse(bad).is_err(), "{bad}");
+            assert!(Cidr::parse(bad).is_err(), "{bad}");
         }
         for (address, mask) in
             [("1.2.3.4", "255.0.255.0"), ("1.2.3.4", "ffff::"), ("::1", "255.0.0.0"), ("x", "255.0.0.0")]
         {
-            assert!(Network::masked(address, mask).is_err(), "{address} {mask}");
+            assert!(Cidr::masked(address, mask).is_err(), "{address} {mask}");
         }
     }
 }

@@ -21,9 +21,9 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(3);
 const UNANSWERED_MIN: u8 = 3;
 
 /// The start of `struct tcp_info` (linux/tcp.h), which every kernel fills; the rest depends on its version.
-type InfoBytes = [u8; 60];
+type TcpInfoBytes = [u8; 60];
 
-sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, InfoBytes);
+sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfoBytes);
 
 /// Has the kernel end an idle connection 5 s after the last sign of its peer.
 pub fn keep_alive(socket: &TcpStream) -> io::Result<()> {
@@ -36,11 +36,11 @@ pub fn keep_alive(socket: &TcpStream) -> io::Result<()> {
 
 /// Whether the peer's host has stopped acknowledging.
 pub fn is_dead(socket: &TcpStream) -> bool {
-    getsockopt(socket, TcpInfo).is_ok_and(|bytes| Info::read(&bytes).is_dead())
+    getsockopt(socket, TcpInfo).is_ok_and(|bytes| TcpProgress::read(&bytes).is_dead())
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Info {
+struct TcpProgress {
     /// Retransmission timeouts since new data was last acknowledged. Linux does not count them while the
     /// peer's window is closed (`tcp_retransmit_timer`).
     retransmits: u8,
@@ -51,10 +51,10 @@ struct Info {
     since_ack: Duration,
 }
 
-impl Info {
-    fn read(bytes: &InfoBytes) -> Info {
+impl TcpProgress {
+    fn read(bytes: &TcpInfoBytes) -> TcpProgress {
         let number = |at: usize| u64::from(u32::from_ne_bytes(std::array::from_fn(|i| bytes[at + i])));
-        Info {
+        TcpProgress {
             retransmits: bytes[offset_of!(libc::tcp_info, tcpi_retransmits)],
             rto: Duration::from_micros(number(offset_of!(libc::tcp_info, tcpi_rto))),
             probes: bytes[offset_of!(libc::tcp_info, tcpi_probes)],
@@ -87,7 +87,7 @@ mod tests {
         ];
         for (case, (retransmits, rto_ms, probes, ack_ms), dead) in cases {
             let [rto, since_ack] = [rto_ms, ack_ms].map(Duration::from_millis);
-            assert_eq!(Info { retransmits, rto, probes, since_ack }.is_dead(), dead, "{case}");
+            assert_eq!(TcpProgress { retransmits, rto, probes, since_ack }.is_dead(), dead, "{case}");
         }
     }
 }

@@ -36,7 +36,7 @@ impl Origin {
             is_told: told.is_some(),
             is_physical: false,
             is_tls: stream.is_tls(),
-            tls: stream.tls_words(),
+            tls: stream.tls_description(),
             end_point: end_point.filter(|_| stream.is_tls()),
             certificate: stream.client_name(),
             uid: stream.client_uid(),
@@ -51,7 +51,7 @@ impl Origin {
 
     /// The client's address in PostgreSQL's words.
     #[must_use]
-    pub fn host_words(&self) -> String {
+    pub fn host_label(&self) -> String {
         match self.host() {
             Some(host) => host.to_string(),
             None if self.is_unix => "[local]".to_string(),

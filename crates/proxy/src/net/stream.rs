@@ -154,7 +154,7 @@ impl Stream {
 
     /// Version and cipher of TLS, as `TLSv1_3/TLS13_AES_256_GCM_SHA384`; empty in clear.
     #[must_use]
-    pub fn tls_words(&self) -> String {
+    pub fn tls_description(&self) -> String {
         let tls: &rustls::CommonState = match self {
             Stream::Tcp(_) | Stream::Unix(_) => return String::new(),
             Stream::Accepted(s) => s.get_ref().1,

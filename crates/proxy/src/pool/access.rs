@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use os::sync::Mutex;
 use tokio::sync::Notify;
 
-use crate::server::Refusal;
+use crate::server::ConnectError;
 
 /// How long a reading of the catalogs is trusted.
 const VALID_FOR: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const SERVERS_MAX: usize = 256;
 
 /// What determines the state of a new session. Connections are interchangeable while it stays the same.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fingerprint {
+pub(crate) struct SessionFingerprint {
     /// The OID of the database; `None` if the role no longer exists.
     pub database: Option<u32>,
     /// The role's identity and a hash of the settings that apply at login.
@@ -31,15 +31,15 @@ pub(crate) struct Fingerprint {
 
 /// One reading of the catalogs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reading {
-    pub fingerprint: Fingerprint,
+pub(crate) struct CatalogSnapshot {
+    pub fingerprint: SessionFingerprint,
     /// The error with which the server would refuse a login.
-    pub denial: Option<Refusal>,
+    pub denial: Option<ConnectError>,
 }
 
 /// What a client login has to do before it is admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Check {
+pub(crate) struct LoginCheck {
     /// Whether it has to find a connection on which the catalogs can be read.
     pub start: bool,
     /// Until when it waits for the result; `None` if it does not wait.
@@ -48,28 +48,28 @@ pub(crate) struct Check {
 
 /// The login state of one pool.
 #[derive(Debug, Default)]
-pub(crate) struct Access {
+pub(crate) struct AccessCache {
     /// Notified when a check ends.
     pub finished: Notify,
     /// Connections opened in an earlier generation are not used again.
     generation: AtomicU64,
     /// A check is waiting for a connection.
     requested: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<AccessState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct AccessState {
     /// By server address, because a standby sees a change later than the primary.
-    fingerprints: BTreeMap<String, Fingerprint>,
-    denial: Option<Refusal>,
+    fingerprints: BTreeMap<String, SessionFingerprint>,
+    denial: Option<ConnectError>,
     /// When the last check ended.
     checked: Option<Instant>,
     /// When the check in progress started.
     started: Option<Instant>,
 }
 
-impl Access {
+impl AccessCache {
     /// The generation of connections that are opened now.
     #[inline]
     pub fn generation(&self) -> u64 {
@@ -79,18 +79,18 @@ impl Access {
     /// Decides what a login at `now` has to do, and starts a check if one is due.
     ///
     /// A refusal is always checked again, so that a GRANT takes effect at once.
-    pub fn begin(&self, now: Instant) -> Check {
+    pub fn begin(&self, now: Instant) -> LoginCheck {
         let mut state = self.state.lock();
         if let Some(started) = state.started {
             let wait_until = Some(started + WAIT_MAX).filter(|end| now < *end);
-            return Check { start: wait_until.is_none() && self.is_requested(), wait_until };
+            return LoginCheck { start: wait_until.is_none() && self.is_requested(), wait_until };
         }
         if state.denial.is_none() && state.checked.is_some_and(|checked| now < checked + VALID_FOR) {
-            return Check { start: false, wait_until: None };
+            return LoginCheck { start: false, wait_until: None };
         }
         state.started = Some(now);
         self.request();
-        Check { start: true, wait_until: Some(now + WAIT_MAX) }
+        LoginCheck { start: true, wait_until: Some(now + WAIT_MAX) }
     }
 
     /// Makes the check in progress wait for a connection.
@@ -126,7 +126,7 @@ impl Access {
     }
 
     /// Records what a connection of `generation` read at `address`. Returns whether this started a new generation.
-    pub fn record(&self, generation: u64, address: &str, reading: Reading) -> bool {
+    pub fn record(&self, generation: u64, address: &str, reading: CatalogSnapshot) -> bool {
         let mut state = self.state.lock();
         if generation != self.generation() {
             return false;
@@ -152,12 +152,12 @@ impl Access {
     }
 
     /// The error for new clients, if they are to be refused.
-    pub fn denial(&self) -> Option<Refusal> {
+    pub fn denial(&self) -> Option<ConnectError> {
         self.state.lock().denial.clone()
     }
 
     /// Sets the error for new clients until the catalogs are read again.
-    pub fn set_denial(&self, denial: Option<Refusal>) {
+    pub fn set_denial(&self, denial: Option<ConnectError>) {
         self.state.lock().denial = denial;
     }
 
@@ -166,7 +166,7 @@ impl Access {
         self.state.lock().fingerprints.get(address)?.database
     }
 
-    fn next_generation(&self, state: &mut State) {
+    fn next_generation(&self, state: &mut AccessState) {
         state.fingerprints.clear();
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
@@ -176,19 +176,22 @@ impl Access {
 mod tests {
     use super::*;
 
-    const NOTHING: Check = Check { start: false, wait_until: None };
+    const NOTHING: LoginCheck = LoginCheck { start: false, wait_until: None };
 
-    fn reading(session: &str) -> Reading {
-        Reading { fingerprint: Fingerprint { database: Some(5), session: session.to_string() }, denial: None }
+    fn reading(session: &str) -> CatalogSnapshot {
+        CatalogSnapshot {
+            fingerprint: SessionFingerprint { database: Some(5), session: session.to_string() },
+            denial: None,
+        }
     }
 
     #[test]
     fn logins_share_one_check_and_stop_waiting_for_a_slow_one() {
-        let (access, start) = (Access::default(), Instant::now());
+        let (access, start) = (AccessCache::default(), Instant::now());
         let wait_until = Some(start + WAIT_MAX);
-        assert_eq!(access.begin(start), Check { start: true, wait_until });
-        assert_eq!(access.begin(start + WAIT_MAX / 2), Check { start: false, wait_until });
-        assert_eq!(access.begin(start + WAIT_MAX), Check { start: true, wait_until: None });
+        assert_eq!(access.begin(start), LoginCheck { start: true, wait_until });
+        assert_eq!(access.begin(start + WAIT_MAX / 2), LoginCheck { start: false, wait_until });
+        assert_eq!(access.begin(start + WAIT_MAX), LoginCheck { start: true, wait_until: None });
         assert!(access.claim() && !access.claim());
         let end = start + 10 * VALID_FOR;
         assert_eq!(access.begin(end), NOTHING);
@@ -199,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_lagging_standby_replaces_connections_only_when_it_catches_up() {
-        let access = Access::default();
+        let access = AccessCache::default();
         let record = |address, session| access.record(access.generation(), address, reading(session));
         assert!(!record("a", "old") && !record("b", "old"));
         assert!(record("a", "new"));

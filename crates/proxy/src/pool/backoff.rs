@@ -23,10 +23,10 @@ pub const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The failures of one pool, by address: as many at most as it has servers.
 #[derive(Debug, Default)]
-pub struct Backoff(RefCell<BTreeMap<Rc<str>, Failure>>);
+pub struct Backoff(RefCell<BTreeMap<Rc<str>, BackoffEntry>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Failure {
+struct BackoffEntry {
     at: Instant,
     pause: Duration,
 }
@@ -47,7 +47,7 @@ impl Backoff {
             Some(last) if begun < last.at => last.pause,
             Some(last) => (last.pause * 2).min(PAUSE_MAX),
         };
-        failures.insert(address.clone(), Failure { at: now, pause });
+        failures.insert(address.clone(), BackoffEntry { at: now, pause });
         pause
     }
 

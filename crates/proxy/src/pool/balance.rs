@@ -9,15 +9,15 @@ use super::load::uneven;
 use super::pooled::{PoolSlot, PooledServer};
 use crate::base::stats::micros;
 use crate::config::target::Target;
-use crate::server::Refusal;
+use crate::server::ConnectError;
 
 impl Pool {
     /// Ends when a login at `address` is of no use any more: nothing new may go there.
-    pub(crate) async fn given_up(&self, ctx: &PoolContext, address: &Rc<str>) -> Refusal {
+    pub(crate) async fn given_up(&self, ctx: &PoolContext, address: &Rc<str>) -> ConnectError {
         loop {
             ctx.global.emptied.notified().await;
             if !ctx.routing.borrow().admits(self.wants.get(), address) {
-                return Refusal::for_now(
+                return ConnectError::for_now(
                     "08006",
                     format!("the server at {address} takes no such work any more"),
                 );

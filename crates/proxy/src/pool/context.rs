@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime};
 use tokio::sync::Notify;
 
 use super::global::GlobalPools;
-use super::load::Loads;
+use super::load::ServerLoads;
 use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
 use crate::base::mailbox::Mailboxes;
@@ -40,7 +40,7 @@ pub struct PoolContext {
     pub dialer: Dialer,
     /// When the current statistics period began, and the one before it.
     pub periods: Cell<(Instant, Instant)>,
-    pub loads: Loads,
+    pub loads: ServerLoads,
     pub(super) on_login_failure: LoginFailureHook,
     pools: RefCell<BTreeMap<PoolKey, Rc<Pool>>>,
     servers: RefCell<Vec<Weak<ServerInfo>>>,
@@ -78,7 +78,7 @@ impl PoolContext {
             routing: RefCell::new(Routing::configured(&dialer.config, BTreeSet::new())),
             dialer,
             periods: Cell::new((Instant::now(), Instant::now())),
-            loads: Loads::default(),
+            loads: ServerLoads::default(),
             on_login_failure,
             pools: RefCell::default(),
             servers: RefCell::default(),
@@ -88,7 +88,7 @@ impl PoolContext {
         }
     }
 
-    /// Advances the clock and does the periodic work of all pools. With `tidy`, idle connections are checked too.
+    /// Advances the clock and does the periodic work of all pools. With `remove_unused`, idle connections are checked too.
     pub fn tick(self: &Rc<PoolContext>, tidy: bool) {
         self.now.set(Instant::now());
         for pool in self.pools() {
@@ -97,15 +97,15 @@ impl PoolContext {
                 pool.expire_waiters(self);
             }
             pool.rebalance(self);
-            pool.keep_least();
-            self.config.hold.notify.into_iter().for_each(|notify| pool.tell_waiting(notify));
+            pool.maintain_min_size();
+            self.config.hold.notify.into_iter().for_each(|notify| pool.send_wait_notices(notify));
             if tidy {
-                pool.tidy();
+                pool.close_expired();
             }
             pool.warm_up(self);
         }
         if tidy {
-            self.loads.tidy();
+            self.loads.remove_unused();
             self.servers.borrow_mut().retain(|s| s.strong_count() > 0);
             self.end_period();
         }
@@ -163,7 +163,7 @@ impl PoolContext {
             pool: pool.clone(),
             address,
             local: stream.addresses().1,
-            tls: stream.tls_words(),
+            tls: stream.tls_description(),
             pid,
             connected: SystemTime::now(),
             opened: Instant::now(),
@@ -211,7 +211,7 @@ impl PoolContext {
 
     /// The pool of these, if there is one.
     #[must_use]
-    pub fn pool_there(&self, key: &PoolKey) -> Option<Rc<Pool>> {
+    pub fn existing_pool(&self, key: &PoolKey) -> Option<Rc<Pool>> {
         self.pools.borrow().get(key).cloned()
     }
 

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use route::sql::Administration;
+use route::sql::AdminStatement;
 
 use super::Pool;
 use super::context::PoolContext;
@@ -61,13 +61,13 @@ impl Pool {
     /// Reports that a client of this pool has sent a statement that may lock a database or change who can log in.
     /// For a short time all threads poll for locks more often and do not rely on earlier login checks.
     #[cold]
-    pub fn expect_administration(&self, statement: Administration) {
+    pub fn expect_administration(&self, statement: AdminStatement) {
         let Some(ctx) = self.context() else { return };
         // A script of many such statements must not flood the other threads with jobs.
         let last = match statement {
-            Administration::CreateDatabase => &self.lock_watch.created,
-            Administration::ChangeDatabase => &self.lock_watch.changed_database,
-            Administration::ChangeAccess => &self.lock_watch.changed_access,
+            AdminStatement::CreateDatabase => &self.lock_watch.created,
+            AdminStatement::ChangeDatabase => &self.lock_watch.changed_database,
+            AdminStatement::ChangeAccess => &self.lock_watch.changed_access,
         };
         if is_within(last, FAST_POLL_INTERVAL) {
             return;
@@ -75,7 +75,7 @@ impl Pool {
         last.set(Some(Instant::now()));
         let key = self.key.clone();
         ctx.threads.post_all(move |ctx| {
-            if statement == Administration::CreateDatabase {
+            if statement == AdminStatement::CreateDatabase {
                 ctx.pool(&key).lock_watch.created.set(Some(Instant::now()));
             }
             tokio::task::spawn_local(poll_fast(ctx.clone(), statement));
@@ -115,12 +115,12 @@ fn is_within(time: &Cell<Option<Instant>>, period: Duration) -> bool {
     time.get().is_some_and(|time| time.elapsed() < period)
 }
 
-async fn poll_fast(ctx: Rc<PoolContext>, statement: Administration) {
+async fn poll_fast(ctx: Rc<PoolContext>, statement: AdminStatement) {
     let end = Instant::now() + FAST_POLL_PERIOD;
     while Instant::now() < end {
         ctx.pools().iter().for_each(|pool| pool.share.access.expire());
         tokio::time::sleep(FAST_POLL_INTERVAL).await;
-        if statement != Administration::ChangeAccess {
+        if statement != AdminStatement::ChangeAccess {
             ctx.pools().iter().for_each(|pool| pool.poll_locks(&ctx, FAST_POLL_INTERVAL / 2));
         }
     }

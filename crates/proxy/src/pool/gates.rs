@@ -22,14 +22,14 @@ pub enum ShutdownMode {
 
 /// One proxy's, for all its threads.
 #[derive(Debug, Default)]
-pub struct Gates {
+pub struct AdminState {
     all_paused: AtomicBool,
     paused: Mutex<BTreeSet<String>>,
     disabled: Mutex<BTreeSet<String>>,
     stop: AtomicU8,
 }
 
-impl Gates {
+impl AdminState {
     /// Whether everything stands still (PAUSE).
     #[must_use]
     pub fn all_paused(&self) -> bool {

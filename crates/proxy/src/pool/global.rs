@@ -9,9 +9,9 @@ use os::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::PoolKey;
-use super::gates::Gates;
+use super::gates::AdminState;
 use super::outage::Outage;
-use super::shared::{Permit, SharedPool};
+use super::shared::{PoolPermit, SharedPool};
 use crate::base::stats::micros;
 
 /// How much longer somebody in another pool must wait than anybody in this one before a connection of this one is
@@ -27,7 +27,7 @@ pub struct GlobalPools {
     /// Failed connections to the primary.
     pub(crate) outage: Mutex<Outage>,
     /// What an administrator has closed.
-    pub gates: Gates,
+    pub gates: AdminState,
     /// A connection to a server has ended, or a client has left, or a tick has passed.
     pub emptied: Notify,
     /// When it started, to measure by.
@@ -35,9 +35,9 @@ pub struct GlobalPools {
 }
 
 /// So many connections at most (0: no limit), of all pools for which this holds.
-pub type Limit<'a> = (usize, &'a dyn Fn(&PoolKey) -> bool);
+pub type ConnectionLimit<'a> = (usize, &'a dyn Fn(&PoolKey) -> bool);
 
-fn taken(shares: &BTreeMap<PoolKey, Arc<SharedPool>>, (_, ours): &Limit<'_>) -> usize {
+fn taken(shares: &BTreeMap<PoolKey, Arc<SharedPool>>, (_, ours): &ConnectionLimit<'_>) -> usize {
     shares.iter().filter(|(key, _)| ours(key)).map(|(_, share)| share.taken()).sum()
 }
 
@@ -46,7 +46,7 @@ fn taken(shares: &BTreeMap<PoolKey, Arc<SharedPool>>, (_, ours): &Limit<'_>) -> 
 fn starves(
     shares: &BTreeMap<PoolKey, Arc<SharedPool>>,
     share: &Arc<SharedPool>,
-    (_, ours): &Limit<'_>,
+    (_, ours): &ConnectionLimit<'_>,
     since: Option<u64>,
 ) -> bool {
     let others = shares.iter().filter(|(key, other)| ours(key) && !Arc::ptr_eq(other, share));
@@ -63,7 +63,7 @@ impl GlobalPools {
             shares: Mutex::default(),
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
-            gates: Gates::default(),
+            gates: AdminState::default(),
             emptied: Notify::new(),
             started: Instant::now(),
         })
@@ -84,7 +84,7 @@ impl GlobalPools {
     }
 
     /// Those limits that are reached.
-    pub fn full<'a>(&self, limits: &'a [Limit<'a>]) -> Vec<&'a Limit<'a>> {
+    pub fn full<'a>(&self, limits: &'a [ConnectionLimit<'a>]) -> Vec<&'a ConnectionLimit<'a>> {
         let shares = self.shares.lock();
         limits.iter().filter(|limit| is_full(limit.0, taken(&shares, limit))).collect()
     }
@@ -95,21 +95,26 @@ impl GlobalPools {
         &self,
         share: &Arc<SharedPool>,
         slots: usize,
-        limits: &[Limit<'_>],
+        limits: &[ConnectionLimit<'_>],
         since: Option<u64>,
-    ) -> Option<Permit> {
+    ) -> Option<PoolPermit> {
         let shares = self.shares.lock();
-        let full = |limit: &Limit<'_>| is_full(limit.0, taken(&shares, limit));
-        let last = |limit: &Limit<'_>| is_full(limit.0, taken(&shares, limit) + 1);
-        let yields = |limit: &Limit<'_>| last(limit) && starves(&shares, share, limit, since);
+        let full = |limit: &ConnectionLimit<'_>| is_full(limit.0, taken(&shares, limit));
+        let last = |limit: &ConnectionLimit<'_>| is_full(limit.0, taken(&shares, limit) + 1);
+        let yields = |limit: &ConnectionLimit<'_>| last(limit) && starves(&shares, share, limit, since);
         if limits.iter().any(|limit| full(limit) || yields(limit)) { None } else { share.take(slots) }
     }
 
     /// Whether a connection of this pool must make room: a limit is reached, and in another pool within it
     /// somebody waits for longer than whoever waits for this one, since `since`.
-    pub fn must_yield(&self, share: &Arc<SharedPool>, limits: &[Limit<'_>], since: Option<u64>) -> bool {
+    pub fn must_yield(
+        &self,
+        share: &Arc<SharedPool>,
+        limits: &[ConnectionLimit<'_>],
+        since: Option<u64>,
+    ) -> bool {
         let shares = self.shares.lock();
-        let reached = |limit: &&Limit<'_>| is_full(limit.0, taken(&shares, limit));
+        let reached = |limit: &&ConnectionLimit<'_>| is_full(limit.0, taken(&shares, limit));
         limits.iter().filter(reached).any(|limit| starves(&shares, share, limit, since))
     }
 }

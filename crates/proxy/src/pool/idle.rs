@@ -6,27 +6,27 @@ use std::sync::Arc;
 
 use route::Session;
 
-use super::load::Loads;
+use super::load::ServerLoads;
 use super::pooled::PooledServer;
 use super::shared::SharedPool;
 
 /// Each stays where it is in memory while it changes hands.
-pub(crate) type Servers = Vec<Box<PooledServer>>;
+pub(crate) type ServerList = Vec<Box<PooledServer>>;
 
 /// How many of the most recently used connections are searched for one that needs no reset.
 const SEARCH_MAX: usize = 64;
 
 /// On one thread.
-pub struct Idle {
-    servers: RefCell<Servers>,
+pub struct IdleServers {
+    servers: RefCell<ServerList>,
     share: Arc<SharedPool>,
     thread: usize,
 }
 
-impl Idle {
+impl IdleServers {
     #[must_use]
-    pub fn new(share: Arc<SharedPool>, thread: usize) -> Idle {
-        Idle { servers: RefCell::default(), share, thread }
+    pub fn new(share: Arc<SharedPool>, thread: usize) -> IdleServers {
+        IdleServers { servers: RefCell::default(), share, thread }
     }
 
     #[must_use]
@@ -36,14 +36,14 @@ impl Idle {
 
     pub fn push(&self, server: Box<PooledServer>) {
         self.servers.borrow_mut().push(server);
-        self.tell();
+        self.publish_count();
     }
 
     /// The one used last.
     #[must_use]
     pub fn pop(&self) -> Option<Box<PooledServer>> {
         let server = self.servers.borrow_mut().pop();
-        self.tell();
+        self.publish_count();
         server
     }
 
@@ -53,14 +53,14 @@ impl Idle {
         self.remove(|servers| {
             let recent = || servers.iter().map(|s| &s.backend).rev().take(SEARCH_MAX);
             let own = recent().position(|backend| session.is_own(backend));
-            let depth = own.or_else(|| recent().position(|backend| !backend.has_residue()));
+            let depth = own.or_else(|| recent().position(|backend| !backend.has_untracked_state()));
             servers.len().checked_sub(depth.unwrap_or(0) + 1)
         })
     }
 
     /// One whose server has least to do.
     #[must_use]
-    pub fn least(&self, loads: &Loads) -> Option<Box<PooledServer>> {
+    pub fn least(&self, loads: &ServerLoads) -> Option<Box<PooledServer>> {
         self.remove(|servers| loads.pick(servers.iter().map(|s| &s.load)))
     }
 
@@ -92,29 +92,29 @@ impl Idle {
         let mut servers = self.servers.borrow_mut();
         let found = which(&servers).map(|at| servers.remove(at));
         drop(servers);
-        self.tell();
+        self.publish_count();
         found
     }
 
     /// All of them, the one unused longest first.
     #[must_use]
-    pub(crate) fn take(&self) -> Servers {
+    pub(crate) fn take(&self) -> ServerList {
         let all = self.servers.take();
-        self.tell();
+        self.publish_count();
         all
     }
 
     /// Those that are kept of what `take` gave; what has come in meanwhile was used later.
-    pub(crate) fn put_back(&self, mut kept: Servers) {
+    pub(crate) fn put_back(&self, mut kept: ServerList) {
         let mut servers = self.servers.borrow_mut();
         kept.append(&mut servers);
         *servers = kept;
         drop(servers);
-        self.tell();
+        self.publish_count();
     }
 
     #[inline]
-    fn tell(&self) {
+    fn publish_count(&self) {
         self.share.idle_is(self.thread, self.servers.borrow().len());
     }
 }

@@ -7,7 +7,7 @@ use super::pooled::PooledServer;
 
 impl Pool {
     /// Closes idle connections that nobody may use any more, or that nobody has used for long.
-    pub fn tidy(&self) {
+    pub fn close_expired(&self) {
         let Some(ctx) = self.context() else { return };
         let idle = self.idle.take();
         let routing = ctx.routing.borrow();
@@ -41,7 +41,7 @@ impl Pool {
     }
 
     /// Opens one connection if there are fewer than are to be kept: on each tick one, so that no server is stormed.
-    pub fn keep_least(self: &Rc<Pool>) {
+    pub fn maintain_min_size(self: &Rc<Pool>) {
         let too_few = self.share.taken() < self.age.get().least;
         if too_few
             && self.share.clients() > 0

@@ -3,20 +3,20 @@
 use std::rc::Rc;
 
 use super::context::PoolContext;
-use super::global::Limit;
-use super::shared::Permit;
+use super::global::ConnectionLimit;
+use super::shared::PoolPermit;
 use super::{Pool, PoolKey};
 
 impl PoolContext {
     /// A place for one more connection of a pool, as far as its size, its database and its user go. Where one of
     /// those has as many as it may, a connection that is idle in another of its pools makes room.
     #[must_use]
-    pub fn take_slot(&self, pool: &Rc<Pool>) -> Option<Permit> {
+    pub fn take_slot(&self, pool: &Rc<Pool>) -> Option<PoolPermit> {
         let limited = self.within(pool, |limits| {
             for (_, ours) in self.global.full(limits) {
                 let mut pools = self.pools().into_iter().filter(|p| ours(&p.key) && !Rc::ptr_eq(p, pool));
                 if !pools.any(|p| p.close_oldest()) {
-                    self.ask_for_room(pool);
+                    self.close_idle_elsewhere(pool);
                 }
             }
             self.global.take_within(&pool.share, pool.slots(), limits, pool.oldest(self))
@@ -31,23 +31,24 @@ impl PoolContext {
         if pool.yielded.replace(self.now.get()) == self.now.get() {
             return false;
         }
-        let yields = |limits: &[Limit<'_>]| self.global.must_yield(&pool.share, limits, pool.oldest(self));
+        let yields =
+            |limits: &[ConnectionLimit<'_>]| self.global.must_yield(&pool.share, limits, pool.oldest(self));
         self.within(pool, yields).unwrap_or(false)
     }
 
     /// Does something with the limits that a pool is under; nothing if there are none.
-    fn within<T>(&self, pool: &Pool, what: impl FnOnce(&[Limit<'_>]) -> T) -> Option<T> {
+    fn within<T>(&self, pool: &Pool, what: impl FnOnce(&[ConnectionLimit<'_>]) -> T) -> Option<T> {
         let (database, user) = (&pool.key.database, &pool.key.user);
         let same_database = |key: &PoolKey| key.database == *database;
         let same_user = |key: &PoolKey| key.user == *user;
         let of_database = self.config.connections_of_database(database);
         let of_user = self.config.connections_of_user(user);
-        let limits: [Limit<'_>; 2] = [(of_database, &same_database), (of_user, &same_user)];
+        let limits: [ConnectionLimit<'_>; 2] = [(of_database, &same_database), (of_user, &same_user)];
         limits.iter().any(|(most, _)| *most > 0).then(|| what(&limits))
     }
 
     /// Other threads close an idle connection of the same database, and one of the same user.
-    fn ask_for_room(&self, pool: &Rc<Pool>) {
+    fn close_idle_elsewhere(&self, pool: &Rc<Pool>) {
         let key = pool.key.clone();
         self.threads.post_others(self.index, move |ctx| {
             let pools = ctx.pools();

@@ -15,7 +15,7 @@ use os::sync::Mutex;
 use crate::base::stats::{TICK, micros};
 
 #[derive(Debug, Default)]
-pub struct Load {
+pub struct ServerLoad {
     in_use: Cell<u32>,
     opening: Cell<u32>,
     turn: Cell<u64>,
@@ -23,26 +23,26 @@ pub struct Load {
 
 /// Counts one connection in use, or one login that is under way, until it is dropped.
 pub struct LoadGuard {
-    load: Rc<Load>,
+    load: Rc<ServerLoad>,
     counter: Counter,
 }
 
-type Counter = fn(&Load) -> &Cell<u32>;
+type Counter = fn(&ServerLoad) -> &Cell<u32>;
 
 impl LoadGuard {
     /// A connection is in use from now on.
     #[must_use]
-    pub fn of(load: &Rc<Load>) -> LoadGuard {
+    pub fn of(load: &Rc<ServerLoad>) -> LoadGuard {
         LoadGuard::counted(load, |load| &load.in_use)
     }
 
     /// A login is under way from now on.
     #[must_use]
-    pub fn login(load: &Rc<Load>) -> LoadGuard {
+    pub fn login(load: &Rc<ServerLoad>) -> LoadGuard {
         LoadGuard::counted(load, |load| &load.opening)
     }
 
-    fn counted(load: &Rc<Load>, counter: Counter) -> LoadGuard {
+    fn counted(load: &Rc<ServerLoad>, counter: Counter) -> LoadGuard {
         counter(load).update(|n| n + 1);
         LoadGuard { load: load.clone(), counter }
     }
@@ -54,7 +54,7 @@ impl Drop for LoadGuard {
     }
 }
 
-impl Load {
+impl ServerLoad {
     /// What is compared, the least first.
     fn rank(&self) -> (u32, u64) {
         (self.in_use.get() + self.opening.get(), self.turn.get())
@@ -63,12 +63,12 @@ impl Load {
 
 /// Where the connections of a pool lead, on all threads together.
 #[derive(Debug, Default)]
-pub struct Spread {
+pub struct ConnectionDistribution {
     counts: Mutex<BTreeMap<String, usize>>,
     moved_at_us: AtomicU64,
 }
 
-impl Spread {
+impl ConnectionDistribution {
     /// Counts connections as they begin to be opened, and as they go.
     pub fn change(&self, address: &str, by: isize) {
         let mut counts = self.counts.lock();
@@ -97,38 +97,41 @@ impl Spread {
 
 /// All servers' loads, as one thread knows them.
 #[derive(Debug, Default)]
-pub struct Loads {
-    all: RefCell<BTreeMap<Rc<str>, Rc<Load>>>,
+pub struct ServerLoads {
+    all: RefCell<BTreeMap<Rc<str>, Rc<ServerLoad>>>,
     turn: Cell<u64>,
 }
 
-impl Loads {
+impl ServerLoads {
     #[must_use]
-    pub fn of(&self, address: &Rc<str>) -> Rc<Load> {
+    pub fn of(&self, address: &Rc<str>) -> Rc<ServerLoad> {
         self.all.borrow_mut().entry(address.clone()).or_default().clone()
     }
 
     /// It was given work: others come before it now, if they have as little to do.
-    pub fn took(&self, load: &Load) {
+    pub fn took(&self, load: &ServerLoad) {
         self.turn.set(self.turn.get() + 1);
         load.turn.set(self.turn.get());
     }
 
     /// Where the next connection leads.
     #[must_use]
-    pub fn least<'a>(&self, candidates: impl Iterator<Item = &'a Rc<str>>) -> Option<(Rc<str>, Rc<Load>)> {
+    pub fn least<'a>(
+        &self,
+        candidates: impl Iterator<Item = &'a Rc<str>>,
+    ) -> Option<(Rc<str>, Rc<ServerLoad>)> {
         let best = candidates.map(|address| (address, self.of(address))).min_by_key(|(_, load)| load.rank());
         best.map(|(address, load)| (address.clone(), load))
     }
 
     /// The place in a list of the load that has least to do; the last of several that are the same load.
     #[must_use]
-    pub fn pick<'a>(&self, loads: impl Iterator<Item = &'a Rc<Load>>) -> Option<usize> {
+    pub fn pick<'a>(&self, loads: impl Iterator<Item = &'a Rc<ServerLoad>>) -> Option<usize> {
         loads.enumerate().min_by_key(|(at, load)| (load.rank(), Reverse(*at))).map(|(at, _)| at)
     }
 
     /// Forgets those that nobody is connected to.
-    pub fn tidy(&self) {
+    pub fn remove_unused(&self) {
         self.all.borrow_mut().retain(|_, load| Rc::strong_count(load) > 1);
     }
 }
@@ -151,7 +154,7 @@ mod tests {
 
     #[test]
     fn the_one_with_least_in_use_is_next_and_then_whose_turn_it_is() {
-        let loads = Loads::default();
+        let loads = ServerLoads::default();
         let all = addresses(&["a", "b", "c"]);
         let mut uses = Vec::new();
         let mut order = String::new();
@@ -175,7 +178,7 @@ mod tests {
 
     #[test]
     fn threads_move_connections_one_after_the_other() {
-        let spread = Spread::default();
+        let spread = ConnectionDistribution::default();
         spread.change("a", 1);
         spread.change("a", 1);
         spread.change("b", 1);

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use tokio::time::{timeout, timeout_at};
 
 use super::Pool;
-use super::access::{Fingerprint, Reading};
+use super::access::{CatalogSnapshot, SessionFingerprint};
 use super::context::PoolContext;
 use super::pooled::PooledServer;
 use crate::server::login::unreachable_at;
-use crate::server::{QueryError, Refusal};
+use crate::server::{ConnectError, QueryError};
 
 /// How long one of the pool's own queries may take before its connection is closed.
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl Pool {
     ///
     /// # Errors
     /// The error that the server would send.
-    pub(crate) async fn check_login(self: &Rc<Pool>) -> Result<(), Refusal> {
+    pub(crate) async fn check_login(self: &Rc<Pool>) -> Result<(), ConnectError> {
         let access = &self.share.access;
         let serves =
             |ctx: &Rc<PoolContext>| !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
@@ -71,7 +71,7 @@ impl Pool {
         if self.share.idle_elsewhere(ctx.index) {
             let key = self.key.clone();
             ctx.threads.post_others(ctx.index, move |ctx| {
-                if let Some(pool) = ctx.pool_there(&key).filter(|pool| pool.idle.count() > 0) {
+                if let Some(pool) = ctx.existing_pool(&key).filter(|pool| pool.idle.count() > 0) {
                     // Its idle connections may all turn out to be closed.
                     if !pool.check_on_idle() {
                         pool.open_for_check(ctx);
@@ -91,7 +91,8 @@ impl Pool {
     }
 
     fn open_for_check(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
-        if self.share.access.is_requested() && self.opening.get() == 0 && self.share.taken() < self.most() {
+        if self.share.access.is_requested() && self.opening.get() == 0 && self.share.taken() < self.max_size()
+        {
             self.open_one(ctx);
         }
     }
@@ -128,7 +129,7 @@ impl Pool {
         ctx: &PoolContext,
         generation: u64,
         server: &mut PooledServer,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ConnectError> {
         let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
@@ -141,7 +142,7 @@ impl Pool {
     }
 
     /// Handles a login that the server has refused for a reason that will not pass by itself.
-    pub(super) fn login_refused(&self, refusal: &Refusal) {
+    pub(super) fn login_refused(&self, refusal: &ConnectError) {
         let access = &self.share.access;
         // PostgreSQL keeps existing sessions when logins are disallowed. Their transactions wait for the remaining
         // connections.
@@ -190,7 +191,7 @@ impl Pool {
     }
 
     /// The messages and their order are those of a PostgreSQL login.
-    fn reading(&self, row: &[Option<String>]) -> Reading {
+    fn reading(&self, row: &[Option<String>]) -> CatalogSnapshot {
         let column = |index: usize| row.get(index).and_then(Option::as_deref).unwrap_or_default();
         let (user, database) = (&self.key.user, self.dbname.borrow());
         let denial = match (column(1), column(2), column(3)) {
@@ -202,9 +203,9 @@ impl Pool {
             _ => None,
         };
         let session = [column(4), column(5), column(6)].join(" ");
-        Reading {
-            fingerprint: Fingerprint { database: column(0).parse().ok(), session },
-            denial: denial.map(|(code, message)| Refusal::fatal(code, message)),
+        CatalogSnapshot {
+            fingerprint: SessionFingerprint { database: column(0).parse().ok(), session },
+            denial: denial.map(|(code, message)| ConnectError::fatal(code, message)),
         }
     }
 
@@ -213,7 +214,7 @@ impl Pool {
         let Some(ctx) = self.context() else { return };
         let key = self.key.clone();
         ctx.threads.post_all(move |ctx| {
-            if let Some(pool) = ctx.pool_there(&key) {
+            if let Some(pool) = ctx.existing_pool(&key) {
                 pool.close_unwanted();
             }
         });
@@ -221,7 +222,7 @@ impl Pool {
 }
 
 /// Whether the server refused a login for a reason that the catalog query reports too. Code 28000 has other causes.
-fn is_disallowed(refusal: &Refusal) -> bool {
+fn is_disallowed(refusal: &ConnectError) -> bool {
     matches!(refusal.code.as_str(), "42501" | "55000") || refusal.message.ends_with(NO_LOGIN)
 }
 

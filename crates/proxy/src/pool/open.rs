@@ -13,7 +13,7 @@ use super::outage::REPORT_AFTER;
 use super::pooled::{PoolSlot, PooledServer};
 use crate::config::target::Target;
 use crate::server::login::{self, LoginRequest, unreachable_at};
-use crate::server::{Connection, Refusal, connect_query};
+use crate::server::{ConnectError, ServerConnection, connect_query};
 
 /// Opens one connection for a pool.
 ///
@@ -24,7 +24,7 @@ pub async fn open(
     pool: &Rc<Pool>,
     address: Rc<str>,
     slot: PoolSlot,
-) -> Result<Box<PooledServer>, Refusal> {
+) -> Result<Box<PooledServer>, ConnectError> {
     let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation);
     let mut server = open_with(ctx, pool, address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, &mut server).await?;
@@ -48,21 +48,27 @@ pub async fn open_with(
     address: Rc<str>,
     slot: PoolSlot,
     more: &[(&[u8], &[u8])],
-) -> Result<Box<PooledServer>, Refusal> {
+) -> Result<Box<PooledServer>, ConnectError> {
     let opening = async {
         let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.credential);
         let request = LoginRequest { dialer: &ctx.dialer, user, dbname, credential };
         let (socket, (reported, key)) = login::negotiate(&request, &address, more).await?;
         let term = ctx.routing.borrow().term;
         let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
-        let conn = Connection::new(socket, backend, address.clone(), key, Instant::now());
+        let conn = ServerConnection::new(socket, backend, address.clone(), key, Instant::now());
         Ok(PooledServer::new(ctx, conn, slot))
     };
     timeout(ctx.config.timeouts.server_connect, opening).await.map_err(|_| timed_out(&address))?
 }
 
 /// A login at `address` that began at `begun` has failed.
-pub fn record_failure(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
+pub fn record_failure(
+    ctx: &PoolContext,
+    pool: &Pool,
+    address: &Rc<str>,
+    begun: Instant,
+    refusal: &ConnectError,
+) {
     // A server that only refuses one more connection still serves this pool's clients on the others.
     let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.opening.get();
     if serves || ctx.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
@@ -86,17 +92,17 @@ pub fn record_success(ctx: &PoolContext, address: &str) {
     }
 }
 
-fn timed_out(address: &str) -> Refusal {
+fn timed_out(address: &str) -> ConnectError {
     unreachable_at(address, &io::ErrorKind::TimedOut.into())
 }
 
 /// Takes for the leader only what takes writes, and learns in whose term it does: where routes are late, an older
 /// leader may be back as a standby, or lead again (C-20).
-pub(crate) async fn prove_leader(mut server: Box<PooledServer>) -> Result<Box<PooledServer>, Refusal> {
+pub(crate) async fn prove_leader(mut server: Box<PooledServer>) -> Result<Box<PooledServer>, ConnectError> {
     let address = server.address.clone();
     let Some(timeline) = server.timeline().await.map_err(|why| unreachable_at(&address, &why))? else {
         let message = format!("the server at {address} is in recovery, and does not lead");
-        return Err(Refusal::for_now("57P03", message));
+        return Err(ConnectError::for_now("57P03", message));
     };
     server.backend.timeline = timeline;
     Ok(server)

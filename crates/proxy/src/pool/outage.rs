@@ -14,10 +14,10 @@ const STALE_AFTER: Duration = Duration::from_secs(5);
 
 /// The current run of failed connections to the primary, shared by all threads.
 #[derive(Debug, Default)]
-pub struct Outage(Option<Failures>);
+pub struct Outage(Option<FailureRun>);
 
 #[derive(Debug)]
-struct Failures {
+struct FailureRun {
     address: String,
     why: String,
     first: Instant,
@@ -39,7 +39,7 @@ impl Outage {
         let earlier = self.0.take().filter(|f| f.address == address && now < f.expires);
         let (first, logged) = earlier.map_or((attempt.start, None), |f| (f.first, f.logged));
         let logs = now >= first + REPORT_AFTER && logged.is_none_or(|at| now >= at + LOG_INTERVAL);
-        self.0 = Some(Failures {
+        self.0 = Some(FailureRun {
             address: address.to_string(),
             why: why.to_string(),
             first,
@@ -57,7 +57,7 @@ impl Outage {
 
     pub fn at(&self, address: &str, now: Instant) -> Option<&str> {
         let lasts =
-            |f: &&Failures| f.address == address && f.last >= f.first + REPORT_AFTER && now < f.expires;
+            |f: &&FailureRun| f.address == address && f.last >= f.first + REPORT_AFTER && now < f.expires;
         self.0.as_ref().filter(lasts).map(|f| f.why.as_str())
     }
 }

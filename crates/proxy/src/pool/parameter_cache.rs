@@ -10,20 +10,20 @@ use route::Settings;
 const SETTINGS_MAX: usize = 64;
 
 /// What a server reports of itself (ParameterStatus).
-pub type Reported = Arc<BTreeMap<String, String>>;
+pub type ServerParameters = Arc<BTreeMap<String, String>>;
 
 #[derive(Debug, Default)]
-pub struct ParameterCache(Mutex<BTreeMap<Settings, Reported>>);
+pub struct ParameterCache(Mutex<BTreeMap<Settings, ServerParameters>>);
 
 impl ParameterCache {
     /// What clients with these settings are told, if one was in before.
     #[must_use]
-    pub fn get(&self, settings: &Settings) -> Option<Reported> {
+    pub fn get(&self, settings: &Settings) -> Option<ServerParameters> {
         self.0.lock().get(settings).cloned()
     }
 
     /// A server reports this of itself, set up with these settings.
-    pub fn learn(&self, settings: Arc<Settings>, reported: Reported) {
+    pub fn learn(&self, settings: Arc<Settings>, reported: ServerParameters) {
         let mut all = self.0.lock();
         if all.len() >= SETTINGS_MAX {
             all.retain(|settings, _| settings.is_empty());
@@ -38,7 +38,7 @@ impl ParameterCache {
 
     /// A fresh server reports this of itself. If it is another one, or was set up anew, the rest is to be asked
     /// for again.
-    pub fn opened(&self, fresh: &Reported) {
+    pub fn opened(&self, fresh: &ServerParameters) {
         if self.get(&Settings::new()).is_none_or(|known| known != *fresh) {
             self.clear();
             self.learn(Arc::default(), fresh.clone());

@@ -6,24 +6,24 @@ use std::time::Instant;
 
 use super::Pool;
 use super::context::PoolContext;
-use super::load::{Load, LoadGuard};
+use super::load::{LoadGuard, ServerLoad};
 use super::server_info::ServerInfo;
-use super::shared::Permit;
-use crate::server::Connection;
+use super::shared::PoolPermit;
+use crate::server::ServerConnection;
 
 /// A connection in its pool or lent to a client.
 #[derive(derive_more::Deref, derive_more::DerefMut)]
 pub struct PooledServer {
     #[deref]
     #[deref_mut]
-    pub conn: Connection,
+    pub conn: ServerConnection,
     /// When it was last given back.
     pub used: Instant,
     /// A cancel for it is under way: until that is over nobody else may get it.
     pub cancels: Rc<Cell<u32>>,
     pub info: Rc<ServerInfo>,
     /// What its server has to do.
-    pub load: Rc<Load>,
+    pub load: Rc<ServerLoad>,
     /// Counts it there while somebody has it.
     pub in_use: Option<LoadGuard>,
     /// Its server was the leader when it was last given to somebody.
@@ -37,7 +37,7 @@ pub struct PooledServer {
 impl PooledServer {
     /// Registers a connection on this thread. It is boxed because it changes hands twice in each transaction.
     #[must_use]
-    pub fn new(ctx: &PoolContext, conn: Connection, slot: PoolSlot) -> Box<PooledServer> {
+    pub fn new(ctx: &PoolContext, conn: ServerConnection, slot: PoolSlot) -> Box<PooledServer> {
         let info = ctx.register(&slot.pool, conn.address.clone(), conn.socket.stream(), conn.key.0);
         Box::new(PooledServer {
             load: ctx.loads.of(&conn.address),
@@ -63,14 +63,14 @@ pub struct PoolSlot {
     pub pool: Rc<Pool>,
     address: Rc<str>,
     /// The place that all threads count; nothing once the connection went to another.
-    pub(crate) shared: Option<Permit>,
+    pub(crate) shared: Option<PoolPermit>,
     counts: bool,
 }
 
 impl PoolSlot {
     /// One in `pool`, for a connection to `address`.
     #[must_use]
-    pub fn of(pool: &Rc<Pool>, address: &Rc<str>, shared: Permit) -> PoolSlot {
+    pub fn of(pool: &Rc<Pool>, address: &Rc<str>, shared: PoolPermit) -> PoolSlot {
         let mut slot = PoolSlot::beside(pool, address);
         slot.count(shared);
         slot
@@ -83,7 +83,7 @@ impl PoolSlot {
     }
 
     /// It counts from now on.
-    pub fn count(&mut self, shared: Permit) {
+    pub fn count(&mut self, shared: PoolPermit) {
         self.shared = Some(shared);
         if !std::mem::replace(&mut self.counts, true) {
             self.pool.slot_taken(&self.address);

@@ -7,19 +7,19 @@
 //! has become old. Costs nothing while the pool is not full.
 
 use super::Pool;
-use crate::config::database::Reserve;
+use crate::config::database::ReservePool;
 
 impl Pool {
     /// Connections that it may have at most, with all of its reserve.
     #[must_use]
-    pub fn most(&self) -> usize {
+    pub fn max_size(&self) -> usize {
         self.share.size() + self.reserve.get().size
     }
 
     /// Connections that it may have now.
     #[must_use]
     pub fn slots(&self) -> usize {
-        if self.late() > 0 { self.most() } else { self.share.size() }
+        if self.late() > 0 { self.max_size() } else { self.share.size() }
     }
 
     /// For how many of those who wait one more connection may be opened.
@@ -30,7 +30,7 @@ impl Pool {
 
     /// How many wait for so long that the reserve is for them.
     fn late(&self) -> usize {
-        let Reserve { size, after: Some(after) } = self.reserve.get() else { return 0 };
+        let ReservePool { size, after: Some(after) } = self.reserve.get() else { return 0 };
         if size == 0 || self.share.taken() < self.share.size() {
             return 0;
         }

@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime};
 use wire::start::Replication;
 
 use super::Pool;
-use crate::base::stats::Count;
+use crate::base::stats::PoolStat;
 
 pub struct ServerInfo {
     /// Its number, from 1 on.
@@ -64,7 +64,7 @@ impl Drop for ServerInfo {
         if self.moved.get() {
             return;
         }
-        self.pool.totals.add(Count::Closed, 1);
-        self.pool.totals.add_time(Count::LifetimeUs, self.opened.elapsed());
+        self.pool.totals.add(PoolStat::Closed, 1);
+        self.pool.totals.add_time(PoolStat::LifetimeUs, self.opened.elapsed());
     }
 }

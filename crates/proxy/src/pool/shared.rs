@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::access::Access;
-use super::load::Spread;
+use super::access::AccessCache;
+use super::load::ConnectionDistribution;
 use super::parameter_cache::ParameterCache;
 
 /// How much longer than any of its own somebody on another thread must wait to be served first.
 pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
 
 /// Nobody waits.
-const NOBODY: u64 = 0;
+const NO_WAITER: u64 = 0;
 
 /// Of one pool.
 #[derive(Debug)]
@@ -26,22 +26,22 @@ pub struct SharedPool {
     /// How its clients are welcomed.
     pub parameters: ParameterCache,
     /// Whether new clients may log in, and which connections are still current.
-    pub(crate) access: Access,
+    pub(crate) access: AccessCache,
     /// Where its connections lead.
-    pub spread: Spread,
+    pub spread: ConnectionDistribution,
     size: AtomicUsize,
     taken: AtomicUsize,
     clients: AtomicUsize,
     /// Threads on which somebody waits for a connection that is not theirs.
     asking: AtomicUsize,
-    threads: Box<[Thread]>,
+    threads: Box<[ThreadState]>,
 }
 
 /// What one thread tells the others; in a cache line of its own, as it tells it often.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Thread {
-    /// Since when the first there waits, in microseconds since the start; `NOBODY`.
+struct ThreadState {
+    /// Since when the first there waits, in microseconds since the start; `NO_WAITER`.
     since: AtomicU64,
     /// Connections that nobody uses.
     idle: AtomicUsize,
@@ -49,13 +49,13 @@ struct Thread {
 
 /// A place for one connection; free again when it is dropped.
 #[derive(Debug)]
-pub struct Permit {
+pub struct PoolPermit {
     share: Arc<SharedPool>,
     /// The pool's generation when the login of the connection began.
     pub generation: u64,
 }
 
-impl Drop for Permit {
+impl Drop for PoolPermit {
     fn drop(&mut self) {
         self.share.taken.fetch_sub(1, Ordering::Relaxed);
     }
@@ -67,13 +67,13 @@ impl SharedPool {
     pub fn new(size: usize, threads: usize) -> SharedPool {
         SharedPool {
             parameters: ParameterCache::default(),
-            access: Access::default(),
-            spread: Spread::default(),
+            access: AccessCache::default(),
+            spread: ConnectionDistribution::default(),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
             clients: AtomicUsize::new(0),
             asking: AtomicUsize::new(0),
-            threads: (0..threads).map(|_| Thread::default()).collect(),
+            threads: (0..threads).map(|_| ThreadState::default()).collect(),
         }
     }
 
@@ -110,15 +110,15 @@ impl SharedPool {
 
     /// Takes one of so many places for one more connection, if it is there.
     #[must_use]
-    pub fn take(self: &Arc<SharedPool>, slots: usize) -> Option<Permit> {
+    pub fn take(self: &Arc<SharedPool>, slots: usize) -> Option<PoolPermit> {
         let more = |taken| (taken < slots).then_some(taken + 1);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
-        Some(Permit { share: self.clone(), generation: self.access.generation() })
+        Some(PoolPermit { share: self.clone(), generation: self.access.generation() })
     }
 
     /// Tells since when the first on a thread waits.
     pub fn waits(&self, thread: usize, since: Option<u64>) {
-        let now = since.map_or(NOBODY, |since| since.max(1));
+        let now = since.map_or(NO_WAITER, |since| since.max(1));
         let before = self.threads[thread].since.load(Ordering::Relaxed);
         if before == now
             || self.threads[thread]
@@ -130,8 +130,8 @@ impl SharedPool {
             return;
         }
         match (before, now) {
-            (NOBODY, _) => drop(self.asking.fetch_add(1, Ordering::Relaxed)),
-            (_, NOBODY) => drop(self.asking.fetch_sub(1, Ordering::Relaxed)),
+            (NO_WAITER, _) => drop(self.asking.fetch_add(1, Ordering::Relaxed)),
+            (_, NO_WAITER) => drop(self.asking.fetch_sub(1, Ordering::Relaxed)),
             (_, _) => {}
         }
     }
@@ -152,7 +152,7 @@ impl SharedPool {
     #[must_use]
     pub fn waits_since(&self) -> Option<u64> {
         let all = self.threads.iter().map(|told| told.since.load(Ordering::Relaxed));
-        all.filter(|since| *since != NOBODY).min()
+        all.filter(|since| *since != NO_WAITER).min()
     }
 
     /// Which other thread gets what has just become free here, where the first waits since `own`: takes on to
@@ -165,13 +165,13 @@ impl SharedPool {
         let fair = u64::try_from(FAIR_WITHIN.as_micros()).unwrap_or(u64::MAX);
         let others = self.threads.iter().enumerate().filter(|(thread, _)| *thread != here);
         let others = others.map(|(thread, told)| (told.since.load(Ordering::Relaxed), thread));
-        let (since, thread) = others.filter(|(since, _)| *since != NOBODY).min()?;
+        let (since, thread) = others.filter(|(since, _)| *since != NO_WAITER).min()?;
         if own().is_some_and(|own| since.saturating_add(fair) >= own) {
             return None;
         }
         self.threads[thread]
             .since
-            .compare_exchange(since, NOBODY, Ordering::Relaxed, Ordering::Relaxed)
+            .compare_exchange(since, NO_WAITER, Ordering::Relaxed, Ordering::Relaxed)
             .ok()?;
         self.asking.fetch_sub(1, Ordering::Relaxed);
         Some(thread)

@@ -14,41 +14,41 @@ use route::Backend;
 use super::Pool;
 use super::context::PoolContext;
 use super::pooled::{PoolSlot, PooledServer};
-use super::shared::Permit;
+use super::shared::PoolPermit;
 use crate::net::buffered::BufferedSocket;
 use crate::net::stream::DetachedStream;
-use crate::server::Connection;
+use crate::server::ServerConnection;
 
 /// A connection on its way.
-pub struct Transfer {
+pub struct ConnectionTransfer {
     socket: DetachedStream,
     backend: Backend,
     address: String,
     key: (u32, Vec<u8>),
     opened: Instant,
     replayed: u64,
-    slot: Permit,
+    slot: PoolPermit,
 }
 
 impl PooledServer {
     /// Takes it out of this thread; nothing if it can't be moved, and is closed.
-    fn pack(mut self: Box<Self>) -> Option<Transfer> {
+    fn pack(mut self: Box<Self>) -> Option<ConnectionTransfer> {
         let slot = self.slot.shared.take()?;
         let address = self.address.to_string();
         self.info.moved.set(true);
-        let Connection { socket, mut backend, key, opened, .. } = self.conn;
+        let ServerConnection { socket, mut backend, key, opened, .. } = self.conn;
         let socket = DetachedStream::of(socket.into_stream())?;
         backend.moved();
-        Some(Transfer { socket, backend, address, key, opened, replayed: self.replayed, slot })
+        Some(ConnectionTransfer { socket, backend, address, key, opened, replayed: self.replayed, slot })
     }
 }
 
-impl Transfer {
+impl ConnectionTransfer {
     fn unpack(self, ctx: &Rc<PoolContext>, pool: &Rc<Pool>) -> io::Result<Box<PooledServer>> {
         let address: Rc<str> = self.address.into();
         let slot = PoolSlot::of(pool, &address, self.slot);
         let socket = BufferedSocket::new(self.socket.into_stream()?);
-        let conn = Connection::new(socket, self.backend, address, self.key, self.opened);
+        let conn = ServerConnection::new(socket, self.backend, address, self.key, self.opened);
         let mut server = PooledServer::new(ctx, conn, slot);
         server.replayed = self.replayed;
         Ok(server)
@@ -95,14 +95,14 @@ impl Pool {
     }
 
     /// Tells the other threads since when somebody waits here; if it `asks`, whoever has an idle connection gives it.
-    pub(crate) fn tell_others(&self, ctx: &Rc<PoolContext>, asks: bool) {
+    pub(crate) fn publish_waiters(&self, ctx: &Rc<PoolContext>, asks: bool) {
         // Pools that share a limit want to know, on one thread as well.
         let served = !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
         self.share.waits(ctx.index, self.oldest(ctx).filter(|_| served));
         if asks && ctx.threads.count() > 1 {
             let (key, here) = (self.key.clone(), ctx.index);
             ctx.threads.post_others(here, move |ctx| {
-                if let Some(pool) = ctx.pool_there(&key) {
+                if let Some(pool) = ctx.existing_pool(&key) {
                     pool.lend(ctx, here);
                 }
             });

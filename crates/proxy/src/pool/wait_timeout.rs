@@ -10,12 +10,12 @@ use wire::back::Diagnostic;
 
 use super::Pool;
 use super::context::PoolContext;
-use crate::base::control::Order;
-use crate::server::Refusal;
+use crate::base::control::ClientSignal;
+use crate::server::ConnectError;
 
 impl Pool {
     /// Nobody here can be served.
-    pub fn refuse_all(&self, refusal: &Refusal) {
+    pub fn refuse_all(&self, refusal: &ConnectError) {
         let all = std::mem::take(&mut *self.waiters.borrow_mut());
         all.iter().filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
     }
@@ -24,36 +24,36 @@ impl Pool {
     pub(super) fn expire_waiters(&self, ctx: &PoolContext) {
         let limit = ctx.config.hold.timeout;
         if let Some(query) = self.timeouts.get().query.filter(|query| *query < limit) {
-            self.refuse_late(query, &Refusal::fatal("57014", QUERY_TIMEOUT));
+            self.refuse_late(query, &ConnectError::fatal("57014", QUERY_TIMEOUT));
         }
         let why = if self.paused.get() {
             format!("database \"{}\" was paused by an administrator", self.key.database)
         } else {
             ctx.why_waiting(self.wants.get())
         };
-        self.refuse_late(limit, &Refusal::for_now("57P03", why));
+        self.refuse_late(limit, &ConnectError::for_now("57P03", why));
     }
 
     /// Whoever has waited longer than `limit` is refused.
-    fn refuse_late(&self, limit: Duration, refusal: &Refusal) {
+    fn refuse_late(&self, limit: Duration, refusal: &ConnectError) {
         let next = || self.waiters.borrow_mut().pop_front_if(|w| w.gone.get() || w.since.elapsed() > limit);
         std::iter::from_fn(next).filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
     }
 
     /// Whoever has waited for longer than this is told so, once.
-    pub fn tell_waiting(&self, longer_than: Duration) {
+    pub fn send_wait_notices(&self, longer_than: Duration) {
         let waiters = self.waiters.borrow();
         // Those who came first wait longest.
         let long = waiters.iter().take_while(|waiter| waiter.since.elapsed() > longer_than);
         for waiter in long.filter(|waiter| !waiter.gone.get() && !waiter.told.replace(true)) {
-            waiter.control.give(Order::Wait);
+            waiter.control.give(ClientSignal::WaitNotice);
         }
     }
 }
 
 /// The words, by what it waits for.
 #[must_use]
-pub fn words(ctx: &PoolContext, pool: &Pool) -> Diagnostic<'static> {
+pub fn wait_notice(ctx: &PoolContext, pool: &Pool) -> Diagnostic<'static> {
     let text = match ctx.routing.borrow().holds(pool.wants.get()) {
         true => "waiting for a server that takes this statement",
         false => "waiting for a connection to a server: all are in use",

@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use super::global::GlobalPools;
 use super::pooled::PooledServer;
-use crate::base::control::{Control, Order};
-use crate::server::Refusal;
+use crate::base::control::{ClientControl, ClientSignal};
+use crate::server::ConnectError;
 
 pub struct Waiter {
     /// What came of it.
-    pub got: RefCell<Option<Result<Box<PooledServer>, Refusal>>>,
+    pub got: RefCell<Option<Result<Box<PooledServer>, ConnectError>>>,
     /// Nobody waits here any more.
     pub gone: Cell<bool>,
     pub since: Instant,
@@ -21,7 +21,7 @@ pub struct Waiter {
     pub(crate) told: Cell<bool>,
     /// What it has said and nobody has heard yet.
     pub(crate) held: RefCell<Option<HeldBytes>>,
-    pub(crate) control: Rc<Control>,
+    pub(crate) control: Rc<ClientControl>,
 }
 
 /// Leaves the queue when it is dropped.
@@ -55,7 +55,7 @@ impl Drop for HeldBytes {
 impl Waiter {
     /// One whose `control` is told when something came of it.
     #[must_use]
-    pub fn new(control: &Rc<Control>) -> Rc<Waiter> {
+    pub fn new(control: &Rc<ClientControl>) -> Rc<Waiter> {
         Rc::new(Waiter {
             got: RefCell::new(None),
             gone: Cell::new(false),
@@ -66,9 +66,9 @@ impl Waiter {
         })
     }
 
-    pub fn give(&self, got: Result<Box<PooledServer>, Refusal>) {
+    pub fn give(&self, got: Result<Box<PooledServer>, ConnectError>) {
         *self.got.borrow_mut() = Some(got);
-        self.control.give(Order::Look);
+        self.control.give(ClientSignal::Wake);
     }
 }
 

@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 use super::context::PoolContext;
-use super::idle::Servers;
+use super::idle::ServerList;
 use super::pooled::{PoolSlot, PooledServer};
 use super::{Pool, open};
 use crate::config::target::Target;
-use crate::server::{Refusal, connect_query};
+use crate::server::{ConnectError, connect_query};
 
 /// Warm connections of one thread at most.
 pub const WARM_MAX: usize = 128;
@@ -32,18 +32,18 @@ pub const RETRY: Duration = Duration::from_secs(10);
 /// Longest that a server may take to say that its recovery is over.
 pub const CHECK_LIMIT: Duration = Duration::from_millis(500);
 /// Between two questions.
-const ASK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
-pub struct Warm {
-    kept: RefCell<Servers>,
+pub struct WarmServers {
+    kept: RefCell<ServerList>,
     opening: Cell<usize>,
     /// The pool's generation in which the kept connections were opened.
     generation: Cell<u64>,
     refused: RefCell<BTreeMap<Rc<str>, Instant>>,
 }
 
-impl Warm {
+impl WarmServers {
     /// How many there are, those that are being opened among them.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -65,7 +65,7 @@ impl Warm {
         self.kept.borrow().iter().filter(|s| s.address == *address).count()
     }
 
-    fn take(&self, address: &Rc<str>) -> Servers {
+    fn take(&self, address: &Rc<str>) -> ServerList {
         self.kept.borrow_mut().extract_if(.., |s| s.address == *address).collect()
     }
 }
@@ -158,7 +158,7 @@ async fn leads(server: &mut PooledServer) -> io::Result<()> {
             server.backend.timeline = timeline;
             return Ok(());
         }
-        sleep(ASK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -167,7 +167,7 @@ async fn open_beside(
     pool: &Rc<Pool>,
     address: &Rc<str>,
     generation: u64,
-) -> Result<Box<PooledServer>, Refusal> {
+) -> Result<Box<PooledServer>, ConnectError> {
     let slot = PoolSlot::beside(pool, address);
     let mut server = open::open_with(ctx, pool, address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, &mut server).await?;
@@ -176,6 +176,6 @@ async fn open_beside(
         connect_query::run(&ctx.config, &pool.key.database, &mut server),
     )
     .await
-    .unwrap_or_else(|_| Err(Refusal::for_now("08006", "connect_query took too long".to_string())))?;
+    .unwrap_or_else(|_| Err(ConnectError::for_now("08006", "connect_query took too long".to_string())))?;
     Ok(server)
 }

@@ -5,24 +5,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use route::merge::Merged;
+use route::merge::MergedRoutes;
 use tokio::time::timeout;
 
 use super::Reactor;
-use crate::base::control::Order;
+use crate::base::control::ClientSignal;
 use crate::base::stats::count;
 use crate::topology::reachability::{self, PROBE_INTERVAL, PROBE_TIMEOUT};
-use crate::topology::routing::{Location, ReadPolicy, RouteRequest, Routing};
+use crate::topology::routing::{DatabaseLocation, ReadPolicy, RouteRequest, Routing};
 
 impl Reactor {
     /// What the agents say now, if there are any.
     #[must_use]
-    pub fn merged(&self) -> Option<Arc<Merged>> {
+    pub fn merged(&self) -> Option<Arc<MergedRoutes>> {
         self.pooler.dialer.routes.as_ref().map(|routes| routes.borrow().clone())
     }
 
     /// What the agents say is what counts from now on.
-    pub fn follow(self: &Rc<Reactor>, merged: &Merged) {
+    pub fn follow(self: &Rc<Reactor>, merged: &MergedRoutes) {
         let now = Instant::now();
         self.staleness.borrow_mut().note(&merged.members, now);
         let (cut_off, staleness) = (self.reachability.cut_off(), self.staleness.borrow().clone());
@@ -52,11 +52,11 @@ impl Reactor {
             self.frontend.report_drained(false);
         }
         // Whoever works on a server that does not lead any more, or can't be reached, lets go of it.
-        let order = if changed { Order::Cut } else { Order::Look };
+        let order = if changed { ClientSignal::ServerDemoted } else { ClientSignal::Wake };
         self.frontend.order(order, |_| true);
         self.pooler.pools().iter().for_each(|pool| {
             pool.backoff.forget();
-            pool.tidy();
+            pool.close_expired();
             pool.use_warm(&self.pooler);
         });
         self.pooler.pump_all();
@@ -64,7 +64,7 @@ impl Reactor {
     }
 
     /// Probes the standbys whose agents are silent.
-    pub fn probe_standbys(self: &Rc<Reactor>, merged: &Merged) {
+    pub fn probe_standbys(self: &Rc<Reactor>, merged: &MergedRoutes) {
         let all: BTreeMap<Rc<str>, bool> = reachability::standbys(merged).collect();
         self.reachability.keep(&all.keys().cloned().collect());
         for (address, silent) in all {
@@ -113,21 +113,22 @@ impl Reactor {
         let routing = Routing::configured(&self.config, self.reachability.cut_off());
         for pool in self.pooler.pools() {
             let mut wants = RouteRequest::of(&self.config, &pool.key.database, pool.key.target);
-            if pool.wants.get().location != Location::Common && !self.config.has_database(&pool.key.database)
+            if pool.wants.get().location != DatabaseLocation::Common
+                && !self.config.has_database(&pool.key.database)
             {
-                wants.location = Location::Removed;
+                wants.location = DatabaseLocation::Removed;
             }
             pool.wants.set(wants);
         }
         for client in self.frontend.clients.borrow().values() {
-            if client.pool.wants.get().location == Location::Removed {
+            if client.pool.wants.get().location == DatabaseLocation::Removed {
                 let is_queued = client.info.server.get() == 0 && client.info.waits.get().is_some();
-                client.control.give(if is_queued { Order::End } else { Order::Leave });
+                client.control.give(if is_queued { ClientSignal::End } else { ClientSignal::Drain });
             }
         }
         self.pooler.close_when_free(|server| {
             let wants = server.pool.wants.get();
-            wants.location != Location::Common && !routing.admits(wants, &server.address)
+            wants.location != DatabaseLocation::Common && !routing.admits(wants, &server.address)
         });
         self.rerouted(routing);
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use wire::start::Replication;
 
 use super::Reactor;
-use crate::base::control::Order;
+use crate::base::control::ClientSignal;
 use crate::client::context::ClientEntry;
 use crate::config::types::PoolMode;
 use crate::pool::gates::ShutdownMode;
@@ -59,7 +59,7 @@ pub fn shutdown(reactor: &Reactor, mode: ShutdownMode) {
         }
         if mode == ShutdownMode::Now {
             // `Reactor::ended` is told by the console, once it has answered.
-            reactor.frontend.order(Order::End, |_| true);
+            reactor.frontend.order(ClientSignal::End, |_| true);
         }
     };
     threads.post_all(here);
@@ -100,7 +100,7 @@ pub fn dismiss_clients(reactor: &Reactor) {
 }
 
 /// How a client is disconnected during `WAIT_FOR_SERVERS`; `None` if the proxy waits for it to leave.
-fn dismissal(reactor: &Reactor, client: &ClientEntry) -> Option<Order> {
+fn dismissal(reactor: &Reactor, client: &ClientEntry) -> Option<ClientSignal> {
     let has_server = client.info.server.get() != 0;
     let is_session =
         reactor.config.mode(&client.pool.key.database, &client.pool.key.user) == PoolMode::Session;
@@ -109,5 +109,5 @@ fn dismissal(reactor: &Reactor, client: &ClientEntry) -> Option<Order> {
     }
     // A queued client has begun nothing, and in a paused pool it would wait forever.
     let is_queued = !has_server && client.info.waits.get().is_some();
-    Some(if is_queued { Order::End } else { Order::Leave })
+    Some(if is_queued { ClientSignal::End } else { ClientSignal::Drain })
 }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use api::settings::proxy::{self as settings, Lines};
+use api::settings::proxy::{self as settings, ProxySettings};
 use host_config::ConfigError as FileError;
 use host_config::HostConfig;
 use os::sync::Mutex;
@@ -31,13 +31,13 @@ const ANY_HOST: &str =
     "cluster = { agents = [], ca = '', cert = '', key = '' }\ntls = { cert = '', key = '' }";
 
 /// Set if this process is a member's proxy.
-static MEMBER: Mutex<Option<Member>> = Mutex::new(None);
+static MEMBER: Mutex<Option<MemberConfigState>> = Mutex::new(None);
 
 #[derive(Clone)]
-struct Member {
+struct MemberConfigState {
     host: HostConfig,
     /// The settings that were last read.
-    lines: Lines,
+    lines: ProxySettings,
     /// Why they are not fully in effect.
     pending: Option<String>,
 }
@@ -52,7 +52,7 @@ pub fn load(host: HostConfig, path: &Path) -> Result<Config, FileError> {
     let wrong = |why: String| FileError::wrong(&file, why);
     let lines = read(&file).map_err(wrong)?.unwrap_or_default();
     let config = combine(base, &lines).map_err(wrong)?;
-    *member() = Some(Member { host, lines, pending: None });
+    *member() = Some(MemberConfigState { host, lines, pending: None });
     Ok(config)
 }
 
@@ -61,7 +61,11 @@ pub fn load(host: HostConfig, path: &Path) -> Result<Config, FileError> {
 ///
 /// # Errors
 /// Why a proxy would not start with them.
-pub fn check(host: Option<&HostConfig>, old: &Lines, new: &Lines) -> Result<Vec<&'static str>, String> {
+pub fn check(
+    host: Option<&HostConfig>,
+    old: &ProxySettings,
+    new: &ProxySettings,
+) -> Result<Vec<&'static str>, String> {
     let mut config = configure(host, new)?;
     if config.clients_max == 0 {
         return Err(
@@ -78,14 +82,14 @@ pub fn check(host: Option<&HostConfig>, old: &Lines, new: &Lines) -> Result<Vec<
 ///
 /// # Errors
 /// The parser's message.
-pub fn check_types(lines: &Lines) -> Result<(), String> {
+pub fn check_types(lines: &ProxySettings) -> Result<(), String> {
     let all = merge(any_host()?, lines)?;
     all.try_into::<Config>().map(drop).map_err(|e| e.message().to_string())
 }
 
 /// Reloads whenever the settings change. Returns at once in a standalone proxy.
 pub(crate) async fn follow(reactor: Rc<Reactor>) {
-    let Some(Member { host, lines: mut applied, .. }) = member().clone() else { return };
+    let Some(MemberConfigState { host, lines: mut applied, .. }) = member().clone() else { return };
     let mut restart = None;
     loop {
         tokio::time::sleep(POLL).await;
@@ -136,7 +140,7 @@ fn report(now: Option<String>) {
 }
 
 /// The checked settings in the file; `None` if they are the `known` ones or there is no file.
-fn read_changed(host: &HostConfig, known: &Lines) -> Result<Option<Lines>, String> {
+fn read_changed(host: &HostConfig, known: &ProxySettings) -> Result<Option<ProxySettings>, String> {
     let lines = read(&settings::file(host))?.filter(|lines| lines != known);
     if let Some(lines) = &lines {
         check_files(&configure(Some(host), lines)?)?;
@@ -144,7 +148,7 @@ fn read_changed(host: &HostConfig, known: &Lines) -> Result<Option<Lines>, Strin
     Ok(lines)
 }
 
-fn read(file: &Path) -> Result<Option<Lines>, String> {
+fn read(file: &Path) -> Result<Option<ProxySettings>, String> {
     match text_file::read(file) {
         Ok(text) => settings::from_text(&text).map(Some),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
@@ -152,7 +156,7 @@ fn read(file: &Path) -> Result<Option<Lines>, String> {
     }
 }
 
-fn configure(host: Option<&HostConfig>, lines: &Lines) -> Result<Config, String> {
+fn configure(host: Option<&HostConfig>, lines: &ProxySettings) -> Result<Config, String> {
     let base = match host {
         Some(host) => host_part(host, Path::new("")).map_err(reason)?,
         None => any_host()?,
@@ -187,7 +191,7 @@ fn host_part(host: &HostConfig, path: &Path) -> Result<Table, FileError> {
     Ok(table(all))
 }
 
-fn merge(mut all: Table, lines: &Lines) -> Result<Table, String> {
+fn merge(mut all: Table, lines: &ProxySettings) -> Result<Table, String> {
     for (key, value) in settings::to_config(lines)? {
         if !CLUSTER_WIDE.contains(&key.as_str()) {
             return Err(format!(
@@ -211,7 +215,7 @@ fn merge(mut all: Table, lines: &Lines) -> Result<Table, String> {
     Ok(all)
 }
 
-fn combine(host: Table, lines: &Lines) -> Result<Config, String> {
+fn combine(host: Table, lines: &ProxySettings) -> Result<Config, String> {
     let all = merge(host, lines)?;
     let text = all.to_string();
     // An error from the table names the key; one from the text names a line that nobody has written.
@@ -246,13 +250,13 @@ fn reason(error: FileError) -> String {
     }
 }
 
-fn update(change: impl FnOnce(&mut Member)) {
+fn update(change: impl FnOnce(&mut MemberConfigState)) {
     if let Some(member) = member().as_mut() {
         change(member);
     }
 }
 
-fn member() -> MutexGuard<'static, Option<Member>> {
+fn member() -> MutexGuard<'static, Option<MemberConfigState>> {
     MEMBER.lock()
 }
 
@@ -268,7 +272,7 @@ mod tests {
     }
 
     fn checked(host: Option<&HostConfig>, text: &str) -> Result<Vec<&'static str>, String> {
-        check(host, &Lines::new(), &settings::from_text(text).unwrap())
+        check(host, &ProxySettings::new(), &settings::from_text(text).unwrap())
     }
 
     #[test]
@@ -277,7 +281,7 @@ mod tests {
         for cert in [None, Some("/front".into())] {
             host.proxy.iter_mut().for_each(|p| (p.cert, p.key) = (cert.clone(), cert.clone()));
             let (own, combined) =
-                (Config::of_host(&host, Path::new("")), configure(Some(&host), &Lines::new()));
+                (Config::of_host(&host, Path::new("")), configure(Some(&host), &ProxySettings::new()));
             assert_eq!(format!("{:?}", combined.unwrap()), format!("{:?}", own.unwrap()));
         }
     }

@@ -22,7 +22,7 @@ const LOOKS_A_SECOND: u32 = 5;
 
 /// Tells it until the proxy ends, if there is a cluster to tell. The proxy also begins to follow the
 /// cluster's access rules here, and a member's proxy the cluster's settings.
-pub async fn tell(reactor: Rc<Reactor>) {
+pub async fn report_status(reactor: Rc<Reactor>) {
     let Some(follower) = &reactor.follower else { return };
     tokio::task::spawn_local(member::follow(reactor.clone()));
     tokio::task::spawn_local(follower.hba().clone().follow());

@@ -18,9 +18,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::execute::set_paused;
-use crate::base::control::Order;
+use crate::base::control::ClientSignal;
 use crate::base::stats::TICK;
-use crate::config::types::Sigterm;
+use crate::config::types::SigtermMode;
 use crate::pool::gates::ShutdownMode;
 use crate::reactor::Reactor;
 use crate::reactor::shutdown::shutdown;
@@ -39,7 +39,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs the handlers. Signals that arrive before `obey` runs are kept for it.
+    /// Installs the handlers. Signals that arrive before `handle_signals` runs are kept for it.
     ///
     /// # Errors
     /// The operating system refused a handler.
@@ -55,20 +55,20 @@ impl Signals {
     }
 
     /// Acts on signals until the proxy exits.
-    pub async fn obey(mut self, reactor: Rc<Reactor>) {
+    pub async fn handle_signals(mut self, reactor: Rc<Reactor>) {
         let gates = &reactor.pooler.global.gates;
         let mut draining = false;
         loop {
             tokio::select! {
                 _ = self.term.recv() => match (reactor.config.sigterm, gates.stop()) {
                     // A service manager and the guard may both send SIGTERM to a member's proxy.
-                    (Sigterm::Drain, _) if draining => {}
-                    (Sigterm::Drain, ShutdownMode::No | ShutdownMode::WithLastClient) => {
+                    (SigtermMode::Drain, _) if draining => {}
+                    (SigtermMode::Drain, ShutdownMode::No | ShutdownMode::WithLastClient) => {
                         draining = true;
                         tokio::task::spawn_local(drain(reactor.clone()));
                     }
-                    (Sigterm::WaitForClients, ShutdownMode::No) if !draining => shutdown(&reactor, ShutdownMode::WithLastClient),
-                    (Sigterm::Drain | Sigterm::WaitForClients, _) => break,
+                    (SigtermMode::WaitForClients, ShutdownMode::No) if !draining => shutdown(&reactor, ShutdownMode::WithLastClient),
+                    (SigtermMode::Drain | SigtermMode::WaitForClients, _) => break,
                 },
                 _ = self.int.recv() => {
                     if draining || gates.stop() != ShutdownMode::No {
@@ -101,7 +101,7 @@ async fn drain(reactor: Rc<Reactor>) {
         // Repeated for clients that were still logging in.
         if told.is_none_or(|told: Instant| told.elapsed() >= TICK) {
             told = Some(Instant::now());
-            threads.post_all(|reactor| reactor.frontend.order(Order::Leave, |_| true));
+            threads.post_all(|reactor| reactor.frontend.order(ClientSignal::Drain, |_| true));
         }
         if timeout_at(limit, changed).await.is_err() {
             break;

@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 use route::Settings;
 
-use super::{Connection, QueryError, Refusal};
+use super::{ConnectError, QueryError, ServerConnection};
 use crate::config::Config;
 
 /// Runs it, if there is one.
 ///
 /// # Errors
 /// What the server says against it, or that it is lost.
-pub async fn run(config: &Config, database: &str, server: &mut Connection) -> Result<(), Refusal> {
+pub async fn run(config: &Config, database: &str, server: &mut ServerConnection) -> Result<(), ConnectError> {
     let Some(text) = config.connect_query(database) else { return Ok(()) };
     let base = set_by(text, server).await.map_err(|why| refusal(server, &why))?;
     server.backend.base = (!base.is_empty()).then(|| Arc::new(base));
     Ok(())
 }
 
-async fn set_by(text: &str, server: &mut Connection) -> io::Result<Settings> {
+async fn set_by(text: &str, server: &mut ServerConnection) -> io::Result<Settings> {
     server.query(text).await?;
     let temporary = server.query("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
     server.backend.has_own_temporary = !temporary.is_empty();
-    let own = route::sql::own_settings(text.as_bytes());
-    let question = route::settings::question(own.iter(), server.backend.default_role.is_some());
+    let own = route::sql::custom_settings(text.as_bytes());
+    let question = route::settings::read_query(own.iter(), server.backend.default_role.is_some());
     let rows = server.query(&String::from_utf8_lossy(&question)).await?;
     let pairs = rows.into_iter().filter_map(|row| {
         let mut values = row.into_iter();
@@ -36,12 +36,12 @@ async fn set_by(text: &str, server: &mut Connection) -> io::Result<Settings> {
     Ok(pairs.collect())
 }
 
-fn refusal(server: &Connection, why: &io::Error) -> Refusal {
+fn refusal(server: &ServerConnection, why: &io::Error) -> ConnectError {
     match QueryError::of(why) {
-        Some(error) => Refusal { message: format!("connect_query: {error}"), ..error.clone().refusal() },
+        Some(error) => ConnectError { message: format!("connect_query: {error}"), ..error.clone().refusal() },
         None => {
             let message = format!("the server at {} was lost in connect_query: {why}", server.address);
-            Refusal::for_now("08006", message)
+            ConnectError::for_now("08006", message)
         }
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rds::tls::host_and_port;
-use route::merge::Merged;
+use route::merge::MergedRoutes;
 use rustls::pki_types::ServerName;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -25,7 +25,7 @@ pub struct Dialer {
     /// TLS to other servers, as it was last loaded.
     pub fixed_tls: RefCell<Option<Connector>>,
     /// The agents' view of the cluster, which has each server's zone.
-    pub routes: Option<watch::Receiver<Arc<Merged>>>,
+    pub routes: Option<watch::Receiver<Arc<MergedRoutes>>>,
 }
 
 impl Dialer {

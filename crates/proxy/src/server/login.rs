@@ -8,11 +8,11 @@ use wire::back::{self, Authentication};
 use wire::front;
 use wire::scram::client::{Binding, Client, Credential};
 use wire::scram::{Mechanism, Nonce};
-use wire::start::{Version, ask};
+use wire::start::{Version, request};
 
 use super::credential::ServerCredential;
 use super::dialer::Dialer;
-use super::{QueryError, Refusal, rds_iam, tls};
+use super::{ConnectError, QueryError, rds_iam, tls};
 use crate::config::types::SslMode;
 use crate::net::buffered::BufferedSocket;
 
@@ -28,8 +28,8 @@ pub struct LoginRequest<'a> {
 }
 
 /// The refusal for a network error.
-pub fn unreachable_at(address: &str, why: &io::Error) -> Refusal {
-    Refusal::for_now("08006", format!("no connection to the server at {address}: {why}"))
+pub fn unreachable_at(address: &str, why: &io::Error) -> ConnectError {
+    ConnectError::for_now("08006", format!("no connection to the server at {address}: {why}"))
 }
 
 /// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
@@ -38,7 +38,7 @@ pub async fn negotiate(
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
-) -> Result<(BufferedSocket, Welcome), Refusal> {
+) -> Result<(BufferedSocket, StartupResponse), ConnectError> {
     let mode = request.dialer.config.server_tls.mode;
     let attempt = async |with_tls: bool, used_tls: &mut bool| {
         let stream =
@@ -63,35 +63,35 @@ pub async fn negotiate(
         }
         let how = if with_tls { "without" } else { "with" };
         let message = format!("{}; second attempt, {how} TLS: {}", first.message, second.message);
-        Refusal { message, ..if second.is_connection_failure() { first } else { second } }
+        ConnectError { message, ..if second.is_connection_failure() { first } else { second } }
     })
 }
 
 /// The refusal for an I/O error. Outside a cluster a TLS failure is final, because it needs an administrator.
-fn failed(request: &LoginRequest<'_>, address: &str, why: &io::Error) -> Refusal {
-    let own = why.get_ref().and_then(|e| e.downcast_ref::<tls::Rejected>()).map(ToString::to_string);
+fn failed(request: &LoginRequest<'_>, address: &str, why: &io::Error) -> ConnectError {
+    let own = why.get_ref().and_then(|e| e.downcast_ref::<tls::PermanentTlsError>()).map(ToString::to_string);
     // In TLS 1.3, a rejected client certificate is reported after the handshake.
     let late = || tls::rejection(address, why).map(|rejected| rejected.to_string());
     match own.or_else(late).filter(|_| request.dialer.has_fixed_tls()) {
-        Some(message) => Refusal::fatal("08006", message),
+        Some(message) => ConnectError::fatal("08006", message),
         None => unreachable_at(address, why),
     }
 }
 
-type Welcome = (BTreeMap<String, String>, (u32, Vec<u8>));
+type StartupResponse = (BTreeMap<String, String>, (u32, Vec<u8>));
 
 async fn log_in(
     socket: &mut BufferedSocket,
     request: &LoginRequest<'_>,
     address: &str,
     more: &[(&[u8], &[u8])],
-) -> Result<Welcome, Refusal> {
+) -> Result<StartupResponse, ConnectError> {
     let broken = |e: io::Error| failed(request, address, &e);
     let mut bytes = Vec::new();
     let dbname = request.dbname.borrow().clone();
     let pairs = [("user", request.user), ("database", dbname.as_str())];
     let pairs = pairs.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).chain(more.iter().copied());
-    ask::startup(Version::V3_0, pairs, &mut bytes)
+    request::startup(Version::V3_0, pairs, &mut bytes)
         .map_err(|e| unreachable_at(address, &io::Error::other(e)))?;
     socket.write_all(&bytes).await.map_err(broken)?;
     let mut reported = BTreeMap::new();
@@ -125,7 +125,7 @@ async fn authenticate(
     request: &LoginRequest<'_>,
     body: &[u8],
     address: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ConnectError> {
     let broken = |e: io::Error| unreachable_at(address, &e);
     let credential = request.credential.borrow().clone();
     let user = request.user.as_bytes();
@@ -151,39 +151,43 @@ async fn authenticate(
     };
     let mut password = password.ok_or_else(|| no_secret(address))?;
     password.push(0);
-    say_password(socket, &password).await.map_err(broken)
+    send_password(socket, &password).await.map_err(broken)
 }
 
-fn no_secret(address: &str) -> Refusal {
+fn no_secret(address: &str) -> ConnectError {
     let message = format!("the server at {address} asks for a proof of this user that the proxy can't give");
-    Refusal::fatal("28000", message)
+    ConnectError::fatal("28000", message)
 }
 
-async fn scram(socket: &mut BufferedSocket, credential: Credential, address: &str) -> Result<(), Refusal> {
+async fn scram(
+    socket: &mut BufferedSocket,
+    credential: Credential,
+    address: &str,
+) -> Result<(), ConnectError> {
     let broken = |e: io::Error| unreachable_at(address, &e);
-    let failed = |e: wire::scram::Error| Refusal::fatal("28000", e.to_string());
+    let failed = |e: wire::scram::Error| ConnectError::fatal("28000", e.to_string());
     let client = Client::new(credential, Binding::Unsupported, nonce()?);
     let first = client.first();
     let mut body = client.mechanism().name().as_bytes().to_vec();
     body.push(0);
     body.extend(u32::try_from(first.len()).unwrap_or(0).to_be_bytes());
     body.extend(first.as_bytes());
-    say_password(socket, &body).await.map_err(broken)?;
+    send_password(socket, &body).await.map_err(broken)?;
     let answer = expect_sasl(socket, address).await?;
     let (waiting, last) = client.answer(&answer).map_err(failed)?;
-    say_password(socket, last.as_bytes()).await.map_err(broken)?;
+    send_password(socket, last.as_bytes()).await.map_err(broken)?;
     let answer = expect_sasl(socket, address).await?;
     waiting.finish(&answer).map_err(failed)?;
     Ok(())
 }
 
-async fn say_password(socket: &mut BufferedSocket, body: &[u8]) -> io::Result<()> {
+async fn send_password(socket: &mut BufferedSocket, body: &[u8]) -> io::Result<()> {
     let mut bytes = Vec::new();
     front::password(&mut bytes, body);
     socket.write_all(&bytes).await
 }
 
-async fn expect_sasl(socket: &mut BufferedSocket, address: &str) -> Result<Vec<u8>, Refusal> {
+async fn expect_sasl(socket: &mut BufferedSocket, address: &str) -> Result<Vec<u8>, ConnectError> {
     let (tag, body) = socket.message(MESSAGE_BYTES_MAX).await.map_err(|e| unreachable_at(address, &e))?;
     match (tag, Authentication::read(&body)) {
         (
@@ -199,8 +203,9 @@ async fn expect_sasl(socket: &mut BufferedSocket, address: &str) -> Result<Vec<u
 ///
 /// # Errors
 /// When the system gives no random bytes.
-pub fn nonce() -> Result<Nonce, Refusal> {
+pub fn nonce() -> Result<Nonce, ConnectError> {
     let mut random = [0; wire::scram::NONCE_BYTES];
-    getrandom::fill(&mut random).map_err(|e| Refusal::for_now("58000", format!("no random bytes: {e}")))?;
+    getrandom::fill(&mut random)
+        .map_err(|e| ConnectError::for_now("58000", format!("no random bytes: {e}")))?;
     Ok(Nonce::from_random(random))
 }

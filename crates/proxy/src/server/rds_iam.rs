@@ -4,7 +4,7 @@ use rds::Aws;
 use rds::tls::region_of;
 use tokio::sync::OnceCell;
 
-use super::Refusal;
+use super::ConnectError;
 use super::credential::ServerCredential;
 use super::dialer::Dialer;
 use crate::config::Config;
@@ -30,7 +30,7 @@ pub(crate) async fn token(
     dialer: &Dialer,
     user: &str,
     address: &str,
-) -> Result<Option<ServerCredential>, Refusal> {
+) -> Result<Option<ServerCredential>, ConnectError> {
     let is_listed = |rds: &Rds| rds.iam_users.iter().any(|listed| listed == user);
     if !dialer.config.rds.as_ref().is_some_and(is_listed) {
         return Ok(None);
@@ -41,6 +41,6 @@ pub(crate) async fn token(
         let aws = aws().await?;
         aws.token(region_of(address, zone).map_or_else(|| aws.region(), Ok)?, address, user).await
     };
-    let token = Box::pin(signed).await.map_err(|why| Refusal::fatal("28000", why.to_string()))?;
+    let token = Box::pin(signed).await.map_err(|why| ConnectError::fatal("28000", why.to_string()))?;
     Ok(Some(ServerCredential::Password(token.into_bytes())))
 }

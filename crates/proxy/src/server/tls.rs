@@ -10,7 +10,7 @@ use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use wire::start::ask::{self, SslAnswer};
+use wire::start::request::{self, SslAnswer};
 
 use crate::config::settings::ServerTls;
 use crate::config::types::SslMode;
@@ -38,7 +38,7 @@ impl PartialEq for Connector {
 /// A TLS failure that another attempt would not cure.
 #[derive(Debug, thiserror::Error)]
 #[error("TAN0820: could not establish TLS with the server at {address}: {why}")]
-pub struct Rejected {
+pub struct PermanentTlsError {
     address: String,
     why: String,
 }
@@ -79,7 +79,8 @@ impl Connector {
 
     /// Negotiates TLS on a connected socket.
     pub async fn secure(&self, mut socket: TcpStream, address: &str) -> io::Result<Stream> {
-        let rejected = |why: String| io::Error::other(Rejected { address: address.to_string(), why });
+        let rejected =
+            |why: String| io::Error::other(PermanentTlsError { address: address.to_string(), why });
         if !request_tls(&mut socket).await? {
             return match self.mode {
                 SslMode::Prefer => Ok(Stream::Tcp(socket)),
@@ -106,7 +107,7 @@ impl Connector {
 }
 
 /// Describes an error of the TLS protocol; `None` for an error of the network.
-pub fn rejection(address: &str, error: &io::Error) -> Option<Rejected> {
+pub fn rejection(address: &str, error: &io::Error) -> Option<PermanentTlsError> {
     let why = match error.get_ref()?.downcast_ref::<rustls::Error>()? {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "its certificate was not issued by a CA in the configured CA file".to_string()
@@ -116,14 +117,14 @@ pub fn rejection(address: &str, error: &io::Error) -> Option<Rejected> {
         }
         other => other.to_string(),
     };
-    Some(Rejected { address: address.to_string(), why })
+    Some(PermanentTlsError { address: address.to_string(), why })
 }
 
 /// Sends an SSLRequest, and returns whether the server accepts it.
 pub async fn request_tls(socket: &mut TcpStream) -> io::Result<bool> {
-    socket.write_all(&ask::SSL_REQUEST_PACKET).await?;
+    socket.write_all(&request::SSL_REQUEST_PACKET).await?;
     // Read exactly one byte: anything behind it is unencrypted and may have been injected.
     let mut answer = [0];
     socket.read_exact(&mut answer).await?;
-    Ok(matches!(SslAnswer::look(&answer).map_err(io::Error::other)?, Some(SslAnswer::Willing)))
+    Ok(matches!(SslAnswer::decode(&answer).map_err(io::Error::other)?, Some(SslAnswer::Willing)))
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::hba::{Condition, Request, Rules};
+use api::hba::{HbaCondition, HbaRequest, HbaRules};
 use os::sync::Mutex;
 use peers::Identity;
 use serde::de::DeserializeOwned;
@@ -24,15 +24,15 @@ const AGENTS_MAX: usize = 32;
 
 /// The rules in force.
 #[derive(Debug)]
-pub(crate) struct Known {
-    pub rules: Rules,
+pub(crate) struct HbaSnapshot {
+    pub rules: HbaRules,
     /// The address from which this host reaches the cluster.
     pub own_address: IpAddr,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    known: Option<Arc<Known>>,
+struct HbaSourceState {
+    known: Option<Arc<HbaSnapshot>>,
     /// An agent has been heard.
     heard: bool,
     /// An agent has announced rules.
@@ -44,13 +44,13 @@ struct State {
 #[debug("Source {{ revision: {:?}, .. }}", self.revision())]
 pub struct HbaSource {
     identity: Identity,
-    state: watch::Sender<State>,
+    state: watch::Sender<HbaSourceState>,
     /// The agent that last announced a newer revision than the known one.
     newer_at: watch::Sender<Option<String>>,
     /// When each agent that offers rules was last heard.
     agents: Mutex<BTreeMap<String, Instant>>,
-    conditions: Cache<BTreeSet<Condition>, BTreeSet<Condition>>,
-    host_names: Cache<IpAddr, Option<String>>,
+    conditions: HbaLookupCache<BTreeSet<HbaCondition>, BTreeSet<HbaCondition>>,
+    host_names: HbaLookupCache<IpAddr, Option<String>>,
 }
 
 impl HbaSource {
@@ -62,13 +62,13 @@ impl HbaSource {
             state: watch::Sender::default(),
             newer_at: watch::Sender::default(),
             agents: Mutex::default(),
-            conditions: Cache::new(),
-            host_names: Cache::new(),
+            conditions: HbaLookupCache::new(),
+            host_names: HbaLookupCache::new(),
         }
     }
 
     /// Notes the revision that the agent at `address` announces with its `routes`.
-    pub fn heard(&self, address: &str, routes: &[u8]) {
+    pub fn record_revision(&self, address: &str, routes: &[u8]) {
         let revision = api::hba::announced(routes);
         self.state.send_if_modified(|state| {
             let before = (state.heard, state.offered);
@@ -111,19 +111,19 @@ impl HbaSource {
     }
 
     /// Waits for the rules. `None` if the agents that have been heard are too old to send any.
-    pub(crate) async fn current(&self) -> Option<Arc<Known>> {
+    pub(crate) async fn current(&self) -> Option<Arc<HbaSnapshot>> {
         let mut state = self.state.subscribe();
         let state = state.wait_for(|state| state.known.is_some() || state.heard && !state.offered).await;
         state.ok()?.known.clone()
     }
 
     /// Those of `conditions` that hold. Waits until a server answers; the caller sets the deadline.
-    pub(crate) async fn evaluate(&self, conditions: BTreeSet<Condition>) -> BTreeSet<Condition> {
+    pub(crate) async fn evaluate(&self, conditions: BTreeSet<HbaCondition>) -> BTreeSet<HbaCondition> {
         let ask = async |_permit| {
-            let request = Request::Evaluate(conditions.iter().cloned().collect());
+            let request = HbaRequest::Evaluate(conditions.iter().cloned().collect());
             loop {
                 for agent in self.agents_by_recency() {
-                    let results = self.ask::<Vec<bool>>(&agent, &request).await;
+                    let results = self.call_agent::<Vec<bool>>(&agent, &request).await;
                     if let Some(results) = results.filter(|results| results.len() == conditions.len()) {
                         let holding = conditions.iter().zip(results).filter(|(_, holds)| *holds);
                         return holding.map(|(condition, _)| condition.clone()).collect();
@@ -161,15 +161,15 @@ impl HbaSource {
         agents.into_iter().map(|(address, _)| address.clone()).collect()
     }
 
-    async fn fetch(&self, agent: &str) -> Option<Known> {
-        let rules = self.ask(agent, &Request::Rules).await?;
-        Some(Known { rules, own_address: source_address(agent).await? })
+    async fn fetch(&self, agent: &str) -> Option<HbaSnapshot> {
+        let rules = self.call_agent(agent, &HbaRequest::Rules).await?;
+        Some(HbaSnapshot { rules, own_address: source_address(agent).await? })
     }
 
-    async fn ask<T: DeserializeOwned>(&self, agent: &str, request: &Request) -> Option<T> {
+    async fn call_agent<T: DeserializeOwned>(&self, agent: &str, request: &HbaRequest) -> Option<T> {
         let response = peers::ask_verifier(&self.identity, agent, request.to_bytes().into()).await;
         let log = |why: &_| tracing::debug!(agent, %why, "could not ask about the pg_hba.conf rules");
-        Request::response(&response.inspect_err(log).ok()?)
+        HbaRequest::response(&response.inspect_err(log).ok()?)
     }
 }
 
@@ -186,19 +186,19 @@ async fn source_address(agent: &str) -> Option<IpAddr> {
 
 /// Caches lookups briefly and limits how many run at once.
 #[derive(Debug)]
-struct Cache<K, V> {
+struct HbaLookupCache<K, V> {
     entries: Mutex<BTreeMap<K, (Instant, V)>>,
     lookups: Arc<Semaphore>,
 }
 
-type Permit = Option<tokio::sync::OwnedSemaphorePermit>;
+type LookupPermit = Option<tokio::sync::OwnedSemaphorePermit>;
 
-impl<K: Ord + Clone, V: Clone> Cache<K, V> {
+impl<K: Ord + Clone, V: Clone> HbaLookupCache<K, V> {
     fn new() -> Self {
-        Cache { entries: Mutex::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+        HbaLookupCache { entries: Mutex::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
     }
 
-    async fn get(&self, key: &K, look_up: impl AsyncFnOnce(Permit) -> V) -> V {
+    async fn get(&self, key: &K, look_up: impl AsyncFnOnce(LookupPermit) -> V) -> V {
         let entries = || self.entries.lock();
         let fresh = || entries().get(key).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|(_, v)| v.clone());
         if let Some(value) = fresh() {

@@ -15,14 +15,14 @@ use std::time::Instant;
 use peers::clock;
 use route::lease::Lease;
 
-use crate::base::control::{Control, Order};
+use crate::base::control::{ClientControl, ClientSignal};
 use crate::base::stats::count;
 
 #[derive(Debug, Default)]
 pub struct LeaseGate {
     lease: Cell<Lease>,
     /// Who waits for one, by the numbers of the clients.
-    waiting: RefCell<BTreeMap<u32, Rc<Control>>>,
+    waiting: RefCell<BTreeMap<u32, Rc<ClientControl>>>,
     /// Statements that waited for one.
     pub waits: Cell<u64>,
 }
@@ -35,7 +35,7 @@ impl LeaseGate {
     }
 
     /// Client `id` looks again when there is a lease, and on every tick. Since when it waits.
-    pub fn wait(&self, id: u32, control: &Rc<Control>, since: Option<Instant>) -> Instant {
+    pub fn wait(&self, id: u32, control: &Rc<ClientControl>, since: Option<Instant>) -> Instant {
         self.waiting.borrow_mut().insert(id, control.clone());
         since.unwrap_or_else(|| {
             count(&self.waits);
@@ -58,6 +58,6 @@ impl LeaseGate {
     /// Those who wait look again.
     pub fn look_again(&self) {
         let waiting = std::mem::take(&mut *self.waiting.borrow_mut());
-        waiting.values().for_each(|control| control.give(Order::Look));
+        waiting.values().for_each(|control| control.give(ClientSignal::Wake));
     }
 }

@@ -5,13 +5,13 @@
 use bytes::Bytes;
 use os::sync::Mutex;
 use peers::clock;
-use route::lease::{Given, Holder, Lease};
+use route::lease::{Lease, LeaseGrant, LeaseHolder};
 use tokio::sync::watch;
 
 /// What was asked for and given.
 #[derive(Debug, Default)]
 pub struct Leases {
-    holder: Mutex<Holder>,
+    holder: Mutex<LeaseHolder>,
     held: watch::Sender<Lease>,
     wanted: watch::Sender<bool>,
 }
@@ -33,16 +33,16 @@ impl Leases {
     }
 
     /// A question, to be sent now.
-    pub(crate) fn ask(&self) -> Bytes {
+    pub(crate) fn next_request(&self) -> Bytes {
         let mut holder = self.holder.lock();
-        Bytes::from(holder.ask(clock::now()).to_bytes())
+        Bytes::from(holder.request(clock::now()).to_bytes())
     }
 
     /// An answer.
     pub(crate) fn given(&self, body: &[u8]) {
-        let Some(given) = Given::from_bytes(body) else { return };
+        let Some(given) = LeaseGrant::from_bytes(body) else { return };
         let mut holder = self.holder.lock();
-        holder.given(given);
+        holder.record_grant(given);
         let lease = holder.lease();
         self.held.send_if_modified(|held| std::mem::replace(held, lease) != lease);
     }

@@ -17,8 +17,8 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use api::routes::Role;
-use route::merge::Merged;
+use api::routes::RouteRole;
+use route::merge::MergedRoutes;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -78,9 +78,9 @@ impl Reachability {
 }
 
 /// Standbys, and whether their agents are silent. Those of RDS have none.
-pub fn standbys(merged: &Merged) -> impl Iterator<Item = (Rc<str>, bool)> {
+pub fn standbys(merged: &MergedRoutes) -> impl Iterator<Item = (Rc<str>, bool)> {
     let silent = |name| merged.heard.get(name).is_none_or(|age| *age >= SILENCE);
-    let all = merged.members.iter().filter(|m| m.role == Role::Standby && !m.postgres.is_empty());
+    let all = merged.members.iter().filter(|m| m.role == RouteRole::Standby && !m.postgres.is_empty());
     all.map(move |m| (Rc::from(m.postgres.as_str()), m.unreachable || !m.agent.is_empty() && silent(&m.name)))
 }
 

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use api::routes::{Opening, Role, RouteMember};
-use route::merge::Merged;
+use api::routes::{RouteMember, RouteRole, TermOpening};
+use route::merge::MergedRoutes;
 
 use super::staleness::Staleness;
 use crate::config::Config;
@@ -27,14 +27,14 @@ pub struct RouteRequest {
     /// It puts up with data that are so old, in milliseconds.
     pub lag_ms_max: u64,
     /// Which servers have its database.
-    pub location: Location,
+    pub location: DatabaseLocation,
 }
 
 impl RouteRequest {
     /// For a database on the proxy's common servers.
     #[must_use]
     pub fn new(target: Target, lag_ms_max: u64) -> RouteRequest {
-        RouteRequest { target, lag_ms_max, location: Location::Common }
+        RouteRequest { target, lag_ms_max, location: DatabaseLocation::Common }
     }
 
     /// The servers that a pool of this database may use.
@@ -43,14 +43,14 @@ impl RouteRequest {
         let entry = config.database(database);
         let own = entry.0.filter(|own| own.server.is_some());
         let index = own.and_then(|own| config.databases.iter().position(|other| std::ptr::eq(other, own)));
-        let location = index.map_or(Location::Common, Location::Own);
+        let location = index.map_or(DatabaseLocation::Common, DatabaseLocation::Own);
         RouteRequest { target, lag_ms_max: entry.lag_ms_max(config), location }
     }
 }
 
 /// Which servers have a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Location {
+pub enum DatabaseLocation {
     /// The cluster, or the `[[server]]` entries.
     Common,
     /// The server of the `[[database]]` entry with this index.
@@ -61,7 +61,7 @@ pub enum Location {
 
 /// Who may be read from with one limit of lag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Readers {
+pub struct ReadCandidates {
     pub replicas: Vec<Rc<str>>,
     /// The same with the leader, where that takes new work.
     pub any: Vec<Rc<str>>,
@@ -76,7 +76,7 @@ pub struct Routing {
     /// New transactions wait: the leader is about to hand over.
     pub holding: bool,
     /// Who may be read from, for each limit of lag that some pool has.
-    pub readers: BTreeMap<u64, Readers>,
+    pub readers: BTreeMap<u64, ReadCandidates>,
     /// Who may lead next: standbys that stream from the leader.
     pub standbys: Vec<Rc<str>>,
     /// Servers where a reader's transaction may end, though nobody new may come.
@@ -84,7 +84,7 @@ pub struct Routing {
     /// The server of each `[[database]]` entry that has its own, in the order of the configuration.
     pub own: Vec<Option<Rc<str>>>,
     /// For the fate of a COMMIT.
-    pub openings: Vec<Opening>,
+    pub openings: Vec<TermOpening>,
 }
 
 /// How readers choose.
@@ -111,7 +111,7 @@ impl ReadPolicy<'_> {
 }
 
 /// One server that may be read from.
-struct Readable<'a> {
+struct ReadableServer<'a> {
     address: Rc<str>,
     lag_ms: u64,
     zone: &'a str,
@@ -121,7 +121,7 @@ struct Readable<'a> {
 impl Routing {
     /// What the agents say, for readers that choose so, at this moment.
     #[must_use]
-    pub fn of(merged: &Merged, policy: &ReadPolicy<'_>, now: Instant) -> Routing {
+    pub fn of(merged: &MergedRoutes, policy: &ReadPolicy<'_>, now: Instant) -> Routing {
         let leader = merged.leader.as_ref().map(|l| (&l.name, Rc::<str>::from(l.postgres.as_str())));
         let reached: Vec<(&RouteMember, Rc<str>)> = merged
             .members
@@ -130,7 +130,7 @@ impl Routing {
             .map(|m| (m, Rc::from(m.postgres.as_str())))
             .filter(|(_, address)| !policy.cut_off.contains(address))
             .collect();
-        let standby = |m: &RouteMember| m.role == Role::Standby;
+        let standby = |m: &RouteMember| m.role == RouteRole::Standby;
         let serves = |m: &RouteMember| standby(m) && !m.maintenance && !m.unreachable;
         let mut readable = Vec::new();
         for (m, address) in &reached {
@@ -138,10 +138,10 @@ impl Routing {
             let own = || policy.staleness.lag_ms(m, now).filter(|_| serves(m));
             let lag = if leads { Some(0) } else { own() };
             let Some(lag_ms) = lag else { continue };
-            readable.push(Readable { address: address.clone(), lag_ms, zone: &m.zone, leads });
+            readable.push(ReadableServer { address: address.clone(), lag_ms, zone: &m.zone, leads });
         }
         // Whoever was elected goes on with what it did as a standby.
-        let standing = |m: &RouteMember| standby(m) || m.role == Role::Leader;
+        let standing = |m: &RouteMember| standby(m) || m.role == RouteRole::Leader;
         Routing {
             term: merged.term,
             primary: leader.map(|(_, address)| address),
@@ -165,7 +165,8 @@ impl Routing {
         replicas: &[(&str, &str)],
         policy: &ReadPolicy<'_>,
     ) -> Routing {
-        let one = |(address, zone), leads| Readable { address: Rc::from(address), lag_ms: 0, zone, leads };
+        let one =
+            |(address, zone), leads| ReadableServer { address: Rc::from(address), lag_ms: 0, zone, leads };
         let all = leader.into_iter().map(|l| one(l, true));
         let mut readable: Vec<_> = all.chain(replicas.iter().map(|r| one(*r, false))).collect();
         let standing = readable.iter().map(|r| r.address.clone()).collect();
@@ -208,7 +209,7 @@ impl Routing {
     pub fn candidates(&self, wants: RouteRequest) -> &[Rc<str>] {
         let readers = || self.readers.get(&wants.lag_ms_max);
         let list = match wants.target {
-            _ if wants.location != Location::Common => None,
+            _ if wants.location != DatabaseLocation::Common => None,
             Target::Primary => None,
             Target::Replica => readers().map(|r| &r.replicas),
             Target::Any => readers().map(|r| &r.any),
@@ -224,9 +225,9 @@ impl Routing {
     #[must_use]
     pub fn primary_for(&self, wants: RouteRequest) -> Option<&Rc<str>> {
         match wants.location {
-            Location::Common => self.primary.as_ref(),
-            Location::Own(index) => self.own.get(index)?.as_ref(),
-            Location::Removed => None,
+            DatabaseLocation::Common => self.primary.as_ref(),
+            DatabaseLocation::Own(index) => self.own.get(index)?.as_ref(),
+            DatabaseLocation::Removed => None,
         }
     }
 
@@ -244,7 +245,7 @@ impl Routing {
     #[must_use]
     pub fn keeps(&self, wants: RouteRequest, address: &Rc<str>, led: bool) -> bool {
         // As in PgBouncer, work on a database's previous server may finish after a reload.
-        if wants.location != Location::Common {
+        if wants.location != DatabaseLocation::Common {
             return true;
         }
         let leads = self.primary.as_ref() == Some(address);
@@ -268,10 +269,14 @@ pub fn is_same(a: &Rc<str>, b: &Rc<str>) -> bool {
     Rc::ptr_eq(a, b) || a == b
 }
 
-fn readers(all: &[Readable<'_>], policy: &ReadPolicy<'_>, handing_over: bool) -> BTreeMap<u64, Readers> {
-    let near = |r: &&&Readable<'_>| !policy.zone.is_empty() && r.zone == policy.zone;
+fn readers(
+    all: &[ReadableServer<'_>],
+    policy: &ReadPolicy<'_>,
+    handing_over: bool,
+) -> BTreeMap<u64, ReadCandidates> {
+    let near = |r: &&&ReadableServer<'_>| !policy.zone.is_empty() && r.zone == policy.zone;
     // Those of our own zone, and all of them only where it has none.
-    let chosen = |list: Vec<&Readable<'_>>| -> Vec<Rc<str>> {
+    let chosen = |list: Vec<&ReadableServer<'_>>| -> Vec<Rc<str>> {
         let ours: Vec<_> = list.iter().filter(near).map(|r| r.address.clone()).collect();
         if ours.is_empty() { list.iter().map(|r| r.address.clone()).collect() } else { ours }
     };
@@ -279,7 +284,7 @@ fn readers(all: &[Readable<'_>], policy: &ReadPolicy<'_>, handing_over: bool) ->
         let fresh = || all.iter().filter(move |r| r.lag_ms <= limit);
         let replicas = chosen(fresh().filter(|r| !r.leads).collect());
         let any = chosen(fresh().filter(|r| !(r.leads && handing_over)).collect());
-        Readers { replicas, any }
+        ReadCandidates { replicas, any }
     };
     policy.limits.iter().map(|limit| (*limit, with(*limit))).collect()
 }
@@ -294,17 +299,17 @@ mod tests {
     const LIMIT: u64 = 1_000;
 
     /// n1 leads in zone a; n2 stands in a, n3 and n4 in b.
-    fn shop(change: impl Fn(&mut Merged)) -> Merged {
-        let mut merged = Merged {
+    fn shop(change: impl Fn(&mut MergedRoutes)) -> MergedRoutes {
+        let mut merged = MergedRoutes {
             term: 4,
             leader: Some(Leader { name: NodeId::new("n1").expect("good"), postgres: "n1".to_string() }),
             members: vec![
-                member("n1", Role::Leader, "a", 0),
-                member("n2", Role::Standby, "a", 50),
-                member("n3", Role::Standby, "b", 0),
-                member("n4", Role::Standby, "b", 500),
+                member("n1", RouteRole::Leader, "a", 0),
+                member("n2", RouteRole::Standby, "a", 50),
+                member("n3", RouteRole::Standby, "b", 0),
+                member("n4", RouteRole::Standby, "b", 500),
             ],
-            ..Merged::default()
+            ..MergedRoutes::default()
         };
         change(&mut merged);
         merged
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(merged: &Merged, zone: &str, expect: [&str; 4]) {
+    fn check(merged: &MergedRoutes, zone: &str, expect: [&str; 4]) {
         let routing = Routing::of(merged, &policy(zone), Instant::now());
         let got = [
             shown(&routing, Target::Primary, LIMIT),
@@ -337,7 +342,7 @@ mod tests {
         check(&shop(|m| m.members[2].maintenance = true), "", ["n1", "n2 n4", "n2", "n1 n2 n4"]);
         check(&shop(|m| m.members[2].unreachable = true), "", ["n1", "n2 n4", "n2", "n1 n2 n4"]);
         check(&shop(|m| m.members[1].replay_lag_ms = None), "", ["n1", "n3 n4", "n3", "n1 n3 n4"]);
-        let behind = |m: &mut Merged| m.members.iter_mut().for_each(|m| m.replay_lag_ms = Some(5_000));
+        let behind = |m: &mut MergedRoutes| m.members.iter_mut().for_each(|m| m.replay_lag_ms = Some(5_000));
         check(&shop(behind), "", ["n1", "n1", "n1", "n1"]);
         check(&shop(|m| m.leader = None), "", ["", "n2 n3 n4", "n2 n3", "n2 n3 n4"]);
     }
@@ -349,8 +354,8 @@ mod tests {
         let elected = shop(|m| {
             m.leader = None;
             m.members.iter_mut().for_each(|m| m.streaming = false);
-            m.members[0].role = Role::Standby;
-            m.members[1].role = Role::Leader;
+            m.members[0].role = RouteRole::Standby;
+            m.members[1].role = RouteRole::Leader;
         });
         let read = RouteRequest::new(Target::Replica, LIMIT);
         let after = |ms| Routing::of(&elected, &policy, start + std::time::Duration::from_millis(ms));
@@ -367,9 +372,9 @@ mod tests {
         check(&shop(|_| {}), "b", ["n1", "n3 n4", "n3", "n3 n4"]);
         check(&shop(|_| {}), "c", ["n1", "n2 n3 n4", "n2 n3", "n1 n2 n3 n4"]);
         // Its only one is too far behind for some.
-        let behind = |m: &mut Merged| m.members[1].replay_lag_ms = Some(500);
+        let behind = |m: &mut MergedRoutes| m.members[1].replay_lag_ms = Some(500);
         check(&shop(behind), "a", ["n1", "n2", "n3", "n1 n2"]);
-        let gone = |m: &mut Merged| m.members[1].streaming = false;
+        let gone = |m: &mut MergedRoutes| m.members[1].streaming = false;
         check(&shop(gone), "a", ["n1", "n3 n4", "n3", "n1"]);
     }
 
@@ -404,8 +409,8 @@ mod tests {
                 m.term = 5;
                 m.leader =
                     Some(Leader { name: NodeId::new("n2").expect("good"), postgres: "n2".to_string() });
-                m.members[0].role = Role::Standby;
-                m.members[1].role = Role::Leader;
+                m.members[0].role = RouteRole::Standby;
+                m.members[1].role = RouteRole::Leader;
             }),
             &policy(""),
             Instant::now(),

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use api::routes::{Role, RouteMember};
+use api::routes::{RouteMember, RouteRole};
 use cluster::NodeId;
 
 /// When each standby was last seen to stream.
@@ -20,8 +20,8 @@ pub struct Staleness(BTreeMap<NodeId, Instant>);
 impl Staleness {
     /// Takes note of who streams, and forgets removed members and the leader.
     pub fn note(&mut self, members: &[RouteMember], now: Instant) {
-        self.0.retain(|name, _| members.iter().any(|m| m.name == *name && m.role == Role::Standby));
-        for m in members.iter().filter(|m| m.streaming && m.role == Role::Standby) {
+        self.0.retain(|name, _| members.iter().any(|m| m.name == *name && m.role == RouteRole::Standby));
+        for m in members.iter().filter(|m| m.streaming && m.role == RouteRole::Standby) {
             self.0.insert(m.name.clone(), now);
         }
     }
@@ -45,7 +45,7 @@ mod tests {
     use std::time::Duration;
 
     fn standby(streaming: bool, lag: Option<u64>) -> RouteMember {
-        RouteMember { streaming, replay_lag_ms: lag, ..member("n2", Role::Standby, "", 0) }
+        RouteMember { streaming, replay_lag_ms: lag, ..member("n2", RouteRole::Standby, "", 0) }
     }
 
     #[test]
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(staleness.lag_ms(&standby(false, None), at(500)), None, "its server is not there");
         staleness.note(&[standby(true, Some(0))], at(600));
         assert_eq!(staleness.lag_ms(&standby(false, Some(0)), at(700)), Some(100));
-        let leads = RouteMember { role: Role::Leader, streaming: false, ..standby(false, None) };
+        let leads = RouteMember { role: RouteRole::Leader, streaming: false, ..standby(false, None) };
         staleness.note(&[leads], at(800));
         assert_eq!(staleness.lag_ms(&standby(false, Some(0)), at(900)), None, "it led meanwhile");
     }

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
-use api::routes::{Drained, Routes};
+use api::routes::{DrainAck, Routes};
 use bytes::Bytes;
 use cluster::NodeId;
-use peers::subscription::{SubscriptionReader, SubscriptionWriter, Update};
+use peers::subscription::{SubscriptionReader, SubscriptionUpdate, SubscriptionWriter};
 use peers::{Identity, PeersError, subscribe};
 use route::lease::RENEW;
-use route::merge::{Merged, Word, merge, went_back};
+use route::merge::{AgentRoutes, MergedRoutes, has_regressed, merge};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -42,8 +42,8 @@ pub const MERGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Watches until it is dropped.
 #[derive(Debug)]
-pub struct Follower {
-    merged: watch::Receiver<Arc<Merged>>,
+pub struct TopologySubscriber {
+    merged: watch::Receiver<Arc<MergedRoutes>>,
     drained: watch::Sender<Option<u64>>,
     presence: watch::Sender<Bytes>,
     leases: Arc<Leases>,
@@ -51,16 +51,16 @@ pub struct Follower {
     task: JoinHandle<()>,
 }
 
-impl Drop for Follower {
+impl Drop for TopologySubscriber {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Follower {
+impl TopologySubscriber {
     /// Begins to watch the agents at these addresses (`host:port`, as other agents reach them).
     #[must_use]
-    pub fn start(identity: Identity, agents: &[String]) -> Follower {
+    pub fn start(identity: Identity, agents: &[String]) -> TopologySubscriber {
         let (drained, drained_rx) = watch::channel(None);
         let (presence, presence_rx) = watch::channel(Bytes::new());
         let (merged_tx, merged) = watch::channel(Arc::default());
@@ -68,7 +68,7 @@ impl Follower {
         let given = agents.iter().cloned().collect();
         let leases = Arc::<Leases>::default();
         let hba = Arc::new(HbaSource::new(identity.clone()));
-        let watcher = Watcher {
+        let watcher = AgentWatcher {
             leases: leases.clone(),
             hba: hba.clone(),
             merged: merged.clone(),
@@ -79,14 +79,21 @@ impl Follower {
             presence: presence_rx,
         };
         let (connections, heard) = Default::default();
-        let merger = Merger { watcher, given, connections, heard, merged: merged_tx, back: None };
-        Follower { merged, drained, presence, leases, hba, task: tokio::spawn(merger.run(words_rx)) }
+        let merger = ReportMerger { watcher, given, connections, heard, merged: merged_tx, back: None };
+        TopologySubscriber {
+            merged,
+            drained,
+            presence,
+            leases,
+            hba,
+            task: tokio::spawn(merger.run(words_rx)),
+        }
     }
 
     /// The merged view. Wakes its reader on what routes anybody otherwise; ages and lags
     /// are there when it is read.
     #[must_use]
-    pub fn routes(&self) -> watch::Receiver<Arc<Merged>> {
+    pub fn routes(&self) -> watch::Receiver<Arc<MergedRoutes>> {
         self.merged.clone()
     }
 
@@ -134,17 +141,17 @@ impl Drop for AgentConnection {
     }
 }
 
-struct Merger {
+struct ReportMerger {
     /// Copied for each agent, with that agent's address.
-    watcher: Watcher,
+    watcher: AgentWatcher,
     given: BTreeSet<String>,
     connections: BTreeMap<String, AgentConnection>,
     heard: BTreeMap<NodeId, (Routes, Instant)>,
-    merged: watch::Sender<Arc<Merged>>,
+    merged: watch::Sender<Arc<MergedRoutes>>,
     back: Option<Instant>,
 }
 
-impl Merger {
+impl ReportMerger {
     async fn run(mut self, mut words: mpsc::Receiver<AgentReport>) {
         loop {
             self.watch_all();
@@ -175,9 +182,9 @@ impl Merger {
     }
 
     /// Says so once for each time that the cluster seems to have gone back.
-    fn look_back(&mut self, words: &BTreeMap<NodeId, Word>) {
+    fn look_back(&mut self, words: &BTreeMap<NodeId, AgentRoutes>) {
         let known = self.merged.borrow().clone();
-        let Some(term) = went_back(words, &known) else {
+        let Some(term) = has_regressed(words, &known) else {
             self.back = None;
             return;
         };
@@ -193,7 +200,8 @@ impl Merger {
     }
 
     fn publish(&mut self) {
-        let word = |(routes, at): &(Routes, Instant)| Word { routes: routes.clone(), age: at.elapsed() };
+        let word =
+            |(routes, at): &(Routes, Instant)| AgentRoutes { routes: routes.clone(), age: at.elapsed() };
         let words = self.heard.iter().map(|(name, heard)| (name.clone(), word(heard))).collect();
         self.look_back(&words);
         self.merged.send_if_modified(|merged| {
@@ -223,7 +231,7 @@ impl Merger {
         }
         for address in wanted {
             if self.connections.len() < AGENTS_MAX && !self.connections.contains_key(&address) {
-                let watcher = Watcher { address: address.clone(), ..self.watcher.clone() };
+                let watcher = AgentWatcher { address: address.clone(), ..self.watcher.clone() };
                 let task = tokio::spawn(watcher.keep());
                 self.connections.insert(address, AgentConnection { who: None, task });
             }
@@ -233,10 +241,10 @@ impl Merger {
 
 /// What keeps one connection.
 #[derive(Clone)]
-struct Watcher {
+struct AgentWatcher {
     leases: Arc<Leases>,
     hba: Arc<HbaSource>,
-    merged: watch::Receiver<Arc<Merged>>,
+    merged: watch::Receiver<Arc<MergedRoutes>>,
     identity: Identity,
     address: String,
     words: mpsc::Sender<AgentReport>,
@@ -244,14 +252,14 @@ struct Watcher {
     presence: watch::Receiver<Bytes>,
 }
 
-impl Watcher {
+impl AgentWatcher {
     async fn keep(self) {
         let mut pause = RECONNECT.0;
         loop {
             let ended = match subscribe(&self.identity, &self.address).await {
                 Ok((who, hearing, saying)) => tokio::select! {
-                    ended = self.say(&who, saying) => ended,
-                    ended = self.hear(&who, hearing, &mut pause) => ended,
+                    ended = self.send_updates(&who, saying) => ended,
+                    ended = self.receive_reports(&who, hearing, &mut pause) => ended,
                 },
                 Err(why) => Err(why),
             };
@@ -264,7 +272,7 @@ impl Watcher {
         }
     }
 
-    async fn hear(
+    async fn receive_reports(
         &self,
         who: &NodeId,
         mut from: SubscriptionReader,
@@ -272,8 +280,8 @@ impl Watcher {
     ) -> Result<(), PeersError> {
         loop {
             let body = match from.next().await? {
-                Update::Routes(body) => body,
-                Update::Lease(body) => {
+                SubscriptionUpdate::Routes(body) => body,
+                SubscriptionUpdate::Lease(body) => {
                     self.leases.given(&body);
                     continue;
                 }
@@ -281,7 +289,7 @@ impl Watcher {
             let routes = Routes::from_bytes(&body).filter(|routes| routes.from == *who);
             let routes = routes.ok_or(PeersError::BadFrame("it tells no routes, or another's"))?;
             *pause = RECONNECT.0;
-            self.hba.heard(&self.address, &body);
+            self.hba.record_revision(&self.address, &body);
             let heard = AgentReport { address: self.address.clone(), routes, at: Instant::now() };
             if self.words.send(heard).await.is_err() {
                 return Ok(());
@@ -290,7 +298,7 @@ impl Watcher {
     }
 
     /// Says when nothing runs any more, how clients fare, and, to the leader's agent, that the next lease is due.
-    async fn say(&self, who: &NodeId, mut to: SubscriptionWriter) -> Result<(), PeersError> {
+    async fn send_updates(&self, who: &NodeId, mut to: SubscriptionWriter) -> Result<(), PeersError> {
         let (mut drained, mut merged) = (self.drained.clone(), self.merged.clone());
         let (mut wanted, mut presence) = (self.leases.wanted(), self.presence.clone());
         drained.mark_changed();
@@ -303,12 +311,12 @@ impl Watcher {
                     if changed.is_err() { return Ok(()) }
                     let term = *drained.borrow_and_update();
                     if let Some(term) = term {
-                        to.drained(Bytes::from(Drained { term }.to_bytes())).await?;
+                        to.drained(Bytes::from(DrainAck { term }.to_bytes())).await?;
                     }
                 }
                 () = sleep_until(ask_at), if asks => {
                     ask_at = Instant::now() + RENEW;
-                    to.ask_lease(self.leases.ask()).await?;
+                    to.request_lease(self.leases.next_request()).await?;
                 }
                 changed = presence.changed() => {
                     if changed.is_err() { return Ok(()) }

@@ -4,7 +4,7 @@ use crate::client::Reply;
 use crate::history::{History, RESETS, has_any, status};
 use crate::statements::DEPENDS_ON_SETTINGS;
 
-pub struct Allowed {
+pub struct AllowedDifference {
     pub reason: &'static str,
     applies: fn(&Mismatch<'_>) -> Option<Extent>,
 }
@@ -32,15 +32,15 @@ pub enum Verdict {
     Different,
 }
 
-pub const ALLOWED: &[Allowed] = &[
-    Allowed {
+pub const ALLOWED: &[AllowedDifference] = &[
+    AllowedDifference {
         reason: "lastval() and currval() may fail after the transaction that drew the number",
         applies: |at| {
             let asked = at.ran(&["lastval()", "currval("]) && !at.history.drew_in_transaction;
             (asked && is_error(at.proxied, "55000")).then_some(Extent::Step)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a custom setting that is not set may read as an empty string, or as NULL or an error",
         applies: |at| {
             let unknown = |one, other| is_error(one, "42704") && shows_nothing(other);
@@ -51,7 +51,7 @@ pub const ALLOWED: &[Allowed] = &[
             at.row("custom", unset).or_else(|| at.row("hidden", unset))
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "most settings made inside a function are not carried for their own client",
         applies: |at| {
             let own = format!("0.{}", at.client + 1);
@@ -59,7 +59,7 @@ pub const ALLOWED: &[Allowed] = &[
             row.filter(|_| at.history.called_hide)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a prepared statement may be analyzed again under the session's current settings",
         applies: |at| {
             let depends = |text: &String| DEPENDS_ON_SETTINGS.contains(&text.as_str());
@@ -67,21 +67,21 @@ pub const ALLOWED: &[Allowed] = &[
             (rows && at.history.stale.iter().any(depends)).then_some(Extent::Replies(1, 1))
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a statement cannot be parsed again after a change of the encoding or of string syntax",
         applies: |at| {
             let affected = at.history.stale.iter().any(|text| !text.is_ascii() || text.contains('\\'));
             (affected && is_error(at.proxied, "0A000")).then_some(Extent::Step)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a prepared EXECUTE that is analyzed again has no columns once its target is gone",
         applies: |at| {
             let gone = at.ran(&["EXECUTE q"]) && is_error(at.direct, "26000");
             (gone && at.proxied.first() == Some(&Reply::NoData)).then_some(Extent::Step)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a statement that the server lacks cannot be parsed again in a failed transaction",
         applies: |at| {
             let described = matches!(at.direct, [Reply::Other(_), Reply::NoData, ..]);
@@ -89,7 +89,7 @@ pub const ALLOWED: &[Allowed] = &[
             ((described || misbound) && is_error(at.proxied, "25P02")).then_some(Extent::Step)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a statement that is parsed again fails earlier if its table is gone",
         applies: |at| {
             let described = matches!(at.direct, [Reply::Other(_), Reply::NoData, ..]);
@@ -97,11 +97,11 @@ pub const ALLOWED: &[Allowed] = &[
             (early && at.history.stale_any && is_error(at.proxied, "42P01")).then_some(Extent::Step)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "an unnamed statement that is kept across a Sync is parsed again",
         applies: |at| at.history.stale_unnamed.then_some(Extent::Step),
     },
-    Allowed {
+    AllowedDifference {
         reason: "statements after a RESET in the same request see the server's default, not the startup value",
         applies: |at| {
             let resets = |text: &String| has_any(text, RESETS);
@@ -111,7 +111,7 @@ pub const ALLOWED: &[Allowed] = &[
             (follows && in_results && !at.history.startup.is_empty()).then_some(Extent::Step)
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a list from the startup packet may be spaced differently after a RESET in a transaction block",
         applies: |at| {
             if !(at.history.has_reset_in_block && at.started_with("search_path=")) {
@@ -126,11 +126,11 @@ pub const ALLOWED: &[Allowed] = &[
             }
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "the process ID and pg_prepared_statements are those of the server connection",
         applies: |at| at.row("backend", |_, _| true),
     },
-    Allowed {
+    AllowedDifference {
         reason: "\"cached plan must not change result type\" may arrive after BindComplete or RowDescription",
         applies: |at| {
             let [first, rest @ ..] = at.proxied else { return None };
@@ -139,7 +139,7 @@ pub const ALLOWED: &[Allowed] = &[
             (late && is_error(at.direct, "0A000")).then_some(Extent::Replies(0, 1))
         },
     },
-    Allowed {
+    AllowedDifference {
         reason: "a terminated request may get its FATAL error without the acknowledgements before it",
         applies: |at| {
             let fatal = matches!(at.proxied, [Reply::Error { code, fatal: true, .. }, ..] if code == "57P01");

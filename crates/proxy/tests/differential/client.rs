@@ -9,7 +9,7 @@ use std::time::Duration;
 use wire::frame::{Header, cstr};
 use wire::{back, front, put};
 
-use crate::harness::PATIENCE;
+use crate::harness::WAIT_TIMEOUT;
 use crate::workload::{Message, Request, expand};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -18,7 +18,7 @@ pub enum Reply {
     Error {
         code: String,
         fatal: bool,
-        message: Uncompared,
+        message: UncomparedText,
     },
     Ready(char),
     ParseComplete,
@@ -28,16 +28,16 @@ pub enum Reply {
     /// The value of a reported setting after a step that changed it.
     Parameter(String, String),
     Other(String),
-    /// The connection ended, or nothing arrived within `PATIENCE`.
+    /// The connection ended, or nothing arrived within `WAIT_TIMEOUT`.
     Closed,
 }
 
 /// Text that is printed but not compared.
 #[derive(Clone, Debug)]
-pub struct Uncompared(String);
+pub struct UncomparedText(String);
 
-impl PartialEq for Uncompared {
-    fn eq(&self, _: &Uncompared) -> bool {
+impl PartialEq for UncomparedText {
+    fn eq(&self, _: &UncomparedText) -> bool {
         true
     }
 }
@@ -61,7 +61,7 @@ impl Client {
     pub fn connect(port: u16, user: &str, database: &str, parameters: &[String]) -> std::io::Result<Client> {
         let socket = TcpStream::connect(("127.0.0.1", port))?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let mut client = Client {
             socket: BufReader::new(socket),
             port,
@@ -129,7 +129,7 @@ impl Client {
                 .socket
                 .fill_buf()
                 .is_err_and(|e| matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted));
-            self.socket.get_ref().set_read_timeout(Some(PATIENCE)).unwrap();
+            self.socket.get_ref().set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
             if silent {
                 return true;
             }
@@ -163,7 +163,7 @@ impl Client {
     /// Sends a cancel request and waits until it has been processed.
     pub fn cancel(&self) {
         let mut socket = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         socket
             .write_all(&[&length(self.key.len() + 8), &length(80_877_102), &self.key[..]].concat())
             .unwrap();
@@ -291,9 +291,11 @@ fn decode(tag: u8, body: &[u8]) -> Reply {
     let field = |key| printable(back::field(body, key).unwrap_or_default());
     match tag {
         back::DATA_ROW => Reply::Row(back::values(body).map(|value| value.map(printable)).collect()),
-        back::ERROR => {
-            Reply::Error { code: field(b'C'), fatal: back::is_fatal(body), message: Uncompared(field(b'M')) }
-        }
+        back::ERROR => Reply::Error {
+            code: field(b'C'),
+            fatal: back::is_fatal(body),
+            message: UncomparedText(field(b'M')),
+        },
         back::READY => Reply::Ready(char::from(body[0])),
         back::PARSE_COMPLETE => Reply::ParseComplete,
         back::BIND_COMPLETE => Reply::BindComplete,

@@ -53,11 +53,11 @@ pub struct History {
     /// The open transaction has changed settings, so its end may change them again.
     settings_pending: bool,
     pins: BTreeSet<&'static str>,
-    prepared: BTreeMap<String, Prepared>,
+    prepared: BTreeMap<String, PreparedStatement>,
 }
 
 #[derive(Clone, Default)]
-struct Prepared {
+struct PreparedStatement {
     text: String,
     settings_changed: bool,
     tables_changed: bool,
@@ -118,8 +118,10 @@ impl History {
                 self.record_pins(text);
                 self.texts.push(text.clone());
                 if parsed.next().is_some() {
-                    self.prepared
-                        .insert(name.clone(), Prepared { text: text.clone(), ..Prepared::default() });
+                    self.prepared.insert(
+                        name.clone(),
+                        PreparedStatement { text: text.clone(), ..PreparedStatement::default() },
+                    );
                 }
             } else if let Message::Bind { name, .. } | Message::DescribeStatement(name) = message
                 && let Some(prepared) = self.prepared.get(name).cloned()

@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::allowed::{ALLOWED, Verdict, compare};
 use crate::client::{Client, Reply};
-use crate::harness::PATIENCE;
+use crate::harness::WAIT_TIMEOUT;
 use crate::history::{History, has_any};
 use crate::servers::{DATABASE, POOL_SIZE, Servers, wait_until};
 use crate::workload::{Action, CLIENTS, Message, Request, Step, Workload};
@@ -30,7 +30,7 @@ pub struct Counts {
 }
 
 /// A step of the direct run.
-struct Expected {
+struct ExpectedStep {
     step: Step,
     replies: Vec<Reply>,
     history: History,
@@ -47,7 +47,7 @@ pub fn check(servers: &mut Servers, workload: &Workload, counts: &mut Counts) ->
     let mut clients = Clients { port: servers.proxy_port, user: workload.user, all: Default::default() };
     let mut ran = Workload { user: workload.user, steps: Vec::new() };
     let (mut found, mut diverged) = (None, false);
-    for Expected { step, replies, history, locks } in expected {
+    for ExpectedStep { step, replies, history, locks } in expected {
         let proxied = clients.perform(servers, &step);
         let verdict = compare(step.client, &history, &replies, &proxied, &mut counts.allowed);
         ran.steps.push(step);
@@ -72,7 +72,7 @@ pub fn check(servers: &mut Servers, workload: &Workload, counts: &mut Counts) ->
     found.map(|(subject, direct, proxied)| Difference { workload: ran, subject, direct, proxied })
 }
 
-fn run_directly(servers: &mut Servers, workload: &Workload) -> Vec<Expected> {
+fn run_directly(servers: &mut Servers, workload: &Workload) -> Vec<ExpectedStep> {
     let mut clients = Clients { port: servers.postgres.port, user: workload.user, all: Default::default() };
     let mut histories: [History; CLIENTS] = Default::default();
     let mut pending = workload.steps.clone();
@@ -95,11 +95,14 @@ fn run_directly(servers: &mut Servers, workload: &Workload) -> Vec<Expected> {
         }
         let locks = (now.is_none() || pid.is_some_and(|_| pid != now)).then(|| {
             let alive = format!("SELECT FROM pg_stat_get_activity({})", pid.unwrap_or(0));
-            assert!(wait_until(PATIENCE, || servers.admin.rows(&alive).is_empty()), "a session does not end");
+            assert!(
+                wait_until(WAIT_TIMEOUT, || servers.admin.rows(&alive).is_empty()),
+                "a session does not end"
+            );
             servers.locks()
         });
         let locks = locks.filter(|_| !histories.iter().any(|history| history.described_in_block));
-        expected.push(Expected { step, replies, history, locks });
+        expected.push(ExpectedStep { step, replies, history, locks });
     }
 }
 
@@ -167,7 +170,7 @@ fn close_unnamed(client: &mut Client) {
 fn wait_until_asleep(servers: &mut Servers, client: &mut Client, columns: &str) -> bool {
     let query = format!("SELECT {columns} FROM pg_stat_get_activity(NULL) WHERE wait_event = 'PgSleep'");
     let mut asleep = false;
-    wait_until(PATIENCE, || {
+    wait_until(WAIT_TIMEOUT, || {
         asleep = !servers.admin.rows(&query).is_empty();
         asleep || !client.is_running()
     });

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use api::routes::{Opening, Role, RouteMember, Routes};
+use api::routes::{RouteMember, RouteRole, Routes, TermOpening};
 use cluster::NodeId;
-use peers::certs::Authority;
+use peers::certs::CertificateAuthority;
 use peers::{Identity, Peers, Subscribers};
 use tokio::runtime::Runtime;
 
 use crate::client::{Client, Reply};
-use crate::harness::{BIN, PATIENCE, free_port, run_proxy};
+use crate::harness::{BIN, WAIT_TIMEOUT, free_port, run_proxy};
 
 pub const DATABASE: &str = "shop";
 pub const POOL_SIZE: usize = 2;
@@ -72,7 +72,7 @@ impl Servers {
         self.console.rows(&format!("RESUME {DATABASE}"));
         let others = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
                       WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
-        let ended = wait_until(PATIENCE, || self.admin.rows(others).is_empty());
+        let ended = wait_until(WAIT_TIMEOUT, || self.admin.rows(others).is_empty());
         let activity =
             "SELECT state, wait_event, now() - backend_start, query FROM pg_stat_activity WHERE datid > 0";
         assert!(ended, "a session does not end: {:?}", self.admin.rows(activity));
@@ -126,7 +126,7 @@ pub fn wait_until(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
 
 fn wait_until_connected(port: u16, database: &str) -> Client {
     let mut client = None;
-    wait_until(PATIENCE, || {
+    wait_until(WAIT_TIMEOUT, || {
         client = Client::connect(port, "postgres", database, &[]).ok().filter(|client| !client.closed);
         client.is_some()
     });
@@ -180,14 +180,15 @@ fn program(name: &str, dir: &Path) -> Command {
 /// Writes the certificates to `dir` and starts the agent. Returns its runtime and address.
 fn start_agent(dir: &Path, postgres_port: u16) -> (Runtime, String) {
     let name = NodeId::new("n1").unwrap();
-    let authority = Authority::create("shop").unwrap();
+    let authority = CertificateAuthority::create("shop").unwrap();
     authority.save(dir).unwrap();
     authority.issue(&name, &[]).unwrap().save_as(dir, "n1").unwrap();
     authority.issue_to_proxy(&NodeId::new("proxy-1").unwrap()).unwrap().save_as(dir, "proxy").unwrap();
     let identity = Identity::load(&dir.join("ca.crt"), &dir.join("n1.crt"), &dir.join("n1.key")).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (subscribers, lease_requests) = Subscribers::open();
-    let config = peers::Config { identity, listen: "127.0.0.1:0".into(), subscribers: subscribers.clone() };
+    let config =
+        peers::PeersConfig { identity, listen: "127.0.0.1:0".into(), subscribers: subscribers.clone() };
     let (peers, incoming) = runtime.block_on(Peers::start(config)).unwrap();
     let address = peers.listens_on().to_string();
     let routes = Routes {
@@ -204,14 +205,14 @@ fn start_agent(dir: &Path, postgres_port: u16) -> (Runtime, String) {
             postgres: format!("127.0.0.1:{postgres_port}"),
             agent: address.clone(),
             zone: String::new(),
-            role: Role::Leader,
+            role: RouteRole::Leader,
             streaming: false,
             replay_lag_ms: None,
             lag_bytes: None,
             maintenance: false,
             unreachable: false,
         }],
-        openings: vec![Opening { term: 1, timeline: 1, next_xid: Some(3), survives: true }],
+        openings: vec![TermOpening { term: 1, timeline: 1, next_xid: Some(3), survives: true }],
     };
     let body = bytes::Bytes::from(routes.to_bytes());
     subscribers.publish(body.clone(), true);

@@ -4,8 +4,10 @@ use std::time::Instant;
 
 use tokio_postgres::Client;
 
-use crate::cluster::Cluster;
-use crate::harness::{Harness, THREADS, connect, refused, said, table, told, wait_until, wait_until_some};
+use crate::cluster::TestCluster;
+use crate::harness::{
+    Harness, THREADS, code_and_message, connect, refused, run_test, table, wait_until, wait_until_some,
+};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -62,7 +64,7 @@ async fn leave_idle(stage: &Harness, database: &str) {
 
 async fn wait_until_refused(port: u16, user: &str, database: &str) -> (String, String) {
     let error = async || connect(port, user, database).await.err();
-    said(&wait_until_some("new clients are still admitted", error).await)
+    code_and_message(&wait_until_some("new clients are still admitted", error).await)
 }
 
 async fn wait_until_shown(port: u16, user: &str, database: &str, setting: &str, expected: &str) {
@@ -75,7 +77,7 @@ async fn wait_until_shown(port: u16, user: &str, database: &str, setting: &str, 
 
 #[test]
 fn idle_connections_do_not_block_statements_sent_through_the_proxy() {
-    told(async {
+    run_test(async {
         let (stage, direct) = open().await;
         let space = stage.file("space");
         let admin = stage.client("postgres", "postgres").await;
@@ -95,7 +97,7 @@ fn idle_connections_do_not_block_statements_sent_through_the_proxy() {
                 false => run(&admin, &[text]).await,
             }
         }
-        assert_eq!(said(&connect(stage.port, "clerk", "two").await.err().unwrap()).0, "3D000");
+        assert_eq!(code_and_message(&connect(stage.port, "clerk", "two").await.err().unwrap()).0, "3D000");
         run(&admin, &["CREATE DATABASE two"]).await;
         assert_eq!(value(&stage.client("clerk", "two").await, "SELECT current_database()").await, "two");
     });
@@ -103,7 +105,7 @@ fn idle_connections_do_not_block_statements_sent_through_the_proxy() {
 
 #[test]
 fn a_client_can_use_its_own_database_as_a_template() {
-    told(async {
+    run_test(async {
         let (stage, _direct) = open().await;
         leave_idle(&stage, "shop").await;
         let admin = stage.client("postgres", "shop").await;
@@ -114,7 +116,7 @@ fn a_client_can_use_its_own_database_as_a_template() {
 
 #[test]
 fn idle_connections_do_not_block_a_statement_sent_directly() {
-    told(async {
+    run_test(async {
         let (stage, direct) = open().await;
         let pid = value(&stage.client("clerk", "postgres").await, "SELECT pg_backend_pid()").await;
         leave_idle(&stage, "shop").await;
@@ -127,7 +129,7 @@ fn idle_connections_do_not_block_a_statement_sent_directly() {
 
 #[test]
 fn a_connected_client_still_blocks_drop_database() {
-    told(async {
+    run_test(async {
         let (stage, _direct) = open().await;
         let user = stage.client("clerk", "shop").await;
         let admin = stage.client("postgres", "postgres").await;
@@ -138,7 +140,7 @@ fn a_connected_client_still_blocks_drop_database() {
 
 #[test]
 fn new_clients_are_refused_as_by_the_server_and_connected_ones_stay() {
-    told(async {
+    run_test(async {
         let (stage, direct) = open().await;
         let connected = stage.client("clerk", "shop").await;
         run(&connected, &["SET search_path = nowhere", "SET client_encoding = 'LATIN1'"]).await;
@@ -163,7 +165,7 @@ fn new_clients_are_refused_as_by_the_server_and_connected_ones_stay() {
 
 #[test]
 fn a_dropped_role_or_database_refuses_new_clients() {
-    told(async {
+    run_test(async {
         let (stage, direct) = open().await;
         leave_idle(&stage, "shop").await;
         run(&direct, &["DROP ROLE clerk"]).await;
@@ -177,7 +179,7 @@ fn a_dropped_role_or_database_refuses_new_clients() {
 
 #[test]
 fn login_settings_reach_new_clients_on_every_connection() {
-    told(async {
+    run_test(async {
         let (stage, direct) = open().await;
         run(&direct, &["ALTER DATABASE shop SET app.kind = 'old'"]).await;
         leave_idle(&stage, "shop").await;
@@ -203,7 +205,7 @@ fn login_settings_reach_new_clients_on_every_connection() {
 
 #[test]
 fn a_setting_changed_during_the_connect_query_reaches_new_clients() {
-    told(async {
+    run_test(async {
         let (stage, _) = open().await;
         let direct = connect(stage.postgres.port, "postgres", "shop").await.unwrap();
         run(&direct, &["SELECT pg_advisory_lock(1)"]).await;
@@ -219,7 +221,7 @@ fn a_setting_changed_during_the_connect_query_reaches_new_clients() {
 
 #[test]
 fn a_pool_that_cannot_read_pg_locks_leaves_the_poll_to_others() {
-    told(async {
+    run_test(async {
         let (stage, direct) = open().await;
         run(&direct, &["REVOKE SELECT ON pg_locks FROM PUBLIC"]).await;
         run(&stage.client("clerk", "postgres").await, &["SELECT 1"]).await;
@@ -230,7 +232,7 @@ fn a_pool_that_cannot_read_pg_locks_leaves_the_poll_to_others() {
 
 #[test]
 fn logins_share_catalog_checks_and_keep_the_connections() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("pool.size = 1", |_| {}).await;
         let pid =
             async || value(&stage.client("postgres", "postgres").await, "SELECT pg_backend_pid()").await;
@@ -248,8 +250,8 @@ fn logins_share_catalog_checks_and_keep_the_connections() {
 
 #[test]
 fn warm_connections_are_replaced_and_logins_go_on_without_a_primary() {
-    told(async {
-        let mut cluster = Cluster::open("", |_| {}).await;
+    run_test(async {
+        let mut cluster = TestCluster::open("", |_| {}).await;
         let (connected, boss) = (cluster.client(cluster.write).await, cluster.console().await);
         let warm = |servers: &crate::harness::Table| servers.find("state", "warm", "remote_pid");
         wait_until(&boss, "SHOW SERVERS", |servers| warm(servers).is_some()).await;

@@ -2,23 +2,23 @@
 
 use std::time::{Duration, Instant};
 
-use api::routes::{Role, Routes};
+use api::routes::{RouteRole, Routes};
 use tokio_postgres::Client;
 
-use crate::follow::{NAMES, Shop, Talk, node};
-use crate::harness::{PATIENCE, Postgres, THREADS, connect, free_port, run_proxy_of};
+use crate::follow::{BroadcastGuard, MockAgents, NAMES, node};
+use crate::harness::{Postgres, THREADS, WAIT_TIMEOUT, connect, free_port, run_proxy_of};
 
-pub struct Cluster {
+pub struct TestCluster {
     pub servers: Vec<Postgres>,
     pub write: u16,
     pub read: u16,
-    shop: Shop,
-    talk: Option<Talk>,
+    shop: MockAgents,
+    talk: Option<BroadcastGuard>,
 }
 
-impl Cluster {
+impl TestCluster {
     /// n1 leads term 4; `lines` stand in the proxy's configuration.
-    pub async fn open(lines: &str, change: impl Fn(&mut Routes)) -> Cluster {
+    pub async fn open(lines: &str, change: impl Fn(&mut Routes)) -> TestCluster {
         let leader = Postgres::start();
         drop(leader.wait_until_client().await);
         let standbys = [Postgres::follow(&leader), Postgres::follow(&leader)];
@@ -27,14 +27,14 @@ impl Cluster {
         for server in &servers {
             drop(server.wait_until_client().await);
         }
-        let mut cluster = Cluster {
+        let mut cluster = TestCluster {
             servers,
             write: free_port(),
             read: free_port(),
-            shop: tokio::task::block_in_place(Shop::open),
+            shop: tokio::task::block_in_place(MockAgents::open),
             talk: None,
         };
-        cluster.say(4, 0, change);
+        cluster.announce_leader(4, 0, change);
         cluster.start_proxy(lines);
         for port in [cluster.write, cluster.read] {
             wait_until_served(port).await;
@@ -68,15 +68,15 @@ impl Cluster {
     }
 
     /// From now on all agents say that server number `leader` leads this term, changed like this.
-    pub fn say(&mut self, term: u64, leader: usize, change: impl Fn(&mut Routes)) {
+    pub fn announce_leader(&mut self, term: u64, leader: usize, change: impl Fn(&mut Routes)) {
         let addresses: Vec<String> = self.servers.iter().map(Postgres::address).collect();
-        let talk = self.shop.say(&NAMES, term, NAMES[leader], |routes| {
+        let talk = self.shop.broadcast_reports(&NAMES, term, NAMES[leader], |routes| {
             for (member, address) in routes.members.iter_mut().zip(&addresses) {
                 member.postgres.clone_from(address);
-                member.replay_lag_ms = (member.role == Role::Standby).then_some(0);
+                member.replay_lag_ms = (member.role == RouteRole::Standby).then_some(0);
             }
             routes.openings =
-                vec![api::routes::Opening { term, timeline: 1, next_xid: Some(3), survives: true }];
+                vec![api::routes::TermOpening { term, timeline: 1, next_xid: Some(3), survives: true }];
             change(routes);
         });
         self.talk = Some(talk);
@@ -106,7 +106,7 @@ impl Cluster {
     pub async fn wait_until_at(&self, client: &Client, expect: &[usize]) {
         let begun = Instant::now();
         while !expect.contains(&self.at(client).await) {
-            assert!(begun.elapsed() < PATIENCE, "never answered by {expect:?}");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "never answered by {expect:?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         for _ in 0..10 {
@@ -119,7 +119,7 @@ impl Cluster {
 async fn wait_until_served(port: u16) {
     let begun = Instant::now();
     while connect(port, "postgres", "postgres").await.is_err() {
-        assert!(begun.elapsed() < PATIENCE, "nobody listens on port {port}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "nobody listens on port {port}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

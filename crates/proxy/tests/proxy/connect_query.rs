@@ -2,7 +2,7 @@
 
 use tokio_postgres::Client;
 
-use crate::harness::{Harness, connect, said, table, told, wait_until};
+use crate::harness::{Harness, code_and_message, connect, run_test, table, wait_until};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -36,7 +36,7 @@ async fn finds(client: &Client, work_mem: &str, kind: &str) {
 
 #[test]
 fn it_is_what_clients_find_whatever_others_have_set() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         let (one, two) = (stage.client("postgres", "shop").await, stage.client("postgres", "shop").await);
         finds(&one, "7MB", "shop").await;
@@ -63,7 +63,7 @@ fn it_is_what_clients_find_whatever_others_have_set() {
 
 #[test]
 fn a_connection_that_was_washed_has_it_again() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         let boss = stage.console("boss").await;
         let first = stage.client("postgres", "kept").await;
@@ -80,9 +80,9 @@ fn a_connection_that_was_washed_has_it_again() {
 
 #[test]
 fn one_that_fails_lets_nobody_in() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
-        let (code, words) = said(&connect(stage.port, "postgres", "wrong").await.err().unwrap());
+        let (code, words) = code_and_message(&connect(stage.port, "postgres", "wrong").await.err().unwrap());
         assert!(code != "00000" && words.contains("connect_query: column \"nonsense\""), "{code} {words}");
         assert!(
             connect(stage.port, "postgres", "open").await.is_err(),

@@ -5,9 +5,10 @@ use std::fs;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::harness::{
-    Harness, Table, connect, connect_with, refused, said, table, told, wait_until, wait_until_closed,
+    Harness, Table, code_and_message, connect, connect_with, refused, run_test, table, wait_until,
+    wait_until_closed,
 };
-use crate::metrics::ask;
+use crate::metrics::http_request;
 
 pub mod process;
 mod servers;
@@ -18,17 +19,17 @@ const ADMINS: &str = "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"
 const IMPATIENT: &str =
     "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"]\nadmin.pause_timeout_s = 0.3\n";
 
-async fn stage(lines: &str) -> Harness {
+async fn start_harness(lines: &str) -> Harness {
     Harness::open(lines, |_| {}).await
 }
 
 #[test]
 fn only_who_is_named_comes_in_and_watchers_change_nothing() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         for database in ["pgbouncer", "tanist"] {
             let error = connect(stage.port, "postgres", database).await.err().unwrap();
-            let (code, words) = said(&error);
+            let (code, words) = code_and_message(&error);
             assert_eq!(code, "28000", "{words}");
             assert!(words.contains("admin.users"), "{words}");
         }
@@ -102,8 +103,8 @@ const THEIRS: [(&str, &str); 11] = [
 
 #[test]
 fn tables_have_the_columns_of_pgbouncer_and_tell_what_is() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let boss = stage.console("boss").await;
         let mut client = stage.client("postgres", "postgres").await;
         let transaction = client.transaction().await.unwrap();
@@ -156,8 +157,8 @@ fn tables_have_the_columns_of_pgbouncer_and_tell_what_is() {
 
 #[test]
 fn what_was_done_is_counted() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let boss = stage.console("boss").await;
         let client = stage.client("postgres", "postgres").await;
         let before = table(&boss, "show stats").await;
@@ -194,8 +195,8 @@ fn what_was_done_is_counted() {
 
 #[test]
 fn a_pause_waits_for_transactions_and_resume_wakes_everybody() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let (boss, other) = (stage.console("boss").await, stage.console("boss").await);
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("begin").await.unwrap();
@@ -229,8 +230,8 @@ fn a_pause_waits_for_transactions_and_resume_wakes_everybody() {
 
 #[test]
 fn a_pause_can_be_cancelled_and_ends_with_who_asked_for_it() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let (boss, other) = (stage.console("boss").await, stage.console("boss").await);
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("begin").await.unwrap();
@@ -241,13 +242,13 @@ fn a_pause_can_be_cancelled_and_ends_with_who_asked_for_it() {
         boss.cancel_token().cancel_query(tokio_postgres::NoTls).await.unwrap();
         // Whoever sends one that way is not told when it has arrived.
         let arrived = "tanist_proxy_cancels_total 1\n";
-        while !ask(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await.contains(arrived) {}
+        while !http_request(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await.contains(arrived) {}
         let token = boss.cancel_token();
         let pausing = tokio::spawn(async move { boss.simple_query("pause").await.map(|_| boss) });
         wait_until(&other, "show state", is("yes")).await;
         token.cancel_query(tokio_postgres::NoTls).await.unwrap();
         let error = pausing.await.unwrap().err().unwrap();
-        assert_eq!(said(&error).0, "57014");
+        assert_eq!(code_and_message(&error).0, "57014");
         wait_until(&other, "show state", is("no")).await;
         // Who asked for it hangs up.
         let mut raw = stage.raw_console("boss").await;
@@ -262,8 +263,8 @@ fn a_pause_can_be_cancelled_and_ends_with_who_asked_for_it() {
 
 #[test]
 fn a_pause_that_takes_too_long_names_who_holds_on_and_is_undone() {
-    told(async {
-        let stage = stage(IMPATIENT).await;
+    run_test(async {
+        let stage = start_harness(IMPATIENT).await;
         let boss = stage.console("boss").await;
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("listen news").await.unwrap();
@@ -287,8 +288,8 @@ fn a_pause_that_takes_too_long_names_who_holds_on_and_is_undone() {
 
 #[test]
 fn clients_are_ended_and_kept_out() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let boss = stage.console("boss").await;
         let (one, two) =
             (stage.client("postgres", "postgres").await, stage.client("postgres", "template1").await);
@@ -300,7 +301,7 @@ fn clients_are_ended_and_kept_out() {
         one.simple_query("select 1").await.unwrap();
         boss.simple_query("disable postgres").await.unwrap();
         let error = connect(stage.port, "postgres", "postgres").await.err().unwrap();
-        assert_eq!(said(&error).0, "55000");
+        assert_eq!(code_and_message(&error).0, "55000");
         one.simple_query("select 1").await.unwrap();
         boss.simple_query("enable postgres").await.unwrap();
         let three = stage.client("postgres", "postgres").await;
@@ -316,8 +317,8 @@ fn clients_are_ended_and_kept_out() {
 
 #[test]
 fn connections_are_made_anew_without_anybody_noticing() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let boss = stage.console("boss").await;
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("begin").await.unwrap();
@@ -335,7 +336,7 @@ fn connections_are_made_anew_without_anybody_noticing() {
 #[test]
 fn passwords_are_read_anew_or_not_at_all() {
     let lines = format!("auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{ADMINS}");
-    told(async {
+    run_test(async {
         let both = "\"boss\" \"secret\"\n\"postgres\" \"secret\"\n";
         let stage = Harness::open(&lines, |dir| fs::write(dir.join("users"), both).unwrap()).await;
         let boss = stage.console("boss").await;
@@ -344,7 +345,7 @@ fn passwords_are_read_anew_or_not_at_all() {
         connect(stage.port, "postgres", "postgres").await.unwrap();
         boss.simple_query("reload").await.unwrap();
         let error = connect(stage.port, "postgres", "postgres").await.err().unwrap();
-        assert_eq!(said(&error).0, "28P01");
+        assert_eq!(code_and_message(&error).0, "28P01");
         connect_with(stage.port, "postgres", "postgres", "other").await.unwrap();
         for bad in ["\"boss\" \"secret\"\nnonsense\n", "\"postgres\" \"SCRAM-SHA-256$4096:short\"\n"] {
             fs::write(stage.file("users"), bad).unwrap();
@@ -356,16 +357,16 @@ fn passwords_are_read_anew_or_not_at_all() {
         client.simple_query("select 1").await.unwrap();
         // Who is no administrator learns nothing by a wrong password.
         let error = connect_with(stage.port, "postgres", "pgbouncer", "wrong").await.err().unwrap();
-        assert_eq!(said(&error).0, "28P01");
+        assert_eq!(code_and_message(&error).0, "28P01");
         let error = connect_with(stage.port, "postgres", "pgbouncer", "other").await.err().unwrap();
-        assert_eq!(said(&error).0, "28000");
+        assert_eq!(code_and_message(&error).0, "28000");
     });
 }
 
 #[test]
 fn drivers_that_know_only_the_extended_protocol_are_served() {
-    told(async {
-        let stage = stage(ADMINS).await;
+    run_test(async {
+        let stage = start_harness(ADMINS).await;
         let boss = stage.console("boss").await;
         let rows = boss.query("SHOW LISTS", &[]).await.unwrap();
         let items: i32 = rows.iter().find(|r| r.get::<_, &str>(0) == "consoles").unwrap().get(1);
@@ -376,8 +377,8 @@ fn drivers_that_know_only_the_extended_protocol_are_served() {
         boss.execute("pause", &[]).await.unwrap();
         boss.execute("resume", &[]).await.unwrap();
         let error = boss.execute("resume", &[]).await.unwrap_err();
-        assert_eq!(said(&error).0, "55000");
-        assert_eq!(said(&boss.prepare("show nothing").await.err().unwrap()).0, "42601");
+        assert_eq!(code_and_message(&error).0, "55000");
+        assert_eq!(code_and_message(&boss.prepare("show nothing").await.err().unwrap()).0, "42601");
         boss.batch_execute("begin").await.unwrap();
         assert_eq!(boss.query_one("select 1", &[]).await.unwrap().get::<_, i32>(0), 1);
     });
@@ -385,15 +386,15 @@ fn drivers_that_know_only_the_extended_protocol_are_served() {
 
 #[test]
 fn it_ends_at_once_or_with_the_last_client() {
-    told(async {
-        let mut stage = stage(ADMINS).await;
+    run_test(async {
+        let mut stage = start_harness(ADMINS).await;
         let client = stage.client("postgres", "postgres").await;
         stage.console("boss").await.simple_query("shutdown").await.unwrap();
         wait_until_closed(&client).await;
         stage.wait_until_ended().await;
     });
-    told(async {
-        let mut stage = stage(ADMINS).await;
+    run_test(async {
+        let mut stage = start_harness(ADMINS).await;
         let client = stage.client("postgres", "postgres").await;
         stage.console("boss").await.simple_query("shutdown wait_for_clients").await.unwrap();
         client.simple_query("select 1").await.unwrap();

@@ -3,21 +3,21 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::lease::{Ask, Given};
-use api::routes::{Drained, Role, RouteMember, Routes};
+use api::lease::{LeaseGrant, LeaseRequest};
+use api::routes::{DrainAck, RouteMember, RouteRole, Routes};
 use bytes::Bytes;
 use cluster::NodeId;
 use cluster::state::Phase;
-use peers::certs::Authority;
-use peers::subscribers::LeaseAsk;
-use peers::{Bearer, Config, Identity, Peers, Subscribers};
-use proxy::Follower;
-use proxy::merge::{Merged, ROUTES_AGE_MAX};
+use peers::certs::CertificateAuthority;
+use peers::subscribers::SubscriberLeaseRequest;
+use peers::{Identity, Peers, PeersConfig, Principal, Subscribers};
+use proxy::TopologySubscriber;
+use proxy::merge::{MergedRoutes, ROUTES_AGE_MAX};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 pub fn node(name: &str) -> NodeId {
@@ -25,7 +25,7 @@ pub fn node(name: &str) -> NodeId {
 }
 
 /// An agent that says what it is told to, in a runtime of its own that can be ended.
-pub struct Agent {
+pub struct MockAgent {
     name: &'static str,
     pub address: String,
     subscribers: Subscribers,
@@ -34,7 +34,7 @@ pub struct Agent {
     runtime: Option<Runtime>,
 }
 
-impl Drop for Agent {
+impl Drop for MockAgent {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -43,18 +43,18 @@ impl Drop for Agent {
 }
 
 /// A cluster's agents, without servers.
-pub struct Shop {
+pub struct MockAgents {
     pub dir: tempfile::TempDir,
-    authority: Authority,
-    pub agents: Vec<Agent>,
+    authority: CertificateAuthority,
+    pub agents: Vec<MockAgent>,
 }
 
-impl Shop {
-    pub fn open() -> Shop {
+impl MockAgents {
+    pub fn open() -> MockAgents {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::create("shop").unwrap();
+        let authority = CertificateAuthority::create("shop").unwrap();
         authority.save(dir.path()).unwrap();
-        let mut shop = Shop { dir, authority, agents: Vec::new() };
+        let mut shop = MockAgents { dir, authority, agents: Vec::new() };
         shop.agents = NAMES.iter().map(|name| shop.agent(name)).collect();
         shop
     }
@@ -68,17 +68,17 @@ impl Shop {
         Identity::load(&dir.join("ca.crt"), &file("crt"), &file("key")).unwrap()
     }
 
-    fn agent(&self, name: &'static str) -> Agent {
+    fn agent(&self, name: &'static str) -> MockAgent {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (subscribers, asks) = Subscribers::open();
         let leases = Arc::<Mutex<_>>::default();
         runtime.spawn(answer(subscribers.clone(), asks, leases.clone()));
         let (identity, listen) = (self.identity(name), "127.0.0.1:0".to_string());
-        let config = Config { identity, listen, subscribers: subscribers.clone() };
+        let config = PeersConfig { identity, listen, subscribers: subscribers.clone() };
         let (peers, _incoming) = runtime.block_on(Peers::start(config)).unwrap();
         let address = peers.listens_on().to_string();
-        Agent { name, address, subscribers, leases, runtime: Some(runtime) }
+        MockAgent { name, address, subscribers, leases, runtime: Some(runtime) }
     }
 
     /// From now on the agent of that number gives such leases, or none.
@@ -87,13 +87,19 @@ impl Shop {
     }
 
     /// All of these say, for as long as the answer is kept, that `leader` leads `term`.
-    pub fn say(&self, who: &[&str], term: u64, leader: &str, change: impl Fn(&mut Routes)) -> Talk {
-        let member = |agent: &Agent| RouteMember {
+    pub fn broadcast_reports(
+        &self,
+        who: &[&str],
+        term: u64,
+        leader: &str,
+        change: impl Fn(&mut Routes),
+    ) -> BroadcastGuard {
+        let member = |agent: &MockAgent| RouteMember {
             name: node(agent.name),
             postgres: format!("{}:5432", agent.name),
             agent: agent.address.clone(),
             zone: String::new(),
-            role: if agent.name == leader { Role::Leader } else { Role::Standby },
+            role: if agent.name == leader { RouteRole::Leader } else { RouteRole::Standby },
             streaming: agent.name != leader,
             replay_lag_ms: None,
             lag_bytes: None,
@@ -126,54 +132,54 @@ impl Shop {
                 }
             })
         });
-        Talk(all.collect())
+        BroadcastGuard(all.collect())
     }
 }
 
 async fn answer(
     subscribers: Subscribers,
-    mut asks: mpsc::Receiver<LeaseAsk>,
+    mut asks: mpsc::Receiver<SubscriberLeaseRequest>,
     leases: Arc<Mutex<Option<(u64, u64)>>>,
 ) {
     while let Some(asked) = asks.recv().await {
         let lease = *leases.lock().unwrap();
-        if let (Some(ask), Some((term, valid_ms))) = (Ask::from_bytes(&asked.body), lease) {
-            let given = Given { seq: ask.seq, term, valid_ms };
+        if let (Some(ask), Some((term, valid_ms))) = (LeaseRequest::from_bytes(&asked.body), lease) {
+            let given = LeaseGrant { seq: ask.seq, term, valid_ms };
             subscribers.give_lease(asked.from, Bytes::from(given.to_bytes()));
         }
     }
 }
 
 /// Said until it is dropped.
-pub struct Talk(Vec<tokio::task::JoinHandle<()>>);
+pub struct BroadcastGuard(Vec<tokio::task::JoinHandle<()>>);
 
-impl Drop for Talk {
+impl Drop for BroadcastGuard {
     fn drop(&mut self) {
         self.0.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }
 
-async fn wait_until(routes: &mut watch::Receiver<Arc<Merged>>, holds: impl Fn(&Merged) -> bool) {
-    let waited = timeout(PATIENCE, routes.wait_for(|m| holds(m))).await.map(|w| w.is_ok());
+async fn wait_until(routes: &mut watch::Receiver<Arc<MergedRoutes>>, holds: impl Fn(&MergedRoutes) -> bool) {
+    let waited = timeout(WAIT_TIMEOUT, routes.wait_for(|m| holds(m))).await.map(|w| w.is_ok());
     assert_eq!(waited, Ok(true), "{:?}", routes.borrow());
 }
 
 /// Ages wake nobody, so they are looked at.
-async fn wait_until_old(routes: &watch::Receiver<Arc<Merged>>, name: &str) {
-    let old = |m: &Merged| m.heard.get(&node(name)).is_some_and(|age| *age > ROUTES_AGE_MAX * 3 / 2);
+async fn wait_until_old(routes: &watch::Receiver<Arc<MergedRoutes>>, name: &str) {
+    let old = |m: &MergedRoutes| m.heard.get(&node(name)).is_some_and(|age| *age > ROUTES_AGE_MAX * 3 / 2);
     let looking = async {
         while !old(&routes.borrow()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, looking).await.unwrap();
+    timeout(WAIT_TIMEOUT, looking).await.unwrap();
 }
 
-fn leads<'a>(name: &'a str, term: u64) -> impl Fn(&Merged) -> bool + 'a {
+fn leads<'a>(name: &'a str, term: u64) -> impl Fn(&MergedRoutes) -> bool + 'a {
     move |m| m.term == term && m.leader.as_ref().is_some_and(|l| l.name == node(name))
 }
 
-fn told(story: impl Future<Output = ()>) {
+fn run_test(story: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -184,23 +190,23 @@ fn told(story: impl Future<Output = ()>) {
 
 #[test]
 fn one_address_is_enough_and_terms_are_pushed() {
-    let mut shop = Shop::open();
-    told(async {
-        let follower = Follower::start(shop.identity("proxy-1"), &[shop.agents[0].address.clone()]);
+    let mut shop = MockAgents::open();
+    run_test(async {
+        let follower = TopologySubscriber::start(shop.identity("proxy-1"), &[shop.agents[0].address.clone()]);
         let mut routes = follower.routes();
-        let first = shop.say(&NAMES, 4, "n1", |_| {});
+        let first = shop.broadcast_reports(&NAMES, 4, "n1", |_| {});
         wait_until(&mut routes, leads("n1", 4)).await;
         // Each of the three has exactly one subscriber in the end.
         for agent in &shop.agents {
             let mut present = agent.subscribers.present();
-            let proxy = |p: &peers::subscribers::Present| {
-                p.len() == 1 && p.values().all(|s| s.who == Bearer::Proxy(node("proxy-1")))
+            let proxy = |p: &peers::subscribers::SubscriberMap| {
+                p.len() == 1 && p.values().all(|s| s.who == Principal::Proxy(node("proxy-1")))
             };
-            timeout(PATIENCE, present.wait_for(proxy)).await.unwrap().unwrap();
+            timeout(WAIT_TIMEOUT, present.wait_for(proxy)).await.unwrap().unwrap();
         }
         drop(first);
         shop.agents.remove(0); // n1 dies with its host.
-        let _second = shop.say(&["n2", "n3"], 5, "n2", |_| {});
+        let _second = shop.broadcast_reports(&["n2", "n3"], 5, "n2", |_| {});
         wait_until(&mut routes, leads("n2", 5)).await;
         assert_eq!(routes.borrow().leader.as_ref().unwrap().postgres, "n2:5432");
     });
@@ -208,40 +214,41 @@ fn one_address_is_enough_and_terms_are_pushed() {
 
 #[test]
 fn silence_is_noticed_and_ends_with_the_next_word() {
-    let shop = Shop::open();
-    told(async {
+    let shop = MockAgents::open();
+    run_test(async {
         let given: Vec<String> = shop.agents.iter().map(|a| a.address.clone()).collect();
-        let follower = Follower::start(shop.identity("proxy-1"), &given);
+        let follower = TopologySubscriber::start(shop.identity("proxy-1"), &given);
         let mut routes = follower.routes();
-        let all = shop.say(&NAMES, 4, "n1", |_| {});
+        let all = shop.broadcast_reports(&NAMES, 4, "n1", |_| {});
         wait_until(&mut routes, leads("n1", 4)).await;
         drop(all);
-        let one = shop.say(&["n3"], 4, "n1", |_| {});
+        let one = shop.broadcast_reports(&["n3"], 4, "n1", |_| {});
         wait_until_old(&routes, "n1").await;
         assert!(leads("n1", 4)(&routes.borrow()), "n3 still says so");
         drop(one);
         wait_until(&mut routes, |m| m.term == 4 && m.leader.is_none()).await;
-        let _again = shop.say(&["n2"], 4, "n1", |_| {});
+        let _again = shop.broadcast_reports(&["n2"], 4, "n1", |_| {});
         wait_until(&mut routes, leads("n1", 4)).await;
     });
 }
 
 #[test]
 fn whoever_is_drained_says_so_to_every_agent() {
-    let shop = Shop::open();
-    told(async {
-        let follower = Follower::start(shop.identity("proxy-1"), &[shop.agents[1].address.clone()]);
+    let shop = MockAgents::open();
+    run_test(async {
+        let follower = TopologySubscriber::start(shop.identity("proxy-1"), &[shop.agents[1].address.clone()]);
         let mut routes = follower.routes();
-        let _all = shop.say(&NAMES, 4, "n1", |routes| routes.handing_over = routes.from == node("n1"));
+        let _all =
+            shop.broadcast_reports(&NAMES, 4, "n1", |routes| routes.handing_over = routes.from == node("n1"));
         wait_until(&mut routes, |m| m.handing_over).await;
         follower.set_drained(Some(4));
-        let body = Drained { term: 4 }.to_bytes();
+        let body = DrainAck { term: 4 }.to_bytes();
         for agent in &shop.agents {
             let mut present = agent.subscribers.present();
-            let said = |p: &peers::subscribers::Present| {
+            let said = |p: &peers::subscribers::SubscriberMap| {
                 !p.is_empty() && p.values().all(|s| s.drained.as_deref() == Some(body.as_slice()))
             };
-            timeout(PATIENCE, present.wait_for(said)).await.unwrap().unwrap();
+            timeout(WAIT_TIMEOUT, present.wait_for(said)).await.unwrap().unwrap();
         }
     });
 }

@@ -1,6 +1,6 @@
 //! Databases whose clients are all one user at the server.
 
-use crate::harness::{Harness, connect, said, table, told};
+use crate::harness::{Harness, code_and_message, connect, run_test, table};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -21,7 +21,7 @@ name = "*"
 
 #[test]
 fn clients_share_the_pool_of_the_user_that_they_are_at_the_server() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         let direct = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         direct.batch_execute("create role app login password 'hush'").await.unwrap();
@@ -40,7 +40,7 @@ fn clients_share_the_pool_of_the_user_that_they_are_at_the_server() {
         }
         assert_eq!(pids[0], pids[1], "they have one connection");
         let refused = connect(stage.port, "one", "wrong").await.err().unwrap();
-        assert_eq!(said(&refused).0, "28P01");
+        assert_eq!(code_and_message(&refused).0, "28P01");
         // Nobody is told the password.
         let boss = stage.console("boss").await;
         for show in ["config", "databases", "users", "clients", "servers"] {

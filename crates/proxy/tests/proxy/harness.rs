@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage};
 
 /// Generous: what is waited for takes well under a second on an idle machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub const BIN: &str = "/usr/lib/postgresql/15/bin";
 
 /// A port that nobody has now, below those that connections are given as their own: one of these would be anybody's
@@ -54,7 +54,7 @@ fn run_ok(command: &mut Command) {
 
 /// A tar archive of a new `pgdata`. Unpacking it takes a tenth of the time of initdb.
 static NEW_DATA_DIRECTORY: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let dir = folder();
+    let dir = postgres_temp_dir();
     let flags = ["-A", "trust", "-U", "postgres", "--no-sync", "-E", "UTF8", "--locale=C"];
     run_ok(as_server("initdb").args(flags).arg("-D").arg(dir.path().join("pgdata")));
     let packed = Command::new("tar").arg("-cC").arg(dir.path()).arg("pgdata").output().unwrap();
@@ -71,7 +71,7 @@ pub struct Postgres {
 
 impl Postgres {
     pub fn start() -> Postgres {
-        let dir = folder();
+        let dir = postgres_temp_dir();
         let mut tar = Command::new("tar").arg("-xpC").arg(dir.path()).stdin(Stdio::piped()).spawn().unwrap();
         tar.stdin.take().unwrap().write_all(&NEW_DATA_DIRECTORY).unwrap();
         assert!(tar.wait().unwrap().success());
@@ -80,7 +80,7 @@ impl Postgres {
 
     /// A standby of `leader`, streaming from it.
     pub fn follow(leader: &Postgres) -> Postgres {
-        let dir = folder();
+        let dir = postgres_temp_dir();
         let from = ["-h", "127.0.0.1", "-U", "postgres", "-p", &leader.port.to_string()].map(str::to_string);
         let mut copy = as_server("pg_basebackup");
         run_ok(
@@ -125,7 +125,7 @@ impl Postgres {
         loop {
             match connect(self.port, "postgres", "postgres").await {
                 Ok(client) => return client,
-                Err(why) => assert!(begun.elapsed() < PATIENCE, "no answer: {why}"),
+                Err(why) => assert!(begun.elapsed() < WAIT_TIMEOUT, "no answer: {why}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -133,7 +133,7 @@ impl Postgres {
 }
 
 /// One that PostgreSQL's user may write to.
-fn folder() -> tempfile::TempDir {
+fn postgres_temp_dir() -> tempfile::TempDir {
     let parent = std::env::var("TANIST_TEST_DATA_DIR").unwrap_or("/var/tmp".to_string());
     let dir = tempfile::Builder::new().prefix("tanist-proxy-").tempdir_in(parent).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
@@ -207,7 +207,7 @@ impl Harness {
                 {
                     return; // it is up, and knows them not
                 }
-                assert!(begun.elapsed() < PATIENCE, "nobody listens on port {port}");
+                assert!(begun.elapsed() < WAIT_TIMEOUT, "nobody listens on port {port}");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -243,12 +243,12 @@ impl Harness {
     }
 
     /// All that a client is told after its login if it asks for this and then nothing more.
-    pub async fn last_words(&self, user: &str, database: &str, text: &str) -> String {
+    pub async fn read_until_closed(&self, user: &str, database: &str, text: &str) -> String {
         let mut socket = self.raw(user, database).await;
         let length = u32::try_from(text.len() + 5).unwrap().to_be_bytes();
         socket.write_all(&[b"Q", length.as_slice(), text.as_bytes(), b"\0"].concat()).await.unwrap();
         let mut said = Vec::new();
-        tokio::time::timeout(PATIENCE, socket.read_to_end(&mut said)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, socket.read_to_end(&mut said)).await.unwrap().unwrap();
         String::from_utf8_lossy(&said).into_owned()
     }
 
@@ -257,7 +257,7 @@ impl Harness {
         let begun = Instant::now();
         let proxy = self.proxy.take().unwrap();
         while !proxy.is_finished() {
-            assert!(begun.elapsed() < PATIENCE, "the proxy goes on");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the proxy goes on");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         proxy.join().unwrap().unwrap();
@@ -326,10 +326,10 @@ pub async fn table(client: &Client, text: &str) -> Table {
 /// The SQLSTATE that a command fails with, and what else is said.
 pub async fn refused(client: &Client, text: &str) -> (String, String) {
     let error = client.simple_query(text).await.err().unwrap_or_else(|| panic!("{text} was done"));
-    said(&error)
+    code_and_message(&error)
 }
 
-pub fn said(error: &Error) -> (String, String) {
+pub fn code_and_message(error: &Error) -> (String, String) {
     let Some(db) = error.as_db_error() else { return (String::new(), error.to_string()) };
     (db.code().code().to_string(), format!("{} {}", db.message(), db.detail().unwrap_or_default()))
 }
@@ -342,7 +342,7 @@ pub async fn wait_until(console: &Client, text: &str, holds: impl Fn(&Table) -> 
         if holds(&now) {
             return now;
         }
-        assert!(begun.elapsed() < PATIENCE, "{text}: {now:?}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "{text}: {now:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -354,7 +354,7 @@ pub async fn wait_until_some<T>(else_: &str, look: impl AsyncFn() -> Option<T>) 
         if let Some(found) = look().await {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE, "{else_}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "{else_}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -363,12 +363,12 @@ pub async fn wait_until_some<T>(else_: &str, look: impl AsyncFn() -> Option<T>) 
 pub async fn wait_until_closed(client: &Client) {
     let begun = Instant::now();
     while !client.is_closed() {
-        assert!(begun.elapsed() < PATIENCE, "the client is still there");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "the client is still there");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-pub fn told(story: impl Future<Output = ()>) {
+pub fn run_test(story: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(story);
 }

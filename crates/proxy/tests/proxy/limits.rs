@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::harness::{Harness, connect, said, table, told, wait_until};
+use crate::harness::{Harness, code_and_message, connect, run_test, table, wait_until};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -37,14 +37,14 @@ max_clients = 100
 
 #[test]
 fn databases_have_names_and_limits() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(&format!("clients_max = 50\n{LINES}"), |_| {}).await;
         let boss = stage.console("boss").await;
         let shop = stage.client("postgres", "shop").await;
         let name = table(&shop, "select current_database()").await;
         assert_eq!(name.rows, [[Some("postgres".to_string())]]);
         let error = connect(stage.port, "postgres", "template1").await.err().unwrap();
-        assert_eq!(said(&error).0, "3D000");
+        assert_eq!(code_and_message(&error).0, "3D000");
         // One connection, so the second waits.
         let other = stage.client("postgres", "shop").await;
         shop.batch_execute("begin").await.unwrap();
@@ -83,7 +83,7 @@ fn databases_have_names_and_limits() {
         assert!(left.rows != [[Some("mine".to_string())]], "{left:?}");
         let narrow = stage.client("postgres", "narrow").await;
         let error = connect(stage.port, "postgres", "narrow").await.err().unwrap();
-        assert_eq!(said(&error).0, "53300");
+        assert_eq!(code_and_message(&error).0, "53300");
         // Who leaves makes room.
         drop(narrow);
         wait_until(&boss, "show databases", |t| {
@@ -96,7 +96,7 @@ fn databases_have_names_and_limits() {
 
 #[test]
 fn pools_are_kept_warm_and_their_connections_grow_old() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         let boss = stage.console("boss").await;
         let warm = stage.client("postgres", "warm").await;
@@ -116,7 +116,7 @@ fn pools_are_kept_warm_and_their_connections_grow_old() {
 
 #[test]
 fn whoever_waits_for_long_is_told_so_each_time() {
-    told(async {
+    run_test(async {
         let lines = format!("hold.notify_s = 0.2\n{LINES}");
         let stage = Harness::open(&lines, |_| {}).await;
         let (holder, boss) = (stage.client("postgres", "shop").await, stage.console("boss").await);
@@ -143,7 +143,7 @@ fn whoever_waits_for_long_is_told_so_each_time() {
 
 #[test]
 fn a_reserve_is_for_those_who_have_waited_for_long() {
-    told(async {
+    run_test(async {
         let lines = "admin.users = [\"boss\"]\nhold.timeout_s = 3\npool.reserve_timeout_s = 0.4\n\
             [[database]]\nname = \"shop\"\ndbname = \"postgres\"\npool_size = 1\nreserve_pool_size = 1\n\
             [[database]]\nname = \"plain\"\ndbname = \"postgres\"\npool_size = 1\n\
@@ -164,9 +164,9 @@ fn a_reserve_is_for_those_who_have_waited_for_long() {
         let second = open("shop").await.unwrap();
         assert!(begun.elapsed().as_secs_f64() >= 0.4, "it did not wait");
         // There is no more than the reserve, and none where it is not asked for.
-        assert_eq!(said(&open("shop").await.err().unwrap()).0, "57P03");
+        assert_eq!(code_and_message(&open("shop").await.err().unwrap()).0, "57P03");
         let plain = open("plain").await.unwrap();
-        assert_eq!(said(&open("plain").await.err().unwrap()).0, "57P03");
+        assert_eq!(code_and_message(&open("plain").await.err().unwrap()).0, "57P03");
         let pools = table(&boss, "show pools").await;
         assert_eq!(pools.number("database", "shop", "sv_active"), 2);
         // What is there is used by whoever comes.

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_postgres::{Client, Error, NoTls};
 
-use crate::harness::{Harness, connect, connect_with, said, table, told, wait_until};
+use crate::harness::{Harness, code_and_message, connect, connect_with, run_test, table, wait_until};
 
 /// A client by unix socket.
 async fn by_socket(dir: &Path, port: u16, user: &str, database: &str) -> Result<Client, Error> {
@@ -39,7 +39,7 @@ fn own_name() -> String {
 
 #[test]
 fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
-    told(async {
+    run_test(async {
         let lines = "admin.users = [\"boss\"]\nunix_socket = { dir = \"DIR\", port = 7, mode = \"0700\" }\n";
         let stage = Harness::open_by_socket(lines, |_| {}).await;
         let client = by_socket(stage.dir(), 7, "postgres", "postgres").await.unwrap();
@@ -57,7 +57,7 @@ fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
         let waits = tokio::spawn(async move { client.simple_query("select pg_sleep(60)").await });
         wait_until_it_sleeps(&stage).await;
         cancel.cancel_query(NoTls).await.unwrap();
-        assert_eq!(said(&waits.await.unwrap().unwrap_err()).0, "57014");
+        assert_eq!(code_and_message(&waits.await.unwrap().unwrap_err()).0, "57014");
         // Nobody may take a socket that is in use, and nobody has.
         let taken = proxy::Config::parse(
             &format!(
@@ -74,7 +74,7 @@ fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
 
 #[test]
 fn a_socket_goes_with_its_proxy() {
-    told(async {
+    run_test(async {
         let lines = "admin.users = [\"boss\"]\nunix_socket.dir = \"DIR\"\n";
         let mut stage = Harness::open(lines, |_| {}).await;
         let path = stage.file(&format!(".s.PGSQL.{}", stage.port));
@@ -106,7 +106,7 @@ fn rules(dir: &Path) {
 
 #[test]
 fn the_first_rule_that_fits_decides() {
-    told(async {
+    run_test(async {
         let lines = "auth.kind = \"file\"\nauth.file = \"DIR/users\"\nauth.hba_file = \"DIR/hba.conf\"\n\
             auth.ident_file = \"DIR/ident.conf\"\nunix_socket.dir = \"DIR\"\nadmin.users = [\"boss\"]\n";
         let stage = Harness::open(lines, rules).await;
@@ -119,10 +119,10 @@ fn the_first_rule_that_fits_decides() {
             stage.client(user, "postgres").await.simple_query("select 1").await.unwrap();
             let wrong = connect_with(stage.port, user, "postgres", "wrong").await.err().unwrap();
             let words = format!("password authentication failed for user \"{user}\" ");
-            assert_eq!(said(&wrong), ("28P01".to_string(), words));
+            assert_eq!(code_and_message(&wrong), ("28P01".to_string(), words));
         }
         let refused = async |user: &str, database: &str| {
-            let (code, words) = said(&connect(stage.port, user, database).await.err().unwrap());
+            let (code, words) = code_and_message(&connect(stage.port, user, database).await.err().unwrap());
             assert_eq!(code, "28000", "{user} {database}: {words}");
             words
         };
@@ -142,14 +142,14 @@ fn the_first_rule_that_fits_decides() {
         // By unix socket: the process is mapped to one user and no other.
         let socket = async |user: &str| by_socket(stage.dir(), stage.port, user, "postgres").await;
         socket("postgres").await.unwrap().simple_query("select 1").await.unwrap();
-        let words = said(&socket("plain").await.err().unwrap());
+        let words = code_and_message(&socket("plain").await.err().unwrap());
         assert_eq!(words, ("28000".into(), "Peer authentication failed for user \"plain\" ".into()));
         // Rules are read anew, or not at all.
         std::fs::write(stage.file("hba.conf"), format!("{RULES}host all nobody all trust\n")).unwrap();
         refused("nobody", "postgres").await;
         boss.simple_query("reload").await.unwrap();
         let missing = connect(stage.port, "nobody", "postgres").await.err().unwrap();
-        assert_eq!(said(&missing).1, "role \"nobody\" does not exist ");
+        assert_eq!(code_and_message(&missing).1, "role \"nobody\" does not exist ");
         std::fs::write(stage.file("hba.conf"), "host all all all sspi\n").unwrap();
         assert_eq!(crate::harness::refused(&boss, "reload").await.0, "F0000");
         stage.client("plain", "postgres").await.simple_query("select 1").await.unwrap();
@@ -158,7 +158,7 @@ fn the_first_rule_that_fits_decides() {
 
 #[test]
 fn secrets_come_from_a_query() {
-    told(async {
+    run_test(async {
         let lines = "auth.kind = \"query\"\nauth.query_user = \"asker\"\nauth.method = \"md5\"\n\
             auth.file = \"DIR/users\"\nadmin.users = [\"asker\"]\n\
             [[database]]\nname = \"postgres\"\n\
@@ -196,13 +196,13 @@ fn secrets_come_from_a_query() {
             config.host("127.0.0.1").port(stage.port).dbname("postgres").password("secret").user(user);
             let error = config.connect(NoTls).await.err().unwrap();
             let words = format!("password authentication failed for user \"{user}\" ");
-            assert_eq!(said(&error), ("28P01".to_string(), words));
+            assert_eq!(code_and_message(&error), ("28P01".to_string(), words));
         }
         // What could mean several is no answer.
         for database in ["odd", "other"] {
             let error = connect(stage.port, "old", database).await.err().unwrap();
             assert_eq!(
-                said(&error),
+                code_and_message(&error),
                 ("57P03".into(), "user \"old\" can't be looked up now ".into()),
                 "{database}"
             );
@@ -212,17 +212,17 @@ fn secrets_come_from_a_query() {
         let _ = connect_with(stage.port, "clerk", "postgres", "new").await;
         connect_with(stage.port, "clerk", "postgres", "new").await.unwrap();
         let error = connect(stage.port, "clerk", "postgres").await.err().unwrap();
-        assert_eq!(said(&error).0, "28P01");
+        assert_eq!(code_and_message(&error).0, "28P01");
         // A server that does not answer keeps nobody waiting for long, and nobody else at all.
         let slow = tokio::spawn(async move { connect(stage.port, "old", "slow").await.map(drop) });
         connect_with(stage.port, "clerk", "postgres", "new").await.unwrap();
-        assert_eq!(said(&slow.await.unwrap().unwrap_err()).0, "57P03");
+        assert_eq!(code_and_message(&slow.await.unwrap().unwrap_err()).0, "57P03");
     });
 }
 
 #[test]
 fn what_a_client_left_in_a_connection_does_not_reach_the_query() {
-    told(async {
+    run_test(async {
         let lines = "auth.kind = \"query\"\nauth.query_user = \"asker\"\nauth.file = \"DIR/users\"\n\
             auth.query = \"select rolname, rolpassword from credentials where rolname = $1\"\npool.size = 1\n";
         let users = |dir: &Path| std::fs::write(dir.join("users"), "\"asker\" \"ask\"\n").unwrap();
@@ -238,7 +238,7 @@ fn what_a_client_left_in_a_connection_does_not_reach_the_query() {
         asker.batch_execute("set search_path = trap").await.unwrap();
         connect(stage.port, "clerk", "postgres").await.unwrap();
         let error = connect_with(stage.port, "clerk", "postgres", "trapped").await.err().unwrap();
-        assert_eq!(said(&error).0, "28P01");
+        assert_eq!(code_and_message(&error).0, "28P01");
         let path = table(&asker, "show search_path").await;
         assert_eq!(path.rows[0][0].as_deref(), Some("trap"), "and the client has its own back");
     });
@@ -265,7 +265,7 @@ async fn answer(socket: &mut TcpStream) -> Vec<u8> {
 
 #[test]
 fn balancers_are_believed_and_nobody_else() {
-    told(async {
+    run_test(async {
         let (trusted, other) = (crate::harness::free_port(), crate::harness::free_port());
         let lines = format!(
             "auth.kind = \"trust\"\nadmin.users = [\"boss\"]\n\
@@ -317,7 +317,7 @@ fn balancers_are_believed_and_nobody_else() {
 
 #[test]
 fn a_cancel_key_is_right_to_the_byte() {
-    told(async {
+    run_test(async {
         for lines in ["", "peer_id = 3\n"] {
             let stage = Harness::open(lines, |_| {}).await;
             let mut client = TcpStream::connect(("127.0.0.1", stage.port)).await.unwrap();
@@ -329,11 +329,11 @@ fn a_cancel_key_is_right_to_the_byte() {
             for tail in [&b"\0"[..], b"\x01", b"\x02", b"0000", b"tanist"] {
                 let mut cancel = TcpStream::connect(("127.0.0.1", stage.port)).await.unwrap();
                 let mut bytes = Vec::new();
-                wire::start::ask::cancel(pid, &[secret, tail].concat(), &mut bytes);
+                wire::start::request::cancel(pid, &[secret, tail].concat(), &mut bytes);
                 cancel.write_all(&bytes).await.unwrap();
                 assert_eq!(answer(&mut cancel).await, b"");
             }
-            let page = crate::metrics::ask(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await;
+            let page = crate::metrics::http_request(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await;
             assert!(page.contains("tanist_proxy_cancels_total 0\n"), "{page}");
         }
     });
@@ -341,7 +341,7 @@ fn a_cancel_key_is_right_to_the_byte() {
 
 #[test]
 fn nothing_may_stand_behind_a_request_for_encryption() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("", |_| {}).await;
         for (code, name) in [(0x2f, "SSL"), (0x30, "GSSAPI encryption")] {
             let request = [0, 0, 0, 8, 0x04, 0xd2, 0x16, code];
@@ -361,7 +361,7 @@ fn nothing_may_stand_behind_a_request_for_encryption() {
 
 #[test]
 fn a_cancel_reaches_the_proxy_that_it_is_for() {
-    told(async {
+    run_test(async {
         let (one, two) = (crate::harness::free_port(), crate::harness::free_port());
         let peers = |own: u8, port: u16| {
             format!(
@@ -381,7 +381,7 @@ fn a_cancel_reaches_the_proxy_that_it_is_for() {
         for secret in [&[0_u8; 4][..], &[0; 5], &[0; 256]] {
             let mut socket = TcpStream::connect(("127.0.0.1", second.port)).await.unwrap();
             let mut bytes = Vec::new();
-            wire::start::ask::cancel(u32::try_from(id).unwrap(), secret, &mut bytes);
+            wire::start::request::cancel(u32::try_from(id).unwrap(), secret, &mut bytes);
             socket.write_all(&bytes).await.unwrap();
             assert_eq!(answer(&mut socket).await, b"");
         }
@@ -402,7 +402,7 @@ fn a_cancel_reaches_the_proxy_that_it_is_for() {
         wait_until_it_sleeps(&first).await;
         let mut cancel = TcpStream::connect(("127.0.0.1", second.port)).await.unwrap();
         let mut bytes = Vec::new();
-        wire::start::ask::cancel(pid, &greeting[at + 4..at + 8], &mut bytes);
+        wire::start::request::cancel(pid, &greeting[at + 4..at + 8], &mut bytes);
         cancel.write_all(&bytes).await.unwrap();
         let said = String::from_utf8_lossy(&answer(&mut socket).await).into_owned();
         assert!(said.contains("57014"), "{said}");

@@ -3,12 +3,13 @@
 use std::fs;
 
 use crate::harness::{
-    PATIENCE, Postgres, connect, free_port, refused, run_proxy_of, said, table, told, wait_until,
+    Postgres, WAIT_TIMEOUT, code_and_message, connect, free_port, refused, run_proxy_of, run_test, table,
+    wait_until,
 };
 
 #[test]
 fn set_and_reload_change_what_counts() {
-    told(async {
+    run_test(async {
         let (postgres, port) = (Postgres::start(), free_port());
         let file = postgres.dir.path().join("proxy.toml");
         let write = |lines: &str| {
@@ -24,7 +25,7 @@ fn set_and_reload_change_what_counts() {
         let _proxy = run_proxy_of(proxy::Config::load(&file).unwrap());
         let begun = std::time::Instant::now();
         while connect(port, "postgres", "shop").await.is_err() {
-            assert!(begun.elapsed() < PATIENCE, "nobody comes in");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "nobody comes in");
         }
         let boss = connect(port, "boss", "pgbouncer").await.unwrap();
         let client = connect(port, "postgres", "shop").await.unwrap();
@@ -42,7 +43,7 @@ fn set_and_reload_change_what_counts() {
         // What is read anew takes its place, and connections go where they lead now.
         let client = connect(port, "postgres", "shop").await.unwrap();
         boss.batch_execute("set max_user_client_connections = 1").await.unwrap();
-        let (code, words) = said(&connect(port, "postgres", "shop").await.err().unwrap());
+        let (code, words) = code_and_message(&connect(port, "postgres", "shop").await.err().unwrap());
         assert_eq!(
             (code.as_str(), words.contains("max_user_client_connections")),
             ("53300", true),
@@ -53,7 +54,7 @@ fn set_and_reload_change_what_counts() {
             "{}[[database]]\nname = \"new\"\ndbname = \"postgres\"\n",
             shop("dbname = \"template1\"")
         ));
-        assert_eq!(said(&connect(port, "postgres", "new").await.err().unwrap()).0, "3D000");
+        assert_eq!(code_and_message(&connect(port, "postgres", "new").await.err().unwrap()).0, "3D000");
         boss.batch_execute("reload").await.unwrap();
         connect(port, "postgres", "new").await.unwrap();
         let other = connect(port, "postgres", "shop").await.unwrap();

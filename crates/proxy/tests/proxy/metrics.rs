@@ -3,9 +3,9 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::harness::{Harness, told};
+use crate::harness::{Harness, run_test};
 
-pub async fn ask(port: u16, request: &str) -> String {
+pub async fn http_request(port: u16, request: &str) -> String {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     socket.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
@@ -15,11 +15,13 @@ pub async fn ask(port: u16, request: &str) -> String {
 
 #[test]
 fn figures_are_told_in_the_format_of_prometheus() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("clients_max = 77\npool.size = 1\n", |_| {}).await;
         let client = stage.client("postgres", "postgres").await;
         client.simple_query("select 1").await.unwrap();
-        let page = ask(stage.metrics, "GET /metrics HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+        let page =
+            http_request(stage.metrics, "GET /metrics HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+                .await;
         assert!(page.starts_with("HTTP/1.1 200 OK\r\n"), "{page}");
         assert!(page.contains("content-type: text/plain; version=0.0.4"), "{page}");
         let labels = "database=\"postgres\",user=\"postgres\",target=\"write\"";
@@ -39,11 +41,13 @@ fn figures_are_told_in_the_format_of_prometheus() {
             let family = name.split('{').next().unwrap();
             assert!(body.contains(&format!("# TYPE {family} ")), "{line}");
         }
-        let old = ask(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await;
+        let old = http_request(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await;
         assert!(old.contains("tanist_proxy_queries_total{database=\"postgres\"}"), "{old}");
-        assert!(ask(stage.metrics, "GET / HTTP/1.0\r\n\r\n").await.contains(" 404 "));
+        assert!(http_request(stage.metrics, "GET / HTTP/1.0\r\n\r\n").await.contains(" 404 "));
         assert!(
-            ask(stage.metrics, "POST /metrics HTTP/1.0\r\nContent-Length: 0\r\n\r\n").await.contains(" 405 ")
+            http_request(stage.metrics, "POST /metrics HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
+                .await
+                .contains(" 405 ")
         );
     });
 }

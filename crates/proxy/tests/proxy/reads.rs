@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::NoTls;
 
-use crate::cluster::{Cluster, member};
+use crate::cluster::{TestCluster, member};
 use crate::harness::{
-    PATIENCE, Postgres, Table, connect, free_port, refused, run_proxy, said, table, told, wait_until,
+    Postgres, Table, WAIT_TIMEOUT, code_and_message, connect, free_port, refused, run_proxy, run_test, table,
+    wait_until,
 };
 
 /// A client that says so when it logs in.
@@ -25,8 +26,8 @@ async fn with(
 
 #[test]
 fn one_port_is_enough_to_choose_by_name_or_option() {
-    told(async {
-        let cluster = Cluster::open("", |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open("", |_| {}).await;
         let target = |word: &str| format!("-c tanist.target={word}");
         for port in [cluster.write, cluster.read] {
             for (database, options, expect) in [
@@ -48,7 +49,7 @@ fn one_port_is_enough_to_choose_by_name_or_option() {
         }
         for (options, code) in [("-c tanist.target=standby", "22023"), ("-c tanist.tarjet=read", "42602")] {
             let error = with(cluster.write, "postgres", options).await.expect_err(options);
-            assert_eq!(said(&error).0, code, "{error:?}");
+            assert_eq!(code_and_message(&error).0, code, "{error:?}");
         }
         let any = with(cluster.write, "postgres", &target("any")).await.unwrap();
         let mut seen = [false; 3];
@@ -67,8 +68,8 @@ fn one_port_is_enough_to_choose_by_name_or_option() {
 
 #[test]
 fn libpq_finds_what_it_asks_for_on_both_ports() {
-    told(async {
-        let cluster = Cluster::open("", |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open("", |_| {}).await;
         let ask = |port: u16, attrs: &str| {
             let url = format!("postgresql://postgres@127.0.0.1:{port}/postgres?target_session_attrs={attrs}");
             let out = Command::new("/usr/lib/postgresql/15/bin/psql")
@@ -96,7 +97,7 @@ fn libpq_finds_what_it_asks_for_on_both_ports() {
 
 #[test]
 fn lag_zones_and_maintenance_move_readers_and_nothing_else_does() {
-    told(async {
+    run_test(async {
         let lines = "zone = \"b\"\npool.lag_ms_max = 1000\n\
             [[database]]\nname = \"patient\"\ndbname = \"postgres\"\nlag_ms_max = 60000\n\
             [[database]]\nname = \"*\"\n";
@@ -105,7 +106,7 @@ fn lag_zones_and_maintenance_move_readers_and_nothing_else_does() {
                 member(routes, name).zone = zone.to_string();
             }
         };
-        let mut cluster = Cluster::open(lines, zones).await;
+        let mut cluster = TestCluster::open(lines, zones).await;
         let reader = cluster.client(cluster.read).await;
         let patient = connect(cluster.read, "postgres", "patient").await.unwrap();
         cluster.wait_until_at(&reader, &[2]).await;
@@ -114,21 +115,21 @@ fn lag_zones_and_maintenance_move_readers_and_nothing_else_does() {
             zones(routes);
             member(routes, "n3").replay_lag_ms = Some(5_000);
         };
-        cluster.say(4, 0, behind);
+        cluster.announce_leader(4, 0, behind);
         cluster.wait_until_at(&reader, &[1]).await;
         cluster.wait_until_at(&patient, &[2]).await;
-        cluster.say(4, 0, |routes| {
+        cluster.announce_leader(4, 0, |routes| {
             behind(routes);
             member(routes, "n2").replay_lag_ms = Some(1_001);
         });
         cluster.wait_until_at(&reader, &[0]).await;
-        cluster.say(4, 0, zones);
+        cluster.announce_leader(4, 0, zones);
         cluster.wait_until_at(&reader, &[2]).await;
 
         // One in a transaction ends it there, and nobody new comes.
         reader.batch_execute("BEGIN").await.unwrap();
         assert_eq!(cluster.at(&reader).await, 2);
-        cluster.say(4, 0, |routes| {
+        cluster.announce_leader(4, 0, |routes| {
             zones(routes);
             member(routes, "n3").maintenance = true;
         });
@@ -147,9 +148,9 @@ fn lag_zones_and_maintenance_move_readers_and_nothing_else_does() {
 
 #[test]
 fn a_replica_that_comes_back_gets_its_share() {
-    told(async {
+    run_test(async {
         let gone = |routes: &mut api::routes::Routes| member(routes, "n3").streaming = false;
-        let mut cluster = Cluster::open("pool.size = 4\n", gone).await;
+        let mut cluster = TestCluster::open("pool.size = 4\n", gone).await;
         let mut readers = Vec::new();
         for _ in 0..4 {
             let reader = cluster.client(cluster.read).await;
@@ -157,7 +158,7 @@ fn a_replica_that_comes_back_gets_its_share() {
             assert_eq!(cluster.at(&reader).await, 1);
             readers.push(reader);
         }
-        cluster.say(4, 0, |_| {});
+        cluster.announce_leader(4, 0, |_| {});
         for reader in &readers {
             reader.batch_execute("COMMIT").await.unwrap();
         }
@@ -173,8 +174,8 @@ fn a_replica_that_comes_back_gets_its_share() {
 
 #[test]
 fn work_goes_to_whoever_has_least_in_use() {
-    told(async {
-        let cluster = Cluster::open("threads = 1\n", |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open("threads = 1\n", |_| {}).await;
         let (one, two) = (cluster.client(cluster.read).await, cluster.client(cluster.read).await);
         one.batch_execute("BEGIN").await.unwrap();
         let busy = cluster.at(&one).await;
@@ -193,8 +194,8 @@ fn work_goes_to_whoever_has_least_in_use() {
 
 #[test]
 fn readers_see_what_they_have_a_token_for() {
-    told(async {
-        let cluster = Cluster::open("pool.read_after_timeout_s = 0.3\n", |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open("pool.read_after_timeout_s = 0.3\n", |_| {}).await;
         let (writer, reader) = (cluster.client(cluster.write).await, cluster.client(cluster.read).await);
         writer.batch_execute("CREATE TABLE seen (n int)").await.unwrap();
         let token = |row: tokio_postgres::Row| row.get::<_, String>(0);
@@ -249,9 +250,9 @@ fn readers_see_what_they_have_a_token_for() {
 
 #[test]
 fn a_token_that_is_none_or_comes_too_early_is_refused_if_so_asked() {
-    told(async {
+    run_test(async {
         let lines = "pool.read_after_timeout_s = 0.1\npool.read_after_late = \"fail\"\n";
-        let cluster = Cluster::open(lines, |_| {}).await;
+        let cluster = TestCluster::open(lines, |_| {}).await;
         let reader = cluster.client(cluster.read).await;
         reader.batch_execute("SET tanist.read_after = 'FFFFFFF/0'").await.unwrap();
         for _ in 0..2 {
@@ -271,7 +272,7 @@ fn a_token_that_is_none_or_comes_too_early_is_refused_if_so_asked() {
             let wrong = "SET tanist.read_after = 'soon'";
             assert_eq!(refused(client, wrong).await, ("22023".into(), words.into()));
             let error = client.execute(wrong, &[]).await.unwrap_err();
-            assert_eq!(said(&error), ("22023".into(), words.into()));
+            assert_eq!(code_and_message(&error), ("22023".into(), words.into()));
             assert_eq!(is().await, before, "it has changed nothing");
             // As with any other that fails, its block has failed.
             client.batch_execute("BEGIN; SET tanist.read_after = '0/2'").await.unwrap();
@@ -293,14 +294,14 @@ fn a_token_that_is_none_or_comes_too_early_is_refused_if_so_asked() {
             client.batch_execute("SELECT 1").await.unwrap();
         }
         let error = with(cluster.read, "postgres", "-c tanist.read_after=soon").await.err().unwrap();
-        assert_eq!(said(&error).0, "22023");
+        assert_eq!(code_and_message(&error).0, "22023");
     });
 }
 
 #[test]
 fn whoever_is_elected_has_warm_connections_of_those_who_write() {
-    told(async {
-        let mut cluster = Cluster::open("", |_| {}).await;
+    run_test(async {
+        let mut cluster = TestCluster::open("", |_| {}).await;
         let writer = cluster.client(cluster.write).await;
         writer.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         let console = cluster.console().await;
@@ -312,7 +313,7 @@ fn whoever_is_elected_has_warm_connections_of_those_who_write() {
         let pids = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
         let before: Vec<i32> = own.query(pids, &[]).await.unwrap().iter().map(|row| row.get(0)).collect();
         own.query_one("SELECT pg_promote(true, 60)", &[]).await.unwrap();
-        cluster.say(5, 1, |_| {});
+        cluster.announce_leader(5, 1, |_| {});
         // Until the proxy has heard of it the old one answers.
         cluster.wait_until_at(&writer, &[1]).await;
         let row = writer.query_one("SELECT pg_backend_pid(), pg_is_in_recovery()", &[]).await.unwrap();
@@ -325,8 +326,8 @@ fn whoever_is_elected_has_warm_connections_of_those_who_write() {
 
 #[test]
 fn a_read_on_a_standby_that_is_promoted_finishes_there_and_the_next_goes_to_a_standby() {
-    told(async {
-        let mut cluster = Cluster::open("", |_| {}).await;
+    run_test(async {
+        let mut cluster = TestCluster::open("", |_| {}).await;
         let (writer, reader) = (cluster.client(cluster.write).await, cluster.client(cluster.read).await);
         let in_recovery =
             async || reader.query_one("SELECT pg_is_in_recovery()", &[]).await.unwrap().get::<_, bool>(0);
@@ -335,7 +336,7 @@ fn a_read_on_a_standby_that_is_promoted_finishes_there_and_the_next_goes_to_a_st
         let promoted = cluster.at(&reader).await;
         let direct = cluster.servers[promoted].wait_until_client().await;
         direct.query_one("SELECT pg_promote(true, 60)", &[]).await.unwrap();
-        cluster.say(5, promoted, |_| {});
+        cluster.announce_leader(5, promoted, |_| {});
         cluster.wait_until_at(&writer, &[promoted]).await;
 
         assert!(!in_recovery().await);
@@ -346,17 +347,17 @@ fn a_read_on_a_standby_that_is_promoted_finishes_there_and_the_next_goes_to_a_st
 
 #[test]
 fn nothing_reaches_a_leader_whose_term_is_over() {
-    told(async {
-        let mut cluster = Cluster::open("", |_| {}).await;
+    run_test(async {
+        let mut cluster = TestCluster::open("", |_| {}).await;
         let (open, idle) = (cluster.client(cluster.write).await, cluster.client(cluster.write).await);
         open.batch_execute("CREATE TABLE kept (n int); BEGIN; INSERT INTO kept VALUES (1)").await.unwrap();
         idle.batch_execute("SELECT 'before'").await.unwrap();
         // Nobody leads term 5 yet; n1 is up and would take it all.
         let watcher = cluster.console().await;
-        cluster.say(5, 0, |routes| {
+        cluster.announce_leader(5, 0, |routes| {
             routes.leader = None;
             routes.phase = cluster::state::Phase::Revoking;
-            routes.members.iter_mut().for_each(|m| m.role = api::routes::Role::Standby);
+            routes.members.iter_mut().for_each(|m| m.role = api::routes::RouteRole::Standby);
         });
         wait_until(&watcher, "show routes", |t| t.rows[0][0].as_deref() == Some("5")).await;
         let (code, words) = refused(&open, "INSERT INTO kept VALUES (2) -- after").await;
@@ -371,7 +372,7 @@ fn nothing_reaches_a_leader_whose_term_is_over() {
 
 #[test]
 fn without_a_cluster_readers_leave_a_replica_that_is_down() {
-    told(async {
+    run_test(async {
         let leader = Postgres::start();
         leader.wait_until_client().await;
         let replica = Postgres::follow(&leader);
@@ -404,7 +405,7 @@ fn without_a_cluster_readers_leave_a_replica_that_is_down() {
             };
             match answer {
                 Ok(answer) if answer == "false" => break,
-                _ => assert!(begun.elapsed() < PATIENCE, "no leader answers: {answer:?}"),
+                _ => assert!(begun.elapsed() < WAIT_TIMEOUT, "no leader answers: {answer:?}"),
             }
         }
         let boss = connect(write, "boss", "tanist").await.unwrap();

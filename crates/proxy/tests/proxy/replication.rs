@@ -7,9 +7,10 @@ use std::time::Instant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::follow::{NAMES, Shop};
+use crate::follow::{MockAgents, NAMES};
 use crate::harness::{
-    Harness, PATIENCE, Postgres, as_server, connect, free_port, run_proxy, said, table, told, wait_until,
+    Harness, Postgres, WAIT_TIMEOUT, as_server, code_and_message, connect, free_port, run_proxy, run_test,
+    table, wait_until,
 };
 
 const LINES: &str = r#"
@@ -22,7 +23,7 @@ pool_size = 1
 name = "*"
 "#;
 
-async fn stage() -> Harness {
+async fn start_harness() -> Harness {
     Harness::open(LINES, |_| {}).await
 }
 
@@ -54,11 +55,11 @@ async fn read_until(socket: &mut TcpStream, end: &[u8]) -> Vec<u8> {
             seen.push(socket.read_u8().await.unwrap());
         }
     };
-    tokio::time::timeout(PATIENCE, reads).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, reads).await.unwrap();
     seen
 }
 
-async fn ask(socket: &mut TcpStream, text: &str, end: &[u8]) -> String {
+async fn query_until(socket: &mut TcpStream, text: &str, end: &[u8]) -> String {
     let length = u32::try_from(text.len() + 5).unwrap().to_be_bytes();
     socket.write_all(&[b"Q", length.as_slice(), text.as_bytes(), b"\0"].concat()).await.unwrap();
     String::from_utf8_lossy(&read_until(socket, end).await).into_owned()
@@ -68,8 +69,8 @@ const READY: &[u8] = b"Z\0\0\0\x05I";
 
 #[test]
 fn a_base_backup_and_its_wal_come_through() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let copy = stage.file("copy");
         let mut backup = program(&stage, "pg_basebackup");
         let out =
@@ -85,8 +86,8 @@ fn a_base_backup_and_its_wal_come_through() {
 
 #[test]
 fn wal_is_received_and_the_console_tells() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let boss = stage.console("boss").await;
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("select pg_create_physical_replication_slot('kept', true)").await.unwrap();
@@ -109,7 +110,7 @@ fn wal_is_received_and_the_console_tells() {
         boss.batch_execute(&format!("kill_client {}", of("id"))).await.unwrap();
         let begun = Instant::now();
         while child.try_wait().unwrap().is_none() {
-            assert!(begun.elapsed() < PATIENCE, "it goes on");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "it goes on");
         }
         wait_until(&boss, "show servers", |t| !streams(t)).await;
     });
@@ -117,8 +118,8 @@ fn wal_is_received_and_the_console_tells() {
 
 #[test]
 fn changes_are_decoded() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("create table a(n int)").await.unwrap();
         let made = "select pg_create_logical_replication_slot('decoded', 'test_decoding')";
@@ -137,15 +138,15 @@ fn changes_are_decoded() {
 
 #[test]
 fn it_counts_against_limits_and_is_cancelled_like_any_other() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let boss = stage.console("boss").await;
         // An idle connection makes room.
         let client = stage.client("postgres", "one").await;
         client.simple_query("select 1").await.unwrap();
         let mut copier = replicating(stage.port, "one", "database").await;
-        assert!(ask(&mut copier, "IDENTIFY_SYSTEM", READY).await.contains("IDENTIFY_SYSTEM"));
-        let name = ask(&mut copier, "SHOW application_name", READY).await;
+        assert!(query_until(&mut copier, "IDENTIFY_SYSTEM", READY).await.contains("IDENTIFY_SYSTEM"));
+        let name = query_until(&mut copier, "SHOW application_name", READY).await;
         assert!(name.contains("copier"), "{name}");
         let servers = table(&boss, "show servers").await;
         let of_one = servers.rows.iter().filter(|r| r.contains(&Some("one".to_string()))).count();
@@ -177,8 +178,8 @@ fn it_counts_against_limits_and_is_cancelled_like_any_other() {
 
 #[test]
 fn who_may_not_replicate_is_told_as_the_server_says_it() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("create role clerk login").await.unwrap();
         let out = as_server("pg_receivewal")
@@ -190,13 +191,13 @@ fn who_may_not_replicate_is_told_as_the_server_says_it() {
         // And an ordinary client of the same name comes in.
         let clerk = connect(stage.port, "clerk", "postgres").await.unwrap();
         let error = clerk.simple_query("select * from pg_authid").await.err().unwrap();
-        assert_eq!(said(&error).0, "42501");
+        assert_eq!(code_and_message(&error).0, "42501");
     });
 }
 
 #[test]
 fn a_stream_ends_when_another_leads() {
-    let shop = Shop::open();
+    let shop = MockAgents::open();
     shop.identity("proxy-1");
     let (postgres, port) = (Postgres::start(), free_port());
     let here = format!("127.0.0.1:{}", postgres.port);
@@ -206,21 +207,21 @@ fn a_stream_ends_when_another_leads() {
          ca = \"{dir}/ca.crt\"\ncert = \"{dir}/proxy-1.crt\"\nkey = \"{dir}/proxy-1.key\"\n",
         shop.agents[0].address
     ));
-    told(async {
+    run_test(async {
         let leads = |routes: &mut api::routes::Routes| routes.members[0].postgres.clone_from(&here);
-        let first = shop.say(&NAMES, 4, "n1", leads);
+        let first = shop.broadcast_reports(&NAMES, 4, "n1", leads);
         let begun = Instant::now();
         while connect(port, "postgres", "postgres").await.is_err() {
-            assert!(begun.elapsed() < PATIENCE, "nobody comes in");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "nobody comes in");
         }
         let mut copier = replicating(port, "postgres", "database").await;
-        assert!(ask(&mut copier, "IDENTIFY_SYSTEM", READY).await.contains("postgres"));
+        assert!(query_until(&mut copier, "IDENTIFY_SYSTEM", READY).await.contains("postgres"));
         // Its server is still there, whoever speaks of it: only another leader ends it.
         drop(first);
-        assert!(ask(&mut copier, "IDENTIFY_SYSTEM", READY).await.contains("postgres"));
-        let _second = shop.say(&NAMES, 5, "n2", leads);
+        assert!(query_until(&mut copier, "IDENTIFY_SYSTEM", READY).await.contains("postgres"));
+        let _second = shop.broadcast_reports(&NAMES, 5, "n2", leads);
         let mut last = Vec::new();
-        tokio::time::timeout(PATIENCE, copier.read_to_end(&mut last)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, copier.read_to_end(&mut last)).await.unwrap().unwrap();
         let last = String::from_utf8_lossy(&last).into_owned();
         assert!(last.contains("57P01") && last.contains("another server leads"), "{last}");
     });

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::cluster::Cluster;
-use crate::harness::{Postgres, as_server, connect, free_port, run_proxy, said, told, wait_until_some};
+use crate::cluster::TestCluster;
+use crate::harness::{
+    Postgres, as_server, code_and_message, connect, free_port, run_proxy, run_test, wait_until_some,
+};
 
 /// Logins that may be tried within the 2 s that clients wait: one for each of them, then 4 within 0.3 s, then 4 in a
 /// second; twice that, as clients may begin to wait one after the other.
@@ -13,7 +15,7 @@ const CLIENTS: usize = 3;
 
 #[test]
 fn one_that_refuses_is_not_asked_in_a_loop() {
-    told(async {
+    run_test(async {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, port) = (server.local_addr().unwrap(), free_port());
         let attempts = Arc::new(AtomicUsize::new(0));
@@ -36,7 +38,7 @@ fn one_that_refuses_is_not_asked_in_a_loop() {
         let clients = (0..CLIENTS).map(|_| tokio::spawn(connect(port, "postgres", "postgres")));
         for client in clients.collect::<Vec<_>>() {
             let error = client.await.unwrap().err().unwrap();
-            assert_eq!(said(&error).0, "57P03", "{error:?}");
+            assert_eq!(code_and_message(&error).0, "57P03", "{error:?}");
         }
         let attempts = attempts.load(Ordering::Relaxed);
         assert!((2..=ATTEMPTS_MAX).contains(&attempts), "{attempts} logins were tried in 2 s");
@@ -45,8 +47,8 @@ fn one_that_refuses_is_not_asked_in_a_loop() {
 
 #[test]
 fn the_one_retry_of_a_statement_is_not_spent_on_another_doomed_connection() {
-    told(async {
-        let mut cluster = Cluster::open("threads = 1", |_| {}).await;
+    run_test(async {
+        let mut cluster = TestCluster::open("threads = 1", |_| {}).await;
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
             let client = cluster.client(cluster.write).await;
@@ -80,7 +82,7 @@ fn the_one_retry_of_a_statement_is_not_spent_on_another_doomed_connection() {
         let select = tokio::spawn(async move { client.simple_query("SELECT * FROM fatal").await });
         logged("database system is shut down").await;
         pg_ctl(&["promote"], &cluster.servers[1]);
-        cluster.say(5, 1, |_| {});
+        cluster.announce_leader(5, 1, |_| {});
         select.await.unwrap().unwrap();
         assert_eq!(cluster.servers[0].log().matches("terminating connection").count(), 1);
     });
@@ -119,7 +121,7 @@ impl Barrier {
 
 #[test]
 fn a_login_under_way_leaves_nothing_behind_in_a_database_that_was_killed() {
-    told(async {
+    run_test(async {
         let server = Postgres::start();
         drop(server.wait_until_client().await);
         let barrier = Barrier::before(server.address()).await;

@@ -2,9 +2,10 @@
 
 use tokio_postgres::{Client, NoTls};
 
-use crate::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::harness::{
-    Harness, connect, refused, said, table, told, wait_until, wait_until_closed, wait_until_some,
+    Harness, code_and_message, connect, refused, run_test, table, wait_until, wait_until_closed,
+    wait_until_some,
 };
 
 /// All clients share one server connection.
@@ -26,8 +27,8 @@ async fn two_clients(stage: &Harness) -> (Client, Client) {
 
 #[test]
 fn the_proxy_neither_takes_a_snapshot_nor_repeats_a_terminated_statement() {
-    told(async {
-        let cluster = Cluster::open("pool.resolve_autocommit = true", |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open("pool.resolve_autocommit = true", |_| {}).await;
         let (client, admin) =
             (cluster.client(cluster.write).await, cluster.servers[0].wait_until_client().await);
         run(&admin, &["CREATE TABLE t (n int)"]).await;
@@ -56,7 +57,7 @@ fn the_proxy_neither_takes_a_snapshot_nor_repeats_a_terminated_statement() {
 
 #[test]
 fn a_prepared_statement_keeps_the_types_of_its_own_parse() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (old, new) = two_clients(&stage).await;
         let (insert, select) = ("INSERT INTO t VALUES ($1)", "SELECT n FROM t ORDER BY n DESC");
@@ -68,7 +69,7 @@ fn a_prepared_statement_keeps_the_types_of_its_own_parse() {
             new.execute(&after.0, &[&3_000_000_000_i64]).await.unwrap();
             old.execute(&before.0, &[&1_i32]).await.unwrap();
             assert_eq!(new.query(&after.1, &[]).await.unwrap()[0].get::<_, i64>(0), 3_000_000_000);
-            assert_eq!(said(&old.query(&before.1, &[]).await.unwrap_err()).0, "0A000");
+            assert_eq!(code_and_message(&old.query(&before.1, &[]).await.unwrap_err()).0, "0A000");
         }
 
         let month = "SELECT date_part('month', date '01/02/2024')::int";
@@ -81,7 +82,7 @@ fn a_prepared_statement_keeps_the_types_of_its_own_parse() {
 
 #[test]
 fn settings_are_carried_exactly() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         run(&a, &["CREATE ROLE loader", "BEGIN", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "COMMIT"])
@@ -129,7 +130,7 @@ fn settings_are_carried_exactly() {
 
 #[test]
 fn a_writer_gets_the_idle_connection_that_it_used_last() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("pool.size = 2\n", |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         run(&a, &["CREATE TABLE t (n int)", "BEGIN"]).await;
@@ -146,7 +147,7 @@ fn a_writer_gets_the_idle_connection_that_it_used_last() {
 
 #[test]
 fn what_a_function_leaves_behind_reaches_no_other_client() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         let schema = "CREATE ROLE tenant; CREATE TABLE t (n serial, s text);
@@ -178,7 +179,7 @@ fn what_a_function_leaves_behind_reaches_no_other_client() {
 
 #[test]
 fn set_role_none_stays_with_its_client() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let roles = "CREATE ROLE limited; CREATE ROLE altered LOGIN IN ROLE limited; ALTER ROLE altered SET role = limited;
             CREATE ROLE started LOGIN IN ROLE limited";
@@ -212,7 +213,7 @@ fn set_role_none_stays_with_its_client() {
 
 #[test]
 fn a_temporary_table_hides_no_table_from_another_client() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("pool.size = 2\n", |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         let shadow = "CREATE FUNCTION shadow() RETURNS int LANGUAGE plpgsql
@@ -235,7 +236,7 @@ fn a_temporary_table_hides_no_table_from_another_client() {
 
 #[test]
 fn cached_sequence_values_are_not_wasted() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         run(&a, &["CREATE TABLE t (n int GENERATED ALWAYS AS IDENTITY (CACHE 1000))"]).await;
@@ -249,7 +250,7 @@ fn cached_sequence_values_are_not_wasted() {
 
 #[test]
 fn a_pin_lasts_as_long_as_its_reason() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (boss, (a, b)) = (stage.console("boss").await, two_clients(&stage).await);
         run(&a, &["CREATE ROLE other"]).await;
@@ -286,7 +287,7 @@ fn a_pin_lasts_as_long_as_its_reason() {
 
 #[test]
 fn a_client_that_leaves_after_a_function_call_costs_no_server_connection() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let mut pids = Vec::new();
         for _ in 0..10 {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::cluster::{Cluster, member};
+use crate::cluster::{TestCluster, member};
 use crate::harness::{
-    PATIENCE, connect, refused, said, told, wait_until, wait_until_closed, wait_until_some,
+    WAIT_TIMEOUT, code_and_message, connect, refused, run_test, wait_until, wait_until_closed,
+    wait_until_some,
 };
 
 const LINES: &str = r#"
@@ -22,8 +23,8 @@ const LONG_MS: u64 = 600_000;
 
 #[test]
 fn what_is_strict_waits_for_a_lease_of_the_term_and_nothing_else_does() {
-    told(async {
-        let cluster = Cluster::open(LINES, |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(LINES, |_| {}).await;
         let strict = cluster.client(cluster.write).await;
         let relaxed = connect(cluster.write, "postgres", "template1").await.unwrap();
         let (code, words) = refused(&strict, "SELECT 1").await;
@@ -44,10 +45,10 @@ fn what_is_strict_waits_for_a_lease_of_the_term_and_nothing_else_does() {
 
 #[test]
 fn reload_makes_reads_strict_and_lets_them_be() {
-    told(async {
-        let cluster = Cluster::open(LINES, |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(LINES, |_| {}).await;
         let (client, console) = (cluster.client(cluster.write).await, cluster.console().await);
-        let asked = async || client.batch_execute("SELECT 1").await.map_err(|e| said(&e).0);
+        let asked = async || client.batch_execute("SELECT 1").await.map_err(|e| code_and_message(&e).0);
         for _ in 0..2 {
             assert_eq!(asked().await, Err("57P03".to_string()));
             cluster.configure("hold.timeout_s = 1");
@@ -64,8 +65,8 @@ fn reload_makes_reads_strict_and_lets_them_be() {
 
 #[test]
 fn it_goes_on_as_soon_as_there_is_one() {
-    told(async {
-        let cluster = Cluster::open(&LINES.replace("timeout_s = 1", "timeout_s = 60"), |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(&LINES.replace("timeout_s = 1", "timeout_s = 60"), |_| {}).await;
         let strict = cluster.client(cluster.write).await;
         let waits = tokio::spawn(async move { strict.batch_execute("SELECT 1").await.map(|()| strict) });
         let late = cluster.client(cluster.write).await;
@@ -77,15 +78,15 @@ fn it_goes_on_as_soon_as_there_is_one() {
 
 #[test]
 fn an_open_transaction_stops_as_well_and_is_rolled_back() {
-    told(async {
-        let cluster = Cluster::open(LINES, |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(LINES, |_| {}).await;
         cluster.lease(0, Some((4, 300)));
         let direct = cluster.servers[0].wait_until_client().await;
         direct.batch_execute("CREATE TABLE t (n int)").await.unwrap();
         let strict = cluster.client(cluster.write).await;
         strict.batch_execute("BEGIN; INSERT INTO t VALUES (1)").await.unwrap();
         let error = until_lapsed(&cluster, &strict, "SELECT count(*) FROM t").await;
-        assert_eq!(said(&error).0, "40001", "{error:?}");
+        assert_eq!(code_and_message(&error).0, "40001", "{error:?}");
         strict.batch_execute("ROLLBACK").await.unwrap();
         cluster.lease(0, Some((4, 300)));
         wait_until_some("it never goes on", async || strict.batch_execute("SELECT 1").await.ok()).await;
@@ -95,7 +96,7 @@ fn an_open_transaction_stops_as_well_and_is_rolled_back() {
 
 /// From now on there are no leases: what a client is told once the last has ended.
 async fn until_lapsed(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     client: &tokio_postgres::Client,
     text: &str,
 ) -> tokio_postgres::Error {
@@ -103,7 +104,7 @@ async fn until_lapsed(
     let begun = Instant::now();
     loop {
         match client.batch_execute(text).await {
-            Ok(()) => assert!(begun.elapsed() < PATIENCE, "it goes on without a lease"),
+            Ok(()) => assert!(begun.elapsed() < WAIT_TIMEOUT, "it goes on without a lease"),
             Err(error) => return error,
         }
     }
@@ -111,8 +112,8 @@ async fn until_lapsed(
 
 #[test]
 fn one_that_waited_at_a_leader_that_was_replaced_goes_on_at_the_next() {
-    told(async {
-        let mut cluster = Cluster::open(&LINES.replace("timeout_s = 1", "timeout_s = 60"), |_| {}).await;
+    run_test(async {
+        let mut cluster = TestCluster::open(&LINES.replace("timeout_s = 1", "timeout_s = 60"), |_| {}).await;
         cluster.lease(0, Some((4, 300)));
         let strict = Arc::new(cluster.client(cluster.write).await);
         strict.batch_execute("BEGIN; SELECT 1").await.unwrap();
@@ -130,9 +131,9 @@ fn one_that_waited_at_a_leader_that_was_replaced_goes_on_at_the_next() {
         wait_until(&console, "show clients", state).await;
         let direct = cluster.servers[1].wait_until_client().await;
         direct.batch_execute("SELECT pg_promote()").await.unwrap();
-        cluster.say(5, 1, |_| {});
+        cluster.announce_leader(5, 1, |_| {});
         cluster.lease(1, Some((5, LONG_MS)));
-        assert_eq!(said(&asks.await.unwrap()).0, "40001");
+        assert_eq!(code_and_message(&asks.await.unwrap()).0, "40001");
         strict.batch_execute("ROLLBACK").await.unwrap();
         for _ in 0..3 {
             strict.batch_execute("SELECT 3").await.unwrap();
@@ -142,25 +143,26 @@ fn one_that_waited_at_a_leader_that_was_replaced_goes_on_at_the_next() {
 
 #[test]
 fn a_session_with_something_of_its_own_is_told_why_it_ends() {
-    told(async {
-        let cluster = Cluster::open(LINES, |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(LINES, |_| {}).await;
         cluster.lease(0, Some((4, 300)));
         let strict = cluster.client(cluster.write).await;
         strict.batch_execute("CREATE TEMP TABLE mine (n int); LISTEN x").await.unwrap();
         let error = until_lapsed(&cluster, &strict, "INSERT INTO mine VALUES (1)").await;
-        assert_eq!(said(&error).0, "57P03", "{error:?}");
+        assert_eq!(code_and_message(&error).0, "57P03", "{error:?}");
         wait_until_closed(&strict).await;
     });
 }
 
 #[test]
 fn a_cancel_ends_the_wait() {
-    told(async {
-        let cluster = Cluster::open(&LINES.replace("timeout_s = 1", "timeout_s = 600"), |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(&LINES.replace("timeout_s = 1", "timeout_s = 600"), |_| {}).await;
         let strict = cluster.client(cluster.write).await;
         let cancel = strict.cancel_token();
-        let asks =
-            tokio::spawn(async move { strict.batch_execute("SELECT 1").await.map_err(|e| said(&e).0) });
+        let asks = tokio::spawn(async move {
+            strict.batch_execute("SELECT 1").await.map_err(|e| code_and_message(&e).0)
+        });
         let console = cluster.console().await;
         wait_until(&console, "show clients", |t| t.find("state", "waiting", "database").is_some()).await;
         cancel.cancel_query(tokio_postgres::NoTls).await.unwrap();
@@ -170,8 +172,8 @@ fn a_cancel_ends_the_wait() {
 
 #[test]
 fn what_was_sent_before_is_answered() {
-    told(async {
-        let cluster = Cluster::open(LINES, |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(LINES, |_| {}).await;
         cluster.lease(0, Some((4, 300)));
         let direct = cluster.servers[0].wait_until_client().await;
         direct.batch_execute("CREATE TABLE t (n int)").await.unwrap();
@@ -187,19 +189,19 @@ fn what_was_sent_before_is_answered() {
         let (write, read) = tokio::join!(write, read);
         write.unwrap();
         // On a machine that is slow the lease may have covered it still.
-        assert!(read.as_ref().err().is_none_or(|e| said(e).0 == "57P03"), "{read:?}");
+        assert!(read.as_ref().err().is_none_or(|e| code_and_message(e).0 == "57P03"), "{read:?}");
         assert_eq!(direct.query_one("SELECT count(*) FROM t", &[]).await.unwrap().get::<_, i64>(0), 1);
     });
 }
 
 #[test]
 fn readers_that_end_at_the_leader_wait_as_well() {
-    told(async {
+    run_test(async {
         let away = |routes: &mut api::routes::Routes| {
             member(routes, "n2").maintenance = true;
             member(routes, "n3").maintenance = true;
         };
-        let cluster = Cluster::open(LINES, away).await;
+        let cluster = TestCluster::open(LINES, away).await;
         let reader = cluster.client(cluster.read).await;
         assert_eq!(refused(&reader, "SELECT 1").await.0, "57P03");
         cluster.lease(0, Some((4, LONG_MS)));
@@ -209,8 +211,8 @@ fn readers_that_end_at_the_leader_wait_as_well() {
 
 #[test]
 fn so_does_sql_over_a_connection_for_replication() {
-    told(async {
-        let cluster = Cluster::open(LINES, |_| {}).await;
+    run_test(async {
+        let cluster = TestCluster::open(LINES, |_| {}).await;
         let url = format!(
             "host=127.0.0.1 port={} user=postgres dbname=postgres replication=database",
             cluster.write

@@ -1,10 +1,10 @@
 //! Whoever has something temporary keeps its server, and whoever has none any more gives it back.
 
-use crate::harness::{Harness, refused, table, told, wait_until};
+use crate::harness::{Harness, refused, run_test, table, wait_until};
 
 #[test]
 fn what_is_temporary_pins_for_as_long_as_it_is_there() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("admin.users = [\"boss\"]\n", |_| {}).await;
         let (boss, client) = (stage.console("boss").await, stage.client("postgres", "postgres").await);
         let free = async || {
@@ -56,7 +56,7 @@ fn what_is_temporary_pins_for_as_long_as_it_is_there() {
 /// PostgreSQL lets nobody change `temp_buffers` in a session that has had a temporary table.
 #[test]
 fn a_server_that_can_not_be_set_up_any_more_is_replaced() {
-    told(async {
+    run_test(async {
         let stage = Harness::open("pool.size = 1\n", |_| {}).await;
         let (one, two) =
             (stage.client("postgres", "postgres").await, stage.client("postgres", "postgres").await);

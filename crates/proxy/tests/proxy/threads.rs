@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Harness, table, told};
+use crate::harness::{Harness, run_test, table};
 
 const LINES: &str =
     "admin.users = [\"boss\"]\n[[database]]\nname = \"shop\"\ndbname = \"postgres\"\npool_size = 2\n";
@@ -14,7 +14,7 @@ const EACH_AT_LEAST: u64 = 40;
 
 #[test]
 fn a_pool_is_one_queue_over_all_threads() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         let boss = stage.console("boss").await;
         let over = Arc::new(AtomicBool::new(false));
@@ -62,7 +62,7 @@ fn a_pool_is_one_queue_over_all_threads() {
 
 #[test]
 fn a_limit_that_pools_share_is_shared_fairly() {
-    told(async {
+    run_test(async {
         let lines = "admin.users = [\"boss\"]\n[limits]\ndatabase_connections = 2\n";
         let stage = Harness::open(lines, |_| {}).await;
         let boss = stage.console("boss").await;
@@ -95,7 +95,7 @@ fn a_limit_that_pools_share_is_shared_fairly() {
 
 #[test]
 fn half_a_message_keeps_no_server_from_others() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         let mut halves = Vec::new();
         for _ in 0..CLIENTS {
@@ -112,7 +112,7 @@ fn half_a_message_keeps_no_server_from_others() {
 
 #[test]
 fn a_cancel_finds_its_client_on_any_thread() {
-    told(async {
+    run_test(async {
         let stage = Harness::open(LINES, |_| {}).await;
         for _ in 0..6 {
             let client = stage.client("postgres", "shop").await;
@@ -125,7 +125,7 @@ fn a_cancel_finds_its_client_on_any_thread() {
             while table(&looks, runs).await.rows.is_empty() {}
             token.cancel_query(tokio_postgres::NoTls).await.unwrap();
             let error = sleeping.await.unwrap().err().unwrap();
-            assert_eq!(crate::harness::said(&error).0, "57014");
+            assert_eq!(crate::harness::code_and_message(&error).0, "57014");
         }
     });
 }

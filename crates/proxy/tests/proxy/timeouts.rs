@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::harness::{Harness, PATIENCE, refused, table, told, wait_until_closed};
+use crate::harness::{Harness, WAIT_TIMEOUT, refused, run_test, table, wait_until_closed};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -36,7 +36,7 @@ name = "patient"
 timeouts = { query_s = 0, transaction_s = 0, idle_transaction_s = 0, client_idle_s = 0 }
 "#;
 
-async fn stage() -> Harness {
+async fn start_harness() -> Harness {
     let stage = Harness::open(LINES, |_| {}).await;
     let anybody = stage.client("postgres", "postgres").await;
     anybody.batch_execute("create role patient login superuser").await.unwrap();
@@ -55,8 +55,8 @@ async fn running(stage: &Harness, words: &str) -> usize {
 
 #[test]
 fn a_query_that_takes_too_long_ends_its_client_and_is_cancelled() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let client = stage.client("postgres", "queries").await;
         // Queries that are short enough may be as many as they like.
         for _ in 0..10 {
@@ -68,7 +68,7 @@ fn a_query_that_takes_too_long_ends_its_client_and_is_cancelled() {
         wait_until_closed(&client).await;
         let begun = Instant::now();
         while running(&stage, "pg_sleep(600)").await > 0 {
-            assert!(begun.elapsed() < PATIENCE, "it runs on");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "it runs on");
         }
         let patient = stage.client("patient", "queries").await;
         patient.simple_query("select pg_sleep(0.6)").await.unwrap();
@@ -77,8 +77,8 @@ fn a_query_that_takes_too_long_ends_its_client_and_is_cancelled() {
 
 #[test]
 fn each_request_of_a_transaction_block_has_its_own_time_limit() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let client = std::sync::Arc::new(stage.client("postgres", "queries").await);
         client.batch_execute("begin").await.unwrap();
         let mut pipeline = tokio::task::JoinSet::new();
@@ -92,8 +92,8 @@ fn each_request_of_a_transaction_block_has_its_own_time_limit() {
 
 #[test]
 fn waiting_for_a_server_counts_as_well() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let patient = stage.client("patient", "waits").await;
         patient.simple_query("select 1").await.unwrap();
         let holder = stage.client("postgres", "waits").await;
@@ -109,8 +109,8 @@ fn waiting_for_a_server_counts_as_well() {
 
 #[test]
 fn transactions_end_that_are_too_long_or_stand_still() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         for (database, code, words) in [
             ("open", "25P03", "terminating connection due to idle-in-transaction timeout"),
             ("long", "25P04", "terminating connection due to transaction timeout"),
@@ -124,7 +124,7 @@ fn transactions_end_that_are_too_long_or_stand_still() {
             // It was rolled back, and the one without a limit is still there.
             patient.batch_execute("commit").await.unwrap();
             assert!(table(&patient, &format!("select * from {database}")).await.rows.is_empty());
-            let said = stage.last_words("postgres", database, "begin").await;
+            let said = stage.read_until_closed("postgres", database, "begin").await;
             assert!(said.contains(code) && said.contains(words), "{said}");
         }
         // A transaction that does something is not idle.
@@ -142,10 +142,10 @@ fn transactions_end_that_are_too_long_or_stand_still() {
 
 #[test]
 fn idle_clients_are_ended_and_their_servers_kept() {
-    told(async {
-        let stage = stage().await;
+    run_test(async {
+        let stage = start_harness().await;
         let patient = stage.client("patient", "idle").await;
-        let said = stage.last_words("postgres", "idle", "select 1").await;
+        let said = stage.read_until_closed("postgres", "idle", "select 1").await;
         assert!(said.contains("57P05") && said.contains("idle-session timeout"), "{said}");
         patient.simple_query("select 1").await.unwrap();
         let boss = stage.console("boss").await;

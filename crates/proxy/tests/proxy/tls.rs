@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use cluster::NodeId;
-use peers::certs::Authority;
+use peers::certs::CertificateAuthority;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::harness::{Harness, refused, told};
+use crate::harness::{Harness, refused, run_test};
 
 mod certificates;
 mod server;
@@ -21,9 +21,9 @@ mod version1;
 
 /// Takes every certificate and keeps it.
 #[derive(Debug, Default)]
-struct Seen(Mutex<Vec<u8>>);
+struct RecordingVerifier(Mutex<Vec<u8>>);
 
-impl ServerCertVerifier for Seen {
+impl ServerCertVerifier for RecordingVerifier {
     fn verify_server_cert(
         &self,
         cert: &CertificateDer<'_>,
@@ -61,13 +61,13 @@ impl ServerCertVerifier for Seen {
 
 /// A connection in TLS, and the certificate that the proxy shows now.
 pub async fn dial(port: u16) -> (TlsStream<TcpStream>, Vec<u8>) {
-    let seen = Arc::new(Seen::default());
+    let seen = Arc::new(RecordingVerifier::default());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config =
         rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = config.dangerous().with_custom_certificate_verifier(seen.clone()).with_no_client_auth();
     let mut socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    socket.write_all(&wire::start::ask::SSL_REQUEST_PACKET).await.unwrap();
+    socket.write_all(&wire::start::request::SSL_REQUEST_PACKET).await.unwrap();
     assert_eq!(socket.read_u8().await.unwrap(), b'S');
     let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = tls.connect("localhost".try_into().unwrap(), socket).await.unwrap();
@@ -81,14 +81,14 @@ async fn shown(port: u16) -> Vec<u8> {
 }
 
 fn issue(dir: &Path) {
-    let authority = Authority::create("shop").unwrap();
+    let authority = CertificateAuthority::create("shop").unwrap();
     authority.issue_to_proxy(&NodeId::new("proxy-1").unwrap()).unwrap().save_as(dir, "proxy").unwrap();
 }
 
 #[test]
 fn certificates_are_read_anew_or_not_at_all() {
     let lines = "tls.cert = \"DIR/proxy.crt\"\ntls.key = \"DIR/proxy.key\"\nadmin.users = [\"boss\"]\n";
-    told(async {
+    run_test(async {
         let stage = Harness::open(lines, issue).await;
         let boss = stage.console("boss").await;
         let first = shown(stage.port).await;

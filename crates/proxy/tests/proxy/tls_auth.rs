@@ -4,23 +4,23 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster::NodeId;
-use peers::certs::Authority;
+use peers::certs::CertificateAuthority;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use wire::back::Authentication;
 
-use crate::harness::{BIN, Harness, connect, connect_with, said, told};
+use crate::harness::{BIN, Harness, code_and_message, connect, connect_with, run_test};
 use crate::tls::dial;
 
 /// An authority with a certificate for the proxy and one for each of these users, and another authority's.
 fn issue(dir: &Path, users: &[&str]) {
-    let authority = Authority::create("shop").unwrap();
+    let authority = CertificateAuthority::create("shop").unwrap();
     std::fs::write(dir.join("ca.crt"), authority.certificate()).unwrap();
     let proxy = NodeId::new("front").unwrap();
     authority.issue(&proxy, &["localhost".to_string()]).unwrap().save_as(dir, "front").unwrap();
     for user in users {
         authority.issue_to_proxy(&NodeId::new(user).unwrap()).unwrap().save_as(dir, user).unwrap();
     }
-    let other = Authority::create("elsewhere").unwrap();
+    let other = CertificateAuthority::create("elsewhere").unwrap();
     other.issue_to_proxy(&NodeId::new("clerk").unwrap()).unwrap().save_as(dir, "stranger").unwrap();
     std::fs::write(dir.join("users"), "\"clerk\" \"secret\"\n").unwrap();
 }
@@ -45,7 +45,7 @@ const TLS: &str = "tls.cert = \"DIR/front.crt\"\ntls.key = \"DIR/front.key\"\n";
 
 #[test]
 fn scram_is_bound_to_the_connection() {
-    told(async {
+    run_test(async {
         let lines = format!("auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{TLS}");
         let stage = Harness::open(&lines, |dir| issue(dir, &[])).await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
@@ -59,25 +59,26 @@ fn scram_is_bound_to_the_connection() {
         // In clear there is nothing to bind to, and nothing is offered.
         connect(stage.port, "clerk", "postgres").await.unwrap();
         // Somebody in the middle took PLUS out of the offer: the client says that it could, had it been asked.
-        let said = first_words(stage.port, b"SCRAM-SHA-256\0", b"y,,n=,r=abcdefghijklmnop").await;
+        let said = first_scram_reply(stage.port, b"SCRAM-SHA-256\0", b"y,,n=,r=abcdefghijklmnop").await;
         assert!(said.contains("SCRAM channel binding negotiation error"), "{said}");
         // Bound to another connection's kind of mark.
         let said =
-            first_words(stage.port, b"SCRAM-SHA-256-PLUS\0", b"p=tls-unique,,n=,r=abcdefghijklmnop").await;
+            first_scram_reply(stage.port, b"SCRAM-SHA-256-PLUS\0", b"p=tls-unique,,n=,r=abcdefghijklmnop")
+                .await;
         assert!(said.contains("unsupported SCRAM channel-binding type"), "{said}");
         for (mechanism, first) in [
             (&b"SCRAM-SHA-256-PLUS\0"[..], &b"n,,n=,r=abcdefghijklmnop"[..]),
             (b"SCRAM-SHA-256\0", b"p=tls-server-end-point,,n=,r=abcdefghijklmnop"),
             (b"SCRAM-SHA-1\0", b"n,,n=,r=abcdefghijklmnop"),
         ] {
-            let said = first_words(stage.port, mechanism, first).await;
+            let said = first_scram_reply(stage.port, mechanism, first).await;
             assert!(said.contains("C08P01"), "{said}");
         }
     });
 }
 
 /// What is answered to a client's first message of SCRAM, in TLS.
-async fn first_words(port: u16, mechanism: &[u8], first: &[u8]) -> String {
+async fn first_scram_reply(port: u16, mechanism: &[u8], first: &[u8]) -> String {
     let (mut tls, _) = dial(port).await;
     let body = b"\0\x03\0\0user\0clerk\0database\0postgres\0\0";
     let length = u32::try_from(body.len() + 4).unwrap().to_be_bytes();
@@ -100,7 +101,7 @@ async fn first_words(port: u16, mechanism: &[u8], first: &[u8]) -> String {
 
 #[test]
 fn a_certificate_names_its_user() {
-    told(async {
+    run_test(async {
         let lines = format!(
             "auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{TLS}tls.client_ca = \"DIR/ca.crt\"\n\
              [[hba]]\ntype = \"hostssl\"\nuser = \"clerk,boss\"\naddress = \"all\"\nmethod = \"cert\"\nmap = \"shop\"\n\
@@ -134,7 +135,7 @@ fn a_certificate_names_its_user() {
 
 #[test]
 fn nobody_without_a_certificate_where_all_must_have_one() {
-    told(async {
+    run_test(async {
         let lines = format!(
             "auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{TLS}tls.client_ca = \"DIR/ca.crt\"\n\
              tls.verify = \"required\"\n"
@@ -143,7 +144,7 @@ fn nobody_without_a_certificate_where_all_must_have_one() {
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         server.batch_execute("create role clerk login").await.unwrap();
         let error = connect_with(stage.port, "clerk", "postgres", "secret").await.err().unwrap();
-        assert_eq!(said(&error).0, "28000");
+        assert_eq!(code_and_message(&error).0, "28000");
         assert!(psql(&stage, "clerk", "sslcert=none sslkey=none").await.is_err());
         // A good certificate, and the password besides.
         let with = "sslcert=DIR/till.crt sslkey=DIR/till.key";

@@ -8,7 +8,7 @@ use aws_sdk_cloudwatch::{Client, config};
 use cluster::rds::InstanceId;
 
 use super::{Aws, PAGES_MAX, endless, failed, unix_ms};
-use crate::{Datum, Error, Point};
+use crate::{CustomMetric, Error, MetricPoint};
 
 const GET: &str = "cloudwatch:GetMetricData";
 
@@ -23,7 +23,7 @@ impl Aws {
         metric: &str,
         last: Duration,
         period: Duration,
-    ) -> Result<Vec<Point>, Error> {
+    ) -> Result<Vec<MetricPoint>, Error> {
         let worst = if metric.starts_with("Free") { "Minimum" } else { "Maximum" };
         let metric = Metric::builder()
             .namespace("AWS/RDS")
@@ -36,14 +36,14 @@ impl Aws {
         let (query, now) = (MetricDataQuery::builder().id("m").metric_stat(stat.build()), SystemTime::now());
         let asked = self.cloudwatch(&id.region).await?.get_metric_data().metric_data_queries(query.build());
         let mut pages = asked.start_time((now - last).into()).end_time(now.into()).into_paginator().send();
-        let mut all = Vec::<Point>::new();
+        let mut all = Vec::<MetricPoint>::new();
         for _ in 0..PAGES_MAX {
             let Some(page) = pages.try_next().await.map_err(failed(GET, &id.region))? else {
                 all.sort_by_key(|point| point.at_ms);
                 return Ok(all);
             };
             let pairs = page.metric_data_results().iter().flat_map(|r| r.timestamps().iter().zip(r.values()));
-            all.extend(pairs.map(|(at, value)| Point { at_ms: unix_ms(at), value: *value }));
+            all.extend(pairs.map(|(at, value)| MetricPoint { at_ms: unix_ms(at), value: *value }));
         }
         Err(endless(GET, &id.region))
     }
@@ -52,8 +52,8 @@ impl Aws {
     ///
     /// # Errors
     /// Amazon's, or `NoRegion`.
-    pub async fn publish(&self, namespace: &str, data: &[Datum]) -> Result<(), Error> {
-        let datum = |d: &Datum| {
+    pub async fn publish(&self, namespace: &str, data: &[CustomMetric]) -> Result<(), Error> {
+        let datum = |d: &CustomMetric| {
             let dimensions = d.dimensions.iter().map(|(name, value)| dimension(name, value)).collect();
             MetricDatum::builder()
                 .metric_name(d.name)

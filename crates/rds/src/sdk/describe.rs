@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use aws_sdk_rds::types::{DbInstance, PendingModifiedValues, SourceType};
-use cluster::rds::observation::{Description, EXCLUDE_TAG};
-use cluster::rds::{Instance, InstanceId, InstanceMembership, Shape, Storage};
+use cluster::rds::observation::{EXCLUDE_TAG, InstanceDescription};
+use cluster::rds::{InstanceId, InstanceMembership, InstanceSpec, RdsInstance, StorageSpec};
 
 use super::{Aws, PAGES_MAX, endless, failed, unix_ms};
-use crate::{DbCluster, Error, Event};
+use crate::{DbCluster, Error, RdsEvent};
 
 const INSTANCES: &str = "rds:DescribeDBInstances";
 const CLUSTERS: &str = "rds:DescribeDBClusters";
@@ -18,7 +18,7 @@ impl Aws {
     ///
     /// # Errors
     /// Amazon's.
-    pub async fn instances(&self, region: &str) -> Result<Vec<Description>, Error> {
+    pub async fn instances(&self, region: &str) -> Result<Vec<InstanceDescription>, Error> {
         let mut pages = self.rds(region).await?.describe_db_instances().into_paginator().send();
         let mut all = Vec::new();
         for _ in 0..PAGES_MAX {
@@ -34,7 +34,7 @@ impl Aws {
     ///
     /// # Errors
     /// Amazon's; see `Error::is_not_found`.
-    pub async fn instance(&self, id: &InstanceId) -> Result<Description, Error> {
+    pub async fn instance(&self, id: &InstanceId) -> Result<InstanceDescription, Error> {
         let asked = self.rds(&id.region).await?.describe_db_instances().db_instance_identifier(&id.name);
         let page = Box::pin(asked.send()).await.map_err(failed(INSTANCES, &id.region))?;
         let mut all = page.db_instances().iter().map(|one| description(one, &id.region));
@@ -76,19 +76,19 @@ impl Aws {
         region: &str,
         instance: Option<&str>,
         last: Duration,
-    ) -> Result<Vec<Event>, Error> {
+    ) -> Result<Vec<RdsEvent>, Error> {
         let minutes = i32::try_from(last.as_secs().div_ceil(60)).unwrap_or(i32::MAX);
         let asked = self.rds(region).await?.describe_events().duration(minutes);
         let asked = asked
             .set_source_identifier(instance.map(Into::into))
             .set_source_type(instance.map(|_| SourceType::DbInstance));
-        let (mut pages, mut all) = (asked.into_paginator().send(), Vec::<Event>::new());
+        let (mut pages, mut all) = (asked.into_paginator().send(), Vec::<RdsEvent>::new());
         for _ in 0..PAGES_MAX {
             let Some(page) = pages.try_next().await.map_err(failed(EVENTS, region))? else {
                 all.sort_by_key(|event| event.at_ms);
                 return Ok(all);
             };
-            all.extend(page.events().iter().map(|event| Event {
+            all.extend(page.events().iter().map(|event| RdsEvent {
                 at_ms: event.date().map_or(0, unix_ms),
                 source: event.source_identifier().unwrap_or_default().into(),
                 message: event.message().unwrap_or_default().into(),
@@ -104,14 +104,14 @@ fn unlisted(call: &'static str, code: &str, id: &InstanceId) -> Error {
     Error::Refused { call, region: id.region.clone(), code: code.into(), message }
 }
 
-fn description(one: &DbInstance, region: &str) -> Description {
+fn description(one: &DbInstance, region: &str) -> InstanceDescription {
     let text = |field: Option<&str>| field.unwrap_or_default().to_string();
     let endpoint = one.endpoint().and_then(|e| Some(format!("{}:{}", e.address()?, e.port()?)));
     let nothing = PendingModifiedValues::builder().build();
     let mut pending = one.pending_modified_values().unwrap_or(&nothing).clone();
     let trouble = one.status_infos().iter().find(|info| info.normal() == Some(false));
-    Description {
-        instance: Instance {
+    InstanceDescription {
+        instance: RdsInstance {
             id: InstanceId::parse(&text(one.db_instance_identifier()), region),
             resource: text(one.dbi_resource_id()),
             address: endpoint.unwrap_or_default(),
@@ -142,12 +142,12 @@ fn description(one: &DbInstance, region: &str) -> Description {
     }
 }
 
-fn shape(one: &DbInstance) -> Shape {
+fn shape(one: &DbInstance) -> InstanceSpec {
     let groups = one.vpc_security_groups().iter().filter(|group| group.status() != Some("removing"));
     let mut security_groups: Vec<String> =
         groups.filter_map(|group| named(group.vpc_security_group_id())).collect();
     security_groups.sort();
-    Shape {
+    InstanceSpec {
         class: named(one.db_instance_class()),
         zone: named(one.availability_zone()),
         multi_az: one.multi_az().unwrap_or(false),
@@ -158,7 +158,7 @@ fn shape(one: &DbInstance) -> Shape {
         iam_authentication: one.iam_database_authentication_enabled().unwrap_or(false),
         backup_days: one.backup_retention_period().unwrap_or(0),
         deletion_protection: one.deletion_protection().unwrap_or(false),
-        storage: Storage {
+        storage: StorageSpec {
             kind: named(one.storage_type()),
             size_gib: one.allocated_storage().unwrap_or(0),
             limit_gib: one.max_allocated_storage().unwrap_or(0),

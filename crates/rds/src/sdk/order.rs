@@ -7,7 +7,7 @@
 use aws_config::retry::RetryConfig;
 use aws_sdk_rds::Client;
 use cluster::rds::step::{RdsAction, RdsRequest};
-use cluster::rds::{InstanceId, Shape};
+use cluster::rds::{InstanceId, InstanceSpec};
 
 use super::{ATTEMPTS_MAX, Aws, FIRST_PAUSE, failed};
 use crate::Error;
@@ -72,7 +72,7 @@ async fn send(rds: &Client, order: &RdsRequest) -> Result<(), Error> {
     modify.send().await.map(drop).map_err(failed("rds:ModifyDBInstance", region))
 }
 
-async fn create(rds: &Client, id: &InstanceId, source: &str, shape: Shape) -> Result<(), Error> {
+async fn create(rds: &Client, id: &InstanceId, source: &str, shape: InstanceSpec) -> Result<(), Error> {
     let given = |value: i32| (value > 0).then_some(value);
     let call = rds
         .create_db_instance_read_replica()

@@ -5,7 +5,7 @@ use alloc::string::String;
 use cluster::rds::Observers;
 use cluster::state::Phase;
 
-use super::{Role, RouteMember, Routes};
+use super::{RouteMember, RouteRole, Routes};
 
 /// Adds the instances to `routes`, which has the observers.
 pub(crate) fn complete(routes: &mut Routes, panel: &Observers<'_>) {
@@ -26,7 +26,7 @@ pub(crate) fn complete(routes: &mut Routes, panel: &Observers<'_>) {
             postgres: instance.address.clone(),
             agent: String::new(),
             zone: instance.shape.zone.clone().unwrap_or_default(),
-            role: if *name == fleet.primary { Role::Leader } else { Role::Standby },
+            role: if *name == fleet.primary { RouteRole::Leader } else { RouteRole::Standby },
             // Its lag is the age of its last commit, and so grows by itself when no WAL comes.
             streaming: follows.is_some(),
             replay_lag_ms: follows.and_then(|answer| answer.lag_ms),

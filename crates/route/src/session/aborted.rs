@@ -7,12 +7,12 @@ use wire::back;
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
-use super::message::{Message, Next, Step, dropped};
-use super::verdict::describe_nothing;
-use crate::expect::Ends;
-use crate::plan::Out;
+use super::loss_reply::describe_nothing;
+use super::message::{ClientDisposition, ClientStep, Message, dropped};
+use crate::expect::TransactionEnd;
+use crate::plan::SendPlans;
 use crate::prepared::{Statement, StatementCache};
-use crate::sql::{self, Traits, Verb};
+use crate::sql::{self, StatementKind, StatementTraits};
 
 impl Session {
     /// Answers a message while the transaction is gone.
@@ -20,8 +20,8 @@ impl Session {
         &mut self,
         message: &Message<'_>,
         statement_cache: &mut StatementCache,
-        out: &mut Out,
-    ) -> Next {
+        out: &mut SendPlans,
+    ) -> ClientDisposition {
         let small = message.header.bytes() <= super::client::WHOLE_BYTES_MAX;
         if small && message.body().is_none() {
             return message.whole();
@@ -65,7 +65,7 @@ impl Session {
             }
             front::SYNC => self.answer_ready(out),
             front::FLUSH | front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL => {}
-            _ => return Next::Stop(Step::End),
+            _ => return ClientDisposition::Stop(ClientStep::End),
         }
         dropped(message)
     }
@@ -74,8 +74,8 @@ impl Session {
         ends(self.statements.portal())
     }
 
-    fn aborted_query(&mut self, body: &[u8], out: &mut Out) {
-        let traits = sql::look(body.strip_suffix(b"\0").unwrap_or(body));
+    fn aborted_query(&mut self, body: &[u8], out: &mut SendPlans) {
+        let traits = sql::classify(body.strip_suffix(b"\0").unwrap_or(body));
         if ends(&traits) {
             self.statements.bind(b"", traits);
             self.aborted_end(out);
@@ -85,8 +85,8 @@ impl Session {
         self.answer_ready(out);
     }
 
-    fn aborted_parse(&mut self, body: &[u8], statement_cache: &mut StatementCache, out: &mut Out) {
-        let Some(parse) = Parse::read(body).filter(|p| ends(&sql::look(p.text))) else {
+    fn aborted_parse(&mut self, body: &[u8], statement_cache: &mut StatementCache, out: &mut SendPlans) {
+        let Some(parse) = Parse::read(body).filter(|p| ends(&sql::classify(p.text))) else {
             return self.aborted_error(out);
         };
         let taken = self.statements.contains(parse.name) || self.statements.is_full();
@@ -102,9 +102,9 @@ impl Session {
     }
 
     /// The client ends its transaction. Who COMMITs and was told nothing yet must not take it for done.
-    fn aborted_end(&mut self, out: &mut Out) {
+    fn aborted_end(&mut self, out: &mut SendPlans) {
         let told = self.aborted.as_ref().is_none_or(|aborted| aborted.is_reported());
-        if told || self.statements.portal().verb == Verb::Rollback {
+        if told || self.statements.portal().verb == StatementKind::Rollback {
             out.to_client.make(|to| back::command_complete(to, b"ROLLBACK"));
         } else {
             self.aborted_error(out);
@@ -112,7 +112,7 @@ impl Session {
         self.aborted = None;
     }
 
-    fn aborted_error(&mut self, out: &mut Out) {
+    fn aborted_error(&mut self, out: &mut SendPlans) {
         if let Some(aborted) = &mut self.aborted {
             out.to_client.make(|to| aborted.put_error(to));
         }
@@ -122,6 +122,6 @@ impl Session {
 }
 
 /// Whether a statement ends a transaction, and does not begin the next at once.
-fn ends(traits: &Traits) -> bool {
-    matches!(Ends::of(traits), Ends::Commit | Ends::Rollback)
+fn ends(traits: &StatementTraits) -> bool {
+    matches!(TransactionEnd::of(traits), TransactionEnd::Commit | TransactionEnd::Rollback)
 }

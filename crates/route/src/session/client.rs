@@ -2,20 +2,20 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Diagnostic, Transaction};
+use wire::back::{self, Diagnostic, TransactionStatus};
 use wire::frame::Header;
 use wire::front::{self, Object};
 
-use super::message::{Context, Message, Next, Step, Taken, dropped, passed};
-use super::reset::Reset;
-use super::{Mode, Session, sql_prepared};
+use super::message::{ClientDisposition, ClientStep, Context, Message, ReadProgress, dropped, passed};
+use super::reset::ResetState;
+use super::{PoolingMode, Session, sql_prepared};
 use crate::backend::Backend;
-use crate::expect::{Ends, Expect, OWED_MAX, Requester};
+use crate::expect::{ExpectedReply, PENDING_REPLIES_MAX, Requester, TransactionEnd};
 use crate::pin::Pin;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::prepared::{PARSE_BYTES_MAX, StatementCache};
 use crate::read_after;
-use crate::sql::{self, Traits, Verb};
+use crate::sql::{self, StatementKind, StatementTraits};
 
 /// `set_config()` (`pg_proc.dat`), for those who call it by its number.
 const SET_CONFIG_FUNCTION: i32 = 2078;
@@ -25,7 +25,7 @@ pub(super) const WHOLE_BYTES_MAX: u64 = 16 << 10;
 
 /// The fatal error for a transaction block in statement pooling mode.
 #[cold]
-pub(super) fn refuse_block(out: &mut Out) {
+pub(super) fn refuse_block(out: &mut SendPlans) {
     let error = Diagnostic::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
     out.to_client.make(|to| error.put(to));
 }
@@ -37,8 +37,8 @@ impl Session {
         statement_cache: &mut StatementCache,
         backend: Option<&mut Backend>,
         buf: &[u8],
-        out: &mut Out,
-    ) -> Taken {
+        out: &mut SendPlans,
+    ) -> ReadProgress {
         let taken = self.read(statement_cache, backend, buf, out);
         self.retry.consumed(taken.bytes);
         taken
@@ -49,8 +49,8 @@ impl Session {
         statement_cache: &mut StatementCache,
         mut backend: Option<&mut Backend>,
         buf: &[u8],
-        out: &mut Out,
-    ) -> Taken {
+        out: &mut SendPlans,
+    ) -> ReadProgress {
         let mut at = 0;
         loop {
             if self.from_client.is_mid_message() {
@@ -58,13 +58,13 @@ impl Session {
                 self.scanner.resume(&buf[at..at + n], self.from_client.is_mid_message(), &mut self.pins);
                 at += n;
                 if self.from_client.is_mid_message() {
-                    return Taken { bytes: at, step: Step::More };
+                    return ReadProgress { bytes: at, step: ClientStep::More };
                 }
             }
             let bytes = &buf[at..];
             let header = match Header::read(bytes) {
                 Ok(Some(header)) => header,
-                Ok(None) => return Taken { bytes: at, step: Step::More },
+                Ok(None) => return ReadProgress { bytes: at, step: ClientStep::More },
                 Err(_) => return self.protocol_error(at, "invalid message length", out),
             };
             if !front::is_known(header.tag) {
@@ -73,17 +73,17 @@ impl Session {
             }
             let message = Message { header, bytes, at };
             match self.message(&message, statement_cache, backend.as_deref_mut(), out) {
-                Next::Took { bytes, shown } => {
+                ClientDisposition::Took { bytes, shown } => {
                     self.from_client.begin(header.bytes() - bytes as u64, shown);
                     at += bytes;
                 }
-                Next::Stop(step) => return Taken { bytes: at, step },
+                ClientDisposition::Stop(step) => return ReadProgress { bytes: at, step },
             }
         }
     }
 
     /// Whether what a client without a server has sent begins with a whole message that needs one: `front` would say
-    /// `Step::Link`, at more cost.
+    /// `ClientStep::Link`, at more cost.
     #[must_use]
     pub fn asks_for_server(&self, buf: &[u8]) -> bool {
         let plain =
@@ -94,9 +94,9 @@ impl Session {
     }
 
     #[cold]
-    pub(super) fn protocol_error(&mut self, at: usize, why: &str, out: &mut Out) -> Taken {
+    pub(super) fn protocol_error(&mut self, at: usize, why: &str, out: &mut SendPlans) -> ReadProgress {
         out.to_client.make(|to| Diagnostic::fatal("08P01", why).put(to));
-        Taken { bytes: at, step: Step::End }
+        ReadProgress { bytes: at, step: ClientStep::End }
     }
 
     fn message(
@@ -104,13 +104,13 @@ impl Session {
         message: &Message<'_>,
         statement_cache: &mut StatementCache,
         backend: Option<&mut Backend>,
-        out: &mut Out,
-    ) -> Next {
+        out: &mut SendPlans,
+    ) -> ClientDisposition {
         if self.is_inspecting() && self.owed.len() == 1 {
-            return Next::Stop(Step::Wait);
+            return ClientDisposition::Stop(ClientStep::Wait);
         }
         if message.header.tag == front::TERMINATE {
-            return Next::Stop(Step::End);
+            return ClientDisposition::Stop(ClientStep::End);
         }
         if self.pipeline.is_skipping() && message.header.tag != front::SYNC {
             return dropped(message);
@@ -123,9 +123,9 @@ impl Session {
         }
         let Some(backend) = backend else { return self.unlinked(message, out) };
         if self.must_wait(message.header.tag) {
-            return Next::Stop(Step::Wait);
+            return ClientDisposition::Stop(ClientStep::Wait);
         }
-        if self.reset == Reset::Due {
+        if self.reset == ResetState::Due {
             self.send_reset(backend, out);
         }
         if let Some(error) = self.statements.take_error() {
@@ -146,7 +146,7 @@ impl Session {
             front::COPY_DONE | front::COPY_FAIL => {
                 self.retry.record(None, message.at);
                 self.pipeline.end_copy();
-                self.owed.push_back(Expect::CopyEnd);
+                self.owed.push_back(ExpectedReply::CopyEnd);
                 passed(message, &mut cx.out.to_server)
             }
             front::FLUSH if !self.is_busy() => dropped(message),
@@ -172,12 +172,12 @@ impl Session {
             || self.commit.is_proving()
             || self.commit.is_deferred()
             || self.statements.is_verifying();
-        awaits || self.owed.len() >= OWED_MAX || barred && !goes_on
+        awaits || self.owed.len() >= PENDING_REPLIES_MAX || barred && !goes_on
     }
 
     /// Answers a request with the refusal that waits for it.
     #[cold]
-    fn refused(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
+    fn refused(&mut self, message: &Message<'_>, out: &mut SendPlans) -> ClientDisposition {
         let tag = message.header.tag;
         if matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::FLUSH) {
             return dropped(message);
@@ -192,13 +192,13 @@ impl Session {
     }
 
     /// Ends a request that no server has seen.
-    pub(super) fn answer_ready(&mut self, out: &mut Out) {
+    pub(super) fn answer_ready(&mut self, out: &mut SendPlans) {
         self.pipeline.end_skipping();
         out.to_client.make(|to| back::ready(to, self.transaction()));
     }
 
     /// What needs no server, while there is none.
-    fn unlinked(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
+    fn unlinked(&mut self, message: &Message<'_>, out: &mut SendPlans) -> ClientDisposition {
         match message.header.tag {
             // After an error: its end. Alone: it asks whether we are there.
             front::SYNC => {
@@ -212,11 +212,11 @@ impl Session {
                     out.to_client.make(|to| back::bare(to, back::CLOSE_COMPLETE));
                     dropped(message)
                 }
-                _ => Next::Stop(Step::Link),
+                _ => ClientDisposition::Stop(ClientStep::Link),
             },
             // Whoever has said half of it must not keep a server from others. A long one is not waited for.
             _ if message.body().is_none() && message.header.bytes() <= WHOLE_BYTES_MAX => message.whole(),
-            _ => Next::Stop(Step::Link),
+            _ => ClientDisposition::Stop(ClientStep::Link),
         }
     }
 
@@ -224,8 +224,8 @@ impl Session {
     pub(super) fn begin_request(&mut self) {
         if !self.is_busy() {
             self.pipeline.restart();
-            self.retry.begin(self.rules.rides && self.transaction == Transaction::Idle);
-            if self.transaction == Transaction::Idle {
+            self.retry.begin(self.rules.rides && self.transaction == TransactionStatus::Idle);
+            if self.transaction == TransactionStatus::Idle {
                 self.commit.forget_xid();
             }
         } else if !self.pipeline.is_open()
@@ -250,11 +250,11 @@ impl Session {
 
     /// Keeps a message, if it may be said again.
     pub(super) fn record_for_retry(&mut self, message: &Message<'_>) {
-        let whole = message.body().map(|_| &message.bytes[..message.there()]);
+        let whole = message.body().map(|_| &message.bytes[..message.buffered_len()]);
         self.retry.record(whole, message.at);
     }
 
-    fn query(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    fn query(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         let whole = message.body();
         if whole.is_none() && message.header.bytes() <= PARSE_BYTES_MAX as u64 {
             return message.whole();
@@ -263,14 +263,14 @@ impl Session {
             [text @ .., 0] => text,
             text => text,
         };
-        let mut traits = sql::look(text);
-        let is_ours = whole.is_some() && traits.verb == Verb::Other && sql::asks_lsn(text);
+        let mut traits = sql::classify(text);
+        let is_ours = whole.is_some() && traits.verb == StatementKind::Other && sql::is_lsn_query(text);
         if is_ours {
-            traits = Traits { verb: Verb::Select, ..Traits::default() };
+            traits = StatementTraits { verb: StatementKind::Select, ..StatementTraits::default() };
         }
-        if self.rules.mode == Mode::Statement && traits.verb == Verb::Begin {
+        if self.rules.mode == PoolingMode::Statement && traits.verb == StatementKind::Begin {
             refuse_block(cx.out);
-            return Next::Stop(Step::End);
+            return ClientDisposition::Stop(ClientStep::End);
         }
         if let Some(words) =
             self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
@@ -281,7 +281,7 @@ impl Session {
         let busy = !self.owed.is_empty() && !self.pipeline.is_open();
         if names && busy && sql::prepared_name(text).is_some() {
             // Which statement it means, and whether it succeeds, hangs on what is under way.
-            return Next::Stop(Step::Wait);
+            return ClientDisposition::Stop(ClientStep::Wait);
         }
         let named = if names { self.with_our_name(text) } else { None };
         self.begin_request();
@@ -299,8 +299,8 @@ impl Session {
             self.query_by_name(&named, &traits, in_batch, cx);
             return dropped(message);
         }
-        let ends = if whole.is_some() { Ends::of(&traits) } else { Ends::Maybe };
-        if ends == Ends::Commit && !in_batch {
+        let ends = if whole.is_some() { TransactionEnd::of(&traits) } else { TransactionEnd::Maybe };
+        if ends == TransactionEnd::Commit && !in_batch {
             self.request_xid(false, cx.out);
         }
         let alone = !in_batch && self.pipeline.requests() == 1 && self.may_wrap();
@@ -308,9 +308,9 @@ impl Session {
         if wraps {
             self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
-        self.owed.push_back(Expect::Query(Requester::Client(ends)));
+        self.owed.push_back(ExpectedReply::Query(Requester::Client(ends)));
         if is_ours {
-            cx.out.to_server.make(|to| front::query(to, sql::LSN_QUESTION.as_bytes()));
+            cx.out.to_server.make(|to| front::query(to, sql::LSN_QUERY.as_bytes()));
             return dropped(message);
         }
         let next = passed(message, &mut cx.out.to_server);
@@ -322,10 +322,10 @@ impl Session {
 
     /// Whether a write that begins now may run in a transaction of the proxy's.
     pub(super) fn may_wrap(&self) -> bool {
-        self.rules.settle_autocommit && self.transaction == Transaction::Idle && self.owed.is_empty()
+        self.rules.settle_autocommit && self.transaction == TransactionStatus::Idle && self.owed.is_empty()
     }
 
-    pub(super) fn request_xid(&mut self, in_batch: bool, out: &mut Out) {
+    pub(super) fn request_xid(&mut self, in_batch: bool, out: &mut SendPlans) {
         let enabled = self.rules.settle_commits;
         self.commit.request_xid(enabled, in_batch, self.transaction, &self.pipeline, &mut self.owed, out);
     }
@@ -340,21 +340,26 @@ impl Session {
     }
 
     /// The error that a text must fail with instead of being run. In a block that has failed it fails anyway.
-    pub(super) fn wrong_setting(&self, text: &[u8], traits: &Traits) -> Option<Vec<u8>> {
-        let failed = self.transaction == Transaction::Failed;
+    pub(super) fn wrong_setting(&self, text: &[u8], traits: &StatementTraits) -> Option<Vec<u8>> {
+        let failed = self.transaction == TransactionStatus::Failed;
         if traits.sets && !failed { read_after::refusal(text) } else { None }
     }
 
     /// A query that only we know to be wrong: the server is made to fail as well, and its transaction with it.
     #[cold]
-    fn reject_query(&mut self, message: &Message<'_>, words: Vec<u8>, cx: &mut Context<'_>) -> Next {
+    fn reject_query(
+        &mut self,
+        message: &Message<'_>,
+        words: Vec<u8>,
+        cx: &mut Context<'_>,
+    ) -> ClientDisposition {
         self.begin_request();
         self.record_for_retry(message);
         self.drop_unnamed();
         cx.backend.unnamed = 0;
         self.end_request();
-        self.owed.push_back(Expect::Refused(words.into()));
-        self.owed.push_back(Expect::Sync { shown: true });
+        self.owed.push_back(ExpectedReply::Refused(words.into()));
+        self.owed.push_back(ExpectedReply::Sync { shown: true });
         cx.out.to_server.make(|to| {
             front::of_statement(to, front::DESCRIBE, super::extended::NO_STATEMENT);
             front::sync(to);
@@ -362,7 +367,7 @@ impl Session {
         dropped(message)
     }
 
-    fn call(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    fn call(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         self.begin_request();
         self.record_for_retry(message);
         self.end_request();
@@ -373,11 +378,11 @@ impl Session {
         if function == Some(SET_CONFIG_FUNCTION) {
             self.pins.add(Pin::Settings);
         }
-        self.owed.push_back(Expect::Query(Requester::Client(Ends::No)));
+        self.owed.push_back(ExpectedReply::Query(Requester::Client(TransactionEnd::No)));
         passed(message, &mut cx.out.to_server)
     }
 
-    fn sync(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    fn sync(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         self.pipeline.end_skipping();
         self.begin_request();
         // PostgreSQL reads over a Sync in the middle of a COPY (`CopyGetData` in commands/copyfromparse.c).
@@ -387,7 +392,7 @@ impl Session {
         }
         self.record_for_retry(message);
         self.end_request();
-        self.owed.push_back(Expect::Sync { shown: true });
+        self.owed.push_back(ExpectedReply::Sync { shown: true });
         let next = passed(message, &mut cx.out.to_server);
         if self.commit.is_wrapping() {
             self.commit.end_wrap(&mut self.owed, cx.backend, cx.out);

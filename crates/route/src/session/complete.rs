@@ -3,14 +3,19 @@
 use wire::back;
 
 use super::Session;
-use super::message::{Message, Reply};
+use super::message::{Message, ServerDisposition};
 use crate::backend::Backend;
-use crate::expect::{Ends, Expect, Requester};
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
 use crate::pin::Pin;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 
 impl Session {
-    pub(super) fn complete(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
+    pub(super) fn complete(
+        &mut self,
+        message: &Message<'_>,
+        backend: &mut Backend,
+        out: &mut SendPlans,
+    ) -> ServerDisposition {
         let shown = self.is_for_client();
         if message.header.tag == back::COMMAND_COMPLETE && shown {
             self.tag(message.body().unwrap_or_default(), backend);
@@ -19,15 +24,19 @@ impl Session {
             self.settings.note_statement(self.effects.sets());
             self.commit.note_snapshot();
         }
-        let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
+        let simple = matches!(self.owed.front(), Some(ExpectedReply::Query(_)));
         let ends = match self.owed.front() {
-            Some(Expect::Execute { ends, .. }) => {
+            Some(ExpectedReply::Execute { ends, .. }) => {
                 let ends = *ends;
                 self.owed.pop_front();
                 ends
             }
-            Some(Expect::Query(Requester::Client(ends))) if self.progress.ended() == Ends::No => *ends,
-            _ => Ends::No,
+            Some(ExpectedReply::Query(Requester::Client(ends)))
+                if self.progress.ended() == TransactionEnd::No =>
+            {
+                *ends
+            }
+            _ => TransactionEnd::No,
         };
         self.progress.note_statement(simple);
         if message.header.tag == back::COMMAND_COMPLETE {
@@ -36,17 +45,17 @@ impl Session {
             if message.body() == Some(b"ROLLBACK\0".as_slice()) {
                 let unreported = self.is_answering(Requester::Commit) && !self.progress.has_failed();
                 if self.commit.rolled_back(ends, unreported, &mut self.held, out) {
-                    return Reply::Swallow;
+                    return ServerDisposition::Swallow;
                 }
             }
         }
         // Said only once the commit is certain. In a batch it never says so: ReadyForQuery does.
         self.held.unmark_completion();
         if shown && simple && self.commit.is_wrapped() && message.header.tag == back::COMMAND_COMPLETE {
-            self.held.push_completion(&message.bytes[..message.there()]);
-            return Reply::Swallow;
+            self.held.push_completion(&message.bytes[..message.buffered_len()]);
+            return ServerDisposition::Swallow;
         }
-        Reply::show_if(shown)
+        ServerDisposition::show_if(shown)
     }
 
     /// What a statement has left behind, by its tag.

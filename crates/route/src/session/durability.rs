@@ -1,9 +1,9 @@
 //! Successes that are not shown as they come: a commit that may not have waited for the standbys.
 
-use wire::back::Transaction;
+use wire::back::TransactionStatus;
 
 use super::Session;
-use crate::expect::{Ends, Expect, Requester};
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
 
 impl Session {
     /// A cancel for what is under way was passed on: a success that comes now may be one that did not wait.
@@ -15,20 +15,22 @@ impl Session {
     /// seen that has not reached the standbys.
     #[must_use]
     pub fn may_stop(&self) -> bool {
-        let ends = |e: &Expect| match e {
-            Expect::Query(Requester::Client(ends)) | Expect::Execute { ends, .. } => *ends != Ends::No,
-            Expect::Query(Requester::Commit | Requester::Prove) => true,
+        let ends = |e: &ExpectedReply| match e {
+            ExpectedReply::Query(Requester::Client(ends)) | ExpectedReply::Execute { ends, .. } => {
+                *ends != TransactionEnd::No
+            }
+            ExpectedReply::Query(Requester::Commit | Requester::Prove) => true,
             _ => false,
         };
-        let in_block = self.transaction != Transaction::Idle && !self.commit.is_wrapped();
+        let in_block = self.transaction != TransactionStatus::Idle && !self.commit.is_wrapped();
         !self.rules.rides || in_block && !self.owed.iter().any(ends) || self.replay().only_reads()
     }
 
     /// A statement has succeeded. With `client_min_messages` above warning PostgreSQL does not say that a wait
     /// was cut short, and who was cancelled may have been so in that wait.
-    pub(super) fn check_durability(&mut self, ends: Ends) {
+    pub(super) fn check_durability(&mut self, ends: TransactionEnd) {
         let commits = match self.owed.front() {
-            Some(Expect::Query(Requester::Commit)) => true,
+            Some(ExpectedReply::Query(Requester::Commit)) => true,
             _ => !self.commit.is_wrapped() && self.is_for_client() && self.commits_now(ends),
         };
         if self.rules.rides
@@ -41,7 +43,8 @@ impl Session {
         }
     }
 
-    fn commits_now(&self, ends: Ends) -> bool {
-        self.transaction == Transaction::Idle && !self.progress.has_begun() || ends != Ends::No
+    fn commits_now(&self, ends: TransactionEnd) -> bool {
+        self.transaction == TransactionStatus::Idle && !self.progress.has_begun()
+            || ends != TransactionEnd::No
     }
 }

@@ -1,39 +1,45 @@
 //! An error from the server: who is told, and what is taken back of the batch that the server gives up.
 
-use wire::back::{self, Transaction};
+use wire::back::{self, TransactionStatus};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::message::{Message, Reply, ServerStep};
+use super::message::{Message, ServerDisposition, ServerStep};
 use crate::backend::Backend;
-use crate::expect::{Expect, Requester, Undo};
-use crate::plan::Out;
+use crate::expect::{ExpectedReply, Requester, UndoAction};
+use crate::plan::SendPlans;
 
 impl Session {
-    pub(super) fn error(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
-        let body = message.body().unwrap_or(&message.bytes[HEADER_BYTES..message.there()]);
+    pub(super) fn error(
+        &mut self,
+        message: &Message<'_>,
+        backend: &mut Backend,
+        out: &mut SendPlans,
+    ) -> ServerDisposition {
+        let body = message.body().unwrap_or(&message.bytes[HEADER_BYTES..message.buffered_len()]);
         if back::is_fatal(body) {
-            return Reply::Stop(ServerStep::Fatal(message.there()));
+            return ServerDisposition::Stop(ServerStep::Fatal(message.buffered_len()));
         }
         self.send_local_replies(out);
         self.pipeline.end_copy();
         if self.is_for_client() || self.is_answering(Requester::Commit) {
             self.progress.fail();
         }
-        if matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_))))
+        if matches!(self.owed.front(), Some(ExpectedReply::Query(Requester::Client(_))))
             && self.commit.report_error(body, &mut self.pipeline, out)
         {
-            return Reply::Swallow;
+            return ServerDisposition::Swallow;
         }
         match self.owed.front() {
             // Deferred constraints fail at COMMIT: the client is told that, and nothing that was held.
-            Some(Expect::Query(Requester::Commit)) => {
+            Some(ExpectedReply::Query(Requester::Commit)) => {
                 self.held.drop_completion();
-                return Reply::Show;
+                return ServerDisposition::Show;
             }
-            Some(Expect::Query(asker)) => self.query_failed(*asker, message, backend),
-            Some(Expect::Sync { .. } | Expect::Said { .. } | Expect::CopyEnd) | None => {}
-            Some(Expect::Refused(bytes)) => {
+            Some(ExpectedReply::Query(asker)) => self.query_failed(*asker, message, backend),
+            Some(ExpectedReply::Sync { .. } | ExpectedReply::LocalReply { .. } | ExpectedReply::CopyEnd)
+            | None => {}
+            Some(ExpectedReply::Refused(bytes)) => {
                 let bytes = bytes.clone();
                 if self.holds_answers() {
                     self.held.push(&bytes);
@@ -42,50 +48,53 @@ impl Session {
                     out.to_client.make(|to| to.extend_from_slice(&bytes));
                 }
                 self.batch_failed(backend);
-                return Reply::Swallow;
+                return ServerDisposition::Swallow;
             }
-            Some(Expect::Bind { id } | Expect::Describe { id, .. }) => {
+            Some(ExpectedReply::Bind { id } | ExpectedReply::Describe { id, .. }) => {
                 // 'cached plan must not change result type', or it is gone: prepared anew the next time.
                 if matches!(back::field(body, b'C'), Some(b"0A000" | b"26000")) {
-                    backend.spoil(*id);
+                    backend.invalidate(*id);
                 }
                 self.batch_failed(backend);
-                return Reply::Show;
+                return ServerDisposition::Show;
             }
-            Some(Expect::Parse { shown: false, .. })
-                if matches!(self.owed.get(1), Some(Expect::Sync { shown: false })) =>
+            Some(ExpectedReply::Parse { shown: false, .. })
+                if matches!(self.owed.get(1), Some(ExpectedReply::Sync { shown: false })) =>
             {
                 // Before a query that names it, which fails as well.
                 self.batch_failed(backend);
-                return Reply::Swallow;
+                return ServerDisposition::Swallow;
             }
             Some(
-                expect @ (Expect::Parse { .. }
-                | Expect::Shape(_)
-                | Expect::Execute { .. }
-                | Expect::Close { .. }),
+                expect @ (ExpectedReply::Parse { .. }
+                | ExpectedReply::Shape(_)
+                | ExpectedReply::Execute { .. }
+                | ExpectedReply::Close { .. }),
             ) => {
                 // It is there under our name, though we did not know: closed before it is prepared again.
                 let taken = match expect {
-                    Expect::Parse { undo, .. } if back::field(body, b'C') == Some(b"42P05") => ours(undo),
+                    ExpectedReply::Parse { undo, .. } if back::field(body, b'C') == Some(b"42P05") => {
+                        ours(undo)
+                    }
                     _ => None,
                 };
                 return self.step_failed(taken, body, backend, out);
             }
         }
-        Reply::show_if(self.is_for_client())
+        ServerDisposition::show_if(self.is_for_client())
     }
 
     fn query_failed(&mut self, asker: Requester, message: &Message<'_>, backend: &mut Backend) {
-        let (error, code) = (&message.bytes[..message.there()], back::field(message.beginning(), b'C'));
+        let (error, code) =
+            (&message.bytes[..message.buffered_len()], back::field(message.beginning(), b'C'));
         match asker {
             Requester::Apply => self.settings.fail_apply(error),
             // Cancelled: it is asked for again.
             Requester::Prove if code == Some(b"57014") => self.commit.require_proof(),
-            Requester::Ask | Requester::Prove => backend.clean = false,
+            Requester::ReadSettings | Requester::Prove => backend.clean = false,
             // The block had failed before, and its client knows.
             Requester::Xid if code == Some(b"25P02") => {}
-            Requester::Restore | Requester::Unchecked if self.transaction != Transaction::Open => {}
+            Requester::Restore | Requester::Unchecked if self.transaction != TransactionStatus::Open => {}
             // Ours failed, and the transaction with it: its client is told so, instead of a success.
             Requester::Xid | Requester::Begin | Requester::Restore | Requester::Unchecked => {
                 self.commit.fail(asker, error);
@@ -99,20 +108,20 @@ impl Session {
         taken: Option<u64>,
         body: &[u8],
         backend: &mut Backend,
-        out: &mut Out,
-    ) -> Reply {
+        out: &mut SendPlans,
+    ) -> ServerDisposition {
         self.progress.fail();
         let told = self.commit.report_error(body, &mut self.pipeline, out);
         self.batch_failed(backend);
         if let Some(id) = taken {
-            backend.spoil(id);
+            backend.invalidate(id);
         }
-        Reply::show_if(!told)
+        ServerDisposition::show_if(!told)
     }
 
     /// The server reads over everything up to Sync, so none of it is answered or done.
     fn batch_failed(&mut self, backend: &mut Backend) {
-        let sync = self.owed.iter().position(|e| matches!(e, Expect::Sync { .. }));
+        let sync = self.owed.iter().position(|e| matches!(e, ExpectedReply::Sync { .. }));
         // Nothing is sent behind a statement that is being verified, so it belongs to the last batch.
         if sync.is_none() {
             self.statements.cancel_verification();
@@ -122,12 +131,12 @@ impl Session {
         let end = sync.unwrap_or(self.owed.len());
         // A Parse that fails takes the unnamed statement with it.
         let took_unnamed = match self.owed.front() {
-            Some(Expect::Parse { shown: true, undo }) => {
-                matches!(undo.as_slice(), [Undo::Name(name, _)] if name.is_empty())
+            Some(ExpectedReply::Parse { shown: true, undo }) => {
+                matches!(undo.as_slice(), [UndoAction::Name(name, _)] if name.is_empty())
             }
             _ => false,
         };
-        let given_up: alloc::vec::Vec<Expect> = self.owed.drain(..end).collect();
+        let given_up: alloc::vec::Vec<ExpectedReply> = self.owed.drain(..end).collect();
         let queries = given_up.iter().filter(|e| e.is_clients() && e.ends_ready()).count();
         for expect in given_up.into_iter().rev() {
             self.undo(expect, Some(backend));
@@ -140,48 +149,49 @@ impl Session {
     }
 
     /// Takes back what would be so now if the server had answered to it.
-    pub(super) fn undo(&mut self, expect: Expect, mut backend: Option<&mut Backend>) {
-        let mut one = |undo: Undo| match (undo, backend.as_deref_mut()) {
-            (Undo::Name(name, old), backend) if name.is_empty() => {
+    pub(super) fn undo(&mut self, expect: ExpectedReply, mut backend: Option<&mut Backend>) {
+        let mut one = |undo: UndoAction| match (undo, backend.as_deref_mut()) {
+            (UndoAction::Name(name, old), backend) if name.is_empty() => {
                 self.statements.restore_unnamed(old, &self.pipeline, &mut self.owed);
                 if let Some(backend) = backend {
                     backend.unnamed = 0;
                 }
             }
-            (Undo::Name(name, old), _) => {
+            (UndoAction::Name(name, old), _) => {
                 self.retry.rebase_rename(&name, old.as_ref());
                 self.statements.set(name, old);
             }
-            (Undo::Prepared(id), Some(backend)) => backend.remove(id),
-            (Undo::Unnamed, Some(backend)) => backend.unnamed = 0,
-            (Undo::Prepared(_) | Undo::Unnamed, None) => {}
+            (UndoAction::Prepared(id), Some(backend)) => backend.remove(id),
+            (UndoAction::Unnamed, Some(backend)) => backend.unnamed = 0,
+            (UndoAction::Prepared(_) | UndoAction::Unnamed, None) => {}
         };
         match expect {
-            Expect::Parse { undo, .. } => undo.into_iter().rev().for_each(one),
-            Expect::Said { undo: Some(undo), .. } | Expect::Execute { undo: Some(undo), .. } => one(undo),
-            Expect::Close { shown: false, id } => {
+            ExpectedReply::Parse { undo, .. } => undo.into_iter().rev().for_each(one),
+            ExpectedReply::LocalReply { undo: Some(undo), .. }
+            | ExpectedReply::Execute { undo: Some(undo), .. } => one(undo),
+            ExpectedReply::Close { shown: false, id } => {
                 if let Some(backend) = backend {
-                    backend.spoil(id);
+                    backend.invalidate(id);
                 }
             }
-            Expect::Query(_)
-            | Expect::Bind { .. }
-            | Expect::Describe { .. }
-            | Expect::Shape(_)
-            | Expect::Execute { undo: None, .. }
-            | Expect::Close { .. }
-            | Expect::Sync { .. }
-            | Expect::CopyEnd
-            | Expect::Said { undo: None, .. }
-            | Expect::Refused(_) => {}
+            ExpectedReply::Query(_)
+            | ExpectedReply::Bind { .. }
+            | ExpectedReply::Describe { .. }
+            | ExpectedReply::Shape(_)
+            | ExpectedReply::Execute { undo: None, .. }
+            | ExpectedReply::Close { .. }
+            | ExpectedReply::Sync { .. }
+            | ExpectedReply::CopyEnd
+            | ExpectedReply::LocalReply { undo: None, .. }
+            | ExpectedReply::Refused(_) => {}
         }
     }
 }
 
 /// The statement of ours that a Parse was to prepare.
-fn ours(undo: &[Undo]) -> Option<u64> {
+fn ours(undo: &[UndoAction]) -> Option<u64> {
     undo.iter().find_map(|undo| match undo {
-        Undo::Prepared(id) => Some(*id),
+        UndoAction::Prepared(id) => Some(*id),
         _ => None,
     })
 }

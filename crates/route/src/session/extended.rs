@@ -9,14 +9,14 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use wire::back::{self, Diagnostic, Transaction};
+use wire::back::{self, Diagnostic, TransactionStatus};
 use wire::front::{self, BindNames, Object, Parse};
 
-use super::message::{Context, Message, Next, Step, dropped, passed};
+use super::message::{ClientDisposition, ClientStep, Context, Message, dropped, passed};
 use super::{Session, sql_prepared};
-use crate::expect::{Ends, Expect, Requester, Undo};
+use crate::expect::{ExpectedReply, Requester, TransactionEnd, UndoAction};
 use crate::pin::Pin;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::prepared::{PARSE_BYTES_MAX, Statement, StatementCache};
 use crate::read_after;
 use crate::sql;
@@ -30,12 +30,12 @@ pub(super) const NO_STATEMENT: &[u8] = b"tanist_no_such_statement";
 
 /// What stands behind the name of a Parse, with our question for its text.
 fn with_our_text(parse: &Parse<'_>) -> Vec<u8> {
-    [sql::LSN_QUESTION.as_bytes(), &parse.tail[parse.text.len()..]].concat()
+    [sql::LSN_QUERY.as_bytes(), &parse.tail[parse.text.len()..]].concat()
 }
 
 impl Session {
     /// One message of an extended batch.
-    pub(super) fn extended(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    pub(super) fn extended(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         let bytes = message.header.bytes();
         let needs_all = message.header.tag != front::BIND;
         if message.body().is_none() && needs_all && bytes <= PARSE_BYTES_MAX as u64 {
@@ -43,21 +43,23 @@ impl Session {
         }
         // Of a longer Parse the name is needed.
         if message.body().is_none() && needs_all && (message.bytes.len() as u64) < NAMES_BYTES_MAX {
-            return Next::Stop(Step::Whole(NAMES_BYTES_MAX as usize));
+            return ClientDisposition::Stop(ClientStep::Whole(NAMES_BYTES_MAX as usize));
         }
         let names =
             if message.header.tag == front::BIND { BindNames::read(message.beginning()) } else { None };
         if message.header.tag == front::BIND && names.is_none() && message.body().is_none() {
             return if message.bytes.len() as u64 >= NAMES_BYTES_MAX {
-                Next::Stop(self.protocol_error(message.at, "name of a statement is too long", cx.out).step)
+                ClientDisposition::Stop(
+                    self.protocol_error(message.at, "name of a statement is too long", cx.out).step,
+                )
             } else {
-                Next::Stop(Step::Whole(message.bytes.len() + 1))
+                ClientDisposition::Stop(ClientStep::Whole(message.bytes.len() + 1))
             };
         }
         if self.pipeline.is_deallocating() && self.pipeline.awaits_deallocation(&self.owed, cx.out)
             || self.depends_on_earlier_batch(message, names, cx.statement_cache)
         {
-            return Next::Stop(Step::Wait);
+            return ClientDisposition::Stop(ClientStep::Wait);
         }
         self.begin_request();
         if !self.pipeline.is_open()
@@ -105,13 +107,14 @@ impl Session {
         if means.is_some_and(|statement| sql_prepared::names_another(statement)) {
             // What it means, and whether it succeeds, hangs on everything before, also on a commit of ours. Questions
             // of ours may be a part of this batch, and then wait for its Sync.
-            let asks = |e: &Expect| matches!(e, Expect::Query(Requester::Begin | Requester::Xid));
+            let asks =
+                |e: &ExpectedReply| matches!(e, ExpectedReply::Query(Requester::Begin | Requester::Xid));
             return self.owed.iter().any(|expect| expect.ends_ready() && !asks(expect));
         }
         self.statements.is_pending(name, means.map_or(id, |statement| statement.id), &self.pipeline)
     }
 
-    fn parse(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    fn parse(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         let is_short = message.header.bytes() <= PARSE_BYTES_MAX as u64;
         let Some(parse) = message.body().filter(|_| is_short).and_then(Parse::read) else {
             let name = wire::frame::cstr(message.beginning()).map(|(name, _)| name);
@@ -126,18 +129,18 @@ impl Session {
             }
             self.note_unread(message.beginning(), cx);
             self.scanner.expect_more(message.body().is_none());
-            self.owed.push_back(Expect::Parse { shown: true, undo: Vec::new() });
+            self.owed.push_back(ExpectedReply::Parse { shown: true, undo: Vec::new() });
             return passed(message, &mut cx.out.to_server);
         };
-        let instead = sql::asks_lsn(parse.text).then(|| with_our_text(&parse));
+        let instead = sql::is_lsn_query(parse.text).then(|| with_our_text(&parse));
         let parse = match &instead {
-            Some(tail) => Parse { text: sql::LSN_QUESTION.as_bytes(), tail, name: parse.name },
+            Some(tail) => Parse { text: sql::LSN_QUERY.as_bytes(), tail, name: parse.name },
             None => parse,
         };
-        if self.transaction != Transaction::Failed
+        if self.transaction != TransactionStatus::Failed
             && let Some(words) = read_after::refusal(parse.text)
         {
-            return self.cause(message, words, cx.out);
+            return self.reject_message(message, words, cx.out);
         }
         if parse.name.is_empty() {
             return self.parse_unnamed(message, parse, instead.is_some(), cx);
@@ -153,7 +156,7 @@ impl Session {
         if self.statements.is_full() {
             let words = Diagnostic::error("53400", "this client has prepared too many statements")
                 .hint("close those that are not needed any more");
-            return self.cause(message, words.to_bytes(), cx.out);
+            return self.reject_message(message, words.to_bytes(), cx.out);
         }
         let statement = self.new_statement(&parse, cx.statement_cache);
         self.counts.parses = self.counts.parses.wrapping_add(1);
@@ -171,18 +174,18 @@ impl Session {
     }
 
     /// Prepares a statement and closes it again, so that the server raises its error if there is one.
-    fn try_parse(&mut self, name: &[u8], tail: &[u8], out: &mut Out) {
+    fn try_parse(&mut self, name: &[u8], tail: &[u8], out: &mut SendPlans) {
         out.to_server.make(|to| {
             front::parse(to, name, tail);
             front::of_statement(to, front::CLOSE, name);
         });
-        self.owed.push_back(Expect::Parse { shown: false, undo: Vec::new() });
-        self.owed.push_back(Expect::Close { shown: false, id: 0 });
+        self.owed.push_back(ExpectedReply::Parse { shown: false, undo: Vec::new() });
+        self.owed.push_back(ExpectedReply::Close { shown: false, id: 0 });
     }
 
-    fn name_in_use(&mut self, message: &Message<'_>, name: &[u8], out: &mut Out) -> Next {
+    fn name_in_use(&mut self, message: &Message<'_>, name: &[u8], out: &mut SendPlans) -> ClientDisposition {
         let text = alloc::format!("prepared statement \"{}\" already exists", String::from_utf8_lossy(name));
-        self.cause(message, Diagnostic::error("42P05", &text).to_bytes(), out)
+        self.reject_message(message, Diagnostic::error("42P05", &text).to_bytes(), out)
     }
 
     fn parse_unnamed(
@@ -191,7 +194,7 @@ impl Session {
         parse: Parse<'_>,
         is_ours: bool,
         cx: &mut Context<'_>,
-    ) -> Next {
+    ) -> ClientDisposition {
         let statement = Statement::unnamed(parse.tail, parse.text);
         self.long_unnamed_replaced();
         self.install_unnamed(statement, cx);
@@ -207,8 +210,8 @@ impl Session {
         self.statements.note_unnamed_change(&self.pipeline);
         let old = self.statements.replace_unnamed(Some(statement));
         self.retry.record_rename(b"", old.clone());
-        let undo = alloc::vec![Undo::Name(Box::default(), old)];
-        self.owed.push_back(Expect::Parse { shown: true, undo });
+        let undo = alloc::vec![UndoAction::Name(Box::default(), old)];
+        self.owed.push_back(ExpectedReply::Parse { shown: true, undo });
     }
 
     /// The unnamed statement is about to be replaced, which may end the pin for a long one.
@@ -220,19 +223,29 @@ impl Session {
 
     /// An error that only we know of: the server is made to fail as well, so that it
     /// gives up what came before in this batch, and reads over what comes after.
-    fn cause(&mut self, message: &Message<'_>, error: Vec<u8>, out: &mut Out) -> Next {
+    fn reject_message(
+        &mut self,
+        message: &Message<'_>,
+        error: Vec<u8>,
+        out: &mut SendPlans,
+    ) -> ClientDisposition {
         self.fail_batch(error, out);
         dropped(message)
     }
 
-    pub(super) fn fail_batch(&mut self, error: Vec<u8>, out: &mut Out) {
+    pub(super) fn fail_batch(&mut self, error: Vec<u8>, out: &mut SendPlans) {
         out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, NO_STATEMENT));
-        self.owed.push_back(Expect::Refused(error.into()));
+        self.owed.push_back(ExpectedReply::Refused(error.into()));
     }
 
-    fn bind(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, cx: &mut Context<'_>) -> Next {
+    fn bind(
+        &mut self,
+        message: &Message<'_>,
+        names: Option<BindNames<'_>>,
+        cx: &mut Context<'_>,
+    ) -> ClientDisposition {
         let Some(names) = names else {
-            self.owed.push_back(Expect::Bind { id: 0 });
+            self.owed.push_back(ExpectedReply::Bind { id: 0 });
             return passed(message, &mut cx.out.to_server);
         };
         let statement = self.statements.get(names.statement).cloned();
@@ -249,36 +262,36 @@ impl Session {
         let traits = statement.as_ref().map_or_else(Default::default, |s| s.traits);
         self.statements.bind(names.portal, traits);
         self.counts.binds = self.counts.binds.wrapping_add(1);
-        self.owed.push_back(Expect::Bind { id: statement.as_ref().map_or(0, |s| s.id) });
+        self.owed.push_back(ExpectedReply::Bind { id: statement.as_ref().map_or(0, |s| s.id) });
         let Some(name) = statement.filter(|_| !names.statement.is_empty()).map(|s| s.name()) else {
             return passed(message, &mut cx.out.to_server);
         };
         let head = wire::frame::HEADER_BYTES + names.bytes;
         let tail = message.header.body_bytes - names.bytes as u64;
         cx.out.to_server.make(|to| front::bind_head(to, names.portal, &name, tail));
-        cx.out.to_server.pass(message.at + head..message.at + message.there());
-        Next::Took { bytes: message.there(), shown: true }
+        cx.out.to_server.pass(message.at + head..message.at + message.buffered_len());
+        ClientDisposition::Took { bytes: message.buffered_len(), shown: true }
     }
 
-    fn no_unnamed(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
+    fn no_unnamed(&mut self, message: &Message<'_>, out: &mut SendPlans) -> ClientDisposition {
         let words = Diagnostic::error("26000", "unnamed prepared statement does not exist");
-        self.cause(message, words.to_bytes(), out)
+        self.reject_message(message, words.to_bytes(), out)
     }
 
-    fn execute(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    fn execute(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         let unnamed = message.beginning().first() == Some(&0);
         let ends = self.statements.portal_ends(unnamed);
-        if ends == Ends::Commit {
+        if ends == TransactionEnd::Commit {
             self.request_xid(true, cx.out);
         }
         self.pipeline.note_execute(ends, unnamed && self.statements.portal_deallocates());
         let name = message.body().and_then(|execute| self.statements.take_deallocated(execute));
         let undo = name.and_then(|name| self.deallocate(&name, cx));
-        self.owed.push_back(Expect::Execute { ends, undo });
+        self.owed.push_back(ExpectedReply::Execute { ends, undo });
         passed(message, &mut cx.out.to_server)
     }
 
-    fn describe_or_close(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
+    fn describe_or_close(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {
         let object = message.body().and_then(Object::read);
         let closes = message.header.tag == front::CLOSE;
         let named = match object {
@@ -296,10 +309,10 @@ impl Session {
             }
             let old = self.statements.remove(name);
             self.retry.record_rename(name, old.clone());
-            let undo = Undo::Name(name.into(), old);
+            let undo = UndoAction::Name(name.into(), old);
             // Sent when its turn has come: before the server's next message, or when the client asks for all that
             // there is. Not sooner, because a request of which something was shown is not run again.
-            self.owed.push_back(Expect::Said { tag: back::CLOSE_COMPLETE, undo: Some(undo) });
+            self.owed.push_back(ExpectedReply::LocalReply { tag: back::CLOSE_COMPLETE, undo: Some(undo) });
             return dropped(message);
         }
         match named.filter(|_| closes) {
@@ -317,9 +330,9 @@ impl Session {
             self.statements.take_long_unnamed();
         }
         self.owed.push_back(if closes {
-            Expect::Close { shown: true, id: 0 }
+            ExpectedReply::Close { shown: true, id: 0 }
         } else {
-            Expect::Describe { statement: named.is_some(), id: statement.as_ref().map_or(0, |s| s.id) }
+            ExpectedReply::Describe { statement: named.is_some(), id: statement.as_ref().map_or(0, |s| s.id) }
         });
         match statement.filter(|_| named != Some(b"")) {
             None => passed(message, &mut cx.out.to_server),

@@ -18,19 +18,19 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Diagnostic, Transaction};
+use wire::back::{self, Diagnostic, TransactionStatus};
 
 use super::Session;
-use super::reset::Reset;
-use super::state::{AbortedTransaction, Effects, Inspection, Progress, Stream};
-use super::verdict::{Request, Verdict, lost_twice, rolled_back, unknown};
-use crate::expect::{Ends, Expect, Requester};
+use super::loss_reply::{LossReply, PendingRequest, lost_twice, rolled_back, unknown};
+use super::reset::ResetState;
+use super::state::{AbortedTransaction, Effects, Inspection, RequestProgress, StreamPosition};
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
 use crate::pin::Pin;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 
 /// How the connection went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum ConnectionLoss {
     /// The server's side ended it (FIN): everything that it had said was read.
     Ended,
     /// It broke, went silent, or was given up: something may have been said that never came.
@@ -39,7 +39,7 @@ pub enum Loss {
 
 /// What became of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum CommitOutcome {
     /// It is in the database.
     Committed,
     /// It is not, and never will be.
@@ -50,12 +50,12 @@ pub enum Fate {
 
 /// What the caller does now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum LossAction {
     /// Nothing: the client has noticed nothing, or was told.
     Goes,
     /// Hand in `take_retry()` before anything else of the client's.
     Again,
-    /// Find out what became of this transaction, of the term of the lost server, then call `settled`.
+    /// Find out what became of this transaction, of the term of the lost server, then call `commit_resolved`.
     /// The client is not read until then.
     Settle(u64),
     /// Close the client; its last words are in `out`.
@@ -64,12 +64,12 @@ pub enum Outcome {
 
 /// What is certain of the first request.
 #[derive(Clone, Copy)]
-enum Known {
+enum RequestStatus {
     /// The client was told all of it but ReadyForQuery.
-    Told,
+    Reported,
     RolledBack,
     Done,
-    Ask(u64),
+    InDoubt(u64),
     Nothing,
 }
 
@@ -91,20 +91,25 @@ impl Session {
             _ => false,
         };
         // While only a query of ours has begun, no statement of the client's can have been meant.
-        let ours = self.settings.is_applying() || self.reset == Reset::Sent || self.is_inspecting();
+        let ours = self.settings.is_applying() || self.reset == ResetState::Sent || self.is_inspecting();
         self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
     /// Its server is lost. `fatal_body` is the body of the FATAL error that it sent, if it did.
-    pub fn lost(&mut self, loss: Loss, fatal_body: Option<&[u8]>, out: &mut Out) -> Outcome {
+    pub fn lost(
+        &mut self,
+        loss: ConnectionLoss,
+        fatal_body: Option<&[u8]>,
+        out: &mut SendPlans,
+    ) -> LossAction {
         let cut_short = self.from_server.is_partly_forwarded();
-        self.from_server = Stream::default();
+        self.from_server = StreamPosition::default();
         // The rest of a message that was on its way to the server goes nowhere.
         self.from_client.stop_forwarding();
         self.scanner.expect_more(false);
-        self.reset = Reset::None;
+        self.reset = ResetState::None;
         if cut_short {
-            return Outcome::End;
+            return LossAction::End;
         }
         if self.settings.is_stale() {
             // It has set something, and was told so, and nobody can say what any more.
@@ -113,7 +118,7 @@ impl Session {
         if let Some(words) = self.fatal_error(fatal_body) {
             let answer = self.take_interrupted_answer();
             out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
-            return Outcome::End;
+            return LossAction::End;
         }
         self.settings.cancel_apply();
         self.pipeline.end_copy();
@@ -123,68 +128,70 @@ impl Session {
             self.release_held(out);
             self.owed.clear();
             self.abort_transaction(fatal_body);
-            return Outcome::Goes;
+            return LossAction::Goes;
         };
-        self.only_first = loss == Loss::Ended || self.gave_up(fatal_body);
-        match self.known(*first, &requests, fatal_body) {
-            Known::Ask(xid) => Outcome::Settle(xid),
-            Known::Done => self.settled(Fate::Committed, out),
-            Known::RolledBack => self.settled(Fate::NotCommitted, out),
-            Known::Nothing => self.settled(Fate::Unknown, out),
-            Known::Told => {
-                let sets = self.settings.is_dirty() && self.progress.ended() == Ends::Commit;
-                self.first_is_over(&requests, Verdict::Told, !sets, out)
+        self.only_first = loss == ConnectionLoss::Ended || self.aborted_before_commit(fatal_body);
+        match self.request_status(*first, &requests, fatal_body) {
+            RequestStatus::InDoubt(xid) => LossAction::Settle(xid),
+            RequestStatus::Done => self.commit_resolved(CommitOutcome::Committed, out),
+            RequestStatus::RolledBack => self.commit_resolved(CommitOutcome::NotCommitted, out),
+            RequestStatus::Nothing => self.commit_resolved(CommitOutcome::Unknown, out),
+            RequestStatus::Reported => {
+                let sets = self.settings.is_dirty() && self.progress.ended() == TransactionEnd::Commit;
+                self.first_is_over(&requests, LossReply::Reported, !sets, out)
             }
         }
     }
 
     /// It is known what became of the transaction.
-    pub fn settled(&mut self, fate: Fate, out: &mut Out) -> Outcome {
+    pub fn commit_resolved(&mut self, fate: CommitOutcome, out: &mut SendPlans) -> LossAction {
         let requests = self.requests();
         let first = requests.first().copied().unwrap_or_default();
         let retry = !self.pipeline.is_answered() && self.may_retry(&requests, false);
         let sets = self.settings.is_dirty();
         match fate {
-            Fate::Committed if self.can_answer_success() => {
-                return self.first_is_over(&requests, Verdict::Done, !sets, out);
+            CommitOutcome::Committed if self.can_answer_success() => {
+                return self.first_is_over(&requests, LossReply::Done, !sets, out);
             }
-            Fate::NotCommitted if retry => {
+            CommitOutcome::NotCommitted if retry => {
                 self.undo_all();
                 self.statements.undo_renames(&mut self.retry);
                 self.reset_after_loss();
-                return Outcome::Again;
+                return LossAction::Again;
             }
             // What was to be rolled back is.
-            Fate::NotCommitted if first.ends == Ends::Rollback => {
-                self.answer_lost(&requests, Verdict::Done, out)
+            CommitOutcome::NotCommitted if first.ends == TransactionEnd::Rollback => {
+                self.answer_lost(&requests, LossReply::Done, out)
             }
             // What only reads and fails changes nothing for those behind it.
-            Fate::NotCommitted => {
+            CommitOutcome::NotCommitted => {
                 let reads = self.replay().first_only_reads();
                 let words = if self.retry.repeats_from(0) { lost_twice() } else { rolled_back() };
-                return self.answer_first(&requests, Verdict::Error(words), reads, out);
+                return self.answer_first(&requests, LossReply::Error(words), reads, out);
             }
             // What else was asked for in the same batch can't be answered any more.
-            Fate::Committed | Fate::Unknown => self.answer_lost(&requests, Verdict::Error(unknown()), out),
+            CommitOutcome::Committed | CommitOutcome::Unknown => {
+                self.answer_lost(&requests, LossReply::Error(unknown()), out)
+            }
         }
-        Outcome::Goes
+        LossAction::Goes
     }
 
     /// The first request has succeeded, or is told so; the client stays unless it was told what is not known.
     fn first_is_over(
         &mut self,
-        requests: &[Request],
-        first: Verdict<'_>,
+        requests: &[PendingRequest],
+        first: LossReply<'_>,
         stays: bool,
-        out: &mut Out,
-    ) -> Outcome {
+        out: &mut SendPlans,
+    ) -> LossAction {
         match self.answer_first(requests, first, stays, out) {
             // The client was told that its settings hold, but they were lost with the server.
-            Outcome::Goes if !stays => {
+            LossAction::Goes if !stays => {
                 self.pins.add(Pin::Settings);
                 let words = self.fatal_error(None).unwrap_or_default();
                 out.to_client.make(|to| to.extend_from_slice(&words));
-                Outcome::End
+                LossAction::End
             }
             outcome => outcome,
         }
@@ -194,27 +201,27 @@ impl Session {
     /// and `leaves` nothing hanging on the first.
     fn answer_first(
         &mut self,
-        requests: &[Request],
-        first: Verdict<'_>,
+        requests: &[PendingRequest],
+        first: LossReply<'_>,
         leaves: bool,
-        out: &mut Out,
-    ) -> Outcome {
+        out: &mut SendPlans,
+    ) -> LossAction {
         let retry =
             leaves && requests.len() > 1 && !self.progress.has_begun() && self.may_retry(requests, true);
         if !retry {
             self.answer_lost(requests, first, out);
-            return Outcome::Goes;
+            return LossAction::Goes;
         }
         self.retry.keep_first_names();
         self.statements.undo_renames(&mut self.retry);
         self.retry.drop_first();
         self.answer_lost(&requests[..1], first, out);
-        Outcome::Again
+        LossAction::Again
     }
 
     /// Whether the requests from the first or from the second on, which are not in a block, can be run again.
-    fn may_retry(&self, requests: &[Request], but_first: bool) -> bool {
-        let single = self.transaction == Transaction::Idle || self.commit.is_wrapped();
+    fn may_retry(&self, requests: &[PendingRequest], but_first: bool) -> bool {
+        let single = self.transaction == TransactionStatus::Idle || self.commit.is_wrapped();
         let first = self.retry.first().len();
         let skipped = if but_first { first } else { 0 };
         let there = self.retry.all().len() > skipped && !self.commit.is_proving();
@@ -247,7 +254,7 @@ impl Session {
 
     /// A transaction that was open is gone; the client is told when it speaks next.
     fn abort_transaction(&mut self, fatal_body: Option<&[u8]>) {
-        if self.transaction != Transaction::Idle {
+        if self.transaction != TransactionStatus::Idle {
             // Time limits of the server's own keep their words; everything else is a lost server.
             let own = field(fatal_body, b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
             let words = rolled_back();
@@ -259,11 +266,11 @@ impl Session {
 
     /// As between two requests.
     pub(super) fn reset_after_loss(&mut self) {
-        self.retry.settle();
-        self.transaction = Transaction::Idle;
+        self.retry.clear_requests();
+        self.transaction = TransactionStatus::Idle;
         self.commit.reset();
         self.held.clear();
-        self.progress = Progress::default();
+        self.progress = RequestProgress::default();
         self.effects = Effects::default();
         self.settings.reset();
         self.inspection = Inspection::default();
@@ -274,7 +281,7 @@ impl Session {
 
     /// Whether it said that it gives up: then all that it had said was read, and it began nothing more.
     /// It does not do so once it has committed (syncrep.c warns instead, and says nothing more).
-    fn gave_up(&self, fatal_body: Option<&[u8]>) -> bool {
+    fn aborted_before_commit(&self, fatal_body: Option<&[u8]>) -> bool {
         let Some(words) = fatal_body.filter(|_| !self.commit.is_in_doubt()) else { return false };
         let severity = back::field(words, b'V').or_else(|| back::field(words, b'S'));
         let code = back::field(words, b'C').unwrap_or_default();
@@ -283,115 +290,133 @@ impl Session {
         severity == Some(b"FATAL") && kind
     }
 
-    fn known(&self, first: Request, requests: &[Request], fatal_body: Option<&[u8]>) -> Known {
-        let gave_up = self.gave_up(fatal_body);
+    fn request_status(
+        &self,
+        first: PendingRequest,
+        requests: &[PendingRequest],
+        fatal_body: Option<&[u8]>,
+    ) -> RequestStatus {
+        let gave_up = self.aborted_before_commit(fatal_body);
         if self.commit.is_proving() {
-            return self.known_by_xid(false);
+            return self.status_by_xid(false);
         }
-        let ended = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
+        let ended = matches!(self.progress.ended(), TransactionEnd::Commit | TransactionEnd::Rollback)
+            && first.ends == TransactionEnd::No;
         let done = ended && !self.progress.ran_after_end() && self.has_run_all();
-        let said = done || first.simple && self.progress.ended() == first.ends && first.ends != Ends::No;
+        let said =
+            done || first.simple && self.progress.ended() == first.ends && first.ends != TransactionEnd::No;
         if self.progress.has_failed()
-            || said && !self.commit.is_in_doubt() && !self.commit.is_wrapped() && first.ends != Ends::Maybe
+            || said
+                && !self.commit.is_in_doubt()
+                && !self.commit.is_wrapped()
+                && first.ends != TransactionEnd::Maybe
         {
-            return Known::Told;
+            return RequestStatus::Reported;
         }
         if ended && !done && !self.commit.is_wrapped() {
             // What stands behind the end in the same batch is a transaction by itself.
-            return Known::Nothing;
+            return RequestStatus::Nothing;
         }
-        if self.transaction == Transaction::Idle && self.replay().needs_no_server(&self.owed) {
-            return Known::Done;
+        if self.transaction == TransactionStatus::Idle && self.replay().needs_no_server(&self.owed) {
+            return RequestStatus::Done;
         }
         if self.commit.is_standby_read() {
-            return Known::RolledBack;
+            return RequestStatus::RolledBack;
         }
         if self.commit.begin_failed() {
-            return Known::Nothing;
+            return RequestStatus::Nothing;
         }
-        if self.commit.is_wrapped() || self.progress.ended().then(first.ends) == Ends::Commit {
+        if self.commit.is_wrapped() || self.progress.ended().then(first.ends) == TransactionEnd::Commit {
             let unsent = self.commit.is_deferred() || self.commit.is_wrapping();
-            return self.known_by_xid(gave_up || unsent || self.only_first && first.asked);
+            return self.status_by_xid(gave_up || unsent || self.only_first && first.asked);
         }
         let undone = match (self.progress.ended(), first.ends) {
-            (Ends::No, Ends::No) if self.transaction != Transaction::Idle => !self.may_commit_later(requests),
-            (Ends::No, Ends::No) => {
+            (TransactionEnd::No, TransactionEnd::No) if self.transaction != TransactionStatus::Idle => {
+                !self.may_commit_later(requests)
+            }
+            (TransactionEnd::No, TransactionEnd::No) => {
                 let surely = || self.replay().first_only_reads() || !self.may_commit_later(requests);
                 self.replay().only_reads() && surely() || gave_up && self.replay().is_all_or_nothing()
             }
             // A CALL before it may have committed by itself.
-            (Ends::No, Ends::Rollback) => {
-                self.transaction != Transaction::Idle || self.replay().none_is_loose()
+            (TransactionEnd::No, TransactionEnd::Rollback) => {
+                self.transaction != TransactionStatus::Idle || self.replay().none_is_loose()
             }
             // It ends, and may have begun another, or is one text of several statements.
             (_, _) => false,
         };
-        if undone { Known::RolledBack } else { Known::Nothing }
+        if undone { RequestStatus::RolledBack } else { RequestStatus::Nothing }
     }
 
     /// Whether a request behind the first may have been read by the server, and have committed its transaction.
-    fn may_commit_later(&self, requests: &[Request]) -> bool {
-        let end = requests.iter().map(|r| r.ends).find(|ends| *ends != Ends::No);
-        !self.only_first && matches!(end, Some(Ends::Commit | Ends::Maybe))
+    fn may_commit_later(&self, requests: &[PendingRequest]) -> bool {
+        let end = requests.iter().map(|r| r.ends).find(|ends| *ends != TransactionEnd::No);
+        !self.only_first && matches!(end, Some(TransactionEnd::Commit | TransactionEnd::Maybe))
     }
 
     /// Whether nothing of the first request is owed but its Sync.
     fn has_run_all(&self) -> bool {
         let next = self.owed.iter().find(|expect| expect.is_clients());
-        matches!(next, Some(Expect::Sync { .. }) | None)
+        matches!(next, Some(ExpectedReply::Sync { .. }) | None)
     }
 
-    fn known_by_xid(&self, never_begun: bool) -> Known {
+    fn status_by_xid(&self, never_begun: bool) -> RequestStatus {
         match self.commit.xid() {
-            Some(Some(xid)) => Known::Ask(xid),
-            Some(None) => Known::Done,
-            None if never_begun => Known::RolledBack,
-            None => Known::Nothing,
+            Some(Some(xid)) => RequestStatus::InDoubt(xid),
+            Some(None) => RequestStatus::Done,
+            None if never_begun => RequestStatus::RolledBack,
+            None => RequestStatus::Nothing,
         }
     }
 
     /// What the client is owed, request by request; the last may still want its Sync.
-    pub(super) fn requests(&self) -> Vec<Request> {
+    pub(super) fn requests(&self) -> Vec<PendingRequest> {
         let mut requests = Vec::new();
-        let mut now = Request::default();
+        let mut now = PendingRequest::default();
         // A transaction of ours ends with our COMMIT, and what is proven was answered but for the proof.
         let mut ours = self.commit.is_proxy_driven();
         let mut any = ours;
         for expect in &self.owed {
             let ends_here = match expect {
-                Expect::Query(Requester::Client(ends)) => {
+                ExpectedReply::Query(Requester::Client(ends)) => {
                     now.ends = now.ends.then(*ends);
                     now.simple = true;
                     !ours
                 }
-                Expect::Execute { ends, .. } => {
+                ExpectedReply::Execute { ends, .. } => {
                     now.ends = now.ends.then(*ends);
                     any = true;
                     false
                 }
-                Expect::Query(Requester::Commit | Requester::Prove) => core::mem::take(&mut ours),
-                Expect::Query(Requester::Xid) => {
+                ExpectedReply::Query(Requester::Commit | Requester::Prove) => core::mem::take(&mut ours),
+                ExpectedReply::Query(Requester::Xid) => {
                     now.asked = true;
                     false
                 }
-                Expect::Sync { shown: true } => !ours,
-                Expect::Query(
-                    Requester::Begin | Requester::Ask | Requester::Probe | Requester::Pins | Requester::Apply,
+                ExpectedReply::Sync { shown: true } => !ours,
+                ExpectedReply::Query(
+                    Requester::Begin
+                    | Requester::ReadSettings
+                    | Requester::Probe
+                    | Requester::Pins
+                    | Requester::Apply,
                 )
-                | Expect::Query(Requester::Restore | Requester::Unchecked)
-                | Expect::Sync { shown: false } => false,
-                Expect::Parse { .. }
-                | Expect::Bind { .. }
-                | Expect::Describe { .. }
-                | Expect::Shape(_)
-                | Expect::Close { .. } => {
+                | ExpectedReply::Query(Requester::Restore | Requester::Unchecked)
+                | ExpectedReply::Sync { shown: false } => false,
+                ExpectedReply::Parse { .. }
+                | ExpectedReply::Bind { .. }
+                | ExpectedReply::Describe { .. }
+                | ExpectedReply::Shape(_)
+                | ExpectedReply::Close { .. } => {
                     any = true;
                     false
                 }
-                Expect::CopyEnd | Expect::Said { .. } | Expect::Refused(_) => false,
+                ExpectedReply::CopyEnd | ExpectedReply::LocalReply { .. } | ExpectedReply::Refused(_) => {
+                    false
+                }
             };
             if ends_here {
-                requests.push(Request { whole: true, ..core::mem::take(&mut now) });
+                requests.push(PendingRequest { whole: true, ..core::mem::take(&mut now) });
                 any = false;
             }
         }
@@ -402,7 +427,7 @@ impl Session {
     }
 
     pub(super) fn undo_all(&mut self) {
-        let owed: Vec<Expect> = self.owed.drain(..).collect();
+        let owed: Vec<ExpectedReply> = self.owed.drain(..).collect();
         for expect in owed.into_iter().rev() {
             self.undo(expect, None);
         }

@@ -2,17 +2,17 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Diagnostic, Transaction};
+use wire::back::{self, Diagnostic, TransactionStatus};
 
 use super::Session;
 use super::state::AbortedTransaction;
-use crate::expect::{Ends, Expect, Requester};
-use crate::plan::Out;
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
+use crate::plan::SendPlans;
 
 /// One request of the client's that is owed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Request {
-    pub ends: Ends,
+pub(super) struct PendingRequest {
+    pub ends: TransactionEnd,
     /// It is a query or a call: one answer and no steps.
     pub simple: bool,
     /// What ends it was sent: ReadyForQuery is owed.
@@ -23,9 +23,9 @@ pub(super) struct Request {
 
 /// What is said of the first request.
 #[derive(Clone, Copy)]
-pub(super) enum Verdict<'a> {
+pub(super) enum LossReply<'a> {
     /// The client was told all of it but ReadyForQuery.
-    Told,
+    Reported,
     /// It has succeeded.
     Done,
     /// It has not, or nobody knows.
@@ -51,53 +51,58 @@ pub(super) fn lost_twice() -> Diagnostic<'static> {
 
 impl Session {
     /// Answers everything that is owed. A block that was open and did not end stays open as a failed one.
-    pub(super) fn answer_lost(&mut self, requests: &[Request], first: Verdict<'_>, out: &mut Out) {
-        let block = self.transaction != Transaction::Idle && !self.commit.is_proxy_driven();
+    pub(super) fn answer_lost(
+        &mut self,
+        requests: &[PendingRequest],
+        first: LossReply<'_>,
+        out: &mut SendPlans,
+    ) {
+        let block = self.transaction != TransactionStatus::Idle && !self.commit.is_proxy_driven();
         // Those that are in the same block as the first share its fate.
-        let mut shares = block && !matches!(first, Verdict::Done);
+        let mut shares = block && !matches!(first, LossReply::Done);
         let mut failed = block;
-        let answered_end = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback);
+        let answered_end = matches!(self.progress.ended(), TransactionEnd::Commit | TransactionEnd::Rollback);
         for (index, request) in requests.iter().enumerate() {
             let ends = if index == 0 && answered_end { self.progress.ended() } else { request.ends };
-            let over = matches!(ends, Ends::Commit | Ends::Rollback);
+            let over = matches!(ends, TransactionEnd::Commit | TransactionEnd::Rollback);
             match first {
-                Verdict::Error(words) if index == 0 || shares && !(over && request.simple) => {
+                LossReply::Error(words) if index == 0 || shares && !(over && request.simple) => {
                     out.to_client.make(|to| words.put(to));
                 }
-                Verdict::Told if index == 0 => self.release_held(out),
-                Verdict::Done if index == 0 => self.answer_success(*request, out),
+                LossReply::Reported if index == 0 => self.release_held(out),
+                LossReply::Done if index == 0 => self.answer_success(*request, out),
                 // As PostgreSQL does with the end of a block that has failed.
-                Verdict::Error(Diagnostic { code: "40001", .. }) | Verdict::Told
+                LossReply::Error(Diagnostic { code: "40001", .. }) | LossReply::Reported
                     if shares && over && request.simple =>
                 {
                     out.to_client.make(|to| back::command_complete(to, b"ROLLBACK"));
                 }
-                Verdict::Error(_) | Verdict::Told | Verdict::Done => {
+                LossReply::Error(_) | LossReply::Reported | LossReply::Done => {
                     let words = if self.only_first { rolled_back() } else { unknown() };
                     out.to_client.make(|to| words.put(to));
                 }
             }
             failed &= !over;
-            shares &= ends == Ends::No;
-            let transaction = if failed { Transaction::Failed } else { Transaction::Idle };
-            let held = index == 0 && self.commit.is_proving() && matches!(first, Verdict::Done);
+            shares &= ends == TransactionEnd::No;
+            let transaction = if failed { TransactionStatus::Failed } else { TransactionStatus::Idle };
+            let held = index == 0 && self.commit.is_proving() && matches!(first, LossReply::Done);
             if request.whole && !held {
                 out.to_client.make(|to| back::ready(to, transaction));
             }
             // Of a batch that failed nothing more is read before its Sync.
-            let good = index == 0 && matches!(first, Verdict::Told | Verdict::Done);
+            let good = index == 0 && matches!(first, LossReply::Reported | LossReply::Done);
             if !request.whole && !good {
                 self.pipeline.begin_skipping();
             }
         }
         self.aborted =
             failed.then(|| AbortedTransaction::new(rolled_back().code, rolled_back().message, true));
-        if matches!(first, Verdict::Done) {
+        if matches!(first, LossReply::Done) {
             self.keep_first();
         }
         self.undo_all();
         // Those behind it have changed nothing; nor has it, if its client has seen nothing of it.
-        if !matches!(first, Verdict::Error(_)) || self.pipeline.is_answered() {
+        if !matches!(first, LossReply::Error(_)) || self.pipeline.is_answered() {
             self.retry.keep_first_names();
         }
         if self.statements.undo_renames(&mut self.retry) {
@@ -109,7 +114,7 @@ impl Session {
 
     /// What was kept back so that a statement could be run again, which it can't or need not be.
     #[inline]
-    pub(super) fn release_held(&mut self, out: &mut Out) {
+    pub(super) fn release_held(&mut self, out: &mut SendPlans) {
         if self.commit.is_wrapped() || self.pipeline.is_interrupted() {
             self.held.release(out);
         }
@@ -119,7 +124,7 @@ impl Session {
     fn keep_first(&mut self) {
         let ours = self.commit.is_proxy_driven();
         let end = self.owed.iter().position(|e| match e {
-            Expect::Query(Requester::Commit | Requester::Prove) => ours,
+            ExpectedReply::Query(Requester::Commit | Requester::Prove) => ours,
             _ => !ours && e.is_clients() && e.ends_ready(),
         });
         let end = end.map_or(self.owed.len(), |end| end + 1);
@@ -136,16 +141,19 @@ impl Session {
         let mut described = None;
         for expect in self.owed.iter().take_while(|expect| !expect.ends_ready()) {
             match expect {
-                Expect::Parse { shown: true, .. } | Expect::Said { tag: back::PARSE_COMPLETE, .. } => {
-                    parses += 1
-                }
-                Expect::Bind { id } if bound.is_none() => bound = Some(*id),
-                Expect::Describe { statement, id } => {
+                ExpectedReply::Parse { shown: true, .. }
+                | ExpectedReply::LocalReply { tag: back::PARSE_COMPLETE, .. } => parses += 1,
+                ExpectedReply::Bind { id } if bound.is_none() => bound = Some(*id),
+                ExpectedReply::Describe { statement, id } => {
                     looks = true;
                     described = described.or(statement.then_some(*id));
                 }
-                Expect::Execute { ends: Ends::Commit | Ends::Rollback, .. } => executes += 1,
-                Expect::Bind { .. } | Expect::Execute { .. } | Expect::Refused(_) => return false,
+                ExpectedReply::Execute {
+                    ends: TransactionEnd::Commit | TransactionEnd::Rollback, ..
+                } => executes += 1,
+                ExpectedReply::Bind { .. } | ExpectedReply::Execute { .. } | ExpectedReply::Refused(_) => {
+                    return false;
+                }
                 _ => {}
             }
         }
@@ -154,17 +162,19 @@ impl Session {
     }
 
     /// The first request has succeeded: the client gets what the server would have said, but for ReadyForQuery.
-    fn answer_success(&mut self, request: Request, out: &mut Out) {
+    fn answer_success(&mut self, request: PendingRequest, out: &mut SendPlans) {
         let held = self.held.take();
-        let tag: &[u8] = if request.ends == Ends::Rollback { b"ROLLBACK" } else { b"COMMIT" };
-        let answered = self.commit.is_proxy_driven() || self.progress.ended() != Ends::No;
+        let tag: &[u8] = if request.ends == TransactionEnd::Rollback { b"ROLLBACK" } else { b"COMMIT" };
+        let answered = self.commit.is_proxy_driven() || self.progress.ended() != TransactionEnd::No;
         out.to_client.make(|to| {
             to.extend_from_slice(&held);
-            for expect in self.owed.iter().filter(|e| e.is_clients() || matches!(e, Expect::Said { .. })) {
+            for expect in
+                self.owed.iter().filter(|e| e.is_clients() || matches!(e, ExpectedReply::LocalReply { .. }))
+            {
                 match expect {
                     _ if answered => break,
-                    Expect::Sync { .. } => break,
-                    Expect::Query(Requester::Client(_)) => {
+                    ExpectedReply::Sync { .. } => break,
+                    ExpectedReply::Query(Requester::Client(_)) => {
                         back::command_complete(to, tag);
                         break;
                     }
@@ -176,15 +186,19 @@ impl Session {
 }
 
 /// The answer to one step of a batch that runs nothing but the end of a transaction.
-fn steps(to: &mut Vec<u8>, expect: &Expect, tag: &[u8]) {
+fn steps(to: &mut Vec<u8>, expect: &ExpectedReply, tag: &[u8]) {
     match expect {
-        Expect::Parse { .. } => back::bare(to, back::PARSE_COMPLETE),
-        Expect::Bind { .. } => back::bare(to, back::BIND_COMPLETE),
-        Expect::Describe { statement, .. } => describe_nothing(to, *statement),
-        Expect::Execute { .. } => back::command_complete(to, tag),
-        Expect::Close { .. } => back::bare(to, back::CLOSE_COMPLETE),
-        Expect::Said { tag, .. } => back::bare(to, *tag),
-        Expect::Query(_) | Expect::Sync { .. } | Expect::CopyEnd | Expect::Refused(_) | Expect::Shape(_) => {}
+        ExpectedReply::Parse { .. } => back::bare(to, back::PARSE_COMPLETE),
+        ExpectedReply::Bind { .. } => back::bare(to, back::BIND_COMPLETE),
+        ExpectedReply::Describe { statement, .. } => describe_nothing(to, *statement),
+        ExpectedReply::Execute { .. } => back::command_complete(to, tag),
+        ExpectedReply::Close { .. } => back::bare(to, back::CLOSE_COMPLETE),
+        ExpectedReply::LocalReply { tag, .. } => back::bare(to, *tag),
+        ExpectedReply::Query(_)
+        | ExpectedReply::Sync { .. }
+        | ExpectedReply::CopyEnd
+        | ExpectedReply::Refused(_)
+        | ExpectedReply::Shape(_) => {}
     }
 }
 

@@ -3,12 +3,12 @@
 use wire::frame::Header;
 
 use crate::backend::Backend;
-use crate::plan::{Out, Plan};
+use crate::plan::{SendPlan, SendPlans};
 use crate::prepared::StatementCache;
 
 /// What is needed before more can be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ClientStep {
     /// More bytes.
     More,
     /// So many bytes in the buffer, from the first that was not taken.
@@ -23,11 +23,11 @@ pub enum Step {
 
 /// How far a buffer was used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct ReadProgress {
     /// Bytes that were, which the caller must not hand in again.
     pub bytes: usize,
     /// What comes next.
-    pub step: Step,
+    pub step: ClientStep,
 }
 
 /// What is needed before more can be done.
@@ -52,7 +52,7 @@ pub enum ServerStep {
 pub struct Context<'a> {
     pub statement_cache: &'a mut StatementCache,
     pub backend: &'a mut Backend,
-    pub out: &'a mut Out,
+    pub out: &'a mut SendPlans,
 }
 
 /// One message in the caller's buffer.
@@ -72,7 +72,7 @@ impl<'a> Message<'a> {
 
     /// What there is of the body.
     pub fn beginning(&self) -> &'a [u8] {
-        let there = self.there();
+        let there = self.buffered_len();
         &self.bytes[wire::frame::HEADER_BYTES.min(there)..there]
     }
 
@@ -82,44 +82,44 @@ impl<'a> Message<'a> {
     }
 
     /// Bytes of it that are in the buffer.
-    pub fn there(&self) -> usize {
+    pub fn buffered_len(&self) -> usize {
         self.len().min(self.bytes.len())
     }
 
     /// The step that waits for all of it.
-    pub fn whole(&self) -> Next {
-        Next::Stop(Step::Whole(self.len()))
+    pub fn whole(&self) -> ClientDisposition {
+        ClientDisposition::Stop(ClientStep::Whole(self.len()))
     }
 }
 
 /// What became of one message.
-pub enum Next {
+pub enum ClientDisposition {
     /// So many bytes of it were used; the rest goes the same way.
     Took {
         bytes: usize,
         shown: bool,
     },
-    Stop(Step),
+    Stop(ClientStep),
 }
 
-pub fn passed(message: &Message<'_>, plan: &mut Plan) -> Next {
-    plan.pass(message.at..message.at + message.there());
-    Next::Took { bytes: message.there(), shown: true }
+pub fn passed(message: &Message<'_>, plan: &mut SendPlan) -> ClientDisposition {
+    plan.pass(message.at..message.at + message.buffered_len());
+    ClientDisposition::Took { bytes: message.buffered_len(), shown: true }
 }
 
-pub fn dropped(message: &Message<'_>) -> Next {
-    Next::Took { bytes: message.there(), shown: false }
+pub fn dropped(message: &Message<'_>) -> ClientDisposition {
+    ClientDisposition::Took { bytes: message.buffered_len(), shown: false }
 }
 
 /// What becomes of one message.
-pub enum Reply {
+pub enum ServerDisposition {
     Show,
     Swallow,
     Stop(ServerStep),
 }
 
-impl Reply {
-    pub fn show_if(shown: bool) -> Reply {
-        if shown { Reply::Show } else { Reply::Swallow }
+impl ServerDisposition {
+    pub fn show_if(shown: bool) -> ServerDisposition {
+        if shown { ServerDisposition::Show } else { ServerDisposition::Swallow }
     }
 }

@@ -11,11 +11,11 @@ use wire::back;
 use wire::front::{self, Parse};
 
 use super::Session;
-use super::message::{Context, Message, Reply, ServerStep};
+use super::message::{Context, Message, ServerDisposition, ServerStep};
 use crate::backend::Backend;
-use crate::expect::{Describing, Expect, Undo};
+use crate::expect::{ExpectedReply, PendingDescribe, UndoAction};
 use crate::pin::Pin;
-use crate::prepared::{Name, Shape, Statement, StatementCache};
+use crate::prepared::{Statement, StatementCache, StatementName, StatementShape};
 use crate::sql;
 
 impl Session {
@@ -42,7 +42,7 @@ impl Session {
 
     /// Sends the client's own Parse under our name.
     pub(super) fn prepare_first(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
-        self.prepare(statement, statement.parsed, Some(Undo::Name(name.into(), None)), cx);
+        self.prepare(statement, statement.parsed, Some(UndoAction::Name(name.into(), None)), cx);
         self.describe(statement, name, statement.parsed, cx);
     }
 
@@ -75,7 +75,8 @@ impl Session {
             cx.backend.unnamed = address;
             self.statements.note_unnamed_change(&self.pipeline);
             cx.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
-            self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
+            self.owed
+                .push_back(ExpectedReply::Parse { shown: false, undo: alloc::vec![UndoAction::Unnamed] });
         }
     }
 
@@ -85,10 +86,10 @@ impl Session {
         self.prepare(statement, parsed, None, cx);
         if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
             self.statements.invalidate_syntax();
-            return cx.backend.spoil(statement.id);
+            return cx.backend.invalidate(statement.id);
         }
         match (&statement.shape, cx.backend.copy_of(statement.id)) {
-            (Some(shape @ Shape { columns: None, .. }), Some(copy)) => copy.shape = Some(shape.hash),
+            (Some(shape @ StatementShape { columns: None, .. }), Some(copy)) => copy.shape = Some(shape.hash),
             (Some(_), _) => {
                 self.describe(statement, name, parsed, cx);
                 // The Execute that follows waits for the answer.
@@ -104,13 +105,13 @@ impl Session {
         &mut self,
         statement: &Statement,
         parsed: u64,
-        name: Option<Undo>,
+        name: Option<UndoAction>,
         cx: &mut Context<'_>,
     ) {
         for id in cx.backend.make_room(statement.id, parsed) {
             self.statements.note_change(id, b"", &self.pipeline);
-            self.owed.push_back(Expect::Close { shown: false, id });
-            cx.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &Name::of(id)));
+            self.owed.push_back(ExpectedReply::Close { shown: false, id });
+            cx.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &StatementName::of(id)));
         }
         let typed =
             statement.shape.as_ref().map(|shape| [statement.text(), b"\0", &shape.parameters].concat());
@@ -120,43 +121,43 @@ impl Session {
         let shown = name.is_some();
         self.statements.note_change(statement.id, b"", &self.pipeline);
         self.counts.server_parses = self.counts.server_parses.wrapping_add(1);
-        let undo = name.into_iter().chain([Undo::Prepared(statement.id)]).collect();
-        self.owed.push_back(Expect::Parse { shown, undo });
+        let undo = name.into_iter().chain([UndoAction::Prepared(statement.id)]).collect();
+        self.owed.push_back(ExpectedReply::Parse { shown, undo });
     }
 
     fn describe(&mut self, statement: &Arc<Statement>, name: &[u8], parsed: u64, cx: &mut Context<'_>) {
         if statement.is_analyzed() {
             cx.out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, &statement.name()));
-            let describing = Describing {
+            let describing = PendingDescribe {
                 statement: statement.clone(),
                 name: name.into(),
                 parsed,
                 parameters: Box::default(),
             };
-            self.owed.push_back(Expect::Shape(Box::new(describing)));
+            self.owed.push_back(ExpectedReply::Shape(Box::new(describing)));
         }
     }
 
     /// One of the two messages that answer a Describe of ours.
-    pub(super) fn described(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
+    pub(super) fn described(&mut self, message: &Message<'_>, backend: &mut Backend) -> ServerDisposition {
         let Some(body) = message.body() else {
-            return Reply::Stop(ServerStep::Whole(message.len()));
+            return ServerDisposition::Stop(ServerStep::Whole(message.len()));
         };
-        let Some(Expect::Shape(describing)) = self.owed.front_mut() else {
-            return Reply::Stop(ServerStep::Broken);
+        let Some(ExpectedReply::Shape(describing)) = self.owed.front_mut() else {
+            return ServerDisposition::Stop(ServerStep::Broken);
         };
         if message.header.tag == back::PARAMETER_DESCRIPTION {
             describing.parameters = body.into();
-            return Reply::Swallow;
+            return ServerDisposition::Swallow;
         }
         let rows = (message.header.tag == back::ROW_DESCRIPTION).then_some(body);
-        let shape = Shape::new(core::mem::take(&mut describing.parameters), rows);
+        let shape = StatementShape::new(core::mem::take(&mut describing.parameters), rows);
         let statement = &describing.statement;
         if let Some(copy) = backend.copy_of(statement.id).filter(|copy| copy.parsed == describing.parsed) {
             copy.shape = Some(shape.hash);
         }
         self.statements.described(describing, shape);
         self.owed.pop_front();
-        Reply::Swallow
+        ServerDisposition::Swallow
     }
 }

@@ -1,13 +1,13 @@
 //! ReadyForQuery: a request is over, and what follows from that.
 
-use wire::back::{self, Transaction};
+use wire::back::{self, TransactionStatus};
 
 use super::Session;
 use super::message::{Message, ServerStep};
-use super::state::Progress;
+use super::state::RequestProgress;
 use crate::backend::Backend;
-use crate::expect::{Ends, Expect, Requester};
-use crate::plan::Out;
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
+use crate::plan::SendPlans;
 
 impl Session {
     /// Whether the client sees it; `Err` if nothing was owed that it could end.
@@ -15,15 +15,15 @@ impl Session {
         &mut self,
         message: &Message<'_>,
         backend: &mut Backend,
-        out: &mut Out,
+        out: &mut SendPlans,
     ) -> Result<bool, ServerStep> {
-        let transaction = message.body().and_then(Transaction::read).ok_or(ServerStep::Broken)?;
-        while let Some(Expect::CopyEnd) = self.owed.front() {
+        let transaction = message.body().and_then(TransactionStatus::read).ok_or(ServerStep::Broken)?;
+        while let Some(ExpectedReply::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
-        let asker = self.asker()?;
+        let asker = self.current_requester()?;
         self.owed.pop_front();
-        while let Some(Expect::CopyEnd) = self.owed.front() {
+        while let Some(ExpectedReply::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
         if asker.is_none_or(Requester::is_client) {
@@ -53,15 +53,15 @@ impl Session {
             }
             Some(asker) => self.own_query_over(asker, backend, out).map(|()| false)?,
         };
-        if self.rules.mode == super::Mode::Statement
-            && transaction != Transaction::Idle
+        if self.rules.mode == super::PoolingMode::Statement
+            && transaction != TransactionStatus::Idle
             && !self.commit.is_wrapped()
         {
             super::client::refuse_block(out);
             return Err(ServerStep::End);
         }
-        self.restore(failed || transaction == Transaction::Failed, backend, out);
-        if self.rules.settle_commits && self.transaction == Transaction::Open && !self.is_busy() {
+        self.restore(failed || transaction == TransactionStatus::Failed, backend, out);
+        if self.rules.settle_commits && self.transaction == TransactionStatus::Open && !self.is_busy() {
             self.commit.request_xid_early(&mut self.owed, out);
         }
         self.refresh_settings(backend, out);
@@ -78,12 +78,12 @@ impl Session {
         &mut self,
         asker: Requester,
         backend: &mut Backend,
-        out: &mut Out,
+        out: &mut SendPlans,
     ) -> Result<(), ServerStep> {
         match asker {
             Requester::Xid => self.commit.send_deferred(out),
             Requester::Apply => self.applied(backend, out)?,
-            Requester::Ask => self.settings_refreshed(backend, out),
+            Requester::ReadSettings => self.settings_refreshed(backend, out),
             Requester::Restore => self.reported.sync(backend, out),
             Requester::Probe | Requester::Pins => {
                 self.inspection.finish(&mut self.pins, &mut self.settings, asker)
@@ -99,17 +99,17 @@ impl Session {
     }
 
     /// A request is over, of the client's or of ours, and leaves the transaction so.
-    pub(super) fn update_transaction(&mut self, transaction: Transaction, clients: bool) {
+    pub(super) fn update_transaction(&mut self, transaction: TransactionStatus, clients: bool) {
         self.transaction = transaction;
-        let ended = clients && transaction == Transaction::Idle;
+        let ended = clients && transaction == TransactionStatus::Idle;
         self.counts.transactions = self.counts.transactions.wrapping_add(u32::from(ended));
-        if transaction == Transaction::Idle && !self.commit.is_wrapped() {
+        if transaction == TransactionStatus::Idle && !self.commit.is_wrapped() {
             self.statements.close_portals();
             // A function may have changed a reported setting for good.
             let reported = self.reported.end_transaction();
             self.settings.end_transaction(reported && self.effects.is_opaque());
         }
-        if transaction == Transaction::Idle {
+        if transaction == TransactionStatus::Idle {
             self.commit.release_snapshot();
         }
         if self.progress.has_failed() {
@@ -121,51 +121,51 @@ impl Session {
     pub(super) fn answered_request(&mut self) {
         self.request_over();
         self.effects.end_request(self.is_busy());
-        if self.transaction == Transaction::Idle || self.progress.ended() != Ends::No {
+        if self.transaction == TransactionStatus::Idle || self.progress.ended() != TransactionEnd::No {
             self.commit.transaction_ended(self.is_busy());
         }
-        self.progress = Progress::default();
+        self.progress = RequestProgress::default();
     }
 
     /// Who asked for what is over now; nobody where it only ends a batch of ours.
-    fn asker(&self) -> Result<Option<Requester>, ServerStep> {
+    fn current_requester(&self) -> Result<Option<Requester>, ServerStep> {
         match self.owed.front() {
-            Some(Expect::Query(asker)) => Ok(Some(*asker)),
-            Some(Expect::Sync { shown: true }) => Ok(Some(Requester::Client(Ends::No))),
-            Some(Expect::Sync { shown: false }) => Ok(None),
+            Some(ExpectedReply::Query(asker)) => Ok(Some(*asker)),
+            Some(ExpectedReply::Sync { shown: true }) => Ok(Some(Requester::Client(TransactionEnd::No))),
+            Some(ExpectedReply::Sync { shown: false }) => Ok(None),
             _ => Err(ServerStep::Broken),
         }
     }
 
     /// Says what was held until the commit was certain.
-    fn finish_commit(&mut self, out: &mut Out) {
+    fn finish_commit(&mut self, out: &mut SendPlans) {
         self.commit.clear_cancel();
         self.commit.finish();
-        self.progress = Progress::default();
+        self.progress = RequestProgress::default();
         self.held.release(out);
         self.request_over();
     }
 
     /// A commit's wait was cut short: one of ours that waits shows that all before it is safe as well.
     /// Where that can't be done, for the client has gone on, nobody can say it.
-    fn prove(&mut self, ready: &Message<'_>, backend: &mut Backend, out: &mut Out) {
+    fn prove(&mut self, ready: &Message<'_>, backend: &mut Backend, out: &mut SendPlans) {
         self.commit.clear_doubt();
         if !self.is_idle() {
             self.unproven(out);
             return;
         }
-        self.held.push(&ready.bytes[..ready.there()]);
+        self.held.push(&ready.bytes[..ready.buffered_len()]);
         self.commit.send_proof(&mut self.owed, backend, out);
     }
 
-    fn unproven(&mut self, out: &mut Out) {
+    fn unproven(&mut self, out: &mut SendPlans) {
         self.held.clear();
         self.request_over();
         self.commit.finish();
-        self.progress = Progress::default();
+        self.progress = RequestProgress::default();
         let transaction = self.transaction;
         out.to_client.make(|to| {
-            super::verdict::unknown().put(to);
+            super::loss_reply::unknown().put(to);
             back::ready(to, transaction);
         });
     }

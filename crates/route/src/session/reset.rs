@@ -10,10 +10,10 @@ use wire::back::{self, Diagnostic};
 use wire::front;
 
 use super::Session;
-use super::message::{Context, Message, Reply, ServerStep};
+use super::message::{Context, Message, ServerDisposition, ServerStep};
 use crate::backend::Backend;
 use crate::expect::Requester;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::settings;
 
 const DISCARD_SEQUENCES: &[u8] = b"DISCARD SEQUENCES";
@@ -22,7 +22,7 @@ const FIND_CACHED_SEQUENCES: &[u8] = b"SELECT FROM pg_catalog.pg_sequence WHERE 
 
 /// A reset that travels with the client's request, without a round trip of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reset {
+pub(super) enum ResetState {
     #[default]
     None,
     /// It is sent before the client's next message.
@@ -33,11 +33,11 @@ pub(super) enum Reset {
 
 impl Session {
     /// It has got a server. Says what must go to either side before the client's next message;
-    /// until then `front` answers `Step::Wait`.
-    pub fn attach(&mut self, backend: &mut Backend, out: &mut Out) {
+    /// until then `front` answers `ClientStep::Wait`.
+    pub fn attach(&mut self, backend: &mut Backend, out: &mut SendPlans) {
         backend.unnamed = 0;
         self.commit.attach(backend);
-        self.reset = Reset::None;
+        self.reset = ResetState::None;
         let same = self.settings.share(backend);
         if same && !self.is_foreign(backend) {
             self.reported.sync(backend, out);
@@ -46,14 +46,14 @@ impl Session {
             && !self.settings.current().contains_key(settings::ROLE)
         {
             // The same user has made these settings on this server before, so nothing is expected to fail.
-            self.reset = Reset::Due;
+            self.reset = ResetState::Due;
         } else {
             self.set_up(backend, out);
         }
     }
 
     /// Gives the server the client's settings before anything else is sent.
-    fn set_up(&mut self, backend: &mut Backend, out: &mut Out) {
+    fn set_up(&mut self, backend: &mut Backend, out: &mut SendPlans) {
         if let Some(query) = settings::before_encoding(
             self.settings.current(),
             backend.base.as_deref(),
@@ -73,7 +73,7 @@ impl Session {
 
     /// Whether code has run on the server, other than the last code that this client ran.
     fn is_foreign(&self, backend: &Backend) -> bool {
-        backend.has_residue() && !self.is_own(backend)
+        backend.has_untracked_state() && !self.is_own(backend)
     }
 
     fn reset_query(&self, backend: &mut Backend) -> Vec<u8> {
@@ -98,11 +98,11 @@ impl Session {
         query
     }
 
-    pub(super) fn send_reset(&mut self, backend: &mut Backend, out: &mut Out) {
+    pub(super) fn send_reset(&mut self, backend: &mut Backend, out: &mut SendPlans) {
         // Should it fail, the block stays open and aborted, and the server refuses the request behind it.
         let query = [b"BEGIN; ", &self.reset_query(backend)[..], b"; COMMIT"].concat();
         out.to_server.make(|to| front::query(to, &query));
-        self.reset = Reset::Sent;
+        self.reset = ResetState::Sent;
     }
 
     /// One message of the answer to a reset that travels with the request.
@@ -110,34 +110,36 @@ impl Session {
         &mut self,
         message: &Message<'_>,
         backend: &mut Backend,
-        out: &mut Out,
-    ) -> Reply {
+        out: &mut SendPlans,
+    ) -> ServerDisposition {
         let body = message.beginning();
         match message.header.tag {
             back::DATA_ROW => reset_row(body, backend),
             back::PARAMETER_STATUS => backend.parameter_status(body),
             back::READY => {
-                self.reset = Reset::None;
+                self.reset = ResetState::None;
                 self.reported.sync(backend, out);
             }
-            back::ERROR if back::is_fatal(body) => return Reply::Stop(ServerStep::Fatal(message.there())),
+            back::ERROR if back::is_fatal(body) => {
+                return ServerDisposition::Stop(ServerStep::Fatal(message.buffered_len()));
+            }
             // The request is on its way already.
             back::ERROR => {
                 let why = back::field_text(body, b'M');
                 out.to_client.make(|to| {
                     Diagnostic::fatal("08006", "could not reset the server connection").detail(&why).put(to)
                 });
-                return Reply::Stop(ServerStep::End);
+                return ServerDisposition::Stop(ServerStep::End);
             }
             _ => {}
         }
-        Reply::Swallow
+        ServerDisposition::Swallow
     }
 
     /// A statement that may run code is about to be sent.
     pub(super) fn runs_code(&mut self, reads_sequence: bool, cx: &mut Context<'_>) {
         self.effects.note_code();
-        if cx.backend.has_residue() {
+        if cx.backend.has_untracked_state() {
             return;
         }
         self.last_run = cx.statement_cache.tick();

@@ -1,32 +1,34 @@
 //! Rows and COPY's data: most of what servers say, and nothing that changes anything for their client.
 
-use wire::back::{self, Transaction};
+use wire::back::{self, TransactionStatus};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::message::{Message, Reply};
-use super::reset::{Reset, reset_row};
+use super::message::{Message, ServerDisposition};
+use super::reset::{ResetState, reset_row};
 use super::state::Effects;
 use crate::backend::Backend;
-use crate::expect::{Ends, Expect, Requester};
-use crate::plan::Out;
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
+use crate::plan::SendPlans;
 
 impl Session {
     /// Whether rows that come now are the client's, and nothing of them is kept back.
     pub(super) fn shows_rows(&self) -> bool {
-        let theirs =
-            matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_)) | Expect::Execute { .. }));
+        let theirs = matches!(
+            self.owed.front(),
+            Some(ExpectedReply::Query(Requester::Client(_)) | ExpectedReply::Execute { .. })
+        );
         theirs
             && !self.commit.is_wrapped()
             && !self.pipeline.is_interrupted()
             && !self.commit.awaits_proof()
-            && self.reset != Reset::Sent
+            && self.reset != ResetState::Sent
     }
 
     /// Passes the rows at the front, and the plain end of their request if that is all that there is behind them. `at`
     /// is where this stands in the buffer. Gives how many bytes that were.
-    pub(super) fn pass_rows(&mut self, buf: &[u8], at: usize, out: &mut Out) -> usize {
-        let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
+    pub(super) fn pass_rows(&mut self, buf: &[u8], at: usize, out: &mut SendPlans) -> usize {
+        let simple = matches!(self.owed.front(), Some(ExpectedReply::Query(_)));
         let rows = rows_of(buf, simple);
         if rows > 0 {
             self.pipeline.note_forwarded(back::DATA_ROW);
@@ -45,7 +47,7 @@ impl Session {
             self.owed.clear();
             self.pipeline.complete(1);
             self.pipeline.end_copy();
-            self.update_transaction(Transaction::Idle, true);
+            self.update_transaction(TransactionStatus::Idle, true);
             self.answered_request();
         }
         plain
@@ -54,7 +56,8 @@ impl Session {
     /// Whether what is under way is a query outside of a block of which nothing is noted that matters once it is
     /// over: there `complete` and `ready_for_query` find nothing to do either. What they look at is to be looked at here.
     fn leaves_nothing(&self) -> bool {
-        let simple = matches!(self.owed.front(), Some(Expect::Query(Requester::Client(Ends::No))));
+        let simple =
+            matches!(self.owed.front(), Some(ExpectedReply::Query(Requester::Client(TransactionEnd::No))));
         let sets = self.effects != Effects::default()
             || self.settings.is_dirty()
             || self.settings.is_stale()
@@ -62,22 +65,22 @@ impl Session {
         let told = self.commit.is_cancelled()
             || self.commit.has_error()
             || self.rules.rides && self.settings.hides_warnings();
-        simple && self.transaction == Transaction::Idle && !self.pipeline.is_open() && !sets && !told
+        simple && self.transaction == TransactionStatus::Idle && !self.pipeline.is_open() && !sets && !told
     }
 
     /// A row by itself, of the client's or of ours.
-    pub(super) fn row(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
+    pub(super) fn row(&mut self, message: &Message<'_>, backend: &mut Backend) -> ServerDisposition {
         let body = message.body().unwrap_or_default();
         match self.owed.front() {
-            Some(Expect::Query(Requester::Ask)) => self.settings.refresh_row(message.body()),
-            Some(Expect::Query(Requester::Probe)) => {
+            Some(ExpectedReply::Query(Requester::ReadSettings)) => self.settings.refresh_row(message.body()),
+            Some(ExpectedReply::Query(Requester::Probe)) => {
                 self.inspection.probe_row(self.pins, &mut self.settings, body, backend)
             }
-            Some(Expect::Query(Requester::Pins)) => self.inspection.pins_row(&mut self.pins, body),
-            Some(Expect::Query(Requester::Apply)) => reset_row(body, backend),
+            Some(ExpectedReply::Query(Requester::Pins)) => self.inspection.pins_row(&mut self.pins, body),
+            Some(ExpectedReply::Query(Requester::Apply)) => reset_row(body, backend),
             _ => {}
         }
-        Reply::show_if(self.is_for_client())
+        ServerDisposition::show_if(self.is_for_client())
     }
 }
 

@@ -6,17 +6,17 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Transaction};
+use wire::back::{self, TransactionStatus};
 use wire::frame::Header;
 
 use super::Session;
-use super::message::{Message, Reply, ServerStep};
-use super::reset::Reset;
+use super::message::{Message, ServerDisposition, ServerStep};
+use super::reset::ResetState;
 use super::state::split_messages;
 use crate::backend::Backend;
-use crate::expect::{Expect, Requester};
+use crate::expect::{ExpectedReply, Requester};
 use crate::pin::Pin;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 
 /// Messages up to so long are shown whole; of longer ones the parts go as they come.
 pub const WHOLE_BYTES: u64 = 16 << 10;
@@ -26,7 +26,7 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 
 impl Session {
     /// Takes what the server has sent. Gives how many bytes were used.
-    pub fn back(&mut self, backend: &mut Backend, buf: &[u8], out: &mut Out) -> (usize, ServerStep) {
+    pub fn back(&mut self, backend: &mut Backend, buf: &[u8], out: &mut SendPlans) -> (usize, ServerStep) {
         let mut at = 0;
         loop {
             if self.from_server.is_mid_message() {
@@ -55,35 +55,35 @@ impl Session {
             if message.body().is_none() && header.bytes() <= WHOLE_BYTES {
                 return (at, ServerStep::Whole(message.len()));
             }
-            let answers = is_answer(header.tag) && self.reset != Reset::Sent;
+            let answers = is_answer(header.tag) && self.reset != ResetState::Sent;
             if answers {
                 self.send_local_replies(out);
             }
             let shown = match self.reply(&message, backend, out) {
                 // Whatever comes after a commit that is not proven waits with it.
-                Reply::Show if self.commit.awaits_proof() => {
-                    self.held.push(&bytes[..message.there()]);
+                ServerDisposition::Show if self.commit.awaits_proof() => {
+                    self.held.push(&bytes[..message.buffered_len()]);
                     if self.held.len() > HELD_BYTES_MAX || message.body().is_none() {
                         return (at, ServerStep::Broken);
                     }
                     false
                 }
                 // Nothing of it is shown yet, so that it can be run again if its transaction is lost.
-                Reply::Show if self.may_hold(&message) => {
-                    self.held.push(&bytes[..message.there()]);
+                ServerDisposition::Show if self.may_hold(&message) => {
+                    self.held.push(&bytes[..message.buffered_len()]);
                     false
                 }
-                Reply::Show => {
+                ServerDisposition::Show => {
                     self.pipeline.note_forwarded(header.tag);
                     self.release_held(out);
-                    out.to_client.pass(at..at + message.there());
+                    out.to_client.pass(at..at + message.buffered_len());
                     true
                 }
-                Reply::Swallow => false,
-                Reply::Stop(heard) => return (at, heard),
+                ServerDisposition::Swallow => false,
+                ServerDisposition::Stop(heard) => return (at, heard),
             };
-            self.from_server.begin(header.bytes() - message.there() as u64, shown);
-            at += message.there();
+            self.from_server.begin(header.bytes() - message.buffered_len() as u64, shown);
+            at += message.buffered_len();
             // What belongs to the next request need not be said before its server says something, unless the client
             // asks for it.
             let next = header.tag == back::READY && !self.pipeline.is_flushed();
@@ -96,8 +96,9 @@ impl Session {
     /// Whether the first request is a read outside a transaction block that is kept to be run again.
     #[cold]
     fn is_retryable_read(&self) -> bool {
-        let single =
-            self.transaction == Transaction::Idle && !self.commit.is_wrapped() && !self.commit.awaits_proof();
+        let single = self.transaction == TransactionStatus::Idle
+            && !self.commit.is_wrapped()
+            && !self.commit.awaits_proof();
         let reads = || self.commit.is_standby_read() || self.replay().first_only_reads();
         self.rules.rides && single && self.is_busy() && !self.retry.first().is_empty() && reads()
     }
@@ -121,25 +122,30 @@ impl Session {
 
     /// Whether what comes now is for the client.
     pub(super) fn is_for_client(&self) -> bool {
-        let next = self.owed.iter().find(|expect| !matches!(expect, Expect::Said { .. }));
-        next.is_none_or(Expect::is_clients)
+        let next = self.owed.iter().find(|expect| !matches!(expect, ExpectedReply::LocalReply { .. }));
+        next.is_none_or(ExpectedReply::is_clients)
     }
 
-    fn reply(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
+    fn reply(
+        &mut self,
+        message: &Message<'_>,
+        backend: &mut Backend,
+        out: &mut SendPlans,
+    ) -> ServerDisposition {
         match message.header.tag {
-            _ if self.reset == Reset::Sent => self.reset_reply(message, backend, out),
+            _ if self.reset == ResetState::Sent => self.reset_reply(message, backend, out),
             back::DATA_ROW => self.row(message, backend),
             back::PARAMETER_DESCRIPTION | back::ROW_DESCRIPTION | back::NO_DATA
-                if matches!(self.owed.front(), Some(Expect::Shape(_))) =>
+                if matches!(self.owed.front(), Some(ExpectedReply::Shape(_))) =>
             {
                 self.described(message, backend)
             }
             back::COPY_DATA | back::COPY_DONE | back::PARAMETER_DESCRIPTION => {
-                Reply::show_if(self.is_for_client())
+                ServerDisposition::show_if(self.is_for_client())
             }
-            back::READY => {
-                self.ready_for_query(message, backend, out).map_or_else(Reply::Stop, Reply::show_if)
-            }
+            back::READY => self
+                .ready_for_query(message, backend, out)
+                .map_or_else(ServerDisposition::Stop, ServerDisposition::show_if),
             back::COMMAND_COMPLETE | back::EMPTY_QUERY | back::PORTAL_SUSPENDED => {
                 self.complete(message, backend, out)
             }
@@ -148,32 +154,32 @@ impl Session {
             }
             back::ROW_DESCRIPTION | back::NO_DATA => {
                 let shown = self.is_for_client();
-                if matches!(self.owed.front(), Some(Expect::Describe { .. })) {
+                if matches!(self.owed.front(), Some(ExpectedReply::Describe { .. })) {
                     self.owed.pop_front();
                 }
-                Reply::show_if(shown)
+                ServerDisposition::show_if(shown)
             }
             back::COPY_IN | back::COPY_OUT | back::COPY_BOTH => self.copy(message.header.tag),
             back::FUNCTION_RESULT => self.function_result(message),
             back::ERROR => self.error(message, backend, out),
             back::NOTICE => self.notice(message),
             back::PARAMETER_STATUS => self.parameter(message, backend),
-            back::NOTIFICATION => Reply::show_if(self.pins.has(Pin::Listen)),
-            _ => Reply::Stop(ServerStep::Broken),
+            back::NOTIFICATION => ServerDisposition::show_if(self.pins.has(Pin::Listen)),
+            _ => ServerDisposition::Stop(ServerStep::Broken),
         }
     }
 
     /// Says what is ours to say now.
     #[inline]
-    pub(super) fn send_local_replies(&mut self, out: &mut Out) {
-        if let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
+    pub(super) fn send_local_replies(&mut self, out: &mut SendPlans) {
+        if let Some(ExpectedReply::LocalReply { .. } | ExpectedReply::CopyEnd) = self.owed.front() {
             self.drain_local_replies(out);
         }
     }
 
-    fn drain_local_replies(&mut self, out: &mut Out) {
-        while let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
-            if let Some(Expect::Said { tag, .. }) = self.owed.pop_front() {
+    fn drain_local_replies(&mut self, out: &mut SendPlans) {
+        while let Some(ExpectedReply::LocalReply { .. } | ExpectedReply::CopyEnd) = self.owed.front() {
+            if let Some(ExpectedReply::LocalReply { tag, .. }) = self.owed.pop_front() {
                 if self.commit.is_in_doubt() || self.holds_answers() {
                     self.held.push_bare(tag);
                 } else {
@@ -184,53 +190,55 @@ impl Session {
         }
     }
 
-    fn step_done(&mut self, tag: u8) -> Reply {
+    fn step_done(&mut self, tag: u8) -> ServerDisposition {
         let shown = match (tag, self.owed.front()) {
-            (back::PARSE_COMPLETE, Some(Expect::Parse { shown, .. })) => *shown,
-            (back::CLOSE_COMPLETE, Some(Expect::Close { shown, .. })) => *shown,
-            (back::BIND_COMPLETE, Some(Expect::Bind { .. })) => true,
-            _ => return Reply::Stop(ServerStep::Broken),
+            (back::PARSE_COMPLETE, Some(ExpectedReply::Parse { shown, .. })) => *shown,
+            (back::CLOSE_COMPLETE, Some(ExpectedReply::Close { shown, .. })) => *shown,
+            (back::BIND_COMPLETE, Some(ExpectedReply::Bind { .. })) => true,
+            _ => return ServerDisposition::Stop(ServerStep::Broken),
         };
         self.owed.pop_front();
-        Reply::show_if(shown)
+        ServerDisposition::show_if(shown)
     }
 
-    fn copy(&mut self, tag: u8) -> Reply {
+    fn copy(&mut self, tag: u8) -> ServerDisposition {
         if tag == back::COPY_BOTH {
             self.pins.add(Pin::Replication);
         }
-        let clients =
-            matches!(self.owed.front(), Some(Expect::Execute { .. } | Expect::Query(Requester::Client(_))));
+        let clients = matches!(
+            self.owed.front(),
+            Some(ExpectedReply::Execute { .. } | ExpectedReply::Query(Requester::Client(_)))
+        );
         if tag == back::COPY_IN && clients {
             self.pipeline.begin_copy(&mut self.owed);
         }
-        Reply::show_if(self.is_for_client())
+        ServerDisposition::show_if(self.is_for_client())
     }
 
-    fn function_result(&mut self, message: &Message<'_>) -> Reply {
+    fn function_result(&mut self, message: &Message<'_>) -> ServerDisposition {
         if !self.is_answering(Requester::Xid) {
             self.commit.note_snapshot();
-            return Reply::show_if(self.is_for_client());
+            return ServerDisposition::show_if(self.is_for_client());
         }
         self.commit.record_xid(message.body().unwrap_or_default(), &self.owed);
-        Reply::Swallow
+        ServerDisposition::Swallow
     }
 
-    fn notice(&mut self, message: &Message<'_>) -> Reply {
+    fn notice(&mut self, message: &Message<'_>) -> ServerDisposition {
         let body = message.body().unwrap_or_default();
         // syncrep.c: somebody cancelled the wait, or ended this backend, after it had committed on its own disk.
         if back::field(body, b'R') == Some(b"SyncRepWaitForLSN") {
             self.commit.require_proof();
-            return Reply::show_if(!self.rules.rides && self.is_for_client());
+            return ServerDisposition::show_if(!self.rules.rides && self.is_for_client());
         }
         // What triggers say while a commit of ours goes on is for the client.
         let commits = self.is_answering(Requester::Commit);
-        Reply::show_if(self.is_for_client() || commits)
+        ServerDisposition::show_if(self.is_for_client() || commits)
     }
 
-    fn parameter(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
+    fn parameter(&mut self, message: &Message<'_>, backend: &mut Backend) -> ServerDisposition {
         let Some((name, value)) = message.body().and_then(back::parameter) else {
-            return Reply::Stop(ServerStep::Broken);
+            return ServerDisposition::Stop(ServerStep::Broken);
         };
         backend.report(name, value);
         self.commit.check_promotion(backend);
@@ -238,10 +246,10 @@ impl Session {
         let restoring = self.is_answering(Requester::Restore);
         if self.settings.is_applying() || restoring || self.settings.will_restore(name) {
             // Told together once all of them are applied.
-            return Reply::Swallow;
+            return ServerDisposition::Swallow;
         }
         if self.reported.is_current(name, value) {
-            return Reply::Swallow;
+            return ServerDisposition::Swallow;
         }
         match name {
             // In no list of settings, so it can't be followed.
@@ -256,7 +264,7 @@ impl Session {
         if let Some(value) = backend.reported.get(name) {
             self.reported.set(name, value);
         }
-        Reply::Show
+        ServerDisposition::Show
     }
 }
 

@@ -3,25 +3,25 @@
 //! After a transaction that may have set something, the server is asked what is set. A server that the client
 //! gets later is given exactly those settings before the client's request is sent.
 
-use wire::back::Transaction;
+use wire::back::TransactionStatus;
 
 use super::message::ServerStep;
 use super::state::ApplyError;
-use super::{Mode, Session};
+use super::{PoolingMode, Session};
 use crate::backend::Backend;
 use crate::expect::Requester;
 use crate::pin::Pin;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::settings;
 
 impl Session {
     /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
-    pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
+    pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut SendPlans) {
         self.send_own(Requester::Apply, query, backend, out);
         self.settings.begin_apply(backend);
     }
 
-    pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), ServerStep> {
+    pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut SendPlans) -> Result<(), ServerStep> {
         self.settings.end_apply(self.may_replace(), backend, out).map_err(|error| match error {
             ApplyError::Unfit => ServerStep::Unfit,
             ApplyError::Fatal => ServerStep::End,
@@ -32,17 +32,17 @@ impl Session {
 
     /// Whether its server can be replaced by another: there is nothing of the client's in it.
     fn may_replace(&self) -> bool {
-        let untouched = self.rules.mode != Mode::Session || self.counts.requests == 0;
+        let untouched = self.rules.mode != PoolingMode::Session || self.counts.requests == 0;
         untouched && self.pins.is_empty()
     }
 
     /// Sets the startup values that the request which is now over has reset, unless it `failed`.
-    pub(super) fn restore(&mut self, failed: bool, backend: &mut Backend, out: &mut Out) {
+    pub(super) fn restore(&mut self, failed: bool, backend: &mut Backend, out: &mut SendPlans) {
         if !self.settings.has_restores() || self.is_busy() {
             return;
         }
-        let in_block = self.transaction == Transaction::Open;
-        let may_query = self.transaction == Transaction::Idle || self.commit.has_snapshot();
+        let in_block = self.transaction == TransactionStatus::Open;
+        let may_query = self.transaction == TransactionStatus::Idle || self.commit.has_snapshot();
         let query = self.settings.restore_query(failed, in_block, may_query, &mut self.reported, out);
         if !query.is_empty() {
             self.send_own(Requester::Restore, &query, backend, out);
@@ -53,7 +53,7 @@ impl Session {
     }
 
     /// Asks what the client has set, once its transaction is over.
-    pub(super) fn refresh_settings(&mut self, backend: &mut Backend, out: &mut Out) {
+    pub(super) fn refresh_settings(&mut self, backend: &mut Backend, out: &mut SendPlans) {
         if !self.is_idle() {
             return;
         }
@@ -62,11 +62,11 @@ impl Session {
             return;
         }
         let question = self.settings.begin_refresh(effects, self.pins, backend);
-        self.send_own(Requester::Ask, &question, backend, out);
+        self.send_own(Requester::ReadSettings, &question, backend, out);
     }
 
     /// What is not in the answer was RESET, to what the client's startup message says.
-    pub(super) fn settings_refreshed(&mut self, backend: &mut Backend, out: &mut Out) {
+    pub(super) fn settings_refreshed(&mut self, backend: &mut Backend, out: &mut SendPlans) {
         if !self.settings.end_refresh(backend, &mut self.refusal) {
             return self.pins.add(Pin::Settings);
         }

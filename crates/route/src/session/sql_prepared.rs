@@ -10,14 +10,14 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use wire::back::Transaction;
+use wire::back::TransactionStatus;
 use wire::front;
 
 use super::Session;
 use super::message::Context;
-use crate::expect::{Ends, Expect, Requester, Undo};
+use crate::expect::{ExpectedReply, Requester, TransactionEnd, UndoAction};
 use crate::prepared::Statement;
-use crate::sql::{self, Traits, Verb};
+use crate::sql::{self, StatementKind, StatementTraits};
 
 /// Whether a statement names another, whoever's that may be.
 pub(super) fn names_another(statement: &Statement) -> bool {
@@ -25,12 +25,12 @@ pub(super) fn names_another(statement: &Statement) -> bool {
 }
 
 /// Whether a text may name one, as far as its first word tells.
-pub(super) fn may_name(traits: &Traits) -> bool {
-    matches!(traits.verb, Verb::Deallocate | Verb::Other)
+pub(super) fn may_name(traits: &StatementTraits) -> bool {
+    matches!(traits.verb, StatementKind::Deallocate | StatementKind::Other)
 }
 
 /// A text that names a statement of the client's.
-pub(super) struct Named<'a> {
+pub(super) struct StatementReference<'a> {
     name: &'a [u8],
     statement: Arc<Statement>,
     /// The text with our name for it.
@@ -48,7 +48,7 @@ impl Session {
         cx: &mut Context<'_>,
     ) -> Arc<Statement> {
         // What DEALLOCATE is described as does not hang on whom it names, and a block that has failed parses nothing.
-        let any = statement.traits.verb == Verb::Deallocate && portal.is_none();
+        let any = statement.traits.verb == StatementKind::Deallocate && portal.is_none();
         if !any
             && may_name(&statement.traits)
             && let Some(named) = self.with_our_name(statement.text())
@@ -64,11 +64,11 @@ impl Session {
     fn parse_renamed(
         &mut self,
         statement: &Statement,
-        Named { name, statement: other, new: mut tail }: Named<'_>,
+        StatementReference { name, statement: other, new: mut tail }: StatementReference<'_>,
         portal: Option<&[u8]>,
         cx: &mut Context<'_>,
     ) -> Arc<Statement> {
-        let takes = statement.traits.verb == Verb::Deallocate;
+        let takes = statement.traits.verb == StatementKind::Deallocate;
         self.ensure_for_sql(&other, takes, cx);
         if !takes && portal.is_some() {
             self.note_statement(other.text(), &other.traits, cx);
@@ -77,7 +77,7 @@ impl Session {
         cx.backend.unnamed = 0;
         self.statements.note_unnamed_change(&self.pipeline);
         cx.out.to_server.make(|to| front::parse(to, b"", &tail));
-        self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
+        self.owed.push_back(ExpectedReply::Parse { shown: false, undo: alloc::vec![UndoAction::Unnamed] });
         if let Some(portal) = portal.filter(|_| takes) {
             self.statements.bind_deallocate(portal, name);
         }
@@ -100,17 +100,17 @@ impl Session {
     }
 
     /// DEALLOCATE is about to run: neither the client nor the server has what it names.
-    pub(super) fn deallocate(&mut self, name: &[u8], cx: &mut Context<'_>) -> Option<Undo> {
+    pub(super) fn deallocate(&mut self, name: &[u8], cx: &mut Context<'_>) -> Option<UndoAction> {
         // In a block that has failed it fails as well.
-        if self.transaction == Transaction::Failed && !self.pipeline.may_end() {
+        if self.transaction == TransactionStatus::Failed && !self.pipeline.may_end() {
             return None;
         }
         // Another name of the client's for the same text stays.
         let old = self.statements.remove(name)?;
         self.retry.record_rename(name, Some(old.clone()));
         // Should it not come to that, it is closed before it is prepared again.
-        cx.backend.spoil(old.id);
-        Some(Undo::Name(name.into(), Some(old)))
+        cx.backend.invalidate(old.id);
+        Some(UndoAction::Name(name.into(), Some(old)))
     }
 
     /// SQL's EXECUTE and DEALLOCATE of what was prepared by a message: the name is ours on the server.
@@ -118,14 +118,14 @@ impl Session {
     #[cold]
     pub(super) fn query_by_name(
         &mut self,
-        Named { name, statement, new }: &Named<'_>,
-        traits: &Traits,
+        StatementReference { name, statement, new }: &StatementReference<'_>,
+        traits: &StatementTraits,
         in_batch: bool,
         cx: &mut Context<'_>,
     ) {
-        let deallocates = traits.verb == Verb::Deallocate;
+        let deallocates = traits.verb == StatementKind::Deallocate;
         if self.ensure_for_sql(statement, deallocates, cx) && !in_batch {
-            self.owed.push_back(Expect::Sync { shown: false });
+            self.owed.push_back(ExpectedReply::Sync { shown: false });
             cx.out.to_server.make(front::sync);
             self.pipeline.next_number();
         }
@@ -135,17 +135,18 @@ impl Session {
             self.note_statement(statement.text(), &statement.traits, cx);
         }
         // Other statements of the same text may end it as well.
-        let ends = if statement.traits.ends || traits.ends { Ends::Maybe } else { Ends::No };
-        self.owed.push_back(Expect::Query(Requester::Client(ends)));
+        let ends =
+            if statement.traits.ends || traits.ends { TransactionEnd::Maybe } else { TransactionEnd::No };
+        self.owed.push_back(ExpectedReply::Query(Requester::Client(ends)));
         cx.out.to_server.make(|to| front::query(to, new));
     }
 
     /// What a text names, if it is a statement of the client's.
-    pub(super) fn with_our_name<'a>(&self, text: &'a [u8]) -> Option<Named<'a>> {
+    pub(super) fn with_our_name<'a>(&self, text: &'a [u8]) -> Option<StatementReference<'a>> {
         let range = sql::prepared_name(text)?;
         let name = &text[range.clone()];
         let statement = self.statements.named(name)?.clone();
         let new = [&text[..range.start], &statement.name(), &text[range.end..]].concat();
-        Some(Named { name, statement, new })
+        Some(StatementReference { name, statement, new })
     }
 }

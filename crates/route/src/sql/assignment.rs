@@ -9,7 +9,7 @@ use super::{WORD_BYTES_MAX, lowercase};
 
 /// Whether the names of all settings that a text sets beyond its transaction stand in it plainly.
 #[must_use]
-pub fn can_follow(text: &[u8]) -> bool {
+pub fn can_track(text: &[u8]) -> bool {
     names_are_plain(text) && block_bodies(text).all(names_are_plain)
 }
 
@@ -120,7 +120,7 @@ fn name_and_value<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
 ///
 /// The body of a DO block is not parsed, so every dotted word in it counts.
 #[must_use]
-pub fn own_settings(text: &[u8]) -> Vec<String> {
+pub fn custom_settings(text: &[u8]) -> Vec<String> {
     let mut names: Vec<String> = assignments(text).into_iter().filter(|a| !a.local).map(|a| a.name).collect();
     for literal in block_bodies(text).chain(set_config_names(text).flatten()) {
         let words = literal.split(|b| !b.is_ascii_alphanumeric() && !b"_.$".contains(b) && b.is_ascii());
@@ -179,10 +179,10 @@ pub fn may_change_input(text: &[u8]) -> bool {
         || set_config_names(text).any(|name| name.is_none_or(named))
 }
 
-type Rest<'a> = core::iter::Peekable<Tokens<'a>>;
+type RemainingTokens<'a> = core::iter::Peekable<Tokens<'a>>;
 
 /// SET [SESSION | LOCAL] name: one word, or several with dots and nothing between.
-fn plain_name(text: &[u8], tokens: &mut Rest<'_>) -> bool {
+fn plain_name(text: &[u8], tokens: &mut RemainingTokens<'_>) -> bool {
     while let Some(token) = tokens.peek() {
         match token {
             Token::Quoted(_) => return false,
@@ -205,7 +205,7 @@ fn plain_name(text: &[u8], tokens: &mut Rest<'_>) -> bool {
 }
 
 /// The arguments of `set_config`: a plain string first, or `true` third, which is for the transaction only.
-fn plain_call(tokens: &mut Rest<'_>) -> bool {
+fn plain_call(tokens: &mut RemainingTokens<'_>) -> bool {
     if !matches!(tokens.peek(), Some(Token::Symbol(b'('))) {
         // A name and no call.
         return true;
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn names_of_custom_settings_are_found_and_values_are_not() {
-        let found = |text: &str| own_settings(text.as_bytes());
+        let found = |text: &str| custom_settings(text.as_bytes());
         assert_eq!(
             found("SET App.email = 'jane.doe@example.com'; set local a.b = 1; set work_mem = 1.5"),
             ["app.email"]
@@ -291,7 +291,7 @@ mod tests {
             "select 1",
             "select set_config('search_path', concat('a', 'b'), false), set_config('app.x', '1', false)",
         ] {
-            assert!(can_follow(text.as_bytes()), "{text}");
+            assert!(can_track(text.as_bytes()), "{text}");
         }
         for text in [
             "do $$ begin perform set_config('app.' || k, v, false); end $$",
@@ -304,7 +304,7 @@ mod tests {
             "select \"set_config\"(name, '1', false) from names",
             "select set_config('app'\n'.x', '1', false)",
         ] {
-            assert!(!can_follow(text.as_bytes()), "{text}");
+            assert!(!can_track(text.as_bytes()), "{text}");
         }
     }
 }

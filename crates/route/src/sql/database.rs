@@ -8,7 +8,7 @@ use super::{WORD_BYTES_MAX, lowercase};
 
 /// A statement that concerns the proxy's server connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Administration {
+pub enum AdminStatement {
     /// CREATE DATABASE, whose template may be the database of the client that sends it.
     CreateDatabase,
     /// ALTER DATABASE or DROP DATABASE.
@@ -19,14 +19,14 @@ pub enum Administration {
 
 /// Classifies the first statement of `text`.
 #[must_use]
-pub fn administration(text: &[u8]) -> Option<Administration> {
+pub fn administration(text: &[u8]) -> Option<AdminStatement> {
     let mut tokens = Tokens::of(text).skip_while(|token| matches!(token, Token::Symbol(b';')));
     let (Token::Word(verb), Token::Word(object)) = (tokens.next()?, tokens.next()?) else { return None };
     let (mut first, mut second) = ([0; WORD_BYTES_MAX], [0; WORD_BYTES_MAX]);
     match (lowercase(verb, &mut first), lowercase(object, &mut second)) {
-        (b"create", b"database") => Some(Administration::CreateDatabase),
-        (b"alter" | b"drop", b"database") => Some(Administration::ChangeDatabase),
-        (b"alter" | b"drop", b"role" | b"user") | (b"revoke", _) => Some(Administration::ChangeAccess),
+        (b"create", b"database") => Some(AdminStatement::CreateDatabase),
+        (b"alter" | b"drop", b"database") => Some(AdminStatement::ChangeDatabase),
+        (b"alter" | b"drop", b"role" | b"user") | (b"revoke", _) => Some(AdminStatement::ChangeAccess),
         _ => None,
     }
 }
@@ -38,10 +38,10 @@ mod tests {
     #[test]
     fn the_first_two_words_decide() {
         for (text, expected) in [
-            ("; /* x */ Create -- y\n DATABASE\"a b\"", Some(Administration::CreateDatabase)),
-            ("drop database if exists a", Some(Administration::ChangeDatabase)),
-            ("ALTER ROLE a NOLOGIN", Some(Administration::ChangeAccess)),
-            ("revoke all on database a from b", Some(Administration::ChangeAccess)),
+            ("; /* x */ Create -- y\n DATABASE\"a b\"", Some(AdminStatement::CreateDatabase)),
+            ("drop database if exists a", Some(AdminStatement::ChangeDatabase)),
+            ("ALTER ROLE a NOLOGIN", Some(AdminStatement::ChangeAccess)),
+            ("revoke all on database a from b", Some(AdminStatement::ChangeAccess)),
             ("create table database ()", None),
             ("select 'drop database a'", None),
             ("drop", None),

@@ -2,12 +2,12 @@
 //!
 //! The clause stands outside of brackets, in words without quotes, and before AS, behind which a query follows.
 
-use super::Traits;
+use super::StatementTraits;
 
 /// How far such a statement was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct OnCommit {
-    at: At,
+pub(super) struct OnCommitParser {
+    at: ParseState,
     /// Brackets that are open.
     depth: u32,
     /// Something temporary was made by a statement before this one.
@@ -15,7 +15,7 @@ pub(super) struct OnCommit {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum At {
+enum ParseState {
     /// It is no such statement, or the clause can't come any more.
     #[default]
     Nowhere,
@@ -29,47 +29,47 @@ enum At {
     Commit,
 }
 
-impl OnCommit {
+impl OnCommitParser {
     /// Whether no word means anything to it.
     pub fn is_nowhere(&self) -> bool {
-        self.at == At::Nowhere
+        self.at == ParseState::Nowhere
     }
 
     /// The statement says CREATE TEMP.
-    pub fn made(&mut self, traits: &mut Traits) {
-        *self = OnCommit { at: At::Temporary, depth: 0, made_before: traits.temporary };
+    pub fn made(&mut self, traits: &mut StatementTraits) {
+        *self = OnCommitParser { at: ParseState::Temporary, depth: 0, made_before: traits.temporary };
         traits.temporary = true;
     }
 
     /// A word in lower case, before it is looked at for anything else.
-    pub fn word(&mut self, word: &[u8], traits: &mut Traits) {
-        if self.at == At::Nowhere {
+    pub fn word(&mut self, word: &[u8], traits: &mut StatementTraits) {
+        if self.at == ParseState::Nowhere {
             return;
         }
         self.at = match (self.at, word) {
-            (At::Temporary, b"table") => At::Table,
+            (ParseState::Temporary, b"table") => ParseState::Table,
             // A view, a sequence; a table from a query; a schema that outlives the transaction.
-            (At::Temporary, _) | (_, b"as" | b"pg_temp") if self.depth == 0 => At::Nowhere,
-            (At::Table, b"on") if self.depth == 0 => At::On,
-            (At::On, b"commit") => At::Commit,
-            (At::Commit, b"drop") => {
+            (ParseState::Temporary, _) | (_, b"as" | b"pg_temp") if self.depth == 0 => ParseState::Nowhere,
+            (ParseState::Table, b"on") if self.depth == 0 => ParseState::On,
+            (ParseState::On, b"commit") => ParseState::Commit,
+            (ParseState::Commit, b"drop") => {
                 traits.temporary = self.made_before;
-                At::Nowhere
+                ParseState::Nowhere
             }
-            _ => At::Table,
+            _ => ParseState::Table,
         };
     }
 
     /// A string. Where it ends hangs on `standard_conforming_strings` if there is a backslash in it.
     pub fn literal(&mut self, text: &[u8]) {
-        if self.at != At::Nowhere {
-            self.at = if text.contains(&b'\\') { At::Nowhere } else { At::Table };
+        if self.at != ParseState::Nowhere {
+            self.at = if text.contains(&b'\\') { ParseState::Nowhere } else { ParseState::Table };
         }
     }
 
     /// A bracket, or anything else that is no word.
     pub fn symbol(&mut self, symbol: u8) {
-        if self.at == At::Nowhere {
+        if self.at == ParseState::Nowhere {
             return;
         }
         match symbol {
@@ -77,13 +77,13 @@ impl OnCommit {
             b')' => self.depth = self.depth.saturating_sub(1),
             _ => {}
         }
-        self.at = if self.at == At::Temporary { At::Nowhere } else { At::Table };
+        self.at = if self.at == ParseState::Temporary { ParseState::Nowhere } else { ParseState::Table };
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::look;
+    use super::super::classify;
 
     #[test]
     fn what_is_dropped_on_commit_outlives_nothing() {
@@ -95,7 +95,7 @@ mod tests {
             "create temp table x on commit drop as select 1 as a",
             "create temp table x () on commit drop; insert into x default values",
         ] {
-            assert!(!look(text.as_bytes()).temporary, "{text}");
+            assert!(!classify(text.as_bytes()).temporary, "{text}");
         }
     }
 
@@ -125,7 +125,7 @@ mod tests {
             "create temp table y () on commit; drop table x",
             "create table pg_temp.x (a int) on commit drop",
         ] {
-            assert!(look(text.as_bytes()).temporary, "{text}");
+            assert!(classify(text.as_bytes()).temporary, "{text}");
         }
     }
 }

@@ -12,7 +12,7 @@ const SHOW_BYTES_MAX: usize = 64;
 
 /// What PostgreSQL is asked instead. What was acknowledged is flushed, unless the client wants it faster; a standby
 /// tells what it shows.
-pub const LSN_QUESTION: &str = "SELECT CASE WHEN pg_catalog.pg_is_in_recovery() \
+pub const LSN_QUERY: &str = "SELECT CASE WHEN pg_catalog.pg_is_in_recovery() \
     THEN pg_catalog.pg_last_wal_replay_lsn() \
     WHEN pg_catalog.current_setting('synchronous_commit') = 'off' \
     THEN pg_catalog.pg_current_wal_insert_lsn() \
@@ -20,7 +20,7 @@ pub const LSN_QUESTION: &str = "SELECT CASE WHEN pg_catalog.pg_is_in_recovery() 
 
 /// Whether a text is `SHOW tanist.lsn` and nothing else.
 #[must_use]
-pub fn asks_lsn(text: &[u8]) -> bool {
+pub fn is_lsn_query(text: &[u8]) -> bool {
     if text.len() > SHOW_BYTES_MAX {
         return false;
     }
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn only_that_one_text_is_ours() {
         for text in ["SHOW tanist.lsn", "show Tanist.LSN;", " /* now */ show tanist . lsn ; "] {
-            assert!(asks_lsn(text.as_bytes()), "{text}");
+            assert!(is_lsn_query(text.as_bytes()), "{text}");
         }
         for text in [
             "",
@@ -113,7 +113,7 @@ mod tests {
             "select tanist.lsn",
             "show 'tanist'.lsn",
         ] {
-            assert!(!asks_lsn(text.as_bytes()), "{text}");
+            assert!(!is_lsn_query(text.as_bytes()), "{text}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Whether a text surely only reads, so that it may be run again whatever became of it.
 
 use super::tokens::{Token, Tokens};
-use super::{Verb, WORD_BYTES_MAX, look, lowercase};
+use super::{StatementKind, WORD_BYTES_MAX, classify, lowercase};
 
 /// Functions that surely change nothing: what drivers and dashboards call all the time.
 const HARMLESS: &[&[u8]] = &[
@@ -120,8 +120,8 @@ const NOT_ONLY_READING: &[&[u8]] =
 /// Views and operators that somebody made with functions that write are beyond it; nobody can see those.
 #[must_use]
 pub fn only_reads(text: &[u8]) -> bool {
-    let traits = look(text);
-    if traits.many || !matches!(traits.verb, Verb::Select) || traits.sets || traits.calls {
+    let traits = classify(text);
+    if traits.many || !matches!(traits.verb, StatementKind::Select) || traits.sets || traits.calls {
         return false;
     }
     let mut lower = [0; WORD_BYTES_MAX];
@@ -131,12 +131,12 @@ pub fn only_reads(text: &[u8]) -> bool {
 
 /// Finds calls of functions that are not known to be harmless, one token at a time.
 #[derive(Default)]
-pub(super) struct Calls<'a> {
+pub(super) struct CallFinder<'a> {
     /// The two tokens before the current one, the later one first.
     before: [Option<Token<'a>>; 2],
 }
 
-impl<'a> Calls<'a> {
+impl<'a> CallFinder<'a> {
     /// Whether `token` opens the arguments of such a call. A function named with its schema is never known.
     pub fn is_unknown_call(&mut self, token: &Token<'a>) -> bool {
         let before = self.before;

@@ -2,30 +2,30 @@
 
 use super::*;
 
-fn verb_of(text: &str) -> (Verb, bool) {
-    let t = look(text.as_bytes());
+fn verb_of(text: &str) -> (StatementKind, bool) {
+    let t = classify(text.as_bytes());
     (t.verb, t.many)
 }
 
 #[test]
 fn verbs() {
     for (text, verb, many) in [
-        ("", Verb::Empty, false),
-        (" ; -- nothing\n ;", Verb::Empty, false),
-        ("BEGIN", Verb::Begin, false),
-        ("start transaction isolation level serializable;", Verb::Begin, false),
-        ("/* c /* nested */ ; */ commit ;", Verb::Commit, false),
-        ("END", Verb::Commit, false),
-        ("COMMIT PREPARED 'x'", Verb::Other, false),
-        ("rollback to savepoint a", Verb::Other, false),
-        ("ROLLBACK WORK TO a", Verb::Other, false),
-        ("abort", Verb::Rollback, false),
-        ("insert into t values (';')", Verb::Write, false),
-        ("insert into t values ($$;$$); commit", Verb::Write, true),
-        ("select $a$ ; $b$ ; $a$, 'it''s;', E'\\';', \"a;b\", $1", Verb::Select, false),
-        ("select 1; select 2", Verb::Select, true),
-        ("; select 1", Verb::Select, false),
-        ("(select 1)", Verb::Other, false),
+        ("", StatementKind::Empty, false),
+        (" ; -- nothing\n ;", StatementKind::Empty, false),
+        ("BEGIN", StatementKind::Begin, false),
+        ("start transaction isolation level serializable;", StatementKind::Begin, false),
+        ("/* c /* nested */ ; */ commit ;", StatementKind::Commit, false),
+        ("END", StatementKind::Commit, false),
+        ("COMMIT PREPARED 'x'", StatementKind::Other, false),
+        ("rollback to savepoint a", StatementKind::Other, false),
+        ("ROLLBACK WORK TO a", StatementKind::Other, false),
+        ("abort", StatementKind::Rollback, false),
+        ("insert into t values (';')", StatementKind::Write, false),
+        ("insert into t values ($$;$$); commit", StatementKind::Write, true),
+        ("select $a$ ; $b$ ; $a$, 'it''s;', E'\\';', \"a;b\", $1", StatementKind::Select, false),
+        ("select 1; select 2", StatementKind::Select, true),
+        ("; select 1", StatementKind::Select, false),
+        ("(select 1)", StatementKind::Other, false),
     ] {
         assert_eq!(verb_of(text), (verb, many), "{text}");
     }
@@ -33,20 +33,20 @@ fn verbs() {
 
 #[test]
 fn what_outlives_a_transaction() {
-    assert!(look(b"CREATE TEMP TABLE x ()").temporary);
-    assert!(look(b"create or replace temporary view v as select 1").temporary);
-    assert!(look(b"select 1 into temp x").temporary);
-    assert!(look(b"select 1 into local temp x").temporary);
-    assert!(!look(b"select temp from weather").temporary);
-    assert!(!look(b"create table x (a int, b int, c int, temp int)").temporary);
-    assert!(look(b"select 1; select pg_advisory_lock(1)").locks);
-    assert!(!look(b"select pg_advisory_xact_lock(1)").locks);
-    assert!(look(b"declare c cursor with hold for select 1").holds);
-    assert!(look(b"set search_path to a").sets);
-    assert!(look(b"select set_config('a.b', '1', false)").sets);
-    assert!(!look(b"update t set a = 1").sets);
-    assert!(look(b"commit and chain").chains);
-    assert!(!look(b"commit and no chain").chains);
+    assert!(classify(b"CREATE TEMP TABLE x ()").temporary);
+    assert!(classify(b"create or replace temporary view v as select 1").temporary);
+    assert!(classify(b"select 1 into temp x").temporary);
+    assert!(classify(b"select 1 into local temp x").temporary);
+    assert!(!classify(b"select temp from weather").temporary);
+    assert!(!classify(b"create table x (a int, b int, c int, temp int)").temporary);
+    assert!(classify(b"select 1; select pg_advisory_lock(1)").locks);
+    assert!(!classify(b"select pg_advisory_xact_lock(1)").locks);
+    assert!(classify(b"declare c cursor with hold for select 1").holds);
+    assert!(classify(b"set search_path to a").sets);
+    assert!(classify(b"select set_config('a.b', '1', false)").sets);
+    assert!(!classify(b"update t set a = 1").sets);
+    assert!(classify(b"commit and chain").chains);
+    assert!(!classify(b"commit and no chain").chains);
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_plain_select_is_what_reading_it_says() {
     ];
     for (a, b, c) in words.iter().flat_map(|a| words.iter().flat_map(move |b| words.map(|c| (*a, *b, c)))) {
         for text in [alloc::format!("SELECT {a} {b} {c};"), alloc::format!("select{a}{b} {c}")] {
-            assert_eq!(look(text.as_bytes()), read(text.as_bytes()), "{text}");
+            assert_eq!(classify(text.as_bytes()), read(text.as_bytes()), "{text}");
         }
     }
 }
@@ -108,7 +108,8 @@ fn words_that_mean_something_are_not_passed_over() {
     for word in MEANINGS {
         assert!(may_mean(word) && may_mean(&word.to_ascii_uppercase()));
     }
-    let sees = |text: &str, what: fn(Traits) -> bool| assert!(what(look(text.as_bytes())), "{text}");
+    let sees =
+        |text: &str, what: fn(StatementTraits) -> bool| assert!(what(classify(text.as_bytes())), "{text}");
     sees("update PG_SETTINGS set setting = 1", |t| t.sets);
     sees("select PG_TEMP.f()", |t| t.temporary);
     sees("prepare TRANSACTION 'x'", |t| t.ends);
@@ -150,8 +151,8 @@ fn code_that_may_change_the_session_is_noticed() {
         ("call p(); create temp table t (a int) on commit drop", true, true),
         ("notify a", false, false),
     ] {
-        let traits = look(text.as_bytes());
+        let traits = classify(text.as_bytes());
         assert_eq!((traits.opaque, traits.calls), (opaque, calls), "{text}");
     }
-    assert!(look(b"select 1 -- comment\r; set a = 1").sets && look(b"\x0bset a = 1").sets);
+    assert!(classify(b"select 1 -- comment\r; set a = 1").sets && classify(b"\x0bset a = 1").sets);
 }

@@ -91,20 +91,20 @@ impl<'a> Iterator for Tokens<'a> {
 
     fn next(&mut self) -> Option<Token<'a>> {
         loop {
-            let blanks = self.rest.iter().position(|b| KIND[usize::from(*b)] != Kind::Blank)?;
+            let blanks = self.rest.iter().position(|b| KIND[usize::from(*b)] != ByteClass::Blank)?;
             self.rest = &self.rest[blanks..];
             let symbol = *self.rest.first()?;
             match KIND[usize::from(symbol)] {
-                Kind::Word => return Some(self.word()),
-                Kind::Quote => return Some(Token::Literal(self.quoted(b'\'', false))),
-                Kind::Quotes => return Some(Token::Quoted(self.quoted(b'"', false))),
-                Kind::Dollar => return Some(self.dollar()),
-                Kind::Dash if self.rest.starts_with(b"--") => {
+                ByteClass::Word => return Some(self.word()),
+                ByteClass::Quote => return Some(Token::Literal(self.quoted(b'\'', false))),
+                ByteClass::Quotes => return Some(Token::Quoted(self.quoted(b'"', false))),
+                ByteClass::Dollar => return Some(self.dollar()),
+                ByteClass::Dash if self.rest.starts_with(b"--") => {
                     let line = self.rest.iter().position(|b| matches!(b, b'\n' | b'\r'));
                     self.take(line.unwrap_or(usize::MAX));
                 }
-                Kind::Slash if self.rest.starts_with(b"/*") => self.comment(),
-                Kind::Blank | Kind::Dash | Kind::Slash | Kind::Symbol => {
+                ByteClass::Slash if self.rest.starts_with(b"/*") => self.comment(),
+                ByteClass::Blank | ByteClass::Dash | ByteClass::Slash | ByteClass::Symbol => {
                     self.rest = &self.rest[1..];
                     return Some(Token::Symbol(symbol));
                 }
@@ -115,7 +115,7 @@ impl<'a> Iterator for Tokens<'a> {
 
 /// What begins with a byte: every statement is read, so a look is cheaper than comparisons.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ByteClass {
     Symbol,
     Blank,
     Word,
@@ -126,19 +126,19 @@ enum Kind {
     Slash,
 }
 
-const KIND: [Kind; 256] = {
-    let mut kind = [Kind::Symbol; 256];
+const KIND: [ByteClass; 256] = {
+    let mut kind = [ByteClass::Symbol; 256];
     let mut b = 0_u8;
     loop {
         kind[b as usize] = match b {
-            b'\'' => Kind::Quote,
-            b'"' => Kind::Quotes,
-            b'$' => Kind::Dollar,
-            b'-' => Kind::Dash,
-            b'/' => Kind::Slash,
-            _ if b.is_ascii_whitespace() || b == 0x0b => Kind::Blank,
-            _ if b.is_ascii_alphanumeric() || b == b'_' || b >= 0x80 => Kind::Word,
-            _ => Kind::Symbol,
+            b'\'' => ByteClass::Quote,
+            b'"' => ByteClass::Quotes,
+            b'$' => ByteClass::Dollar,
+            b'-' => ByteClass::Dash,
+            b'/' => ByteClass::Slash,
+            _ if b.is_ascii_whitespace() || b == 0x0b => ByteClass::Blank,
+            _ if b.is_ascii_alphanumeric() || b == b'_' || b >= 0x80 => ByteClass::Word,
+            _ => ByteClass::Symbol,
         };
         if b == u8::MAX {
             break kind;
@@ -152,7 +152,7 @@ const IN_WORD: [bool; 256] = {
     let mut is = [false; 256];
     let mut b = 0;
     while b < is.len() {
-        is[b] = matches!(KIND[b], Kind::Word | Kind::Dollar);
+        is[b] = matches!(KIND[b], ByteClass::Word | ByteClass::Dollar);
         b += 1;
     }
     is
@@ -172,12 +172,14 @@ const ALONE: [bool; 256] = {
     let mut is = [false; 256];
     let mut b = 0;
     while b < is.len() {
-        is[b] = matches!(KIND[b], Kind::Blank | Kind::Symbol) && b != b';' as usize && b != b'(' as usize;
+        is[b] = matches!(KIND[b], ByteClass::Blank | ByteClass::Symbol)
+            && b != b';' as usize
+            && b != b'(' as usize;
         b += 1;
     }
     is
 };
 
 fn is_word(b: u8) -> bool {
-    KIND[usize::from(b)] == Kind::Word
+    KIND[usize::from(b)] == ByteClass::Word
 }

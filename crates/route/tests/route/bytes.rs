@@ -1,8 +1,8 @@
 //! Whatever either side says, a session goes on or ends; it never panics.
 
 use proptest::prelude::*;
-use route::session::Loss;
-use route::{Out, Rules, StatementCache};
+use route::session::ConnectionLoss;
+use route::{SendPlans, SessionOptions, StatementCache};
 
 use crate::pool::{new_backend, new_session};
 
@@ -38,15 +38,15 @@ proptest! {
 
     #[test]
     fn nothing_makes_a_session_panic(turns in proptest::collection::vec(turn(), 1..40), rule in 0_u8..8) {
-        let rules = Rules {
+        let rules = SessionOptions {
             rides: rule & 1 != 0,
             settle_commits: rule & 2 != 0,
             settle_autocommit: rule & 4 != 0,
-            ..Rules::default()
+            ..SessionOptions::default()
         };
         let (mut session, mut backend, mut statement_cache) = (new_session(rules), new_backend(), StatementCache::new(0, 1));
         let (mut client, mut server) = (Vec::new(), Vec::new());
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         for (side, bytes) in turns {
             out.clear();
             match side {
@@ -63,7 +63,7 @@ proptest! {
                     server.drain(..used);
                 }
                 _ => {
-                    session.lost(Loss::Silent, None, &mut out);
+                    session.lost(ConnectionLoss::Silent, None, &mut out);
                     session.take_retry();
                     server.clear();
                     session.attach(&mut backend, &mut out);

@@ -1,17 +1,17 @@
 //! Clients behind sessions hear what they would hear from a server of their own.
 
 use proptest::prelude::*;
-use route::{Mode, Rules};
+use route::{PoolingMode, SessionOptions};
 use wire::front;
 
-use crate::pool::{Dice, Pool, directly};
-use crate::server::Shared;
-use crate::words::{Say, readable};
+use crate::messages::{MessageBuilder, readable};
+use crate::pool::{Pool, SeededRng, directly};
+use crate::server::SharedDatabase;
 
 /// One request, anyhow.
-fn request(say: Say, dice: &mut Dice, row: &mut u64, blocks: bool) -> Say {
+fn request(say: MessageBuilder, dice: &mut SeededRng, row: &mut u64, blocks: bool) -> MessageBuilder {
     *row += 1;
-    let text = |dice: &mut Dice, row: u64| match dice.below(if blocks { 17 } else { 14 }) {
+    let text = |dice: &mut SeededRng, row: u64| match dice.below(if blocks { 17 } else { 14 }) {
         0..3 => "SELECT 1".into(),
         3..6 => format!("INSERT INTO t VALUES ({row})"),
         6 => "FAIL".into(),
@@ -49,8 +49,12 @@ fn request(say: Say, dice: &mut Dice, row: &mut u64, blocks: bool) -> Say {
     }
 }
 
-fn batch(say: Say, dice: &mut Dice, text: impl Fn(&mut Dice) -> String) -> Say {
-    let name = |dice: &mut Dice| ["", "", "a", "b"][dice.below(4)];
+fn batch(
+    say: MessageBuilder,
+    dice: &mut SeededRng,
+    text: impl Fn(&mut SeededRng) -> String,
+) -> MessageBuilder {
+    let name = |dice: &mut SeededRng| ["", "", "a", "b"][dice.below(4)];
     let mut say = say;
     for _ in 0..=dice.below(4) {
         let n = name(dice);
@@ -77,7 +81,7 @@ fn batch(say: Say, dice: &mut Dice, text: impl Fn(&mut Dice) -> String) -> Say {
     say.sync()
 }
 
-fn copy(say: Say, dice: &mut Dice, row: u64) -> Say {
+fn copy(say: MessageBuilder, dice: &mut SeededRng, row: u64) -> MessageBuilder {
     let extended = dice.one_in(2);
     let say = if extended { say.run("COPY t FROM stdin") } else { say.query("COPY t FROM stdin") };
     let say = if extended && dice.one_in(2) { say.sync() } else { say };
@@ -87,9 +91,9 @@ fn copy(say: Say, dice: &mut Dice, row: u64) -> Say {
     if extended { say.sync().run("SELECT 3").sync() } else { say }
 }
 
-fn script(dice: &mut Dice, client: u64, requests: usize, blocks: bool) -> Vec<u8> {
+fn script(dice: &mut SeededRng, client: u64, requests: usize, blocks: bool) -> Vec<u8> {
     let mut row = client * 1000 + 1000;
-    let say = (0..requests).fold(Say::default(), |say, _| request(say, dice, &mut row, blocks));
+    let say = (0..requests).fold(MessageBuilder::default(), |say, _| request(say, dice, &mut row, blocks));
     // However it went, it ends in order.
     say.sync().query("ROLLBACK").0
 }
@@ -110,9 +114,9 @@ fn comparable(bytes: &[u8]) -> Vec<String> {
     said
 }
 
-fn check(seed: u64, requests: usize, mode: Mode) -> Result<(), TestCaseError> {
-    let dice = &mut Dice::new(seed);
-    let rules = Rules {
+fn check(seed: u64, requests: usize, mode: PoolingMode) -> Result<(), TestCaseError> {
+    let dice = &mut SeededRng::new(seed);
+    let rules = SessionOptions {
         mode,
         rides: dice.one_in(2),
         settle_commits: dice.one_in(2),
@@ -120,12 +124,12 @@ fn check(seed: u64, requests: usize, mode: Mode) -> Result<(), TestCaseError> {
     };
     let count = 1 + dice.below(3);
     let scripts: Vec<Vec<u8>> =
-        (0..count).map(|i| script(dice, i as u64, requests, mode != Mode::Statement)).collect();
-    let (alone, together) = (Shared::default(), Shared::default());
+        (0..count).map(|i| script(dice, i as u64, requests, mode != PoolingMode::Statement)).collect();
+    let (alone, together) = (SharedDatabase::default(), SharedDatabase::default());
     let direct: Vec<Vec<u8>> = scripts.iter().map(|script| directly(script, &alone)).collect();
     // Whoever has a temporary table keeps its server.
     let keeps = scripts.iter().any(|script| script.windows(12).any(|w| w == b"TEMP TABLE x"));
-    let servers = if mode == Mode::Session || keeps { count } else { 1 + dice.below(3) };
+    let servers = if mode == PoolingMode::Session || keeps { count } else { 1 + dice.below(3) };
     let mut pool = Pool::new(rules, scripts.clone(), servers, &together);
     pool.patient = dice.one_in(2);
     let done = pool.run(dice);
@@ -133,7 +137,7 @@ fn check(seed: u64, requests: usize, mode: Mode) -> Result<(), TestCaseError> {
         let (heard, direct) = (comparable(&client.heard), comparable(direct));
         let at = heard.iter().zip(&direct).take_while(|(a, b)| a == b).count();
         if at < heard.len().max(direct.len()) || done.is_err() {
-            let asked = crate::words::messages(&scripts[i]);
+            let asked = crate::messages::messages(&scripts[i]);
             let asked: Vec<String> = asked
                 .iter()
                 .map(|(t, b)| format!("{t} {}", String::from_utf8_lossy(b).replace('\0', ".")))
@@ -156,16 +160,16 @@ proptest! {
 
     #[test]
     fn transaction_mode(seed in 0_u64..u64::MAX, requests in 1_usize..12) {
-        check(seed, requests, Mode::Transaction)?;
+        check(seed, requests, PoolingMode::Transaction)?;
     }
 
     #[test]
     fn session_mode(seed in 0_u64..u64::MAX, requests in 1_usize..12) {
-        check(seed, requests, Mode::Session)?;
+        check(seed, requests, PoolingMode::Session)?;
     }
 
     #[test]
     fn statement_mode(seed in 0_u64..u64::MAX, requests in 1_usize..12) {
-        check(seed, requests, Mode::Statement)?;
+        check(seed, requests, PoolingMode::Statement)?;
     }
 }

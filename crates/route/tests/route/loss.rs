@@ -1,25 +1,25 @@
 //! A server is killed at every message and every byte. A judge who sees the database says whether
 //! what the client was told is true.
 
-use route::Rules;
-use route::session::Loss;
+use route::SessionOptions;
+use route::session::ConnectionLoss;
 
-use crate::words::{Say, messages, readable};
-use crate::world::{Death, Step1, World, lives};
+use crate::messages::{MessageBuilder, messages, readable};
+use crate::world::{ScriptStep, ServerCrash, World, lives};
 
-pub fn step(say: Say, rows: &[u64], block: bool) -> Step1 {
-    Step1 { bytes: say.0, rows: rows.into(), block }
+pub fn step(say: MessageBuilder, rows: &[u64], block: bool) -> ScriptStep {
+    ScriptStep { bytes: say.0, rows: rows.into(), block }
 }
 
-pub fn query(text: &str) -> Say {
-    Say::default().query(text)
+pub fn query(text: &str) -> MessageBuilder {
+    MessageBuilder::default().query(text)
 }
 
-pub fn run(text: &str) -> Say {
-    Say::default().run(text).sync()
+pub fn run(text: &str) -> MessageBuilder {
+    MessageBuilder::default().run(text).sync()
 }
 
-fn simple() -> Vec<Step1> {
+fn simple() -> Vec<ScriptStep> {
     vec![
         step(query("SELECT 1"), &[], false),
         step(query("INSERT INTO t VALUES (1)"), &[1], false),
@@ -36,22 +36,30 @@ fn simple() -> Vec<Step1> {
     ]
 }
 
-fn extended() -> Vec<Step1> {
+fn extended() -> Vec<ScriptStep> {
     vec![
         step(run("INSERT INTO t VALUES (1)"), &[1], false),
         step(run("BEGIN"), &[], true),
         step(
-            Say::default().parse("a", "INSERT INTO t VALUES (2)").bind("", "a").execute("", 0).sync(),
+            MessageBuilder::default()
+                .parse("a", "INSERT INTO t VALUES (2)")
+                .bind("", "a")
+                .execute("", 0)
+                .sync(),
             &[],
             true,
         ),
         step(run("COMMIT"), &[2], true),
-        step(Say::default().parse("b", "SELECT 1").bind("", "b").execute("", 0).sync(), &[], false),
-        step(Say::default().run("BEGIN").run("INSERT INTO t VALUES (3)").sync(), &[], true),
-        step(run("COMMIT"), &[3], true),
-        step(Say::default().bind("", "b").execute("", 0).sync(), &[], false),
         step(
-            Say::default().run("INSERT INTO t VALUES (4)").run("INSERT INTO t VALUES (5)").sync(),
+            MessageBuilder::default().parse("b", "SELECT 1").bind("", "b").execute("", 0).sync(),
+            &[],
+            false,
+        ),
+        step(MessageBuilder::default().run("BEGIN").run("INSERT INTO t VALUES (3)").sync(), &[], true),
+        step(run("COMMIT"), &[3], true),
+        step(MessageBuilder::default().bind("", "b").execute("", 0).sync(), &[], false),
+        step(
+            MessageBuilder::default().run("INSERT INTO t VALUES (4)").run("INSERT INTO t VALUES (5)").sync(),
             &[4, 5],
             false,
         ),
@@ -59,20 +67,20 @@ fn extended() -> Vec<Step1> {
 }
 
 /// Statements that are prepared, closed and prepared anew in the request that may be run again.
-fn names() -> Vec<Step1> {
-    let close = |name| Say::default().of_statement(wire::front::CLOSE, name);
-    let insert = |say: Say, row| {
+fn names() -> Vec<ScriptStep> {
+    let close = |name| MessageBuilder::default().of_statement(wire::front::CLOSE, name);
+    let insert = |say: MessageBuilder, row| {
         say.parse("a", &format!("INSERT INTO t VALUES ({row})")).bind("", "a").execute("", 0).sync()
     };
     vec![
-        step(insert(Say::default(), 1), &[1], false),
+        step(insert(MessageBuilder::default(), 1), &[1], false),
         step(insert(close("a"), 2), &[2], false),
         step(close("a").sync(), &[], false),
-        step(insert(Say::default(), 4), &[4], false),
+        step(insert(MessageBuilder::default(), 4), &[4], false),
     ]
 }
 
-fn odd() -> Vec<Step1> {
+fn odd() -> Vec<ScriptStep> {
     vec![
         step(query("INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)"), &[1, 2], false),
         step(query("BEGIN; INSERT INTO t VALUES (3)"), &[], true),
@@ -87,18 +95,18 @@ fn odd() -> Vec<Step1> {
 }
 
 /// Runs a script in which the server dies, and lets the judge speak. False if it lived to the end.
-fn story(steps: &[Step1], rules: Rules, death: Death) -> bool {
-    told(steps, rules, death).0
+fn scenario(steps: &[ScriptStep], rules: SessionOptions, death: ServerCrash) -> bool {
+    reported_outcome(steps, rules, death).0
 }
 
 /// The same, and what its client was told.
-fn told(steps: &[Step1], rules: Rules, death: Death) -> (bool, Vec<u8>) {
+fn reported_outcome(steps: &[ScriptStep], rules: SessionOptions, death: ServerCrash) -> (bool, Vec<u8>) {
     let world = lives(steps, rules, death);
-    judge(steps, rules, death, &world);
+    verify(steps, rules, death, &world);
     (world.death.is_none(), world.heard)
 }
 
-fn judge(steps: &[Step1], rules: Rules, death: Death, world: &World) {
+fn verify(steps: &[ScriptStep], rules: SessionOptions, death: ServerCrash, world: &World) {
     let heard = messages(&world.heard);
     let tell =
         || format!("{rules:?} {death:?}\n{:#?}\n{:?}", readable(&world.heard), world.shared.borrow().rows);
@@ -141,7 +149,7 @@ fn judge(steps: &[Step1], rules: Rules, death: Death, world: &World) {
         if code == Some("08007")
             && rules.settle_commits
             && last
-            && death.loss == Loss::Ended
+            && death.loss == ConnectionLoss::Ended
             && !death.pipelined
         {
             let plain = step.rows != [3] || steps.len() != 9 || steps[1].rows == [3];
@@ -160,14 +168,14 @@ fn judge(steps: &[Step1], rules: Rules, death: Death, world: &World) {
     }
 }
 
-fn every_death(steps: &[Step1], rules: Rules, taints: bool) {
+fn every_crash(steps: &[ScriptStep], rules: SessionOptions, taints: bool) {
     for (pipelined, amnesia) in [(false, false), (true, false), (false, true)] {
         for worked in 0..200 {
-            let death = Death { worked, pipelined, amnesia, taints, ..Death::ended() };
-            let lived = !story(steps, rules, death);
-            story(steps, rules, Death { silently: true, ..death });
-            story(steps, rules, Death { words: true, ..death });
-            story(steps, rules, Death { promoted: true, ..death });
+            let death = ServerCrash { worked, pipelined, amnesia, taints, ..ServerCrash::ended() };
+            let lived = !scenario(steps, rules, death);
+            scenario(steps, rules, ServerCrash { silently: true, ..death });
+            scenario(steps, rules, ServerCrash { words: true, ..death });
+            scenario(steps, rules, ServerCrash { promoted: true, ..death });
             if lived {
                 break;
             }
@@ -178,29 +186,39 @@ fn every_death(steps: &[Step1], rules: Rules, taints: bool) {
 /// Requests that were sent at once, and only read: those of which nothing was shown are run again.
 #[test]
 fn reads_behind_each_other_are_run_again() {
-    let describe =
-        |name| Say::default().parse(name, "SELECT 1").of_statement(wire::front::DESCRIBE, name).sync();
-    let close = |name| Say::default().of_statement(wire::front::CLOSE, name).sync();
-    let reads = |says: Vec<Say>| says.into_iter().map(|say| step(say, &[], false)).collect::<Vec<_>>();
+    let describe = |name| {
+        MessageBuilder::default().parse(name, "SELECT 1").of_statement(wire::front::DESCRIBE, name).sync()
+    };
+    let close = |name| MessageBuilder::default().of_statement(wire::front::CLOSE, name).sync();
+    let reads =
+        |says: Vec<MessageBuilder>| says.into_iter().map(|say| step(say, &[], false)).collect::<Vec<_>>();
     let scripts = [
         reads(vec![query("SELECT 1"), query("SELECT 2"), query("SELECT 3"), query("SELECT 4")]),
         // As rust-postgres does: it closes the last statement when it prepares the next.
         reads(vec![describe("a"), run("SELECT 1"), close("a"), describe("a"), close("a"), describe("b")]),
         // A query takes the unnamed statement away; before it was there.
         reads(vec![
-            Say::default().parse("", "SELECT 1").sync(),
-            Say::default().bind("", "").execute("", 0).sync(),
+            MessageBuilder::default().parse("", "SELECT 1").sync(),
+            MessageBuilder::default().bind("", "").execute("", 0).sync(),
             query("SELECT 2"),
-            Say::default().parse("", "SELECT 3").sync(),
+            MessageBuilder::default().parse("", "SELECT 3").sync(),
         ]),
     ];
     for (rules, steps) in all_rules().flat_map(|rules| scripts.iter().map(move |steps| (rules, steps))) {
         for n in 0..8 {
-            let (pipelined, loss) = (n & 1 != 0, if n & 2 != 0 { Loss::Silent } else { Loss::Ended });
+            let (pipelined, loss) =
+                (n & 1 != 0, if n & 2 != 0 { ConnectionLoss::Silent } else { ConnectionLoss::Ended });
             for worked in 0..40 {
                 let words = n & 4 != 0;
-                let death = Death { worked, silently: n & 2 != 0, loss, pipelined, words, ..Death::ended() };
-                let (died, bytes) = told(steps, rules, death);
+                let death = ServerCrash {
+                    worked,
+                    silently: n & 2 != 0,
+                    loss,
+                    pipelined,
+                    words,
+                    ..ServerCrash::ended()
+                };
+                let (died, bytes) = reported_outcome(steps, rules, death);
                 let heard = messages(&bytes);
                 let answers = heard.split(|(tag, _)| *tag == 'Z');
                 let broken = answers.filter(|a| a.iter().any(|(tag, _)| *tag == 'E')).collect::<Vec<_>>();
@@ -216,14 +234,20 @@ fn reads_behind_each_other_are_run_again() {
     }
 }
 
-fn every_byte(steps: &[Step1], rules: Rules) {
+fn every_byte(steps: &[ScriptStep], rules: SessionOptions) {
     for (pipelined, silently) in [(false, false), (false, true), (true, false), (true, true)] {
         for worked in 0..48 {
-            let death =
-                Death { worked, silently, arrives: 0, loss: Loss::Silent, pipelined, ..Death::ended() };
+            let death = ServerCrash {
+                worked,
+                silently,
+                arrives: 0,
+                loss: ConnectionLoss::Silent,
+                pipelined,
+                ..ServerCrash::ended()
+            };
             // Every byte comes, with one number of messages or another. Where all arrives is as far as it can come.
             for arrives in (worked % 17..900).step_by(17) {
-                story(steps, rules, Death { arrives, ..death });
+                scenario(steps, rules, ServerCrash { arrives, ..death });
                 if arrives > 40 * worked {
                     break;
                 }
@@ -232,12 +256,12 @@ fn every_byte(steps: &[Step1], rules: Rules) {
     }
 }
 
-pub fn all_rules() -> impl Iterator<Item = Rules> {
-    (0..4).map(|n| Rules {
+pub fn all_rules() -> impl Iterator<Item = SessionOptions> {
+    (0..4).map(|n| SessionOptions {
         rides: true,
         settle_commits: n & 1 != 0,
         settle_autocommit: n & 2 != 0,
-        ..Rules::default()
+        ..SessionOptions::default()
     })
 }
 
@@ -245,7 +269,7 @@ pub fn all_rules() -> impl Iterator<Item = Rules> {
 fn a_server_that_ends_between_messages() {
     for rules in all_rules() {
         for steps in [simple(), extended(), names(), odd()] {
-            every_death(&steps, rules, false);
+            every_crash(&steps, rules, false);
         }
     }
 }
@@ -254,7 +278,7 @@ fn a_server_that_ends_between_messages() {
 fn a_server_that_ends_while_commits_are_not_proven() {
     for rules in all_rules() {
         for steps in [simple(), extended(), names(), odd()] {
-            every_death(&steps, rules, true);
+            every_crash(&steps, rules, true);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Sessions between clients and model servers: what clients hear, and what is true.
 
-mod again;
 mod bytes;
 mod differential;
-mod doubt;
+mod in_doubt;
 mod loss;
+mod messages;
 mod pitfalls;
 mod pool;
+mod retry;
 mod server;
 mod temporary;
-mod words;
 mod world;

@@ -33,27 +33,27 @@ pub fn literals(text: &str) -> Vec<Option<String>> {
 
 /// Messages one after another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Say(pub Vec<u8>);
+pub struct MessageBuilder(pub Vec<u8>);
 
-impl Say {
-    pub fn query(mut self, text: &str) -> Say {
+impl MessageBuilder {
+    pub fn query(mut self, text: &str) -> MessageBuilder {
         front::query(&mut self.0, text.as_bytes());
         self
     }
 
-    pub fn parse(mut self, name: &str, text: &str) -> Say {
+    pub fn parse(mut self, name: &str, text: &str) -> MessageBuilder {
         let tail = [text.as_bytes(), &[0, 0, 0]].concat();
         front::parse(&mut self.0, name.as_bytes(), &tail);
         self
     }
 
-    pub fn bind(mut self, portal: &str, statement: &str) -> Say {
+    pub fn bind(mut self, portal: &str, statement: &str) -> MessageBuilder {
         front::bind_head(&mut self.0, portal.as_bytes(), statement.as_bytes(), 6);
         self.0.extend([0; 6]);
         self
     }
 
-    pub fn execute(mut self, portal: &str, rows: i32) -> Say {
+    pub fn execute(mut self, portal: &str, rows: i32) -> MessageBuilder {
         wire::put::message(&mut self.0, front::EXECUTE, |to| {
             wire::put::cstr(to, portal.as_bytes());
             to.extend(rows.to_be_bytes());
@@ -61,12 +61,12 @@ impl Say {
         self
     }
 
-    pub fn of_statement(mut self, tag: u8, name: &str) -> Say {
+    pub fn of_statement(mut self, tag: u8, name: &str) -> MessageBuilder {
         front::of_statement(&mut self.0, tag, name.as_bytes());
         self
     }
 
-    pub fn of_portal(mut self, tag: u8, name: &str) -> Say {
+    pub fn of_portal(mut self, tag: u8, name: &str) -> MessageBuilder {
         wire::put::message(&mut self.0, tag, |to| {
             to.push(b'P');
             wire::put::cstr(to, name.as_bytes());
@@ -74,26 +74,26 @@ impl Say {
         self
     }
 
-    pub fn bare(mut self, tag: u8) -> Say {
+    pub fn bare(mut self, tag: u8) -> MessageBuilder {
         wire::put::message(&mut self.0, tag, |_| {});
         self
     }
 
-    pub fn sync(self) -> Say {
+    pub fn sync(self) -> MessageBuilder {
         self.bare(front::SYNC)
     }
 
     /// Parse, Bind, Execute of the unnamed statement.
-    pub fn run(self, text: &str) -> Say {
+    pub fn run(self, text: &str) -> MessageBuilder {
         self.parse("", text).bind("", "").execute("", 0)
     }
 
-    pub fn copy_data(mut self, text: &str) -> Say {
+    pub fn copy_data(mut self, text: &str) -> MessageBuilder {
         wire::put::message(&mut self.0, front::COPY_DATA, |to| to.extend_from_slice(text.as_bytes()));
         self
     }
 
-    pub fn copy_fail(mut self) -> Say {
+    pub fn copy_fail(mut self) -> MessageBuilder {
         wire::put::message(&mut self.0, front::COPY_FAIL, |to| wire::put::cstr(to, b"no"));
         self
     }

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use route::session::{ServerStep, Step, Taken};
-use route::{Backend, Mode, Out, Rules, Session, StatementCache};
+use route::session::{ClientStep, ReadProgress, ServerStep};
+use route::{Backend, PoolingMode, SendPlans, Session, SessionOptions, StatementCache};
 use wire::frame::Header;
 use wire::front;
 
-use crate::server::{Server, Shared};
+use crate::server::{FakeServer, SharedDatabase};
 
 /// Turns in which nothing moved after which nothing will: a long message is taken in one of 24 or so.
 const IDLE_MAX: usize = 1_000;
 
 /// Any order, the same for the same seed.
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+impl SeededRng {
+    pub fn new(seed: u64) -> SeededRng {
+        SeededRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     pub fn below(&mut self, n: usize) -> usize {
@@ -44,9 +44,9 @@ pub struct Client {
     wants: bool,
 }
 
-pub struct Linked {
+pub struct LinkedServer {
     pub backend: Backend,
-    pub server: Server,
+    pub server: FakeServer,
     /// Said, and not taken.
     waiting: Vec<u8>,
     to_server: Vec<u8>,
@@ -55,23 +55,28 @@ pub struct Linked {
 
 pub struct Pool {
     pub clients: Vec<Client>,
-    pub servers: Vec<Linked>,
+    pub servers: Vec<LinkedServer>,
     statement_cache: StatementCache,
-    mode: Mode,
+    mode: PoolingMode,
     /// Clients say nothing before they have the answer to what they said last, and answers come whole.
     pub patient: bool,
 }
 
-pub fn new_session(rules: Rules) -> Session {
-    Session::new(rules, Arc::default(), Arc::new(Server::first_reports()))
+pub fn new_session(rules: SessionOptions) -> Session {
+    Session::new(rules, Arc::default(), Arc::new(FakeServer::first_reports()))
 }
 
 pub fn new_backend() -> Backend {
-    Backend::new(1, Server::first_reports(), 2)
+    Backend::new(1, FakeServer::first_reports(), 2)
 }
 
 impl Pool {
-    pub fn new(rules: Rules, scripts: Vec<Vec<u8>>, servers: usize, database: &Shared) -> Pool {
+    pub fn new(
+        rules: SessionOptions,
+        scripts: Vec<Vec<u8>>,
+        servers: usize,
+        database: &SharedDatabase,
+    ) -> Pool {
         let client = |script| Client {
             session: new_session(rules),
             script,
@@ -81,9 +86,9 @@ impl Pool {
             server: None,
             wants: false,
         };
-        let linked = || Linked {
+        let linked = || LinkedServer {
             backend: new_backend(),
-            server: Server::new(database),
+            server: FakeServer::new(database),
             waiting: Vec::new(),
             to_server: Vec::new(),
             client: None,
@@ -98,7 +103,7 @@ impl Pool {
     }
 
     /// Runs until all is said and heard; `Err` says what stands still.
-    pub fn run(&mut self, dice: &mut Dice) -> Result<(), String> {
+    pub fn run(&mut self, dice: &mut SeededRng) -> Result<(), String> {
         let mut idle = 0;
         while idle < IDLE_MAX {
             let moved = match dice.below(4) {
@@ -116,7 +121,7 @@ impl Pool {
         }
     }
 
-    fn client_sends(&mut self, dice: &mut Dice) -> bool {
+    fn client_sends(&mut self, dice: &mut SeededRng) -> bool {
         let i = dice.below(self.clients.len());
         let c = &mut self.clients[i];
         let left = &c.script[c.sent..];
@@ -131,7 +136,7 @@ impl Pool {
         n > 0
     }
 
-    fn link(&mut self, i: usize, out: &mut Out) -> bool {
+    fn link(&mut self, i: usize, out: &mut SendPlans) -> bool {
         let c = &mut self.clients[i];
         c.wants = c.server.is_none();
         let Some(s) = self.servers.iter().position(|s| s.client.is_none() && s.backend.clean) else {
@@ -145,7 +150,7 @@ impl Pool {
         true
     }
 
-    fn hand_on(&mut self, i: usize, came_in: &[u8], out: &mut Out) {
+    fn hand_on(&mut self, i: usize, came_in: &[u8], out: &mut SendPlans) {
         let c = &mut self.clients[i];
         out.to_client.slices(came_in).for_each(|bytes| c.heard.extend_from_slice(bytes));
         let server = c.server;
@@ -156,9 +161,9 @@ impl Pool {
         out.clear();
     }
 
-    fn front(&mut self, dice: &mut Dice) -> Result<bool, String> {
+    fn front(&mut self, dice: &mut SeededRng) -> Result<bool, String> {
         let i = dice.below(self.clients.len());
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         if self.clients[i].wants && !self.link(i, &mut out) {
             return Ok(false);
         }
@@ -167,21 +172,21 @@ impl Pool {
         let asks = c.server.is_none() && c.session.asks_for_server(&came_in);
         let backend = c.server.map(|s| &mut self.servers[s].backend);
         let taken = c.session.front(&mut self.statement_cache, backend, &came_in, &mut out);
-        let links = taken == Taken { bytes: 0, step: Step::Link } && out.to_client.is_empty();
+        let links = taken == ReadProgress { bytes: 0, step: ClientStep::Link } && out.to_client.is_empty();
         assert!(links || !asks, "it would get a server without need: {taken:?}");
         c.waiting.drain(..taken.bytes);
         let moved = taken.bytes > 0 || !out.to_client.is_empty();
         self.hand_on(i, &came_in, &mut out);
         match taken.step {
-            Step::Link => return Ok(self.link(i, &mut out) || moved),
-            Step::End => return Err(format!("client {i} was ended")),
-            Step::More | Step::Wait | Step::Whole(_) => {}
+            ClientStep::Link => return Ok(self.link(i, &mut out) || moved),
+            ClientStep::End => return Err(format!("client {i} was ended")),
+            ClientStep::More | ClientStep::Wait | ClientStep::Whole(_) => {}
         }
         self.release(i);
         Ok(moved)
     }
 
-    fn server_works(&mut self, dice: &mut Dice) -> bool {
+    fn server_works(&mut self, dice: &mut SeededRng) -> bool {
         let i = dice.below(self.servers.len());
         let s = &mut self.servers[i];
         let all = self.patient || dice.one_in(2);
@@ -193,14 +198,14 @@ impl Pool {
         n > 0
     }
 
-    fn back(&mut self, dice: &mut Dice) -> Result<bool, String> {
+    fn back(&mut self, dice: &mut SeededRng) -> Result<bool, String> {
         let i = dice.below(self.servers.len());
         let s = &mut self.servers[i];
         let all = self.patient || dice.one_in(2);
         let n = if all { s.waiting.len() } else { dice.below(40) + 1 }.min(s.waiting.len());
         let Some(client) = s.client else { return Ok(false) };
         let came_in = s.waiting[..n].to_vec();
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         let (used, heard) = self.clients[client].session.back(&mut s.backend, &came_in, &mut out);
         s.waiting.drain(..used);
         self.hand_on(client, &came_in, &mut out);
@@ -216,12 +221,14 @@ impl Pool {
 
     fn release(&mut self, i: usize) {
         let c = &mut self.clients[i];
-        let Some(s) = c.server.filter(|_| c.session.is_free() && self.mode != Mode::Session) else { return };
+        let Some(s) = c.server.filter(|_| c.session.is_free() && self.mode != PoolingMode::Session) else {
+            return;
+        };
         let linked = &mut self.servers[s];
         assert!(linked.waiting.is_empty(), "it was given back with answers under way");
         // What came after a COPY had failed means nothing to the server either.
         let nothing = |(tag, _): &(char, Vec<u8>)| matches!(tag, 'd' | 'c' | 'f' | 'H');
-        let left = crate::words::messages(&linked.to_server);
+        let left = crate::messages::messages(&linked.to_server);
         assert!(left.iter().all(nothing), "it was given back with requests under way: {left:?}");
         assert!(linked.backend.clean, "it was given back unclean");
         assert!(linked.server.temps.is_empty(), "it was given back with {:?}", linked.server.temps);
@@ -248,8 +255,8 @@ fn first_request(script: &[u8], busy: bool) -> usize {
 }
 
 /// What a client hears that talks to a server of its own.
-pub fn directly(script: &[u8], database: &Shared) -> Vec<u8> {
-    let mut server = Server::new(database);
+pub fn directly(script: &[u8], database: &SharedDatabase) -> Vec<u8> {
+    let mut server = FakeServer::new(database);
     server.take(script);
     server.output
 }

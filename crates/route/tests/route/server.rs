@@ -10,11 +10,11 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use wire::back::{self, Diagnostic, Transaction};
+use wire::back::{self, Diagnostic, TransactionStatus};
 use wire::frame::{Header, cstr};
 use wire::front::{self, BindNames, Object, Parse};
 
-use crate::words::split;
+use crate::messages::split;
 
 /// What is in the database, seen by the judge.
 #[derive(Debug, Default)]
@@ -26,10 +26,10 @@ pub struct Database {
     next: u64,
 }
 
-pub type Shared = Rc<RefCell<Database>>;
+pub type SharedDatabase = Rc<RefCell<Database>>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Block {
+enum BlockState {
     #[default]
     None,
     Implicit,
@@ -37,28 +37,28 @@ enum Block {
     Failed,
 }
 
-type Failure = (&'static str, String);
-type Settings = BTreeMap<String, String>;
+type SqlError = (&'static str, String);
+type ServerSettings = BTreeMap<String, String>;
 
 /// One connection to a server.
 #[derive(Debug, Default)]
-pub struct Server {
-    database: Shared,
-    block: Block,
+pub struct FakeServer {
+    database: SharedDatabase,
+    block: BlockState,
     rows: Vec<u64>,
     xid: Option<u64>,
-    settings: Settings,
-    before: Settings,
+    settings: ServerSettings,
+    before: ServerSettings,
     /// Temporary tables now, when the transaction began, and those that go with it.
     pub temps: BTreeSet<String>,
     temps_before: BTreeSet<String>,
     dropping: BTreeSet<String>,
-    reported: Settings,
+    reported: ServerSettings,
     statements: BTreeMap<Vec<u8>, String>,
     portals: BTreeMap<Vec<u8>, String>,
     listens: bool,
     skips: bool,
-    copies: Option<Copy>,
+    copies: Option<CopyState>,
     input: Vec<u8>,
     /// Said, and not read by anybody.
     pub output: Vec<u8>,
@@ -68,25 +68,25 @@ pub struct Server {
 }
 
 #[derive(Debug)]
-struct Copy {
+struct CopyState {
     extended: bool,
     rows: Vec<u64>,
     /// Statements of the same query that come after it.
     rest: VecDeque<String>,
 }
 
-fn fail<T>(code: &'static str, text: impl Into<String>) -> Result<T, Failure> {
+fn fail<T>(code: &'static str, text: impl Into<String>) -> Result<T, SqlError> {
     Err((code, text.into()))
 }
 
-impl Server {
-    pub fn new(database: &Shared) -> Server {
-        let reported = Server::first_reports();
-        Server { database: database.clone(), reported, ..Server::default() }
+impl FakeServer {
+    pub fn new(database: &SharedDatabase) -> FakeServer {
+        let reported = FakeServer::first_reports();
+        FakeServer { database: database.clone(), reported, ..FakeServer::default() }
     }
 
     /// What it reports to one who logs in.
-    pub fn first_reports() -> Settings {
+    pub fn first_reports() -> ServerSettings {
         BTreeMap::from([("application_name".into(), String::new()), ("server_version".into(), "18".into())])
     }
 
@@ -159,16 +159,16 @@ impl Server {
         }
     }
 
-    fn error(&mut self, why: &Failure) {
+    fn error(&mut self, why: &SqlError) {
         Diagnostic::error(why.0, &why.1).put(&mut self.output);
         self.flush();
         self.copies = None;
         match self.block {
-            Block::Open | Block::Failed => {
-                self.block = Block::Failed;
+            BlockState::Open | BlockState::Failed => {
+                self.block = BlockState::Failed;
                 self.settings = self.before.clone();
             }
-            Block::Implicit | Block::None => self.undo(),
+            BlockState::Implicit | BlockState::None => self.undo(),
         }
         self.portals.clear();
     }
@@ -184,23 +184,23 @@ impl Server {
         let gone: Vec<String> =
             self.reported.keys().filter(|n| !self.settings.contains_key(*n)).cloned().collect();
         for name in gone {
-            let first = Server::first_reports().remove(&name).unwrap_or_default();
+            let first = FakeServer::first_reports().remove(&name).unwrap_or_default();
             if self.reported.insert(name.clone(), first.clone()) != Some(first.clone()) {
                 back::parameter_status(&mut self.output, name.as_bytes(), first.as_bytes());
             }
         }
         let state = match self.block {
-            Block::None | Block::Implicit => Transaction::Idle,
-            Block::Open => Transaction::Open,
-            Block::Failed => Transaction::Failed,
+            BlockState::None | BlockState::Implicit => TransactionStatus::Idle,
+            BlockState::Open => TransactionStatus::Open,
+            BlockState::Failed => TransactionStatus::Failed,
         };
         back::ready(&mut self.output, state);
         self.flushed = self.output.len();
     }
 
     fn start(&mut self) {
-        if self.block == Block::None {
-            self.block = Block::Implicit;
+        if self.block == BlockState::None {
+            self.block = BlockState::Implicit;
             self.before = self.settings.clone();
             self.temps_before = self.temps.clone();
         }
@@ -225,12 +225,12 @@ impl Server {
         }
         let dropping = std::mem::take(&mut self.dropping);
         self.temps.retain(|name| !dropping.contains(name));
-        self.block = Block::None;
+        self.block = BlockState::None;
         self.portals.clear();
     }
 
     fn undo(&mut self) {
-        if self.block != Block::None {
+        if self.block != BlockState::None {
             self.settings = std::mem::take(&mut self.before);
             self.temps = std::mem::take(&mut self.temps_before);
             self.dropping.clear();
@@ -239,12 +239,12 @@ impl Server {
             self.database.borrow_mut().fates.insert(xid, false);
         }
         self.rows.clear();
-        self.block = Block::None;
+        self.block = BlockState::None;
         self.portals.clear();
     }
 
-    fn end_implicit(&mut self) -> Result<(), Failure> {
-        if self.block != Block::Implicit {
+    fn end_implicit(&mut self) -> Result<(), SqlError> {
+        if self.block != BlockState::Implicit {
             return Ok(());
         }
         if self.rows.contains(&666) {
@@ -297,8 +297,8 @@ impl Server {
                 break;
             }
         }
-        if self.block == Block::Implicit {
-            self.block = Block::None;
+        if self.block == BlockState::Implicit {
+            self.block = BlockState::None;
         }
         self.ready();
     }
@@ -317,7 +317,7 @@ impl Server {
 
     fn call(&mut self) {
         self.start();
-        if self.block == Block::Failed {
+        if self.block == BlockState::Failed {
             self.error(&("25P02", "aborted".into()));
         } else {
             let text = self.xid.map(|xid| xid.to_string());
@@ -335,15 +335,15 @@ impl Server {
         self.ready();
     }
 
-    fn check(&self, text: &str) -> Result<(), Failure> {
+    fn check(&self, text: &str) -> Result<(), SqlError> {
         let ends = text.is_empty() || text.starts_with("COMMIT") || text.starts_with("ROLLBACK");
-        if self.block == Block::Failed && !ends {
+        if self.block == BlockState::Failed && !ends {
             return fail("25P02", "aborted");
         }
         Ok(())
     }
 
-    fn parse(&mut self, body: &[u8]) -> Result<(), Failure> {
+    fn parse(&mut self, body: &[u8]) -> Result<(), SqlError> {
         let parse = Parse::read(body).expect("a Parse");
         self.start();
         if parse.name.is_empty() {
@@ -363,7 +363,7 @@ impl Server {
         Ok(())
     }
 
-    fn statement(&self, name: &[u8]) -> Result<String, Failure> {
+    fn statement(&self, name: &[u8]) -> Result<String, SqlError> {
         let text = String::from_utf8_lossy(name);
         match self.statements.get(name) {
             Some(found) => Ok(found.clone()),
@@ -372,7 +372,7 @@ impl Server {
         }
     }
 
-    fn bind(&mut self, body: &[u8]) -> Result<(), Failure> {
+    fn bind(&mut self, body: &[u8]) -> Result<(), SqlError> {
         let names = BindNames::read(body).expect("a Bind");
         self.start();
         let text = self.statement(names.statement)?;
@@ -385,7 +385,7 @@ impl Server {
         Ok(())
     }
 
-    fn describe(&mut self, body: &[u8]) -> Result<(), Failure> {
+    fn describe(&mut self, body: &[u8]) -> Result<(), SqlError> {
         self.start();
         let text = match Object::read(body).expect("an object") {
             Object::Statement(name) => {
@@ -407,7 +407,7 @@ impl Server {
         Ok(())
     }
 
-    fn execute(&mut self, body: &[u8]) -> Result<(), Failure> {
+    fn execute(&mut self, body: &[u8]) -> Result<(), SqlError> {
         let (name, rows) = front::execute_of(body).expect("an Execute");
         self.start();
         let Some(text) = self.portals.get(name).cloned() else {
@@ -426,7 +426,7 @@ impl Server {
         self.run(&text, false)
     }
 
-    fn close(&mut self, body: &[u8]) -> Result<(), Failure> {
+    fn close(&mut self, body: &[u8]) -> Result<(), SqlError> {
         match Object::read(body).expect("an object") {
             Object::Statement(name) => self.statements.remove(name),
             Object::Portal(name) => self.portals.remove(name),

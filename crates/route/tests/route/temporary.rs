@@ -1,19 +1,23 @@
 //! Who has made temporary tables keeps its server for as long as one of them is there, and no longer.
 
-use route::session::Mode;
-use route::{Pin, Rules};
+use route::session::PoolingMode;
+use route::{Pin, SessionOptions};
 use wire::front;
 
-use crate::pool::{Dice, Pool};
-use crate::server::Shared;
-use crate::words::Say;
+use crate::messages::MessageBuilder;
+use crate::pool::{Pool, SeededRng};
+use crate::server::SharedDatabase;
 
 /// Whether a client that has said this keeps its server.
-fn keeps(say: &Say) -> bool {
+fn keeps(say: &MessageBuilder) -> bool {
     let kept = |seed| {
-        let rules = Rules { mode: Mode::Transaction, rides: seed % 2 == 0, ..Rules::default() };
-        let mut pool = Pool::new(rules, vec![say.0.clone()], 1, &Shared::default());
-        let done = pool.run(&mut Dice::new(seed));
+        let rules = SessionOptions {
+            mode: PoolingMode::Transaction,
+            rides: seed % 2 == 0,
+            ..SessionOptions::default()
+        };
+        let mut pool = Pool::new(rules, vec![say.0.clone()], 1, &SharedDatabase::default());
+        let done = pool.run(&mut SeededRng::new(seed));
         assert!(done.is_ok(), "{done:?}");
         let client = &pool.clients[0];
         let pinned = client.session.pins().iter().any(|pin| pin == Pin::Temporary);
@@ -30,8 +34,8 @@ fn keeps(say: &Say) -> bool {
     first
 }
 
-fn say(texts: &[&str]) -> Say {
-    texts.iter().fold(Say::default(), |say, text| say.query(text))
+fn send(texts: &[&str]) -> MessageBuilder {
+    texts.iter().fold(MessageBuilder::default(), |say, text| say.query(text))
 }
 
 #[test]
@@ -47,7 +51,7 @@ fn one_that_is_there_keeps_its_server() {
         &["CREATE TEMP TABLE x", "DISCARD TEMP; CREATE TEMP TABLE y"],
         &["CREATE TEMP TABLE x", "CREATE TEMP TABLE x"],
     ] {
-        assert!(keeps(&say(texts)), "{texts:?}");
+        assert!(keeps(&send(texts)), "{texts:?}");
     }
 }
 
@@ -65,19 +69,19 @@ fn one_that_is_gone_does_not() {
         &["CREATE TEMP TABLE x", "DISCARD ALL"],
         &["CREATE TEMP TABLE x", "SET work_mem TO 1", "DROP TABLE x; SET work_mem TO 2"],
     ] {
-        assert!(!keeps(&say(texts)), "{texts:?}");
+        assert!(!keeps(&send(texts)), "{texts:?}");
     }
 }
 
 /// What is sent behind a DISCARD ALL in its batch is not discarded by it.
 #[test]
 fn a_batch_makes_one_behind_its_discard() {
-    let batch = Say::default().run("DISCARD ALL").run("CREATE TEMP TABLE x").sync();
+    let batch = MessageBuilder::default().run("DISCARD ALL").run("CREATE TEMP TABLE x").sync();
     assert!(keeps(&batch));
-    let failed = Say::default().query("CREATE TEMP TABLE x").run("DISCARD ALL").bare(front::FLUSH);
+    let failed = MessageBuilder::default().query("CREATE TEMP TABLE x").run("DISCARD ALL").bare(front::FLUSH);
     assert!(keeps(&failed.run("FAIL").sync()));
-    let batch = Say::default().run("CREATE TEMP TABLE x").run("DISCARD ALL").sync();
+    let batch = MessageBuilder::default().run("CREATE TEMP TABLE x").run("DISCARD ALL").sync();
     assert!(!keeps(&batch));
-    let flushed = Say::default().run("CREATE TEMP TABLE x").run("DISCARD TEMP").bare(front::FLUSH);
+    let flushed = MessageBuilder::default().run("CREATE TEMP TABLE x").run("DISCARD TEMP").bare(front::FLUSH);
     assert!(keeps(&flushed.run("CREATE TEMP TABLE x").sync()));
 }

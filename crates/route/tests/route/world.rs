@@ -1,16 +1,16 @@
 //! One client, its session, and a server that is lost while it works.
 
-use route::session::{Fate, Loss, Outcome, ServerStep, Step};
-use route::{Backend, Out, Rules, Session, StatementCache};
+use route::session::{ClientStep, CommitOutcome, ConnectionLoss, LossAction, ServerStep};
+use route::{Backend, SendPlans, Session, SessionOptions, StatementCache};
 use wire::back::{self, Diagnostic};
 
 use crate::pool::{new_backend, new_session};
-use crate::server::{Server, Shared};
+use crate::server::{FakeServer, SharedDatabase};
 
 const READY_BYTES: usize = 6;
 
 /// One request, and the rows whose fate its answer tells.
-pub struct Step1 {
+pub struct ScriptStep {
     pub bytes: Vec<u8>,
     pub rows: Vec<u64>,
     /// It is inside of a block, or ends it.
@@ -19,14 +19,14 @@ pub struct Step1 {
 
 /// How the first server goes.
 #[derive(Clone, Copy, Debug)]
-pub struct Death {
+pub struct ServerCrash {
     /// Messages that it works on before.
     pub worked: usize,
     /// It works on one more and says nothing of it.
     pub silently: bool,
     /// So much of what it sent arrives.
     pub arrives: usize,
-    pub loss: Loss,
+    pub loss: ConnectionLoss,
     /// It says that it gives up.
     pub words: bool,
     /// All requests are sent at once.
@@ -39,14 +39,14 @@ pub struct Death {
     pub promoted: bool,
 }
 
-impl Death {
+impl ServerCrash {
     /// It ends its connection before it has worked on anything, and all that it has said arrives.
-    pub fn ended() -> Death {
-        Death {
+    pub fn ended() -> ServerCrash {
+        ServerCrash {
             worked: 0,
             silently: false,
             arrives: usize::MAX,
-            loss: Loss::Ended,
+            loss: ConnectionLoss::Ended,
             words: false,
             pipelined: false,
             amnesia: false,
@@ -59,16 +59,16 @@ impl Death {
 pub struct World {
     session: Session,
     statement_cache: StatementCache,
-    pub shared: Shared,
+    pub shared: SharedDatabase,
     backend: Option<Backend>,
-    server: Server,
+    server: FakeServer,
     /// For the server, not worked on.
     to_server: Vec<u8>,
     from_server: Vec<u8>,
     pub heard: Vec<u8>,
     worked: usize,
     arrived: usize,
-    pub death: Option<Death>,
+    pub death: Option<ServerCrash>,
     taints: bool,
     /// It has not said yet that it is no standby any more.
     promoted: bool,
@@ -78,7 +78,7 @@ pub struct World {
 }
 
 impl World {
-    fn hand_on(&mut self, out: &mut Out, came_in: &[u8]) {
+    fn hand_on(&mut self, out: &mut SendPlans, came_in: &[u8]) {
         out.to_client.slices(came_in).for_each(|bytes| self.heard.extend_from_slice(bytes));
         out.to_server.slices(came_in).for_each(|bytes| self.to_server.extend_from_slice(bytes));
         out.clear();
@@ -86,14 +86,14 @@ impl World {
 
     fn front(&mut self) {
         loop {
-            let mut out = Out::default();
+            let mut out = SendPlans::default();
             let came_in = self.waiting.clone();
             let taken =
                 self.session.front(&mut self.statement_cache, self.backend.as_mut(), &came_in, &mut out);
             self.waiting.drain(..taken.bytes);
             self.hand_on(&mut out, &came_in);
             match taken.step {
-                Step::Link => {
+                ClientStep::Link => {
                     assert!(self.backend.is_none());
                     let mut backend = new_backend();
                     if self.death.is_some_and(|death| death.promoted) {
@@ -104,8 +104,8 @@ impl World {
                     self.hand_on(&mut out, &[]);
                     self.backend = Some(backend);
                 }
-                Step::More | Step::Whole(_) | Step::Wait => return,
-                Step::End => panic!("ended"),
+                ClientStep::More | ClientStep::Whole(_) | ClientStep::Wait => return,
+                ClientStep::End => panic!("ended"),
             }
         }
     }
@@ -152,7 +152,7 @@ impl World {
         self.arrived += n;
         self.from_server.extend_from_slice(&sent[..n]);
         let came_in = std::mem::take(&mut self.from_server);
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         let Some(backend) = self.backend.as_mut() else { return };
         let (used, heard) = self.session.back(backend, &came_in, &mut out);
         self.from_server = came_in[used..].to_vec();
@@ -164,10 +164,10 @@ impl World {
     }
 
     /// The client says this, or has said it already, and the server that gets it is lost before it answers.
-    pub fn kills_its_server(&mut self, bytes: &[u8], loss: Loss) {
+    pub fn kills_its_server(&mut self, bytes: &[u8], loss: ConnectionLoss) {
         self.waiting.extend_from_slice(bytes);
         self.front();
-        self.dies(Death { loss, ..Death::ended() });
+        self.dies(ServerCrash { loss, ..ServerCrash::ended() });
     }
 
     /// The client sends `request`, and the server sends only `message` before it closes the connection.
@@ -175,10 +175,10 @@ impl World {
         self.waiting.extend_from_slice(request);
         self.front();
         self.arrives(message);
-        self.dies(Death::ended());
+        self.dies(ServerCrash::ended());
     }
 
-    fn dies(&mut self, death: Death) {
+    fn dies(&mut self, death: ServerCrash) {
         let mut words = Vec::new();
         Diagnostic::fatal("57P01", "terminating").put(&mut words);
         if death.words {
@@ -195,38 +195,38 @@ impl World {
                 self.to_server = bytes[n..].to_vec();
             }
         }
-        if death.loss == Loss::Silent && death.silently {
+        if death.loss == ConnectionLoss::Silent && death.silently {
             // It may have gone on for long.
             let rest = std::mem::take(&mut self.to_server);
             self.server.take(&rest);
         }
         let last_words = death.words.then(|| &words[wire::frame::HEADER_BYTES..]);
-        self.server = Server::new(&self.shared);
+        self.server = FakeServer::new(&self.shared);
         self.to_server.clear();
         self.from_server.clear();
         self.backend = None;
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         let mut outcome = self.session.lost(death.loss, last_words, &mut out);
         self.hand_on(&mut out, &[]);
-        if let Outcome::Settle(xid) = outcome {
+        if let LossAction::Settle(xid) = outcome {
             self.asked = true;
             let fate = match self.shared.borrow().fates.get(&xid) {
-                _ if death.amnesia => Fate::Unknown,
-                Some(true) => Fate::Committed,
-                Some(false) | None => Fate::NotCommitted,
+                _ if death.amnesia => CommitOutcome::Unknown,
+                Some(true) => CommitOutcome::Committed,
+                Some(false) | None => CommitOutcome::NotCommitted,
             };
-            outcome = self.session.settled(fate, &mut out);
+            outcome = self.session.commit_resolved(fate, &mut out);
             self.hand_on(&mut out, &[]);
         }
         match outcome {
-            Outcome::Goes => {}
-            Outcome::Again => {
+            LossAction::Goes => {}
+            LossAction::Again => {
                 let again = self.session.take_retry();
                 assert!(!again.is_empty());
                 self.waiting = [again, std::mem::take(&mut self.waiting)].concat();
             }
-            Outcome::Settle(_) => panic!("settled twice"),
-            Outcome::End => self.over = true,
+            LossAction::Settle(_) => panic!("settled twice"),
+            LossAction::End => self.over = true,
         }
     }
 }
@@ -238,12 +238,12 @@ fn first_of(bytes: &[u8]) -> Option<(usize, u8)> {
 }
 
 /// Runs a script in which the server dies.
-pub fn lives(steps: &[Step1], rules: Rules, death: Death) -> World {
-    let shared = Shared::default();
+pub fn lives(steps: &[ScriptStep], rules: SessionOptions, death: ServerCrash) -> World {
+    let shared = SharedDatabase::default();
     let mut world = World {
         session: new_session(rules),
         statement_cache: StatementCache::new(0, 1),
-        server: Server::new(&shared),
+        server: FakeServer::new(&shared),
         shared: shared.clone(),
         backend: None,
         to_server: Vec::new(),

@@ -9,16 +9,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cluster::raft_voters::{VoterChange, next_change};
 use cluster::{ClusterState, Command, NodeId};
-use consensus::{Committed, Machine, Message, ReadId};
+use consensus::{CommittedEntry, Message, RaftMachine, ReadId};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{FOLD_ENTRIES, Outgoing, TICK};
-use crate::disk::{Disk, Identity, Step};
-use crate::handle::{Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, StoreRequest, SubmitError, process_number};
-use crate::record::{RecordCodec, Unfit};
+use super::{COMPACT_ENTRIES, OutgoingMessage, TICK};
+use crate::disk::{LogIdentity, RaftStorage, WriteBatch};
+use crate::handle::{
+    READ_LIMIT, REPEAT, SUBMIT_LIMIT, StoreRequest, StoreStatus, SubmitError, process_number,
+};
+use crate::record::{CompatibilityError, RecordCodec};
 
 /// Between two tries of a disk that would not write.
-const DISK_AGAIN: Duration = Duration::from_secs(1);
+const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// So many ticks are made up for after what others said, at most: as many as there are to a heartbeat.
 const TICKS_AT_ONCE: u32 = 2;
 /// A calm follower sleeps so many ticks from its last: the next heartbeat wakes it first, and none of them could
@@ -27,83 +29,83 @@ const TICKS_FOLLOWING: u32 = 4;
 /// Answers to heartbeats that may wait for a tick; more are dropped, as a network may drop them.
 const IDLE_MAX: usize = 256;
 /// Voters are compared with members this often.
-const SEATS_EVERY: Duration = Duration::from_millis(200);
+const VOTER_SYNC_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Longest that opening waits for the log to be applied: a disk that can't be written must not keep an agent from starting.
 const REPLAY_LIMIT: Duration = Duration::from_secs(1);
 
 /// The form of messages between members, which is their first byte.
-const FORM: u8 = 1;
+const FORMAT: u8 = 1;
 /// The library's number of a snapshot message (MsgSnapshot in eraftpb).
 const SNAPSHOT_KIND: i32 = 7;
 
-enum Input {
+enum RaftInput {
     Message(NodeId, Box<Message>),
     StoreRequest(StoreRequest),
 }
 
 /// Where messages from other nodes' stores go in.
 #[derive(Clone)]
-pub struct Wire {
-    inputs: Sender<Input>,
+pub struct RaftInbox {
+    inputs: Sender<RaftInput>,
     /// Answers to heartbeats wake nobody while `replicated`: then they count only at the next tick.
-    idle: SyncSender<Input>,
+    idle: SyncSender<RaftInput>,
     replicated: Arc<AtomicBool>,
 }
 
-impl Wire {
+impl RaftInbox {
     /// A message from the store of `from`.
     pub fn deliver(&self, from: NodeId, body: Bytes) {
         let Some(message) = read_message(&body) else {
             return tracing::warn!(%from, "TAN0208: a message of its store can't be read by this build");
         };
         let may_wait = message.is_idle_answer() && self.replicated.load(Ordering::Relaxed);
-        let input = Input::Message(from, Box::new(message));
+        let input = RaftInput::Message(from, Box::new(message));
         // A closed channel means that the store ended; so does the agent then.
         if may_wait { drop(self.idle.try_send(input)) } else { drop(self.inputs.send(input)) }
     }
 }
 
-pub(super) struct Parts {
-    pub identity: Identity,
+pub(super) struct RaftNodeParts {
+    pub identity: LogIdentity,
     pub codec: RecordCodec,
-    pub machine: Machine,
-    pub disk: Disk,
+    pub machine: RaftMachine,
+    pub disk: RaftStorage,
     pub asks: mpsc::UnboundedReceiver<StoreRequest>,
     pub state: watch::Sender<Arc<ClusterState>>,
-    pub health: watch::Sender<Health>,
-    pub say: Box<dyn Fn(Outgoing) + Send>,
+    pub health: watch::Sender<StoreStatus>,
+    pub say: Box<dyn Fn(OutgoingMessage) + Send>,
 }
 
-type Answer = oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>;
+type SubmitReply = oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>;
 
-struct Waiting {
+struct PendingProposal {
     bytes: Vec<u8>,
-    answer: Answer,
+    answer: SubmitReply,
     until: Instant,
     again: Instant,
 }
 
-struct Reading {
+struct PendingRead {
     answer: oneshot::Sender<Arc<ClusterState>>,
     at: Option<u64>,
     until: Instant,
     again: Instant,
 }
 
-struct Member {
-    identity: Identity,
+struct RaftNode {
+    identity: LogIdentity,
     codec: RecordCodec,
-    machine: Machine,
-    disk: Disk,
+    machine: RaftMachine,
+    disk: RaftStorage,
     state: watch::Sender<Arc<ClusterState>>,
-    health: watch::Sender<Health>,
-    say: Box<dyn Fn(Outgoing) + Send>,
+    health: watch::Sender<StoreStatus>,
+    say: Box<dyn Fn(OutgoingMessage) + Send>,
     addresses: HashMap<u64, NodeId>,
     boot: u64,
     number: u64,
-    waiting: BTreeMap<u64, Waiting>,
-    reading: BTreeMap<u64, Reading>,
+    waiting: BTreeMap<u64, PendingProposal>,
+    reading: BTreeMap<u64, PendingRead>,
     applied: u64,
     fold_now: bool,
     seats_at: Instant,
@@ -112,19 +114,19 @@ struct Member {
 
 /// Starts the thread, which ends when every handle is gone. Returns once the log is applied: the state of the
 /// last snapshot may be many terms old, and nobody is to act on it.
-pub(super) fn spawn(parts: Parts) -> Wire {
+pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
     let (tx, rx) = channel();
     let (idle, answers) = sync_channel(IDLE_MAX);
-    let Parts { identity, codec, machine, disk, mut asks, state, health, say } = parts;
+    let RaftNodeParts { identity, codec, machine, disk, mut asks, state, health, say } = parts;
     let forward = tx.clone();
     tokio::spawn(async move {
         while let Some(ask) = asks.recv().await {
-            if forward.send(Input::StoreRequest(ask)).is_err() {
+            if forward.send(RaftInput::StoreRequest(ask)).is_err() {
                 return;
             }
         }
     });
-    let member = Member {
+    let member = RaftNode {
         identity,
         codec,
         machine,
@@ -148,11 +150,11 @@ pub(super) fn spawn(parts: Parts) -> Wire {
         std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx, &answers, &replayed));
     spawned.expect("a process that can't start a thread can't run an agent");
     let _ = replaying.recv_timeout(REPLAY_LIMIT);
-    Wire { inputs: tx, idle, replicated }
+    RaftInbox { inputs: tx, idle, replicated }
 }
 
-impl Member {
-    fn run(mut self, inputs: &Receiver<Input>, idle: &Receiver<Input>, replayed: &Sender<()>) {
+impl RaftNode {
+    fn run(mut self, inputs: &Receiver<RaftInput>, idle: &Receiver<RaftInput>, replayed: &Sender<()>) {
         let ended = self.work().and_then(|()| {
             let _ = replayed.send(());
             self.serve(inputs, idle)
@@ -164,7 +166,11 @@ impl Member {
         }
     }
 
-    fn serve(&mut self, inputs: &Receiver<Input>, idle: &Receiver<Input>) -> Result<(), Unfit> {
+    fn serve(
+        &mut self,
+        inputs: &Receiver<RaftInput>,
+        idle: &Receiver<RaftInput>,
+    ) -> Result<(), CompatibilityError> {
         let (mut ticked, mut heard) = (Instant::now(), Instant::now());
         if self.machine.voters().voters == [self.identity.raft_id] {
             self.machine.campaign();
@@ -215,7 +221,7 @@ impl Member {
             *ticked = Instant::now();
         }
         self.repeat();
-        self.seats();
+        self.sync_voters();
     }
 
     /// Whoever hears the others and waits for nothing need not wake up for each tick.
@@ -223,28 +229,28 @@ impl Member {
         self.machine.leader() != 0 && self.waiting.is_empty() && self.reading.is_empty()
     }
 
-    fn take(&mut self, input: Input) -> Result<(), Unfit> {
+    fn take(&mut self, input: RaftInput) -> Result<(), CompatibilityError> {
         match input {
-            Input::Message(from, message) => {
+            RaftInput::Message(from, message) => {
                 self.addresses.insert(message.from, from);
                 if message.to == self.identity.raft_id {
                     // An operator gave up what only we had: our state is not the group's any more.
                     if self.machine.contradicting(&message).iter().any(|e| RecordCodec::accepts_loss(&e.data))
                     {
-                        return Err(Unfit::Restored);
+                        return Err(CompatibilityError::Restored);
                     }
                     self.machine.step(&message);
                 }
             }
-            Input::StoreRequest(StoreRequest::Submit(command, answer)) => self.submit(*command, answer),
-            Input::StoreRequest(StoreRequest::Read(answer)) => self.read(answer),
+            RaftInput::StoreRequest(StoreRequest::Submit(command, answer)) => self.submit(*command, answer),
+            RaftInput::StoreRequest(StoreRequest::Read(answer)) => self.read(answer),
             // Its files are written beside it (`found`), and it hears of news from the group.
-            Input::StoreRequest(StoreRequest::Found(..) | StoreRequest::Hear(_)) => {}
+            RaftInput::StoreRequest(StoreRequest::Found(..) | StoreRequest::Hear(_)) => {}
         }
         Ok(())
     }
 
-    fn submit(&mut self, command: Command, answer: Answer) {
+    fn submit(&mut self, command: Command, answer: SubmitReply) {
         self.number += 1;
         let (number, now) = (self.number, Instant::now());
         let bytes = self.codec.propose(self.boot, number, &command);
@@ -253,15 +259,17 @@ impl Member {
         }
         // Without a leader it is dropped, and proposed again.
         propose(&mut self.machine, &bytes);
-        self.waiting
-            .insert(number, Waiting { bytes, answer, until: now + SUBMIT_LIMIT, again: now + REPEAT });
+        self.waiting.insert(
+            number,
+            PendingProposal { bytes, answer, until: now + SUBMIT_LIMIT, again: now + REPEAT },
+        );
     }
 
     fn read(&mut self, answer: oneshot::Sender<Arc<ClusterState>>) {
         self.number += 1;
         let now = Instant::now();
         self.machine.read_index(ReadId { boot: self.boot, number: self.number });
-        let reading = Reading { answer, at: None, until: now + READ_LIMIT, again: now + REPEAT };
+        let reading = PendingRead { answer, at: None, until: now + READ_LIMIT, again: now + REPEAT };
         self.reading.insert(self.number, reading);
     }
 
@@ -281,8 +289,8 @@ impl Member {
     }
 
     /// The group's leader keeps its voters in step with the members.
-    fn seats(&mut self) {
-        if !self.machine.leads() || self.seats_at.elapsed() < SEATS_EVERY {
+    fn sync_voters(&mut self) {
+        if !self.machine.leads() || self.seats_at.elapsed() < VOTER_SYNC_INTERVAL {
             return;
         }
         self.seats_at = Instant::now();
@@ -306,15 +314,15 @@ impl Member {
     }
 
     /// Everything that is ready: write, then speak, then apply.
-    fn work(&mut self) -> Result<(), Unfit> {
+    fn work(&mut self) -> Result<(), CompatibilityError> {
         if self.machine.has_forgotten() {
-            return Err(Unfit::Restored);
+            return Err(CompatibilityError::Restored);
         }
         while let Some(work) = self.machine.work() {
             self.send(&work.now);
             let hard = work.hard;
             let began = Instant::now();
-            let step = Step {
+            let step = WriteBatch {
                 snapshot: work.snapshot.as_ref(),
                 entries: &work.entries,
                 hard: hard.as_ref(),
@@ -323,7 +331,7 @@ impl Member {
             self.write(&step);
             if let Some(snapshot) = &work.snapshot {
                 self.applied = snapshot.index;
-                self.state.send_replace(Arc::new(self.codec.unfold(&snapshot.data)?));
+                self.state.send_replace(Arc::new(self.codec.decode_snapshot(&snapshot.data)?));
             }
             self.apply(&work.committed)?;
             for (read, index) in work.reads {
@@ -335,22 +343,22 @@ impl Member {
             self.send(&rest.messages);
             self.apply(&rest.committed)?;
             self.answer_reads();
-            self.fold();
-            self.tell_health(began.elapsed());
+            self.compact_log();
+            self.publish_health(began.elapsed());
         }
-        self.tell_leader();
+        self.report_leader();
         Ok(())
     }
 
     /// Blocks until it is written: a member that can't write says nothing.
-    fn write(&mut self, step: &Step<'_>) {
+    fn write(&mut self, step: &WriteBatch<'_>) {
         if step.is_empty() {
             return;
         }
         while let Err(why) = self.disk.write(step) {
             tracing::error!(%why, "TAN0205: the store can't write; this node neither votes nor agrees until it can");
             self.health.send_modify(|h| h.trouble = Some(why));
-            std::thread::sleep(DISK_AGAIN);
+            std::thread::sleep(DISK_RETRY_INTERVAL);
         }
     }
 
@@ -360,14 +368,14 @@ impl Member {
             let known = state.members.iter().find(|(_, r)| r.raft_id == m.to).map(|(n, _)| n.clone());
             let Some(to) = known.or_else(|| self.addresses.get(&m.to).cloned()) else { continue };
             let Some(bytes) = write_message(m) else { continue };
-            (self.say)(Outgoing { to, body: bytes.into(), idle: m.is_idle() });
+            (self.say)(OutgoingMessage { to, body: bytes.into(), idle: m.is_idle() });
             if m.kind == SNAPSHOT_KIND {
                 self.machine.report_snapshot_sent(m.to);
             }
         }
     }
 
-    fn apply(&mut self, committed: &[Committed]) -> Result<(), Unfit> {
+    fn apply(&mut self, committed: &[CommittedEntry]) -> Result<(), CompatibilityError> {
         let before = self.state.borrow().clone();
         let mut state = before.clone();
         let done = self.applied;
@@ -375,12 +383,12 @@ impl Member {
         for c in committed.iter().filter(|c| c.index > done) {
             self.applied = c.index;
             if let Some(voters) = &c.voters {
-                let step = Step { voters: Some(voters), ..Step::default() };
+                let step = WriteBatch { voters: Some(voters), ..WriteBatch::default() };
                 self.write(&step);
                 // Whoever joins takes only a snapshot that names it.
                 self.fold_now = true;
             }
-            let Some((head, judged)) = self.codec.judge(&state, &c.data)? else { continue };
+            let Some((head, judged)) = self.codec.apply_entry(&state, &c.data)? else { continue };
             let judged = judged.map(Arc::new);
             if let Ok(next) = &judged {
                 state = next.clone();
@@ -414,17 +422,17 @@ impl Member {
     }
 
     /// Folds a long log into a snapshot.
-    fn fold(&mut self) {
-        if self.machine.log_length() < FOLD_ENTRIES && !self.fold_now {
+    fn compact_log(&mut self) {
+        if self.machine.log_length() < COMPACT_ENTRIES && !self.fold_now {
             return;
         }
         self.fold_now = false;
-        let data = self.codec.fold(&self.state.borrow());
+        let data = self.codec.encode_snapshot(&self.state.borrow());
         let snapshot = self.machine.compact(self.applied, data);
-        self.write(&Step { snapshot: Some(&snapshot), ..Step::default() });
+        self.write(&WriteBatch { snapshot: Some(&snapshot), ..WriteBatch::default() });
     }
 
-    fn tell_health(&mut self, took: Duration) {
+    fn publish_health(&mut self, took: Duration) {
         let write_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         // How long the last write took is no news to whoever waits for some.
         self.health.send_if_modified(|h| {
@@ -434,7 +442,7 @@ impl Member {
         });
     }
 
-    fn tell_leader(&mut self) {
+    fn report_leader(&mut self) {
         let (leader, term, applied) = (self.machine.leader(), self.machine.term(), self.applied);
         let voters = self.machine.voters().voters.clone();
         self.health.send_if_modified(|h| {
@@ -445,19 +453,20 @@ impl Member {
     }
 }
 
-fn propose(machine: &mut Machine, entry: &[u8]) {
+fn propose(machine: &mut RaftMachine, entry: &[u8]) {
     if !machine.awaits_operator() || RecordCodec::accepts_loss(entry) {
         let _ = machine.propose(entry.to_vec());
     }
 }
 
 fn write_message(message: &Message) -> Option<Vec<u8>> {
-    postcard::to_extend(&(message, &message.held), vec![FORM]).ok()
+    postcard::to_extend(&(message, &message.held), vec![FORMAT]).ok()
 }
 
 fn read_message(body: &[u8]) -> Option<Message> {
     let (form, rest) = body.split_first()?;
-    let (mut message, behind) = postcard::take_from_bytes::<Message>(rest).ok().filter(|_| *form == FORM)?;
+    let (mut message, behind) =
+        postcard::take_from_bytes::<Message>(rest).ok().filter(|_| *form == FORMAT)?;
     message.held = postcard::from_bytes(behind).unwrap_or_default();
     Some(message)
 }
@@ -473,6 +482,6 @@ mod tests {
         let written = write_message(&new).unwrap();
         assert_eq!(read_message(&written), Some(new));
         assert_eq!(postcard::from_bytes::<Message>(&written[1..]).unwrap(), old);
-        assert_eq!(read_message(&postcard::to_extend(&old, vec![FORM]).unwrap()), Some(old));
+        assert_eq!(read_message(&postcard::to_extend(&old, vec![FORMAT]).unwrap()), Some(old));
     }
 }

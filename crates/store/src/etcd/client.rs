@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::config::Config;
-use super::gateway::{Endpoint, Failure, Pieces, decode, encode, number};
-use super::value::Mark;
+use super::config::EtcdOptions;
+use super::gateway::{Endpoint, EndpointError, ResponseStream, decode, encode, number};
+use super::value::CommandId;
 use crate::handle::process_number;
 
 /// Longest that one endpoint may take to answer before the next is asked.
-const TRY: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long one endpoint may take to report its version.
 const VERSION_LIMIT: Duration = Duration::from_secs(2);
 /// After every endpoint has failed in a row.
@@ -34,18 +34,18 @@ pub struct StoredValue {
 /// What stands in etcd, as far as we know: the last command that made it, or nothing. By its number alone
 /// (`mod_revision`) one value can't be told from another: after the restore of a snapshot etcd counts again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Base {
+pub enum Precondition {
     /// There is no such key.
     Nothing,
     /// The value that this command made.
-    Made(Mark),
+    Made(CommandId),
     /// Whatever etcd's revision of this number wrote, read a moment ago.
     At(i64),
 }
 
-/// What became of a question on a `Base`.
+/// What became of a question on a `Precondition`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum TxnOutcome {
     /// It stands, and what was to be put has taken its place, at this revision of etcd.
     Stands(i64),
     /// Something else is there; also where an earlier try was taken and its answer lost.
@@ -66,7 +66,7 @@ pub enum WatchEvent {
 /// No endpoint did what it was asked in time; the reason that tells most.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("TAN0217: no endpoint of etcd does what it is asked ({endpoint}: {why})")]
-pub struct Lost {
+pub struct EtcdUnavailable {
     /// Who.
     pub endpoint: String,
     /// Why.
@@ -75,7 +75,7 @@ pub struct Lost {
 
 /// The connections.
 pub struct EtcdClient {
-    config: Config,
+    config: EtcdOptions,
     /// The key that holds the cluster.
     pub key: String,
     endpoints: Vec<Endpoint>,
@@ -89,7 +89,7 @@ impl EtcdClient {
     /// # Panics
     /// Without an endpoint.
     #[must_use]
-    pub fn new(config: &Config, cluster: &str) -> EtcdClient {
+    pub fn new(config: &EtcdOptions, cluster: &str) -> EtcdClient {
         assert!(!config.endpoints.is_empty(), "a configuration names at least one");
         let key = format!("{}/{cluster}/state", config.prefix.trim_end_matches('/'));
         let endpoints: Vec<_> = config.endpoints.iter().map(|url| Endpoint::new(url)).collect();
@@ -111,8 +111,8 @@ impl EtcdClient {
 
     /// What the endpoint of `turn` did not do.
     #[must_use]
-    pub fn lost(&self, turn: usize, why: String) -> Lost {
-        Lost { endpoint: self.endpoint(turn).url.clone(), why }
+    pub fn lost(&self, turn: usize, why: String) -> EtcdUnavailable {
+        EtcdUnavailable { endpoint: self.endpoint(turn).url.clone(), why }
     }
 
     fn endpoint(&self, turn: usize) -> &Endpoint {
@@ -120,7 +120,11 @@ impl EtcdClient {
     }
 
     /// Reads linearizably, and only what is not known already.
-    pub async fn read(&self, known: Option<Base>, until: Instant) -> Result<Answer, Lost> {
+    pub async fn read(
+        &self,
+        known: Option<Precondition>,
+        until: Instant,
+    ) -> Result<TxnOutcome, EtcdUnavailable> {
         self.transact(known, None, until).await
     }
 
@@ -128,13 +132,13 @@ impl EtcdClient {
     /// most.
     ///
     /// # Errors
-    /// `Lost`: it may have been taken.
+    /// `EtcdUnavailable`: it may have been taken.
     pub async fn swap(
         &self,
-        base: Base,
-        (mark, value): (Mark, &[u8]),
+        base: Precondition,
+        (mark, value): (CommandId, &[u8]),
         until: Instant,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<TxnOutcome, EtcdUnavailable> {
         self.transact(Some(base), Some((mark, value)), until).await
     }
 
@@ -143,10 +147,10 @@ impl EtcdClient {
     /// The read makes the whole transaction linearizable, also where nothing is put.
     async fn transact(
         &self,
-        base: Option<Base>,
-        put: Option<(Mark, &[u8])>,
+        base: Option<Precondition>,
+        put: Option<(CommandId, &[u8])>,
         until: Instant,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<TxnOutcome, EtcdUnavailable> {
         // What names the last command is compared, as the state itself is too long for that.
         let (key, mark_key) = (encode(self.key.as_bytes()), encode(self.beside("mark").as_bytes()));
         let written =
@@ -154,13 +158,13 @@ impl EtcdClient {
         let puts =
             put.map(|(mark, value)| vec![written(&key, value), written(&mark_key, mark.text().as_bytes())]);
         let compare = match base {
-            Some(Base::Made(mark)) => {
+            Some(Precondition::Made(mark)) => {
                 json!({ "key": mark_key, "target": "VALUE", "result": "EQUAL", "value": encode(mark.text().as_bytes()) })
             }
-            Some(Base::Nothing) => {
+            Some(Precondition::Nothing) => {
                 json!({ "key": key, "target": "VERSION", "result": "EQUAL", "version": "0" })
             }
-            Some(Base::At(at)) => stands_at(&key, at),
+            Some(Precondition::At(at)) => stands_at(&key, at),
             // That can't be, so it is read.
             None => json!({ "key": key, "target": "VERSION", "result": "LESS", "version": "0" }),
         };
@@ -171,17 +175,22 @@ impl EtcdClient {
         });
         let (turn, answer) = self.ask("/v3/kv/txn", &body, until).await?;
         if answer["succeeded"] == true {
-            return Ok(Answer::Stands(number(&answer["header"]["revision"])));
+            return Ok(TxnOutcome::Stands(number(&answer["header"]["revision"])));
         }
         let held = held(&answer["responses"][0]["response_range"]["kvs"][0]);
-        held.map(Answer::Other).map_err(|why| self.lost(turn, why.to_string()))
+        held.map(TxnOutcome::Other).map_err(|why| self.lost(turn, why.to_string()))
     }
 
     /// Names `mark` again as what made the value of revision `at`, where nothing is named; whether that was so.
     ///
     /// # Errors
-    /// `Lost`: it may be named.
-    pub async fn mark_again(&self, mark: Mark, at: i64, until: Instant) -> Result<bool, Lost> {
+    /// `EtcdUnavailable`: it may be named.
+    pub async fn mark_again(
+        &self,
+        mark: CommandId,
+        at: i64,
+        until: Instant,
+    ) -> Result<bool, EtcdUnavailable> {
         let (key, mark_key) = (encode(self.key.as_bytes()), encode(self.beside("mark").as_bytes()));
         let body = json!({
             "compare": [
@@ -195,7 +204,7 @@ impl EtcdClient {
     }
 
     /// What was last written down for this member, if anything.
-    pub async fn remembered(&self, node: &str, until: Instant) -> Result<Option<Vec<u8>>, Lost> {
+    pub async fn remembered(&self, node: &str, until: Instant) -> Result<Option<Vec<u8>>, EtcdUnavailable> {
         let body = json!({ "key": encode(self.beside(&format!("member/{node}")).as_bytes()) });
         let (turn, answer) = self.ask("/v3/kv/range", &body, until).await?;
         let held = held(&answer["kvs"][0]).map_err(|why| self.lost(turn, why.to_string()))?;
@@ -205,24 +214,24 @@ impl EtcdClient {
     /// Writes something down for this member.
     ///
     /// # Errors
-    /// `Lost`: it may be written.
-    pub async fn remember(&self, node: &str, what: &[u8], until: Instant) -> Result<(), Lost> {
+    /// `EtcdUnavailable`: it may be written.
+    pub async fn remember(&self, node: &str, what: &[u8], until: Instant) -> Result<(), EtcdUnavailable> {
         let key = encode(self.beside(&format!("member/{node}")).as_bytes());
         self.ask("/v3/kv/put", &json!({ "key": key, "value": encode(what) }), until).await.map(drop)
     }
 
-    async fn ask(&self, path: &str, body: &Value, until: Instant) -> Result<(usize, Value), Lost> {
+    async fn ask(&self, path: &str, body: &Value, until: Instant) -> Result<(usize, Value), EtcdUnavailable> {
         self.in_turn(until, |turn| self.endpoint(turn).ask(&self.config, path, body)).await
     }
 
     /// Every change of the key from now on, and whose turn it was; what was before has to be read once it has
     /// begun.
-    pub async fn watch(&self, until: Instant) -> Result<(usize, Watch), Lost> {
+    pub async fn watch(&self, until: Instant) -> Result<(usize, Watch), EtcdUnavailable> {
         let body = json!({ "create_request": { "key": encode(self.key.as_bytes()) } });
         self.in_turn(until, |turn| self.begin_watch(turn, &body)).await
     }
 
-    async fn begin_watch(&self, turn: usize, body: &Value) -> Result<Watch, Failure> {
+    async fn begin_watch(&self, turn: usize, body: &Value) -> Result<Watch, EndpointError> {
         // etcd answers a watch that has an expired token with status 200 and cancels it, in some versions for
         // "permission denied". A read reports the expiry as an error, which renews the login.
         if self.config.user.is_some() {
@@ -232,8 +241,8 @@ impl EtcdClient {
         let mut watch = Watch(self.endpoint(turn).follow(&self.config, "/v3/watch", body).await?);
         match watch.next().await? {
             WatchEvent::Begun => Ok(watch),
-            WatchEvent::Written(_) => Err(Failure::Other("it begins in the middle".into())),
-            WatchEvent::Over(why) => Err(Failure::Other(format!("it does not watch: {why}"))),
+            WatchEvent::Written(_) => Err(EndpointError::Other("it begins in the middle".into())),
+            WatchEvent::Over(why) => Err(EndpointError::Other(format!("it does not watch: {why}"))),
         }
     }
 
@@ -248,15 +257,19 @@ impl EtcdClient {
     }
 
     /// Tries one endpoint after the other until the time is over; rests a little when all were asked in vain.
-    async fn in_turn<T, F>(&self, until: Instant, ask: impl Fn(usize) -> F) -> Result<(usize, T), Lost>
+    async fn in_turn<T, F>(
+        &self,
+        until: Instant,
+        ask: impl Fn(usize) -> F,
+    ) -> Result<(usize, T), EtcdUnavailable>
     where
-        F: Future<Output = Result<T, Failure>>,
+        F: Future<Output = Result<T, EndpointError>>,
     {
-        let (mut failed, mut reason) = (0_usize, None::<(usize, Failure)>);
+        let (mut failed, mut reason) = (0_usize, None::<(usize, EndpointError)>);
         loop {
             let turn = *self.turn.borrow();
-            let tried = timeout_at(until.min(Instant::now() + TRY), ask(turn)).await;
-            let why = match tried.unwrap_or(Err(Failure::Late)) {
+            let tried = timeout_at(until.min(Instant::now() + ATTEMPT_TIMEOUT), ask(turn)).await;
+            let why = match tried.unwrap_or(Err(EndpointError::Late)) {
                 Ok(answer) => return Ok((turn, answer)),
                 Err(why) => why,
             };
@@ -288,7 +301,7 @@ fn stands_at(key: &str, at: i64) -> Value {
     json!({ "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string() })
 }
 
-fn held(kv: &Value) -> Result<Option<StoredValue>, Failure> {
+fn held(kv: &Value) -> Result<Option<StoredValue>, EndpointError> {
     if kv.is_null() {
         return Ok(None);
     }
@@ -296,14 +309,14 @@ fn held(kv: &Value) -> Result<Option<StoredValue>, Failure> {
 }
 
 /// A watch of the key.
-pub struct Watch(Pieces);
+pub struct Watch(ResponseStream);
 
 impl Watch {
     /// What comes next.
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn next(&mut self) -> Result<WatchEvent, Failure> {
+    pub async fn next(&mut self) -> Result<WatchEvent, EndpointError> {
         loop {
             let Some(said) = self.0.next().await? else { return Ok(WatchEvent::Over("it ended".into())) };
             let result = &said["result"];

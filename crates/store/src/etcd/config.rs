@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 /// Where etcd is, and as whom we come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Config {
+pub struct EtcdOptions {
     /// `http://host:port` or `https://host:port`, at least one.
     pub endpoints: Vec<String>,
     /// What the keys of all clusters begin with that share this etcd.

@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::config::Config;
+use super::config::EtcdOptions;
 
 /// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -46,7 +46,7 @@ const LOGIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Why an endpoint did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum EndpointError {
     /// It did not let us in, or does not any more.
     #[error("{0}")]
     Login(String),
@@ -58,20 +58,20 @@ pub enum Failure {
     Other(String),
 }
 
-impl Failure {
+impl EndpointError {
     /// Of several the heaviest is told: neither an endpoint that is down nor the last try, which is mostly cut
     /// short, may hide that a password is wrong.
     #[must_use]
     pub fn weight(&self) -> u8 {
         match self {
-            Failure::Late => 0,
-            Failure::Other(_) => 1,
-            Failure::Login(_) => 2,
+            EndpointError::Late => 0,
+            EndpointError::Other(_) => 1,
+            EndpointError::Login(_) => 2,
         }
     }
 
-    fn other(why: impl ToString) -> Failure {
-        Failure::Other(why.to_string())
+    fn other(why: impl ToString) -> EndpointError {
+        EndpointError::Other(why.to_string())
     }
 }
 
@@ -90,7 +90,7 @@ struct Login {
     /// What the last one gave.
     token: Option<String>,
     /// It outlives the question that began it, or one that takes longer than a question may would never end.
-    under_way: Option<JoinHandle<Result<Option<String>, Failure>>>,
+    under_way: Option<JoinHandle<Result<Option<String>, EndpointError>>>,
 }
 
 /// Bytes as etcd's JSON has them.
@@ -109,8 +109,8 @@ pub fn number(value: &Value) -> i64 {
 ///
 /// # Errors
 /// It is no base64.
-pub fn decode(value: &Value) -> Result<Vec<u8>, Failure> {
-    STANDARD.decode(value.as_str().unwrap_or_default()).map_err(Failure::other)
+pub fn decode(value: &Value) -> Result<Vec<u8>, EndpointError> {
+    STANDARD.decode(value.as_str().unwrap_or_default()).map_err(EndpointError::other)
 }
 
 impl Endpoint {
@@ -124,7 +124,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// What it said, or why it said nothing. Whoever gives up waiting leaves nothing behind but a login.
-    pub async fn ask(&self, config: &Config, path: &str, body: &Value) -> Result<Value, Failure> {
+    pub async fn ask(&self, config: &EtcdOptions, path: &str, body: &Value) -> Result<Value, EndpointError> {
         let (ask, answer) = self.send(config, path, body).await?;
         let answer = whole(answer).await?;
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
@@ -135,19 +135,25 @@ impl Endpoint {
     }
 
     /// Asks for what comes in pieces, on a connection of its own.
-    pub async fn follow(&self, config: &Config, path: &str, body: &Value) -> Result<Pieces, Failure> {
+    pub async fn follow(
+        &self,
+        config: &EtcdOptions,
+        path: &str,
+        body: &Value,
+    ) -> Result<ResponseStream, EndpointError> {
         let (ask, answer) = self.send(config, path, body).await?;
         let token = self.login.lock().await.token.clone();
-        Ok(Pieces { _ask: ask, token, body: answer.into_body(), unread: Vec::new() })
+        Ok(ResponseStream { _ask: ask, token, body: answer.into_body(), unread: Vec::new() })
     }
 
     /// The version of the etcd server. It needs no login.
-    pub async fn version(&self, config: &Config) -> Result<String, Failure> {
+    pub async fn version(&self, config: &EtcdOptions) -> Result<String, EndpointError> {
         let mut ask = self.connection(config).await?;
         let request = Request::get("/version").header("Host", self.host()).body(Full::default());
-        let answer = ask.send_request(request.map_err(Failure::other)?).await.map_err(Failure::other)?;
+        let answer =
+            ask.send_request(request.map_err(EndpointError::other)?).await.map_err(EndpointError::other)?;
         let version = whole(answer).await?["etcdserver"].as_str().map(one_line);
-        version.ok_or_else(|| Failure::other("it reports no version"))
+        version.ok_or_else(|| EndpointError::other("it reports no version"))
     }
 
     fn host(&self) -> &str {
@@ -157,13 +163,13 @@ impl Endpoint {
     /// With a new login where the old one is good for nothing any more.
     async fn send(
         &self,
-        config: &Config,
+        config: &EtcdOptions,
         path: &str,
         body: &Value,
-    ) -> Result<(Connection, Response<Incoming>), Failure> {
+    ) -> Result<(Connection, Response<Incoming>), EndpointError> {
         let token = self.login(config, None).await?;
         match self.exchange(config, path, body, token.as_deref()).await {
-            Err(Failure::Login(_)) if config.user.is_some() => {
+            Err(EndpointError::Login(_)) if config.user.is_some() => {
                 let token = self.login(config, Some(token)).await?;
                 self.exchange(config, path, body, token.as_deref()).await
             }
@@ -172,7 +178,11 @@ impl Endpoint {
     }
 
     /// The token that a login gives, other than `stale`. None where nobody has to log in.
-    async fn login(&self, config: &Config, stale: Option<Option<String>>) -> Result<Option<String>, Failure> {
+    async fn login(
+        &self,
+        config: &EtcdOptions,
+        stale: Option<Option<String>>,
+    ) -> Result<Option<String>, EndpointError> {
         let Some(user) = &config.user else { return Ok(None) };
         let mut login = self.login.lock().await;
         if login.token.is_some() && stale.is_none_or(|old| old != login.token) {
@@ -180,26 +190,26 @@ impl Endpoint {
         }
         let under_way = login.under_way.get_or_insert_with(|| {
             let asked = Endpoint::new(&self.url).authenticate(config.clone(), user.clone());
-            tokio::spawn(async { timeout(LOGIN_LIMIT, asked).await.unwrap_or(Err(Failure::Late)) })
+            tokio::spawn(async { timeout(LOGIN_LIMIT, asked).await.unwrap_or(Err(EndpointError::Late)) })
         });
         let ended = under_way.await;
         login.under_way = None;
-        login.token = ended.map_err(Failure::other)??;
+        login.token = ended.map_err(EndpointError::other)??;
         Ok(login.token.clone())
     }
 
     async fn authenticate(
         self,
-        config: Config,
+        config: EtcdOptions,
         (name, file): (String, PathBuf),
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, EndpointError> {
         let password = aside(move || read(&file)).await?;
         let password = String::from_utf8_lossy(&password);
         let body = json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) });
         let asked = self.exchange(&config, "/v3/auth/authenticate", &body, None).await;
         let answer = match asked {
             Ok((_, answer)) => whole(answer).await?,
-            Err(Failure::Other(why)) if why == AUTH_DISABLED => return Ok(None),
+            Err(EndpointError::Other(why)) if why == AUTH_DISABLED => return Ok(None),
             Err(why) => return Err(why),
         };
         Ok(answer["token"].as_str().map(ToString::to_string))
@@ -207,11 +217,11 @@ impl Endpoint {
 
     async fn exchange(
         &self,
-        config: &Config,
+        config: &EtcdOptions,
         path: &str,
         body: &Value,
         token: Option<&str>,
-    ) -> Result<(Connection, Response<Incoming>), Failure> {
+    ) -> Result<(Connection, Response<Incoming>), EndpointError> {
         let mut ask = self.connection(config).await?;
         let mut request = Request::post(path)
             .header("Host", self.host())
@@ -221,11 +231,11 @@ impl Endpoint {
         if let Some(token) = token {
             request = request.header("Authorization", token);
         }
-        let request = request.body(Full::from(body.to_string())).map_err(Failure::other)?;
-        let answer = ask.send_request(request).await.map_err(|e| Failure::other(innermost(&e)))?;
+        let request = request.body(Full::from(body.to_string())).map_err(EndpointError::other)?;
+        let answer = ask.send_request(request).await.map_err(|e| EndpointError::other(innermost(&e)))?;
         match answer.status() {
             StatusCode::OK => Ok((ask, answer)),
-            StatusCode::NOT_FOUND => Err(Failure::Other(
+            StatusCode::NOT_FOUND => Err(EndpointError::Other(
                 "it has no HTTP gateway at /v3: this needs etcd 3.4 or newer with the gateway enabled; in a configuration file, set 'enable-grpc-gateway: true'".into(),
             )),
             status => {
@@ -235,7 +245,7 @@ impl Endpoint {
         }
     }
 
-    async fn connection(&self, config: &Config) -> Result<Connection, Failure> {
+    async fn connection(&self, config: &EtcdOptions) -> Result<Connection, EndpointError> {
         loop {
             let kept = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
             let Some(mut kept) = kept else { break };
@@ -243,8 +253,9 @@ impl Endpoint {
                 return Ok(kept);
             }
         }
-        let (scheme, host) = self.url.split_once("://").ok_or_else(|| Failure::other("it is no URL"))?;
-        let stream = TcpStream::connect(host).await.map_err(Failure::other)?;
+        let (scheme, host) =
+            self.url.split_once("://").ok_or_else(|| EndpointError::other("it is no URL"))?;
+        let stream = TcpStream::connect(host).await.map_err(EndpointError::other)?;
         let _ = stream.set_nodelay(true);
         let socket = SockRef::from(&stream);
         let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE));
@@ -253,81 +264,81 @@ impl Endpoint {
             return converse(stream).await;
         }
         let name = cluster::address::host_of(host).to_string();
-        let name = ServerName::try_from(name).map_err(Failure::other)?;
+        let name = ServerName::try_from(name).map_err(EndpointError::other)?;
         let config = config.clone();
         let connector = TlsConnector::from(Arc::new(aside(move || tls(&config)).await?));
-        converse(connector.connect(name, stream).await.map_err(Failure::other)?).await
+        converse(connector.connect(name, stream).await.map_err(EndpointError::other)?).await
     }
 }
 
 async fn converse(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<Connection, Failure> {
-    let (ask, connection) = handshake(TokioIo::new(stream)).await.map_err(Failure::other)?;
+) -> Result<Connection, EndpointError> {
+    let (ask, connection) = handshake(TokioIo::new(stream)).await.map_err(EndpointError::other)?;
     // It ends with the last that is asked on it.
     tokio::spawn(connection);
     Ok(ask)
 }
 
 /// Files are read at each connection, so that they may be replaced.
-fn tls(config: &Config) -> Result<ClientConfig, Failure> {
+fn tls(config: &EtcdOptions) -> Result<ClientConfig, EndpointError> {
     let mut roots = RootCertStore::empty();
     if let Some(ca) = &config.ca {
         for certificate in certificates(ca)? {
-            roots.add(certificate).map_err(Failure::other)?;
+            roots.add(certificate).map_err(EndpointError::other)?;
         }
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(Failure::other)?.with_root_certificates(roots);
+    let builder = builder.map_err(EndpointError::other)?.with_root_certificates(roots);
     let Some((certificate, key)) = &config.identity else { return Ok(builder.with_no_client_auth()) };
-    let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(Failure::other)?;
-    builder.with_client_auth_cert(certificates(certificate)?, key).map_err(Failure::other)
+    let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(EndpointError::other)?;
+    builder.with_client_auth_cert(certificates(certificate)?, key).map_err(EndpointError::other)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, EndpointError> {
     let pem = read(path)?;
-    CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(Failure::other)
+    CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(EndpointError::other)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+fn read(path: &Path) -> Result<Vec<u8>, EndpointError> {
     text_file::read_bytes(path, text_file::BYTES_MAX)
-        .map_err(|why| Failure::Other(format!("'{}' can't be read: {why}", path.display())))
+        .map_err(|why| EndpointError::Other(format!("'{}' can't be read: {why}", path.display())))
 }
 
 /// Has files read on a thread that may wait for a disk, as those that carry heartbeats may not. One at a time:
 /// a disk that hangs takes one thread, however often we try.
 async fn aside<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
+    work: impl FnOnce() -> Result<T, EndpointError> + Send + 'static,
+) -> Result<T, EndpointError> {
     static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let turn = TURN.lock().await;
     let worked = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         work()
     });
-    worked.await.map_err(Failure::other)?
+    worked.await.map_err(EndpointError::other)?
 }
 
-async fn whole(answer: Response<Incoming>) -> Result<Value, Failure> {
-    serde_json::from_slice(&collect(answer).await?).map_err(Failure::other)
+async fn whole(answer: Response<Incoming>) -> Result<Value, EndpointError> {
+    serde_json::from_slice(&collect(answer).await?).map_err(EndpointError::other)
 }
 
-async fn collect(answer: Response<Incoming>) -> Result<Bytes, Failure> {
+async fn collect(answer: Response<Incoming>) -> Result<Bytes, EndpointError> {
     let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-    Ok(body.map_err(Failure::other)?.to_bytes())
+    Ok(body.map_err(EndpointError::other)?.to_bytes())
 }
 
 /// Interprets an error response: JSON from etcd itself, or plain text from its HTTP layer or from a proxy.
-fn failure(status: StatusCode, body: &[u8], secret: Option<&str>) -> Failure {
+fn failure(status: StatusCode, body: &[u8], secret: Option<&str>) -> EndpointError {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = json["message"].as_str().or(json["error"].as_str()).filter(|said| !said.is_empty());
     let text = String::from_utf8_lossy(body);
     if message.is_some_and(|message| message.contains(AUTH_DISABLED)) {
-        return Failure::other(AUTH_DISABLED);
+        return EndpointError::other(AUTH_DISABLED);
     }
     if message.is_none() && text.contains("CommonName") {
-        return Failure::Login(
+        return EndpointError::Login(
             "etcd's HTTP gateway refuses client certificates that have a common name (CN) while \
             authentication is enabled; use a certificate without one, and log in with --etcd-user"
                 .into(),
@@ -341,7 +352,7 @@ fn failure(status: StatusCode, body: &[u8], secret: Option<&str>) -> Failure {
         None if is_login => format!("authentication failed with status {status}"),
         None => format!("it answered with status {status}"),
     };
-    if is_login { Failure::Login(said) } else { Failure::Other(said) }
+    if is_login { EndpointError::Login(said) } else { EndpointError::Other(said) }
 }
 
 /// A server's text as one short line; `None` if it is empty or repeats the request's `secret`.
@@ -367,7 +378,7 @@ fn innermost(why: &dyn std::error::Error) -> String {
 }
 
 /// An answer that goes on.
-pub struct Pieces {
+pub struct ResponseStream {
     /// The connection lives as long as this.
     _ask: Connection,
     token: Option<String>,
@@ -375,7 +386,7 @@ pub struct Pieces {
     unread: Vec<u8>,
 }
 
-impl Pieces {
+impl ResponseStream {
     /// The reason that a piece gives for an error, filtered like an error response.
     #[must_use]
     pub fn shown(&self, reason: &str) -> Option<String> {
@@ -386,17 +397,17 @@ impl Pieces {
     ///
     /// # Errors
     /// The connection broke, or it said what can't be read.
-    pub async fn next(&mut self) -> Result<Option<Value>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<Value>, EndpointError> {
         loop {
             if let Some(end) = self.unread.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = self.unread.drain(..=end).collect();
-                return serde_json::from_slice(&line).map(Some).map_err(Failure::other);
+                return serde_json::from_slice(&line).map(Some).map_err(EndpointError::other);
             }
             if self.unread.len() > ANSWER_BYTES_MAX {
-                return Err(Failure::other("its answer has no end"));
+                return Err(EndpointError::other("its answer has no end"));
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
-            let frame = frame.map_err(|e| Failure::other(innermost(&e)))?;
+            let frame = frame.map_err(|e| EndpointError::other(innermost(&e)))?;
             self.unread.extend(frame.data_ref().into_iter().flatten());
         }
     }
@@ -406,7 +417,7 @@ impl Pieces {
 mod tests {
     use super::*;
 
-    fn of(status: u16, body: &str, secret: &str) -> Failure {
+    fn of(status: u16, body: &str, secret: &str) -> EndpointError {
         failure(StatusCode::from_u16(status).unwrap(), body.as_bytes(), Some(secret))
     }
 
@@ -431,16 +442,16 @@ mod tests {
 
     #[test]
     fn only_etcd_or_status_401_reports_a_failed_login() {
-        assert!(matches!(of(502, "<meta name=author> Bad gateway", "x1"), Failure::Other(_)));
-        assert!(matches!(of(401, "Denied", "x1"), Failure::Login(_)));
+        assert!(matches!(of(502, "<meta name=author> Bad gateway", "x1"), EndpointError::Other(_)));
+        assert!(matches!(of(401, "Denied", "x1"), EndpointError::Login(_)));
         // A password that occurs in etcd's own message does not change its meaning.
         let wrong = r#"{"message":"etcdserver: authentication failed, invalid user ID or password"}"#;
         let disabled = r#"{"error":"etcdserver: authentication is not enabled"}"#;
         for secret in ["x1", "etcd"] {
             assert!(
-                matches!(of(400, wrong, secret), Failure::Login(why) if why.contains("authentication failed"))
+                matches!(of(400, wrong, secret), EndpointError::Login(why) if why.contains("authentication failed"))
             );
-            assert!(matches!(of(412, disabled, secret), Failure::Other(why) if why == AUTH_DISABLED));
+            assert!(matches!(of(412, disabled, secret), EndpointError::Other(why) if why == AUTH_DISABLED));
         }
     }
 }

@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::value::Value;
+use super::value::StateRecord;
 use crate::disk::DiskError;
 use crate::record::RecordCodec;
 
 /// The form of the file.
-const FORM: u32 = 1;
+const FORMAT: u32 = 1;
 const FILE: &str = "etcd.copy";
 
 /// Who this node is in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct LocalMembership {
     form: u32,
     /// Name of the cluster.
     pub cluster: String,
@@ -32,7 +32,7 @@ pub struct Membership {
 /// How far a member's copy has come, as it is written down in etcd: by it a disk that was put back to an older
 /// copy of itself is known, which has forgotten promises too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reached {
+pub struct PersistedRevision {
     /// The seat of the member whose copy it is.
     pub seat: u64,
     /// The random number of the store that the copy is of: what an earlier cluster of the same name has left
@@ -42,28 +42,28 @@ pub struct Reached {
     pub revision: u64,
 }
 
-impl Reached {
+impl PersistedRevision {
     /// By the member in `membership`, whose disk has `value`.
     #[must_use]
-    pub fn by(membership: &Membership, value: &Value) -> Reached {
+    pub fn by(membership: &LocalMembership, value: &StateRecord) -> PersistedRevision {
         let state = &value.state;
         // Before the claim is taken its number is known here already.
         let store = if state.exists() { state.store.id } else { membership.claim };
-        Reached { seat: membership.number, store, revision: state.revision }
+        PersistedRevision { seat: membership.number, store, revision: state.revision }
     }
 
     /// Whether a disk that has come so far once lacked what `before` says.
     #[must_use]
-    pub fn lacks(self, before: Reached) -> bool {
+    pub fn lacks(self, before: PersistedRevision) -> bool {
         (self.seat, self.store) == (before.seat, before.store) && self.revision < before.revision
     }
 }
 
-impl Membership {
+impl LocalMembership {
     /// The seat of this number.
     #[must_use]
-    pub fn new(cluster: &str, number: u64, claim: u64) -> Membership {
-        Membership { form: FORM, cluster: cluster.to_string(), number, claim }
+    pub fn new(cluster: &str, number: u64, claim: u64) -> LocalMembership {
+        LocalMembership { form: FORMAT, cluster: cluster.to_string(), number, claim }
     }
 }
 
@@ -81,13 +81,18 @@ fn path(dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// `Unusable`, `OtherCluster` or `Unfit`.
-pub fn read(dir: &Path, cluster: &str, codec: RecordCodec) -> Result<(Membership, Value), DiskError> {
+pub fn read(
+    dir: &Path,
+    cluster: &str,
+    codec: RecordCodec,
+) -> Result<(LocalMembership, StateRecord), DiskError> {
     let path = path(dir);
     let bad = |why: String| DiskError::Unusable { path: path.clone(), why };
     let bytes = std::fs::read(&path).map_err(|e| bad(e.to_string()))?;
     let end = bytes.iter().position(|b| *b == b'\n').ok_or_else(|| bad("it has no first line".into()))?;
-    let membership: Membership = serde_json::from_slice(&bytes[..end]).map_err(|e| bad(e.to_string()))?;
-    if membership.form != FORM {
+    let membership: LocalMembership =
+        serde_json::from_slice(&bytes[..end]).map_err(|e| bad(e.to_string()))?;
+    if membership.form != FORMAT {
         return Err(DiskError::OtherFormat { path, found: membership.form });
     }
     if membership.cluster != cluster {
@@ -95,15 +100,15 @@ pub fn read(dir: &Path, cluster: &str, codec: RecordCodec) -> Result<(Membership
         return Err(DiskError::OtherCluster { path, found, expected });
     }
     let rest = &bytes[end + 1..];
-    let value = if rest.is_empty() { Value::default() } else { Value::read(codec, rest)? };
+    let value = if rest.is_empty() { StateRecord::default() } else { StateRecord::read(codec, rest)? };
     Ok((membership, value))
 }
 
 /// Writes both, whole or not at all.
 pub fn write(
     dir: &Path,
-    membership: &Membership,
-    value: &Value,
+    membership: &LocalMembership,
+    value: &StateRecord,
     codec: RecordCodec,
 ) -> Result<(), DiskError> {
     let (path, new) = (path(dir), path(dir).with_extension("new"));
@@ -132,12 +137,12 @@ mod tests {
     fn a_copy_is_read_as_it_was_written_and_only_for_its_cluster() {
         let (dir, codec) = (tempfile::tempdir().unwrap(), RecordCodec { level: LEVEL });
         assert!(!exists(dir.path()));
-        let membership = Membership::new("shop", 3, 0);
-        write(dir.path(), &membership, &Value::default(), codec).unwrap();
-        assert_eq!(read(dir.path(), "shop", codec).unwrap(), (membership.clone(), Value::default()));
+        let membership = LocalMembership::new("shop", 3, 0);
+        write(dir.path(), &membership, &StateRecord::default(), codec).unwrap();
+        assert_eq!(read(dir.path(), "shop", codec).unwrap(), (membership.clone(), StateRecord::default()));
         let mut state = ClusterState { revision: 9, ..ClusterState::default() };
         state.ctl.term = cluster::Term(2);
-        let value = Value { state, ..Value::default() };
+        let value = StateRecord { state, ..StateRecord::default() };
         write(dir.path(), &membership, &value, codec).unwrap();
         assert_eq!(read(dir.path(), "shop", codec).unwrap(), (membership, value));
         let other = read(dir.path(), "another", codec).unwrap_err().to_string();
@@ -145,8 +150,9 @@ mod tests {
     }
     #[test]
     fn a_disk_lacks_only_what_the_same_store_had() {
-        let made = |claim| Reached::by(&Membership::new("shop", 1, claim), &Value::default());
-        let before = Reached { revision: 812, ..made(77) };
+        let made =
+            |claim| PersistedRevision::by(&LocalMembership::new("shop", 1, claim), &StateRecord::default());
+        let before = PersistedRevision { revision: 812, ..made(77) };
         assert!(made(77).lacks(before), "put back to before the claim");
         assert!(!made(78).lacks(before), "a new cluster of the same name");
         assert!(!before.lacks(made(77)));

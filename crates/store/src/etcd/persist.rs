@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::local::{self, Reached};
+use super::local::{self, PersistedRevision};
 use super::sync::EtcdSync;
 
 /// Between the last of some changes and a word to etcd: not every change is worth one.
@@ -18,14 +18,14 @@ const WRITE_AGAIN: Duration = Duration::from_secs(1);
 /// Until the store ends.
 pub(super) async fn run(sync: Arc<EtcdSync>, dir: PathBuf) {
     let (mut state, mut membership) = (sync.state.subscribe(), sync.membership.subscribe());
-    let at = Reached::by(&sync.membership.borrow(), &sync.known());
+    let at = PersistedRevision::by(&sync.membership.borrow(), &sync.known());
     let mut untold = Some(at).filter(|at| at.revision > 0);
     loop {
         let changed = tokio::select! {
             changed = state.changed() => changed,
             changed = membership.changed() => changed,
             () = sleep(SETTLED), if untold.is_some() => {
-                if let Some(at) = untold && sync.tell(at).await {
+                if let Some(at) = untold && sync.publish_persisted(at).await {
                     untold = None;
                 }
                 continue;
@@ -44,10 +44,10 @@ pub(super) async fn run(sync: Arc<EtcdSync>, dir: PathBuf) {
 }
 
 /// Tries until it is written; how far the disk has come then.
-async fn copy(sync: &EtcdSync, dir: &Path) -> Option<Reached> {
+async fn copy(sync: &EtcdSync, dir: &Path) -> Option<PersistedRevision> {
     loop {
         let (membership, value) = (sync.membership.borrow().clone(), sync.known());
-        let at = Reached::by(&membership, &value);
+        let at = PersistedRevision::by(&membership, &value);
         let (dir, codec) = (dir.to_owned(), sync.codec);
         let written =
             tokio::task::spawn_blocking(move || local::write(&dir, &membership, &value, codec)).await;

@@ -9,15 +9,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::client::{Answer, Base, EtcdClient, Lost, StoredValue, Watch, WatchEvent};
-use super::local::{Membership, Reached};
-use super::value::{Mark, Value, is_newer};
-use super::verify::{Broken, Next, PendingCommand, continues, next};
-use crate::handle::{ELSEWHERE, Health, READ_LIMIT, SUBMIT_LIMIT, StoreRequest, SubmitError, process_number};
-use crate::record::{Head, RecordCodec, Unfit};
+use super::client::{EtcdClient, EtcdUnavailable, Precondition, StoredValue, TxnOutcome, Watch, WatchEvent};
+use super::local::{LocalMembership, PersistedRevision};
+use super::value::{CommandId, StateRecord, is_newer};
+use super::verify::{IntegrityError, PendingCommand, SubmitStep, continues, next};
+use crate::handle::{
+    ELSEWHERE, READ_LIMIT, SUBMIT_LIMIT, StoreRequest, StoreStatus, SubmitError, process_number,
+};
+use crate::record::{CompatibilityError, ProposalHeader, RecordCodec};
 
 /// Between two tries to open the watch, at first and at most.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 /// News that another agent knows of is asked for when the watch has not brought it after so long.
 const LATE: Duration = Duration::from_millis(50);
 /// A watch that brought nothing for so long is asked whether there is nothing.
@@ -27,23 +29,27 @@ const VERSIONS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
-enum Stop {
+enum SyncError {
     #[error(transparent)]
-    Lost(#[from] Lost),
+    Lost(#[from] EtcdUnavailable),
     #[error(transparent)]
-    Broken(Broken),
+    Broken(IntegrityError),
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] CompatibilityError),
 }
 
 /// A state's place among others: founded anew it is later than all before.
-fn order(value: &Value) -> (u64, u64) {
+fn order(value: &StateRecord) -> (u64, u64) {
     (value.state.store.generation, value.state.revision)
 }
 
 /// What a swap can rest on; `None` for a state that we were only told of.
-fn base(value: &Value) -> Option<Base> {
-    if value.state.exists() { value.trail.back().copied().map(Base::Made) } else { Some(Base::Nothing) }
+fn base(value: &StateRecord) -> Option<Precondition> {
+    if value.state.exists() {
+        value.trail.back().copied().map(Precondition::Made)
+    } else {
+        Some(Precondition::Nothing)
+    }
 }
 
 /// One member's view of etcd.
@@ -53,10 +59,10 @@ pub(super) struct EtcdSync {
     me: NodeId,
     boot: u64,
     number: AtomicU64,
-    known: Mutex<Arc<Value>>,
-    pub(super) membership: watch::Sender<Membership>,
+    known: Mutex<Arc<StateRecord>>,
+    pub(super) membership: watch::Sender<LocalMembership>,
     pub(super) state: watch::Sender<Arc<ClusterState>>,
-    health: watch::Sender<Health>,
+    health: watch::Sender<StoreStatus>,
     /// One change of ours at a time: two would only get in each other's way.
     turn: tokio::sync::Mutex<()>,
     /// Whether our disk is known to have forgotten nothing.
@@ -70,8 +76,8 @@ impl EtcdSync {
         client: EtcdClient,
         codec: RecordCodec,
         me: NodeId,
-        (membership, value): (Membership, Value),
-        (state, health): (watch::Sender<Arc<ClusterState>>, watch::Sender<Health>),
+        (membership, value): (LocalMembership, StateRecord),
+        (state, health): (watch::Sender<Arc<ClusterState>>, watch::Sender<StoreStatus>),
     ) -> EtcdSync {
         let known = Mutex::new(Arc::new(value));
         EtcdSync {
@@ -90,29 +96,29 @@ impl EtcdSync {
         }
     }
 
-    pub(super) fn known(&self) -> Arc<Value> {
+    pub(super) fn known(&self) -> Arc<StateRecord> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// What etcd holds at some moment after this call began.
-    async fn read(&self, until: Instant) -> Result<Arc<Value>, Stop> {
+    async fn read(&self, until: Instant) -> Result<Arc<StateRecord>, SyncError> {
         let before = self.known();
         let found = match self.client.read(base(&before), until).await? {
-            Answer::Stands(_) => before,
-            Answer::Other(held) => self.take(self.decode(held.as_ref())?, &before)?,
+            TxnOutcome::Stands(_) => before,
+            TxnOutcome::Other(held) => self.take(self.decode(held.as_ref())?, &before)?,
         };
         self.answered();
         Ok(found)
     }
 
     /// What etcd holds, and the revision of etcd that wrote it.
-    fn decode(&self, held: Option<&StoredValue>) -> Result<(Value, i64), Stop> {
-        let Some(held) = held else { return Ok((Value::default(), 0)) };
-        match Value::read(self.codec, &held.value) {
+    fn decode(&self, held: Option<&StoredValue>) -> Result<(StateRecord, i64), SyncError> {
+        let Some(held) = held else { return Ok((StateRecord::default(), 0)) };
+        match StateRecord::read(self.codec, &held.value) {
             Ok(value) => Ok((value, held.at)),
             // All members see the same: if it stopped them, one stray write would end every server at once.
-            Err(Unfit::Unreadable { why, .. }) if !is_newer(&held.value) => {
-                Err(Stop::Broken(Broken::Unreadable { key: self.client.key.clone(), why }))
+            Err(CompatibilityError::Unreadable { why, .. }) if !is_newer(&held.value) => {
+                Err(SyncError::Broken(IntegrityError::Unreadable { key: self.client.key.clone(), why }))
             }
             Err(why) => Err(why.into()),
         }
@@ -122,25 +128,29 @@ impl EtcdSync {
     /// mark, changes nothing.
     async fn write_again(&self) {
         let known = self.known();
-        let Some(base @ Base::Made(mark)) = base(&known) else { return };
+        let Some(base @ Precondition::Made(mark)) = base(&known) else { return };
         let value = known.write(self.codec);
         let written = self.client.swap(base, (mark, &value), Instant::now() + READ_LIMIT).await;
-        let mended = matches!(written, Ok(Answer::Stands(_)));
+        let mended = matches!(written, Ok(TxnOutcome::Stands(_)));
         tracing::warn!(key = self.client.key.as_str(), mended, "somebody wrote over the state in etcd");
     }
 
     /// Takes in what was found by a question that was asked when `before` was known.
-    fn take(&self, (value, at): (Value, i64), before: &Value) -> Result<Arc<Value>, Stop> {
+    fn take(
+        &self,
+        (value, at): (StateRecord, i64),
+        before: &StateRecord,
+    ) -> Result<Arc<StateRecord>, SyncError> {
         let claim = self.membership.borrow().claim;
         let ours = before.state.exists() || !value.state.exists() || value.state.store.id == claim;
         let judged = if ours {
             continues(before, &value)
         } else {
-            Err(Broken::Foreign { key: self.client.key.clone() })
+            Err(IntegrityError::Foreign { key: self.client.key.clone() })
         };
         if let Err(why) = judged {
-            self.trouble(&why.to_string());
-            return Err(Stop::Broken(why));
+            self.report_error(&why.to_string());
+            return Err(SyncError::Broken(why));
         }
         let found = Arc::new(value);
         self.adopt(&found, at);
@@ -148,7 +158,7 @@ impl EtcdSync {
     }
 
     /// Answers may overtake each other: only what is as new replaces what is known.
-    fn adopt(&self, found: &Arc<Value>, at: i64) {
+    fn adopt(&self, found: &Arc<StateRecord>, at: i64) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if order(found) < order(&known) {
             return;
@@ -168,7 +178,7 @@ impl EtcdSync {
     /// Where the store was founded anew, who goes on with its life has a new number.
     fn update_membership(&self, old: &ClusterState, new: &ClusterState) {
         let (Some(was), Some(is)) = (old.members.get(&self.me), new.members.get(&self.me)) else { return };
-        if is.has_seat() && is.incarnation == was.incarnation {
+        if is.has_membership() && is.incarnation == was.incarnation {
             self.membership.send_modify(|s| s.number = is.raft_id);
             self.health.send_modify(|h| h.id = is.raft_id);
         }
@@ -183,7 +193,7 @@ impl EtcdSync {
     }
 
     /// Says it once, however often it is met.
-    fn trouble(&self, why: &str) {
+    fn report_error(&self, why: &str) {
         let news = self.health.send_if_modified(|h| {
             let changed = h.leader != 0 || h.trouble.as_deref() != Some(why);
             (h.leader, h.trouble) = (0, Some(why.to_string()));
@@ -194,19 +204,19 @@ impl EtcdSync {
         }
     }
 
-    fn stopped(&self, why: &Stop) {
+    fn stopped(&self, why: &SyncError) {
         match why {
-            Stop::Lost(_) | Stop::Broken(_) => self.trouble(&why.to_string()),
-            Stop::Unfit(why) => {
+            SyncError::Lost(_) | SyncError::Broken(_) => self.report_error(&why.to_string()),
+            SyncError::Unfit(why) => {
                 tracing::error!(%why, "the store of this node has stopped");
                 self.health.send_modify(|h| h.unfit = Some(why.clone()));
             }
         }
     }
 
-    fn head(&self) -> Head {
+    fn head(&self) -> ProposalHeader {
         let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
-        Head { boot: self.boot, number, level: 0 }
+        ProposalHeader { boot: self.boot, number, level: 0 }
     }
 
     /// One command, until its fate is known or the time is over.
@@ -222,9 +232,9 @@ impl EtcdSync {
         self.settle(asked, until).await.map_err(|stop| {
             self.stopped(&stop);
             match stop {
-                Stop::Lost(_) => SubmitError::Unknown,
-                Stop::Broken(why) => SubmitError::Distrusted(why.to_string()),
-                Stop::Unfit(_) => SubmitError::Down,
+                SyncError::Lost(_) => SubmitError::Unknown,
+                SyncError::Broken(why) => SubmitError::Distrusted(why.to_string()),
+                SyncError::Unfit(_) => SubmitError::Down,
             }
         })?
     }
@@ -233,38 +243,38 @@ impl EtcdSync {
         &self,
         mut asked: PendingCommand,
         until: Instant,
-    ) -> Result<Result<Arc<ClusterState>, SubmitError>, Stop> {
+    ) -> Result<Result<Arc<ClusterState>, SubmitError>, SyncError> {
         // What is known may be old: good enough to try on, but not to refuse on.
         let (mut found, mut fresh) = (self.known(), false);
-        let mark = Mark::from(asked.head);
+        let mark = CommandId::from(asked.head);
         loop {
             let judged = next(self.codec, &found, &asked)?;
             let (value, base) = match (judged, base(&found)) {
-                (Next::Swap(value), Some(base)) => (value, base),
-                (Next::Swap(_) | Next::Settled(Err(_)), _) if !fresh => {
+                (SubmitStep::Swap(value), Some(base)) => (value, base),
+                (SubmitStep::Swap(_) | SubmitStep::Settled(Err(_)), _) if !fresh => {
                     (found, fresh) = (self.read(until).await?, true);
                     continue;
                 }
-                (Next::Settled(judged), _) => return Ok(judged.map_err(SubmitError::Refused)),
-                (Next::Unknown | Next::Swap(_), _) => return Ok(Err(SubmitError::Unknown)),
+                (SubmitStep::Settled(judged), _) => return Ok(judged.map_err(SubmitError::Refused)),
+                (SubmitStep::Unknown | SubmitStep::Swap(_), _) => return Ok(Err(SubmitError::Unknown)),
             };
             let began = Instant::now();
             match self.client.swap(base, (mark, &value.write(self.codec)), until).await? {
-                Answer::Stands(at) => {
+                TxnOutcome::Stands(at) => {
                     self.time(began.elapsed());
                     let found = Arc::new(*value);
                     self.adopt(&found, at);
                     return Ok(Ok(Arc::new(found.state.clone())));
                 }
-                Answer::Other(held) => {
+                TxnOutcome::Other(held) => {
                     asked.tried.get_or_insert(found.state.revision);
                     (found, fresh) = (self.take(self.decode(held.as_ref())?, &found)?, true);
                     // The very value that the swap was based on: only the mark beside it is missing.
-                    if let (Base::Made(mark), Some(held)) = (base, held)
+                    if let (Precondition::Made(mark), Some(held)) = (base, held)
                         && found.trail.back() == Some(&mark)
                         && !self.client.mark_again(mark, held.at, until).await?
                     {
-                        sleep(AGAIN.0).await;
+                        sleep(RETRY_INTERVAL.0).await;
                     }
                 }
             }
@@ -281,20 +291,20 @@ impl EtcdSync {
     }
 
     /// Puts a state that was founded anew in the place of what can't be believed.
-    async fn found(&self, state: ClusterState) -> Result<(), String> {
+    async fn force_new_store(&self, state: ClusterState) -> Result<(), String> {
         let until = Instant::now() + SUBMIT_LIMIT;
-        let text = |e: Lost| e.to_string();
+        let text = |e: EtcdUnavailable| e.to_string();
         let known = self.known();
         let head = self.head();
-        let value = Arc::new(Value::default().then(head, state));
+        let value = Arc::new(StateRecord::default().then(head, state));
         loop {
-            let Answer::Other(held) = self.client.read(None, until).await.map_err(text)? else {
+            let TxnOutcome::Other(held) = self.client.read(None, until).await.map_err(text)? else {
                 return Err("etcd gave no answer that can be understood".into());
             };
             let there = match self.decode(held.as_ref()) {
                 Ok((there, _)) => Some(there),
-                Err(Stop::Unfit(why)) => return Err(why.to_string()),
-                Err(Stop::Broken(_) | Stop::Lost(_)) => None,
+                Err(SyncError::Unfit(why)) => return Err(why.to_string()),
+                Err(SyncError::Broken(_) | SyncError::Lost(_)) => None,
             };
             if there.as_ref() != Some(&*value) {
                 let goes_on = |there| known.state.contested.is_none() && continues(&known, there).is_ok();
@@ -302,10 +312,10 @@ impl EtcdSync {
                     return Err("etcd holds all that was agreed: nothing needs to be founded anew".into());
                 }
                 // Its mark may be missing, or of something else.
-                let base = held.as_ref().map_or(Base::Nothing, |h| Base::At(h.at));
-                let put = (Mark::from(head), value.write(self.codec));
+                let base = held.as_ref().map_or(Precondition::Nothing, |h| Precondition::At(h.at));
+                let put = (CommandId::from(head), value.write(self.codec));
                 let swapped = self.client.swap(base, (put.0, &put.1), until).await.map_err(text)?;
-                if let Answer::Other(_) = swapped {
+                if let TxnOutcome::Other(_) = swapped {
                     continue; // Another was first, or the answer to an earlier try was lost.
                 }
             }
@@ -316,7 +326,7 @@ impl EtcdSync {
     }
 
     /// Another agent knows of `revision`; if the watch does not bring it soon, we ask.
-    async fn hear(&self, revision: u64) {
+    async fn note_revision(&self, revision: u64) {
         let Ok(_looking) = self.looking.try_lock() else { return };
         sleep(LATE).await;
         if self.known().state.revision < revision
@@ -329,11 +339,11 @@ impl EtcdSync {
     /// Follows the key for as long as it can.
     ///
     /// # Errors
-    /// `Unfit` only: everything else is tried again.
-    async fn follow(&self) -> Result<(), Unfit> {
-        let mut pause = AGAIN.0;
+    /// `CompatibilityError` only: everything else is tried again.
+    async fn follow(&self) -> Result<(), CompatibilityError> {
+        let mut pause = RETRY_INTERVAL.0;
         // What the disk had when it was opened.
-        let reached = Reached::by(&self.membership.borrow(), &self.known());
+        let reached = PersistedRevision::by(&self.membership.borrow(), &self.known());
         loop {
             let opened = async {
                 if !self.compared.load(Ordering::Relaxed) {
@@ -343,18 +353,18 @@ impl EtcdSync {
             };
             match opened.await {
                 Ok((turn, stream)) => {
-                    pause = AGAIN.0;
+                    pause = RETRY_INTERVAL.0;
                     tokio::select! {
                         ended = self.listen(stream) => ended?,
                         // That endpoint did not answer somebody else.
                         () = self.client.moved_on(turn) => {}
                     }
                 }
-                Err(Stop::Unfit(why)) => return Err(why),
+                Err(SyncError::Unfit(why)) => return Err(why),
                 Err(why) => {
                     self.stopped(&why);
                     sleep(pause).await;
-                    pause = (pause * 2).min(AGAIN.1);
+                    pause = (pause * 2).min(RETRY_INTERVAL.1);
                 }
             }
         }
@@ -371,25 +381,25 @@ impl EtcdSync {
     }
 
     /// Whether the disk has all that it ever had: else it has forgotten promises as well.
-    async fn compare(&self, reached: Reached) -> Result<(), Stop> {
+    async fn compare(&self, reached: PersistedRevision) -> Result<(), SyncError> {
         let text = self.client.remembered(self.me.as_str(), Instant::now() + READ_LIMIT).await?;
-        let before = text.and_then(|t| serde_json::from_slice::<Reached>(&t).ok());
+        let before = text.and_then(|t| serde_json::from_slice::<PersistedRevision>(&t).ok());
         if before.is_some_and(|before| reached.lacks(before)) {
-            return Err(Unfit::Restored.into());
+            return Err(CompatibilityError::Restored.into());
         }
         self.compared.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Has etcd remember how far the disk has come; whether it does.
-    pub(super) async fn tell(&self, reached: Reached) -> bool {
+    pub(super) async fn publish_persisted(&self, reached: PersistedRevision) -> bool {
         let text = serde_json::to_vec(&reached).expect("numbers can be written into memory");
         self.compared.load(Ordering::Relaxed)
             && self.client.remember(self.me.as_str(), &text, Instant::now() + READ_LIMIT).await.is_ok()
     }
 
     /// First the watch, then the read: nothing falls between them.
-    async fn open_watch(&self) -> Result<(usize, Watch), Stop> {
+    async fn open_watch(&self) -> Result<(usize, Watch), SyncError> {
         let until = Instant::now() + READ_LIMIT;
         let opened = self.client.watch(until).await?;
         self.read(until).await?;
@@ -397,7 +407,7 @@ impl EtcdSync {
     }
 
     /// Until the watch is over (a lost connection, compaction, no leader), or brings what only a read can judge.
-    async fn listen(&self, mut watch: Watch) -> Result<(), Unfit> {
+    async fn listen(&self, mut watch: Watch) -> Result<(), CompatibilityError> {
         loop {
             let written = match timeout(QUIET, watch.next()).await {
                 Ok(Ok(WatchEvent::Written(written))) => written,
@@ -413,8 +423,8 @@ impl EtcdSync {
                 let before = self.known();
                 let found = match self.decode(Some(&held)) {
                     Ok(found) => found,
-                    Err(Stop::Unfit(why)) => return Err(why),
-                    Err(Stop::Broken(_) | Stop::Lost(_)) => {
+                    Err(SyncError::Unfit(why)) => return Err(why),
+                    Err(SyncError::Broken(_) | SyncError::Lost(_)) => {
                         self.write_again().await;
                         return Ok(()); // The read that follows tells by the mark whether it matters.
                     }
@@ -424,7 +434,7 @@ impl EtcdSync {
                 }
                 match self.take(found, &before) {
                     Ok(_) => {}
-                    Err(Stop::Unfit(why)) => return Err(why),
+                    Err(SyncError::Unfit(why)) => return Err(why),
                     Err(_) => return Ok(()),
                 }
             }
@@ -452,7 +462,7 @@ pub(super) async fn run(
     };
     copying.abort();
     if let Some(why) = unfit {
-        sync.stopped(&Stop::Unfit(why));
+        sync.stopped(&SyncError::Unfit(why));
     }
 }
 
@@ -464,7 +474,7 @@ async fn answer(sync: Arc<EtcdSync>, ask: StoreRequest) {
             Ok(found) => drop(answer.send(Arc::new(found.state.clone()))),
             Err(why) => tracing::debug!(?why, "the store can't be read"),
         },
-        StoreRequest::Found(state, answer) => drop(answer.send(sync.found(*state).await)),
-        StoreRequest::Hear(revision) => sync.hear(revision).await,
+        StoreRequest::Found(state, answer) => drop(answer.send(sync.force_new_store(*state).await)),
+        StoreRequest::Hear(revision) => sync.note_revision(revision).await,
     }
 }

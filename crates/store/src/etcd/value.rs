@@ -14,10 +14,10 @@ use std::collections::VecDeque;
 use cluster::ClusterState;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Head, RecordCodec, Unfit};
+use crate::record::{CompatibilityError, ProposalHeader, RecordCodec};
 
 /// The form of the value.
-const FORM: u32 = 1;
+const FORMAT: u32 = 1;
 /// How many of the last accepted commands are remembered. An answer that was lost is looked for among them.
 pub const TRAIL_MAX: usize = 32;
 /// A state that unfolds to more is not ours: a thousand events are a few hundred kB.
@@ -27,9 +27,9 @@ const DEFLATE_LEVEL: u8 = 3;
 
 /// A command that was accepted: the process that asked, and its number for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark(pub u64, pub u64);
+pub struct CommandId(pub u64, pub u64);
 
-impl Mark {
+impl CommandId {
     /// As text: no two commands have the same.
     #[must_use]
     pub fn text(self) -> String {
@@ -37,44 +37,44 @@ impl Mark {
     }
 }
 
-impl From<Head> for Mark {
-    fn from(head: Head) -> Mark {
-        Mark(head.boot, head.number)
+impl From<ProposalHeader> for CommandId {
+    fn from(head: ProposalHeader) -> CommandId {
+        CommandId(head.boot, head.number)
     }
 }
 
 /// All of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Value {
+pub struct StateRecord {
     /// The last accepted commands, newest last: that one made the state's revision.
-    pub trail: VecDeque<Mark>,
+    pub trail: VecDeque<CommandId>,
     /// What is agreed.
     pub state: ClusterState,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Title {
+struct RecordSummary {
     tanist: u32,
     cluster: String,
     revision: u64,
     term: u64,
     leader: Option<String>,
-    trail: VecDeque<Mark>,
+    trail: VecDeque<CommandId>,
 }
 
-impl Value {
+impl StateRecord {
     /// What follows, once the command of `head` has made `state` of this one.
     #[must_use]
-    pub fn then(&self, head: Head, state: ClusterState) -> Value {
+    pub fn then(&self, head: ProposalHeader, state: ClusterState) -> StateRecord {
         let mut trail = self.trail.clone();
         trail.push_back(head.into());
         trail.drain(..trail.len().saturating_sub(TRAIL_MAX));
-        Value { trail, state }
+        StateRecord { trail, state }
     }
 
     /// The command that made `revision`; `None` for one that is not remembered.
     #[must_use]
-    pub fn mark(&self, revision: u64) -> Option<Mark> {
+    pub fn mark(&self, revision: u64) -> Option<CommandId> {
         let back = usize::try_from(self.state.revision.checked_sub(revision)?).ok()?;
         self.trail.iter().rev().nth(back).copied()
     }
@@ -83,8 +83,8 @@ impl Value {
     #[must_use]
     pub fn write(&self, codec: RecordCodec) -> Vec<u8> {
         let ctl = &self.state.ctl;
-        let title = Title {
-            tanist: FORM,
+        let title = RecordSummary {
+            tanist: FORMAT,
             cluster: self.state.cluster.clone(),
             revision: self.state.revision,
             term: ctl.term.0,
@@ -94,7 +94,10 @@ impl Value {
         let mut bytes =
             serde_json::to_vec(&title).expect("words with names for keys can be written into memory");
         bytes.push(b'\n');
-        bytes.extend(miniz_oxide::deflate::compress_to_vec(&codec.fold(&self.state), DEFLATE_LEVEL));
+        bytes.extend(miniz_oxide::deflate::compress_to_vec(
+            &codec.encode_snapshot(&self.state),
+            DEFLATE_LEVEL,
+        ));
         bytes
     }
 
@@ -102,18 +105,19 @@ impl Value {
     ///
     /// # Errors
     /// `Outdated` or `Unreadable`.
-    pub fn read(codec: RecordCodec, bytes: &[u8]) -> Result<Value, Unfit> {
+    pub fn read(codec: RecordCodec, bytes: &[u8]) -> Result<StateRecord, CompatibilityError> {
         let what = "the cluster state in etcd";
-        let unreadable = |why: String| Unfit::Unreadable { what, why };
+        let unreadable = |why: String| CompatibilityError::Unreadable { what, why };
         let end = bytes.iter().position(|b| *b == b'\n');
         let end = end.ok_or_else(|| unreadable("it has no first line".into()))?;
-        let title: Title = serde_json::from_slice(&bytes[..end]).map_err(|e| unreadable(e.to_string()))?;
-        if title.tanist != FORM {
-            return Err(unreadable(format!("its form is {}, and this build knows {FORM}", title.tanist)));
+        let title: RecordSummary =
+            serde_json::from_slice(&bytes[..end]).map_err(|e| unreadable(e.to_string()))?;
+        if title.tanist != FORMAT {
+            return Err(unreadable(format!("its form is {}, and this build knows {FORMAT}", title.tanist)));
         }
         let state = miniz_oxide::inflate::decompress_to_vec_with_limit(&bytes[end + 1..], STATE_MAX);
-        let state = codec.unfold(&state.map_err(|e| unreadable(e.to_string()))?)?;
-        Ok(Value { trail: title.trail, state })
+        let state = codec.decode_snapshot(&state.map_err(|e| unreadable(e.to_string()))?)?;
+        Ok(StateRecord { trail: title.trail, state })
     }
 }
 
@@ -121,11 +125,11 @@ impl Value {
 #[must_use]
 pub fn is_newer(bytes: &[u8]) -> bool {
     #[derive(Deserialize)]
-    struct Form {
+    struct RecordFormat {
         tanist: u32,
     }
     let title = bytes.split(|b| *b == b'\n').next().unwrap_or_default();
-    serde_json::from_slice::<Form>(title).is_ok_and(|form| form.tanist > FORM)
+    serde_json::from_slice::<RecordFormat>(title).is_ok_and(|form| form.tanist > FORMAT)
 }
 
 #[cfg(test)]
@@ -135,8 +139,8 @@ mod tests {
 
     const CODEC: RecordCodec = RecordCodec { level: LEVEL };
 
-    fn head(number: u64) -> Head {
-        Head { boot: 7, number, level: 1 }
+    fn head(number: u64) -> ProposalHeader {
+        ProposalHeader { boot: 7, number, level: 1 }
     }
 
     fn at(revision: u64) -> ClusterState {
@@ -145,29 +149,29 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_and_begins_with_a_line_for_people() {
-        let value = Value::default().then(head(1), at(1));
+        let value = StateRecord::default().then(head(1), at(1));
         let bytes = value.write(CODEC);
         assert!(bytes.starts_with(br#"{"tanist":1,"cluster":"shop","revision":1"#));
-        assert_eq!(Value::read(CODEC, &bytes), Ok(value));
+        assert_eq!(StateRecord::read(CODEC, &bytes), Ok(value));
     }
 
     #[test]
     fn the_last_commands_are_known_by_the_revision_that_they_made() {
-        let mut value = Value::default();
+        let mut value = StateRecord::default();
         for n in 1..=40 {
             value = value.then(head(n), at(n));
         }
-        assert_eq!(value.mark(40), Some(Mark(7, 40)));
-        assert_eq!(value.mark(9), Some(Mark(7, 9)));
+        assert_eq!(value.mark(40), Some(CommandId(7, 40)));
+        assert_eq!(value.mark(9), Some(CommandId(7, 9)));
         assert_eq!(value.mark(8), None, "that is too long ago");
         assert_eq!(value.mark(41), None, "that is still to come");
     }
 
     #[test]
     fn junk_is_refused_and_never_taken_for_an_empty_cluster() {
-        let good = Value::default().then(head(1), at(1)).write(CODEC);
+        let good = StateRecord::default().then(head(1), at(1)).write(CODEC);
         for bad in [&b""[..], b"junk", b"{}\n", &good[..good.len() - 3], br#"{"tanist":2,"cluster":""}"#] {
-            assert!(matches!(Value::read(CODEC, bad), Err(Unfit::Unreadable { .. })));
+            assert!(matches!(StateRecord::read(CODEC, bad), Err(CompatibilityError::Unreadable { .. })));
             assert_eq!(is_newer(bad), bad.starts_with(br#"{"tanist":2"#));
         }
     }

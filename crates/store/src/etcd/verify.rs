@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use cluster::state::Event;
-use cluster::{ClusterState, Refused};
+use cluster::state::HistoryEvent;
+use cluster::{ClusterState, CommandRefusal};
 
-use super::value::{Mark, Value};
-use crate::record::{Head, RecordCodec, Unfit};
+use super::value::{CommandId, StateRecord};
+use crate::record::{CompatibilityError, ProposalHeader, RecordCodec};
 
 /// Why what etcd holds is not believed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum IntegrityError {
     /// It lacks what was agreed: an old copy of etcd's data, or none at all.
     #[error(
         "TAN0215: etcd has forgotten what was agreed (it holds revision {found}, and {known} is known here), as after the restore of an old snapshot. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
@@ -57,14 +57,14 @@ pub enum Broken {
 ///
 /// # Errors
 /// `Forgotten` or `Forked`.
-pub fn continues(known: &Value, found: &Value) -> Result<(), Broken> {
+pub fn continues(known: &StateRecord, found: &StateRecord) -> Result<(), IntegrityError> {
     let (ours, theirs) = (&known.state, &found.state);
     let (own, other) = (ours.revision, theirs.revision);
     if !ours.exists() || theirs.store.generation > ours.store.generation {
         return Ok(()); // Founded anew: by a survivor, from what the members knew.
     }
     if theirs.store.generation < ours.store.generation || other < own {
-        return Err(Broken::Forgotten { found: other, known: own });
+        return Err(IntegrityError::Forgotten { found: other, known: own });
     }
     let both = known.mark(own).zip(found.mark(own));
     let elected =
@@ -73,7 +73,7 @@ pub fn continues(known: &Value, found: &Value) -> Result<(), Broken> {
         && both.is_none_or(|(a, b)| a == b)
         && recalls(theirs, ours)
         && elected(theirs).starts_with(&elected(ours));
-    if same { Ok(()) } else { Err(Broken::Forked { found: other, known: own }) }
+    if same { Ok(()) } else { Err(IntegrityError::Forked { found: other, known: own }) }
 }
 
 /// Whether `theirs` has our last event, or goes back less far than that. Each command leaves one, so history
@@ -82,8 +82,9 @@ fn recalls(theirs: &ClusterState, ours: &ClusterState) -> bool {
     let Some(last) = ours.history.back() else { return true };
     let first = theirs.history.front();
     // Not by its words: a build that knows fewer of them may have written it again.
-    let same =
-        |e: &Event| (e.revision, e.term, e.at_ms, &e.by) == (last.revision, last.term, last.at_ms, &last.by);
+    let same = |e: &HistoryEvent| {
+        (e.revision, e.term, e.at_ms, &e.by) == (last.revision, last.term, last.at_ms, &last.by)
+    };
     first.is_some_and(|first| first.revision > last.revision) || theirs.history.iter().any(same)
 }
 
@@ -91,7 +92,7 @@ fn recalls(theirs: &ClusterState, ours: &ClusterState) -> bool {
 #[derive(Clone, Debug)]
 pub struct PendingCommand {
     /// Whose it is.
-    pub head: Head,
+    pub head: ProposalHeader,
     /// As the log of a Raft group would have it.
     pub entry: Vec<u8>,
     /// The revision that it was first tried on, if an answer to that was lost.
@@ -100,11 +101,11 @@ pub struct PendingCommand {
 
 /// What to do next with a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum SubmitStep {
     /// Put this in the place of what was found.
-    Swap(Box<Value>),
+    Swap(Box<StateRecord>),
     /// It was accepted, now or by the try whose answer was lost, or it is refused.
-    Settled(Result<Arc<ClusterState>, Refused>),
+    Settled(Result<Arc<ClusterState>, CommandRefusal>),
     /// So much was agreed meanwhile that nobody remembers whether it was among it.
     Unknown,
 }
@@ -115,21 +116,25 @@ pub enum Next {
 /// it was judged on, and what follows from that one has it in its trail.
 ///
 /// # Errors
-/// `Unfit`: this build can't tell.
-pub fn next(codec: RecordCodec, found: &Value, pending: &PendingCommand) -> Result<Next, Unfit> {
+/// `CompatibilityError`: this build can't tell.
+pub fn next(
+    codec: RecordCodec,
+    found: &StateRecord,
+    pending: &PendingCommand,
+) -> Result<SubmitStep, CompatibilityError> {
     if let Some(tried) = pending.tried {
-        if found.trail.contains(&Mark::from(pending.head)) {
-            return Ok(Next::Settled(Ok(Arc::new(found.state.clone()))));
+        if found.trail.contains(&CommandId::from(pending.head)) {
+            return Ok(SubmitStep::Settled(Ok(Arc::new(found.state.clone()))));
         }
         let since = found.state.revision.saturating_sub(tried);
         if since > found.trail.len() as u64 {
-            return Ok(Next::Unknown);
+            return Ok(SubmitStep::Unknown);
         }
     }
-    Ok(match codec.judge(&found.state, &pending.entry)? {
-        Some((head, Ok(state))) => Next::Swap(Box::new(found.then(head, state))),
-        Some((_, Err(why))) => Next::Settled(Err(why)),
-        None => Next::Unknown,
+    Ok(match codec.apply_entry(&found.state, &pending.entry)? {
+        Some((head, Ok(state))) => SubmitStep::Swap(Box::new(found.then(head, state))),
+        Some((_, Err(why))) => SubmitStep::Settled(Err(why)),
+        None => SubmitStep::Unknown,
     })
 }
 
@@ -145,20 +150,20 @@ mod tests {
     const CODEC: RecordCodec = RecordCodec { level: LEVEL };
 
     fn pending(boot: u64, number: u64, command: &Command) -> PendingCommand {
-        let head = Head { boot, number, level: 1 };
+        let head = ProposalHeader { boot, number, level: 1 };
         PendingCommand { head, entry: CODEC.propose(boot, number, command), tried: None }
     }
 
-    fn after(value: &Value, boot: u64, number: u64, change: Change) -> Value {
+    fn after(value: &StateRecord, boot: u64, number: u64, change: Change) -> StateRecord {
         match next(CODEC, value, &pending(boot, number, &by("n1", change))) {
-            Ok(Next::Swap(next)) => *next,
+            Ok(SubmitStep::Swap(next)) => *next,
             other => panic!("not accepted: {other:?}"),
         }
     }
 
-    fn claimed() -> Value {
-        match next(CODEC, &Value::default(), &pending(1, 1, &claim(&["n1", "n2"]))) {
-            Ok(Next::Swap(next)) => *next,
+    fn claimed() -> StateRecord {
+        match next(CODEC, &StateRecord::default(), &pending(1, 1, &claim(&["n1", "n2"]))) {
+            Ok(SubmitStep::Swap(next)) => *next,
             other => panic!("not accepted: {other:?}"),
         }
     }
@@ -169,11 +174,17 @@ mod tests {
         let pause = PendingCommand { tried: Some(1), ..pending(2, 1, &by("n1", Change::Pause)) };
         let taken = after(&claimed, 2, 1, Change::Pause);
         let later = after(&taken, 3, 1, Change::Resume);
-        assert!(matches!(next(CODEC, &taken, &pause), Ok(Next::Settled(Ok(s))) if s.ctl.paused));
-        assert!(matches!(next(CODEC, &later, &pause), Ok(Next::Settled(Ok(_)))), "another came after it");
-        assert!(matches!(next(CODEC, &claimed, &pause), Ok(Next::Swap(_))), "it never arrived");
+        assert!(matches!(next(CODEC, &taken, &pause), Ok(SubmitStep::Settled(Ok(s))) if s.ctl.paused));
+        assert!(
+            matches!(next(CODEC, &later, &pause), Ok(SubmitStep::Settled(Ok(_)))),
+            "another came after it"
+        );
+        assert!(matches!(next(CODEC, &claimed, &pause), Ok(SubmitStep::Swap(_))), "it never arrived");
         let another = after(&claimed, 3, 1, Change::Pause);
-        assert!(matches!(next(CODEC, &another, &pause), Ok(Next::Settled(Err(_)))), "another was first");
+        assert!(
+            matches!(next(CODEC, &another, &pause), Ok(SubmitStep::Settled(Err(_)))),
+            "another was first"
+        );
     }
 
     #[test]
@@ -184,7 +195,7 @@ mod tests {
             value = after(&value, 3, 2 * n, Change::Pause);
             value = after(&value, 3, 2 * n + 1, Change::Resume);
         }
-        assert_eq!(next(CODEC, &value, &pause), Ok(Next::Unknown));
+        assert_eq!(next(CODEC, &value, &pause), Ok(SubmitStep::Unknown));
     }
 
     #[test]
@@ -193,12 +204,15 @@ mod tests {
         let known = after(&after(&old, 1, 2, Change::Pause), 1, 3, Change::Resume);
         assert_eq!(continues(&old, &known), Ok(()));
         assert_eq!(continues(&known, &known), Ok(()));
-        assert_eq!(continues(&known, &old), Err(Broken::Forgotten { found: 1, known: 3 }));
-        assert_eq!(continues(&known, &Value::default()), Err(Broken::Forgotten { found: 0, known: 3 }));
+        assert_eq!(continues(&known, &old), Err(IntegrityError::Forgotten { found: 1, known: 3 }));
+        assert_eq!(
+            continues(&known, &StateRecord::default()),
+            Err(IntegrityError::Forgotten { found: 0, known: 3 })
+        );
         let mut other = after(&after(&old, 9, 1, Change::Pause), 9, 2, Change::Resume);
-        assert_eq!(continues(&known, &other), Err(Broken::Forked { found: 3, known: 3 }));
+        assert_eq!(continues(&known, &other), Err(IntegrityError::Forked { found: 3, known: 3 }));
         other = after(&other, 9, 3, Change::Pause);
-        assert_eq!(continues(&known, &other), Err(Broken::Forked { found: 4, known: 3 }));
+        assert_eq!(continues(&known, &other), Err(IntegrityError::Forked { found: 4, known: 3 }));
     }
 
     /// db1 alone knows of a command, etcd is restored, and the others go on for long before db1 returns.
@@ -216,7 +230,7 @@ mod tests {
         }
         assert_eq!(forked.mark(known.state.revision), None, "that is too long ago for the trail");
         assert_eq!(continues(&known, &continued), Ok(()));
-        assert_eq!(continues(&known, &forked), Err(Broken::Forked { found: 34, known: 2 }));
+        assert_eq!(continues(&known, &forked), Err(IntegrityError::Forked { found: 34, known: 2 }));
         continued.state.history.drain(..3);
         assert_eq!(continues(&known, &continued), Ok(()), "history forgets as well");
     }
@@ -225,8 +239,8 @@ mod tests {
     fn one_that_was_founded_anew_goes_on() {
         let known = after(&claimed(), 1, 2, Change::Pause);
         let me = cluster::NodeId::new("n1").unwrap();
-        let state = known.state.refounded(&me, &BTreeSet::new(), 1, 5).unwrap();
-        let forced = Value { state, ..Value::default() };
+        let state = known.state.with_new_store(&me, &BTreeSet::new(), 1, 5).unwrap();
+        let forced = StateRecord { state, ..StateRecord::default() };
         assert_eq!(continues(&known, &forced), Ok(()));
         assert!(continues(&forced, &known).is_err(), "and never back");
     }

@@ -16,19 +16,19 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 /// Longest that one may take to listen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Below those of a playground and the RDS tests, and of outgoing connections: one of these could take the port of an etcd that is down.
 const PORTS: Range<u32> = 11_400..12_000;
 
 /// Certificates for clients and for etcd itself, PEM files.
-pub struct Tls<'a> {
+pub struct EtcdTlsFiles<'a> {
     pub ca: &'a Path,
     pub cert: &'a Path,
     pub key: &'a Path,
 }
 
-impl Tls<'_> {
+impl EtcdTlsFiles<'_> {
     fn arguments(&self) -> [String; 4] {
         [
             format!("--cert-file={}", self.cert.display()),
@@ -39,12 +39,12 @@ impl Tls<'_> {
     }
 }
 
-pub struct Etcd {
-    members: Vec<Member>,
+pub struct EtcdCluster {
+    members: Vec<EtcdProcess>,
     root: TempDir,
 }
 
-struct Member {
+struct EtcdProcess {
     url: String,
     arguments: Vec<String>,
     running: Option<Child>,
@@ -60,9 +60,9 @@ pub fn is_there(test: &str) -> bool {
     there
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// A cluster of `count`, which elects its leader fast. Returns when all listen.
-    pub fn start(count: usize, tls: Option<&Tls>) -> Etcd {
+    pub fn start(count: usize, tls: Option<&EtcdTlsFiles>) -> EtcdCluster {
         let root = tempfile::tempdir_in("/var/tmp").unwrap();
         let ports: Vec<u16> = (0..2 * count).map(|_| free_port()).collect();
         let port = |i: usize| ports[i];
@@ -86,10 +86,10 @@ impl Etcd {
             if let Some(tls) = tls {
                 arguments.extend(tls.arguments());
             }
-            Member { url: url(i), arguments, running: None }
+            EtcdProcess { url: url(i), arguments, running: None }
         };
         let members = (0..count).map(member).collect();
-        let mut etcd = Etcd { members, root };
+        let mut etcd = EtcdCluster { members, root };
         (0..count).for_each(|i| etcd.run(i));
         (0..count).for_each(|i| drop(wait_until_connected(&format!("127.0.0.1:{}", port(2 * i + 1)))));
         etcd
@@ -112,7 +112,7 @@ impl Etcd {
     }
 
     /// Restarts a member that was started without TLS so that it requires client certificates.
-    pub fn restart_with(&mut self, i: usize, tls: &Tls) {
+    pub fn restart_with(&mut self, i: usize, tls: &EtcdTlsFiles) {
         self.kill(i);
         let member = &mut self.members[i];
         let secure = member.url.replace("http:", "https:");
@@ -153,7 +153,7 @@ impl Etcd {
     }
 }
 
-impl Drop for Etcd {
+impl Drop for EtcdCluster {
     fn drop(&mut self) {
         (0..self.members.len()).for_each(|i| self.kill(i));
     }
@@ -195,7 +195,7 @@ pub fn with_slow_logins(url: &str) -> String {
     format!("http://{ours}")
 }
 
-/// Longer than `client::TRY`. The time is the fault that is made here; nothing is expected of it.
+/// Longer than `client::ATTEMPT_TIMEOUT`. The time is the fault that is made here; nothing is expected of it.
 fn wait_until_a_try_is_over() {
     std::thread::sleep(Duration::from_millis(700));
 }
@@ -227,7 +227,7 @@ fn wait_until_connected(host: &str) -> TcpStream {
     loop {
         match TcpStream::connect(host) {
             Ok(stream) => return stream,
-            Err(why) => assert!(began.elapsed() < PATIENCE, "etcd at {host} does not listen: {why}"),
+            Err(why) => assert!(began.elapsed() < TIMEOUT, "etcd at {host} does not listen: {why}"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }

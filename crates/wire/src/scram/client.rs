@@ -61,7 +61,7 @@ pub struct Client {
 
 /// An exchange in which the server has still to prove itself.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct PendingVerification {
     keys: Keys,
     /// All that was said: what both sides sign.
     conversation: String,
@@ -94,7 +94,7 @@ impl Client {
 
     /// Reads AuthenticationSASLContinue, and gives what to send in SASLResponse. With a password this takes as long as
     /// the server wants it to, up to a good part of a second.
-    pub fn answer(self, server_first: &[u8]) -> Result<(Waiting, String), Error> {
+    pub fn answer(self, server_first: &[u8]) -> Result<(PendingVerification, String), Error> {
         let message = Attributes::of(server_first, MESSAGE_BYTES_MAX)?;
         let ServerFirst { nonce, salt, iterations } = ServerFirst::read(message, &self.nonce)?;
         let without_proof = format!("c={},r={nonce}", self.binding);
@@ -105,11 +105,11 @@ impl Client {
         };
         let proof = keys.client.masked(&keys.client.stored().sign(&[conversation.as_bytes()]));
         let client_final = format!("{without_proof},p={}", STANDARD.encode(proof.as_bytes()));
-        Ok((Waiting { keys, conversation }, client_final))
+        Ok((PendingVerification { keys, conversation }, client_final))
     }
 }
 
-impl Waiting {
+impl PendingVerification {
     /// Reads AuthenticationSASLFinal. Gives the keys if the server is the one that holds our verifier.
     pub fn finish(self, server_final: &[u8]) -> Result<Keys, Error> {
         let mut message = Attributes::of(server_final, MESSAGE_BYTES_MAX)?;

@@ -27,7 +27,7 @@ pub const MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// What was offered to the client, and what it chose.
 #[derive(Clone, Copy, Debug)]
-pub struct Offer<'a> {
+pub struct MechanismOffer<'a> {
     /// The mechanism that the client named.
     pub chosen: Mechanism,
     /// The hash of our certificate (`tls-server-end-point`, RFC 5929), if we offered SCRAM-SHA-256-PLUS too.
@@ -49,7 +49,7 @@ pub struct Server {
 
 /// The client has proven itself.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AuthenticatedClient {
     /// What to send in AuthenticationSASLFinal.
     pub server_final: String,
     /// What it takes to log in as this user elsewhere.
@@ -60,7 +60,7 @@ impl Server {
     /// Reads the client's first message, and gives the text of ours for AuthenticationSASLContinue.
     pub fn begin(
         verifier: &Verifier,
-        offer: Offer<'_>,
+        offer: MechanismOffer<'_>,
         nonce: &Nonce,
         client_first: &[u8],
     ) -> Result<(Server, String), Error> {
@@ -76,7 +76,7 @@ impl Server {
     }
 
     /// Reads the client's final message and judges its proof.
-    pub fn finish(self, client_final: &[u8]) -> Result<Accepted, Error> {
+    pub fn finish(self, client_final: &[u8]) -> Result<AuthenticatedClient, Error> {
         let message = Attributes::of(client_final, MESSAGE_BYTES_MAX)?;
         let ClientFinal { binding, nonce, proof, without_proof } = ClientFinal::read(message)?;
         self.check_binding(binding)?;
@@ -91,7 +91,7 @@ impl Server {
             return Err(Error::Proof);
         }
         let server_final = format!("v={}", STANDARD.encode(self.verifier.server.sign(&signed).as_bytes()));
-        Ok(Accepted { server_final, keys: Keys { client, server: self.verifier.server } })
+        Ok(AuthenticatedClient { server_final, keys: Keys { client, server: self.verifier.server } })
     }
 
     fn check_binding(&self, binding: &str) -> Result<(), Error> {
@@ -106,7 +106,7 @@ impl Server {
 }
 
 /// What the client says of binding to the TLS connection.
-enum Flag<'a> {
+enum BindingFlag<'a> {
     /// `n`: it can't, or won't.
     Unsupported,
     /// `y`: it could, but believes that we can't.
@@ -115,14 +115,14 @@ enum Flag<'a> {
     Bound(&'a str),
 }
 
-impl<'a> Flag<'a> {
-    fn read(message: &mut Attributes<'a>) -> Result<Flag<'a>, Error> {
+impl<'a> BindingFlag<'a> {
+    fn read(message: &mut Attributes<'a>) -> Result<BindingFlag<'a>, Error> {
         if message.take("n,") {
-            Ok(Flag::Unsupported)
+            Ok(BindingFlag::Unsupported)
         } else if message.take("y,") {
-            Ok(Flag::NotOffered)
+            Ok(BindingFlag::NotOffered)
         } else if message.rest().starts_with('p') {
-            message.value('p').map(Flag::Bound)
+            message.value('p').map(BindingFlag::Bound)
         } else {
             Err(Error::Malformed("Unexpected channel-binding flag."))
         }
@@ -130,22 +130,24 @@ impl<'a> Flag<'a> {
 }
 
 /// Takes the header off the client's first message, and gives what `c=` must hold in its second.
-fn header(message: &mut Attributes<'_>, offer: Offer<'_>) -> Result<String, Error> {
-    let binding = match (Flag::read(message)?, offer.chosen, offer.end_point) {
-        (Flag::Unsupported, Mechanism::Plain, _) => Ok(binding_text("n,,", &[])),
-        (Flag::NotOffered, Mechanism::Plain, None) => Ok(binding_text("y,,", &[])),
-        (Flag::NotOffered, Mechanism::Plain, Some(_)) => Err(Error::Downgrade),
-        (Flag::Unsupported | Flag::NotOffered, Mechanism::Plus, _) => {
+fn header(message: &mut Attributes<'_>, offer: MechanismOffer<'_>) -> Result<String, Error> {
+    let binding = match (BindingFlag::read(message)?, offer.chosen, offer.end_point) {
+        (BindingFlag::Unsupported, Mechanism::Plain, _) => Ok(binding_text("n,,", &[])),
+        (BindingFlag::NotOffered, Mechanism::Plain, None) => Ok(binding_text("y,,", &[])),
+        (BindingFlag::NotOffered, Mechanism::Plain, Some(_)) => Err(Error::Downgrade),
+        (BindingFlag::Unsupported | BindingFlag::NotOffered, Mechanism::Plus, _) => {
             Err(Error::Malformed("SCRAM-SHA-256-PLUS without channel binding data."))
         }
-        (Flag::Bound(_), Mechanism::Plain, _) => {
+        (BindingFlag::Bound(_), Mechanism::Plain, _) => {
             Err(Error::Malformed("SCRAM-SHA-256 with channel binding data."))
         }
-        (Flag::Bound(_), Mechanism::Plus, None) => {
+        (BindingFlag::Bound(_), Mechanism::Plus, None) => {
             Err(Error::Malformed("SCRAM-SHA-256-PLUS was not offered."))
         }
-        (Flag::Bound(END_POINT), Mechanism::Plus, Some(hash)) => Ok(binding_text(END_POINT_HEADER, hash)),
-        (Flag::Bound(_), Mechanism::Plus, Some(_)) => Err(Error::BindingType),
+        (BindingFlag::Bound(END_POINT), Mechanism::Plus, Some(hash)) => {
+            Ok(binding_text(END_POINT_HEADER, hash))
+        }
+        (BindingFlag::Bound(_), Mechanism::Plus, Some(_)) => Err(Error::BindingType),
     };
     no_identity(message)?;
     binding

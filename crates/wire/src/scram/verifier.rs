@@ -38,7 +38,7 @@ pub struct Verifier {
 
 /// Why a text or a password makes no verifier. Says nothing of what stands in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum VerifierError {
     /// It doesn't begin with `SCRAM-SHA-256$`: a password in clear, perhaps, or an MD5 one.
     #[error("not a SCRAM-SHA-256 verifier")]
     Scheme,
@@ -55,25 +55,25 @@ pub enum Invalid {
 
 impl Verifier {
     /// Reads PostgreSQL's text. The iterations may go up to `i32::MAX`, as there: it is the client that computes them.
-    pub fn parse(text: &str) -> Result<Verifier, Invalid> {
+    pub fn parse(text: &str) -> Result<Verifier, VerifierError> {
         let rest = text.strip_prefix(Mechanism::Plain.name()).and_then(|rest| rest.strip_prefix('$'));
-        let (iterations, rest) = rest.and_then(|rest| rest.split_once(':')).ok_or(Invalid::Scheme)?;
-        let (salt, keys) = rest.split_once('$').ok_or(Invalid::Salt)?;
-        let (stored, server) = keys.split_once(':').ok_or(Invalid::Keys)?;
+        let (iterations, rest) = rest.and_then(|rest| rest.split_once(':')).ok_or(VerifierError::Scheme)?;
+        let (salt, keys) = rest.split_once('$').ok_or(VerifierError::Salt)?;
+        let (stored, server) = keys.split_once(':').ok_or(VerifierError::Keys)?;
         let iterations = number(iterations).filter(|n| (1..=i32::MAX as u32).contains(n));
         Ok(Verifier {
-            iterations: iterations.ok_or(Invalid::Iterations)?,
-            salt: STANDARD.decode(salt).map_err(|_| Invalid::Salt).and_then(checked_salt)?,
-            stored: decode_key(stored).ok_or(Invalid::Keys)?,
-            server: decode_key(server).ok_or(Invalid::Keys)?,
+            iterations: iterations.ok_or(VerifierError::Iterations)?,
+            salt: STANDARD.decode(salt).map_err(|_| VerifierError::Salt).and_then(checked_salt)?,
+            stored: decode_key(stored).ok_or(VerifierError::Keys)?,
+            server: decode_key(server).ok_or(VerifierError::Keys)?,
             is_genuine: true,
         })
     }
 
     /// Makes one from a password (after SASLprep), with a random salt of 1 to 256 bytes and 1 to 1,000,000 iterations.
-    pub fn from_password(password: &[u8], salt: Vec<u8>, iterations: u32) -> Result<Verifier, Invalid> {
+    pub fn from_password(password: &[u8], salt: Vec<u8>, iterations: u32) -> Result<Verifier, VerifierError> {
         if !(1..=ITERATIONS_MAX).contains(&iterations) {
-            return Err(Invalid::Iterations);
+            return Err(VerifierError::Iterations);
         }
         let salt = checked_salt(salt)?;
         let Keys { client, server } = Keys::derive(password, &salt, iterations);
@@ -124,6 +124,6 @@ pub(super) fn decode_key(text: &str) -> Option<Key> {
     bytes.try_into().ok().map(Key::from_bytes)
 }
 
-fn checked_salt(salt: Vec<u8>) -> Result<Vec<u8>, Invalid> {
-    if (1..=SALT_BYTES_MAX).contains(&salt.len()) { Ok(salt) } else { Err(Invalid::Salt) }
+fn checked_salt(salt: Vec<u8>) -> Result<Vec<u8>, VerifierError> {
+    if (1..=SALT_BYTES_MAX).contains(&salt.len()) { Ok(salt) } else { Err(VerifierError::Salt) }
 }

@@ -21,7 +21,7 @@ const _: () = assert!(SSL_REQUEST.major == 0x04d2 && SSL_REQUEST.minor == 0x162f
 
 /// What went wrong between us and the server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum HandshakeError {
     /// A pair can't be said: its name is empty, or one of the two holds a zero byte, which would end it early and let
     /// the rest be read as another pair.
     #[error("a startup parameter that is empty or holds a zero byte")]
@@ -45,14 +45,14 @@ pub fn startup<'a>(
     version: Version,
     pairs: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     out: &mut Vec<u8>,
-) -> Result<(), Fault> {
+) -> Result<(), HandshakeError> {
     let mut body = version.code().to_be_bytes().to_vec();
     for (name, value) in pairs {
         if name.is_empty() || name.contains(&0) || value.contains(&0) {
-            return Err(Fault::Parameter);
+            return Err(HandshakeError::Parameter);
         }
         if body.len() + name.len() + value.len() + 3 > BODY_BYTES_MAX {
-            return Err(Fault::TooLong);
+            return Err(HandshakeError::TooLong);
         }
         put::cstr(&mut body, name);
         put::cstr(&mut body, value);
@@ -83,56 +83,57 @@ pub enum SslAnswer {
 
 impl SslAnswer {
     /// The answer in the bytes `received` since the request; `None` if there are none yet. It takes one byte.
-    pub fn look(received: &[u8]) -> Result<Option<SslAnswer>, Fault> {
+    pub fn decode(received: &[u8]) -> Result<Option<SslAnswer>, HandshakeError> {
         match received {
             [] => Ok(None),
             [b'S'] => Ok(Some(SslAnswer::Willing)),
-            [b'S', ..] => Err(Fault::Unencrypted),
+            [b'S', ..] => Err(HandshakeError::Unencrypted),
             [b'N', ..] => Ok(Some(SslAnswer::Unwilling)),
-            [byte, ..] => Err(Fault::Answer(*byte)),
+            [byte, ..] => Err(HandshakeError::Answer(*byte)),
         }
     }
 }
 
 /// What a server said in NegotiateProtocolVersion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub struct ProtocolOffer {
     /// The version to speak, not above the one we asked for.
     pub version: Version,
     /// Those of our `_pq_.` options that it doesn't know.
     pub unsupported: Vec<Vec<u8>>,
 }
 
-impl Offer {
+impl ProtocolOffer {
     /// Reads a NegotiateProtocolVersion's `body`, the part behind type and length, in answer to a startup packet that
     /// asked for the version `asked` and the protocol options `options`. Strict, as libpq of PostgreSQL 18 is.
-    pub fn parse(body: &[u8], asked: Version, options: &[&[u8]]) -> Result<Offer, Fault> {
-        let (version, rest) = body.split_first_chunk().ok_or(Fault::Negotiation("too short"))?;
-        let (count, mut rest) = rest.split_first_chunk().ok_or(Fault::Negotiation("too short"))?;
+    pub fn parse(body: &[u8], asked: Version, options: &[&[u8]]) -> Result<ProtocolOffer, HandshakeError> {
+        let (version, rest) = body.split_first_chunk().ok_or(HandshakeError::Negotiation("too short"))?;
+        let (count, mut rest) = rest.split_first_chunk().ok_or(HandshakeError::Negotiation("too short"))?;
         let version = acceptable(Version::from_code(u32::from_be_bytes(*version)), asked)?;
         let mut unsupported = Vec::new();
         for _ in 0..u32::from_be_bytes(*count) {
-            let name = take_text(&mut rest).ok_or(Fault::Negotiation("fewer options than it says"))?;
+            let name =
+                take_text(&mut rest).ok_or(HandshakeError::Negotiation("fewer options than it says"))?;
             if !options.contains(&name) {
-                return Err(Fault::Negotiation("an unsupported parameter that was not requested"));
+                return Err(HandshakeError::Negotiation("an unsupported parameter that was not requested"));
             }
             unsupported.push(name.to_vec());
         }
         match (rest, version == asked && unsupported.is_empty()) {
-            ([], false) => Ok(Offer { version, unsupported }),
-            ([], true) => Err(Fault::Negotiation("server negotiated but asks for no changes")),
-            _ => Err(Fault::Negotiation("more bytes than its options need")),
+            ([], false) => Ok(ProtocolOffer { version, unsupported }),
+            ([], true) => Err(HandshakeError::Negotiation("server negotiated but asks for no changes")),
+            _ => Err(HandshakeError::Negotiation("more bytes than its options need")),
         }
     }
 }
 
-fn acceptable(version: Version, asked: Version) -> Result<Version, Fault> {
+fn acceptable(version: Version, asked: Version) -> Result<Version, HandshakeError> {
     if version > asked {
-        Err(Fault::Negotiation("server requested downgrade to a higher-numbered version"))
+        Err(HandshakeError::Negotiation("server requested downgrade to a higher-numbered version"))
     } else if version < Version::V3_0 {
-        Err(Fault::Negotiation("server requested downgrade to pre-3.0 protocol version"))
+        Err(HandshakeError::Negotiation("server requested downgrade to pre-3.0 protocol version"))
     } else if version == Version::V3_1 {
-        Err(Fault::Negotiation("server requested downgrade to non-existent 3.1 protocol version"))
+        Err(HandshakeError::Negotiation("server requested downgrade to non-existent 3.1 protocol version"))
     } else {
         Ok(version)
     }

@@ -13,13 +13,13 @@ fn a_known_verifier() {
 fn only_the_right_answer_is_right() {
     let (stored, salt) = (md5::stored(b"bob", b"pencil"), [1, 2, 3, 4]);
     let answer = md5::response(b"bob", b"pencil", salt);
-    assert!(md5::is_right(&stored, salt, answer.as_bytes()));
-    assert!(!md5::is_right(&stored, [1, 2, 3, 5], answer.as_bytes()));
-    assert!(!md5::is_right(&stored, salt, b""));
-    assert!(!md5::is_right(&stored, salt, &[answer.as_bytes(), b"\0"].concat()));
+    assert!(md5::verify(&stored, salt, answer.as_bytes()));
+    assert!(!md5::verify(&stored, [1, 2, 3, 5], answer.as_bytes()));
+    assert!(!md5::verify(&stored, salt, b""));
+    assert!(!md5::verify(&stored, salt, &[answer.as_bytes(), b"\0"].concat()));
     for none in ["", "md5", "pencil", "md5zz", &stored.to_uppercase(), &format!("{stored}0")] {
         assert_eq!(md5::response_from_stored(none, salt), None, "{none}");
-        assert!(!md5::is_right(none, salt, answer.as_bytes()));
+        assert!(!md5::verify(none, salt, answer.as_bytes()));
     }
 }
 

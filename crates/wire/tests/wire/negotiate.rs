@@ -1,7 +1,7 @@
 //! Versions and protocol options: what is spoken, and what a client is told.
 
 use proptest::prelude::*;
-use wire::start::ask::Offer;
+use wire::start::request::ProtocolOffer;
 use wire::start::{Version, negotiate};
 
 use crate::start::{read, startup_packet};
@@ -63,8 +63,8 @@ proptest! {
             prop_assert_eq!(length as usize + 1, message.len());
             let names: Vec<Vec<u8>> = names.iter().map(|name| format!("_pq_.{name}").into_bytes()).collect();
             let asked: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-            let offer = Offer::parse(&message[5..], Version::from_code(code), &asked).unwrap();
-            prop_assert_eq!(offer, Offer { version, unsupported: names });
+            let offer = ProtocolOffer::parse(&message[5..], Version::from_code(code), &asked).unwrap();
+            prop_assert_eq!(offer, ProtocolOffer { version, unsupported: names });
         }
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use wire::proxy_header::{Look, Malformed, V1_BYTES_MAX, V2_BYTES_MAX, look};
+use wire::proxy_header::{HeaderStatus, MalformedHeader, V1_BYTES_MAX, V2_BYTES_MAX, decode};
 
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 
@@ -19,10 +19,10 @@ fn source(text: &str, port: u16) -> Option<(IpAddr, u16)> {
 
 /// Checks a whole header, followed by a client's first bytes.
 #[track_caller]
-fn check(header: &[u8], expected: Result<Option<(IpAddr, u16)>, Malformed>) {
+fn check(header: &[u8], expected: Result<Option<(IpAddr, u16)>, MalformedHeader>) {
     let followed = [header, b"\0\0\0\x08\x04\xd2\x16\x2f"].concat();
-    let expected = expected.map(|source| Look::Found { source, bytes_consumed: header.len() });
-    assert_eq!(look(&followed), expected, "{}", String::from_utf8_lossy(header));
+    let expected = expected.map(|source| HeaderStatus::Found { source, bytes_consumed: header.len() });
+    assert_eq!(decode(&followed), expected, "{}", String::from_utf8_lossy(header));
 }
 
 #[test]
@@ -60,19 +60,19 @@ fn version_1_with_other_words() {
         "PROXY TCP4 1.2.3.4 1.2.3.4 1 ",
         "PROXY TCP4 1.2.3.4 1.2.3.4 1 2\n",
     ] {
-        check(format!("{line}\r\n").as_bytes(), Err(Malformed::Line));
+        check(format!("{line}\r\n").as_bytes(), Err(MalformedHeader::Line));
     }
-    check(b"PROXY TCP4 \xff 1.2.3.4 1 2\r\n", Err(Malformed::Line));
+    check(b"PROXY TCP4 \xff 1.2.3.4 1 2\r\n", Err(MalformedHeader::Line));
 }
 
 #[test]
 fn version_1_has_an_end() {
     let line = |bytes: usize| format!("PROXY UNKNOWN {}\r\n", "x".repeat(bytes - 16)).into_bytes();
     check(&line(V1_BYTES_MAX), Ok(None));
-    check(&line(V1_BYTES_MAX + 1), Err(Malformed::Endless));
-    assert_eq!(look(&line(V1_BYTES_MAX + 1)[..V1_BYTES_MAX]), Err(Malformed::Endless));
+    check(&line(V1_BYTES_MAX + 1), Err(MalformedHeader::Endless));
+    assert_eq!(decode(&line(V1_BYTES_MAX + 1)[..V1_BYTES_MAX]), Err(MalformedHeader::Endless));
     let almost = &line(V1_BYTES_MAX + 1)[..V1_BYTES_MAX - 1];
-    assert_eq!(look(almost), Ok(Look::NeedMore { at_least: V1_BYTES_MAX }));
+    assert_eq!(decode(almost), Ok(HeaderStatus::NeedMore { at_least: V1_BYTES_MAX }));
 }
 
 #[test]
@@ -98,21 +98,21 @@ fn version_2_without_an_address_for_us() {
 #[test]
 fn version_2_hostile() {
     for (command, family) in [(0x11, 0x11), (0x31, 0x11), (0x22, 0x11), (0x21, 0x41), (0x21, 0x13), (0, 0)] {
-        check(&v2(command, family, &[1; 36]), Err(Malformed::Kind));
+        check(&v2(command, family, &[1; 36]), Err(MalformedHeader::Kind));
     }
-    check(&v2(0x21, 0x11, &[1; 11]), Err(Malformed::Length));
-    check(&v2(0x21, 0x21, &[1; 35]), Err(Malformed::Length));
+    check(&v2(0x21, 0x11, &[1; 11]), Err(MalformedHeader::Length));
+    check(&v2(0x21, 0x21, &[1; 35]), Err(MalformedHeader::Length));
     check(&v2(0x21, 0x11, &[1; V2_BYTES_MAX - 16]), Ok(source("1.1.1.1", 257)));
-    check(&v2(0x21, 0x11, &[1; V2_BYTES_MAX - 15]), Err(Malformed::Length));
-    assert_eq!(look(&v2(0x21, 0x11, &[0; 0xffff])[..16]), Err(Malformed::Length));
+    check(&v2(0x21, 0x11, &[1; V2_BYTES_MAX - 15]), Err(MalformedHeader::Length));
+    assert_eq!(decode(&v2(0x21, 0x11, &[0; 0xffff])[..16]), Err(MalformedHeader::Length));
 }
 
 #[test]
 fn a_client_without_a_header_is_told_apart_by_its_first_byte() {
     for bytes in [&b"\0"[..], b"\x16", b"Q", b"PX", b"PROXYx", b"\r\nx", b"\r\n\r\n\0\r\nQUIT\r"] {
-        assert_eq!(look(bytes), Ok(Look::NotOne));
+        assert_eq!(decode(bytes), Ok(HeaderStatus::NotOne));
     }
-    assert_eq!(look(b""), Ok(Look::NeedMore { at_least: 1 }));
+    assert_eq!(decode(b""), Ok(HeaderStatus::NeedMore { at_least: 1 }));
 }
 
 fn honest() -> impl Strategy<Value = Vec<u8>> {
@@ -126,12 +126,12 @@ fn honest() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn pieces_amount_to_the_whole(header in honest()) {
-        let whole = look(&header);
-        let is_whole = matches!(whole, Ok(Look::Found { bytes_consumed, .. }) if bytes_consumed == header.len());
+        let whole = decode(&header);
+        let is_whole = matches!(whole, Ok(HeaderStatus::Found { bytes_consumed, .. }) if bytes_consumed == header.len());
         prop_assert!(is_whole, "{whole:?}");
         for end in 0..header.len() {
-            match look(&header[..end]) {
-                Ok(Look::NeedMore { at_least }) => prop_assert!(end < at_least && at_least <= header.len()),
+            match decode(&header[..end]) {
+                Ok(HeaderStatus::NeedMore { at_least }) => prop_assert!(end < at_least && at_least <= header.len()),
                 other => prop_assert!(false, "{end}: {other:?}"),
             }
         }
@@ -141,7 +141,7 @@ proptest! {
     fn nothing_panics(start in prop_oneof![Just(&b""[..]), Just(&b"PROXY "[..]), Just(&b"PROXY TCP4 "[..]), Just(&SIGNATURE[..])],
                       rest in vec(prop_oneof![any::<u8>(), Just(b' '), Just(0x21), Just(0x11)], 0..200)) {
         let bytes = [start, &rest[..]].concat();
-        if let Ok(Look::Found { bytes_consumed, .. }) = look(&bytes) {
+        if let Ok(HeaderStatus::Found { bytes_consumed, .. }) = decode(&bytes) {
             prop_assert!(bytes_consumed <= bytes.len());
         }
     }

@@ -3,10 +3,10 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use wire::scram::client::{Binding, Client, Credential};
-use wire::scram::server::{Accepted, Offer, Server};
-use wire::scram::{Error, Invalid, Key, Keys, Mechanism, Nonce, SALT_BYTES_MAX, Verifier};
+use wire::scram::server::{AuthenticatedClient, MechanismOffer, Server};
+use wire::scram::{Error, Key, Keys, Mechanism, Nonce, SALT_BYTES_MAX, Verifier, VerifierError};
 
-pub const PLAIN: Offer<'static> = Offer { chosen: Mechanism::Plain, end_point: None };
+pub const PLAIN: MechanismOffer<'static> = MechanismOffer { chosen: Mechanism::Plain, end_point: None };
 pub const PASSWORD: &[u8] = b"pencil";
 
 /// A verifier for `pencil`, with few iterations so that tests are quick.
@@ -29,9 +29,9 @@ fn exchange(
     credential: Credential,
     binding: Binding<'_>,
     end_point: Option<&[u8]>,
-) -> Result<(Accepted, Keys), Error> {
+) -> Result<(AuthenticatedClient, Keys), Error> {
     let client = Client::new(credential, binding, nonce(1));
-    let offer = Offer { chosen: client.mechanism(), end_point };
+    let offer = MechanismOffer { chosen: client.mechanism(), end_point };
     let (server, server_first) = Server::begin(verifier, offer, &nonce(2), client.first().as_bytes())?;
     let (waiting, client_final) = client.answer(server_first.as_bytes())?;
     let accepted = server.finish(client_final.as_bytes())?;
@@ -172,25 +172,25 @@ fn what_is_no_verifier() {
     assert!(Verifier::parse(&good).is_ok());
     assert!(Verifier::parse(&good.replace("4096", "2147483647")).is_ok());
     for (from, to, expected) in [
-        ("SCRAM", "scram", Invalid::Scheme),
-        ("SHA-256$", "SHA-256", Invalid::Scheme),
-        ("SHA-256$", "SHA-256-PLUS$", Invalid::Scheme),
-        ("4096", "", Invalid::Iterations),
-        ("4096", "0", Invalid::Iterations),
-        ("4096", "+1", Invalid::Iterations),
-        ("4096", "2147483648", Invalid::Iterations),
-        ("4096", "99999999999", Invalid::Iterations),
-        (":BQUF$", ":$", Invalid::Salt),
-        (":BQUF$", ":B$", Invalid::Salt),
-        (":BQUF$", ":BQUF", Invalid::Salt),
-        ("BQU=", "BQUF", Invalid::Keys),
-        ("BQU=", "", Invalid::Keys),
-        ("=:", "=", Invalid::Keys),
+        ("SCRAM", "scram", VerifierError::Scheme),
+        ("SHA-256$", "SHA-256", VerifierError::Scheme),
+        ("SHA-256$", "SHA-256-PLUS$", VerifierError::Scheme),
+        ("4096", "", VerifierError::Iterations),
+        ("4096", "0", VerifierError::Iterations),
+        ("4096", "+1", VerifierError::Iterations),
+        ("4096", "2147483648", VerifierError::Iterations),
+        ("4096", "99999999999", VerifierError::Iterations),
+        (":BQUF$", ":$", VerifierError::Salt),
+        (":BQUF$", ":B$", VerifierError::Salt),
+        (":BQUF$", ":BQUF", VerifierError::Salt),
+        ("BQU=", "BQUF", VerifierError::Keys),
+        ("BQU=", "", VerifierError::Keys),
+        ("=:", "=", VerifierError::Keys),
     ] {
         assert_eq!(Verifier::parse(&good.replace(from, to)), Err(expected), "{from} {to}");
     }
     for text in ["", "pencil", "md5dfa155cadd5f4ad57860162f3fab9cdb"] {
-        assert_eq!(Verifier::parse(text), Err(Invalid::Scheme));
+        assert_eq!(Verifier::parse(text), Err(VerifierError::Scheme));
     }
 }
 
@@ -198,11 +198,11 @@ fn what_is_no_verifier() {
 fn what_makes_no_verifier() {
     let make =
         |salt_bytes, iterations| Verifier::from_password(PASSWORD, vec![1; salt_bytes], iterations).err();
-    assert_eq!(make(0, 1), Some(Invalid::Salt));
+    assert_eq!(make(0, 1), Some(VerifierError::Salt));
     assert_eq!(make(SALT_BYTES_MAX, 1), None);
-    assert_eq!(make(SALT_BYTES_MAX + 1, 1), Some(Invalid::Salt));
-    assert_eq!(make(16, 0), Some(Invalid::Iterations));
-    assert_eq!(make(16, 1_000_001), Some(Invalid::Iterations));
+    assert_eq!(make(SALT_BYTES_MAX + 1, 1), Some(VerifierError::Salt));
+    assert_eq!(make(16, 0), Some(VerifierError::Iterations));
+    assert_eq!(make(16, 1_000_001), Some(VerifierError::Iterations));
 }
 
 #[test]

@@ -1,20 +1,20 @@
 //! SCRAM messages that no honest peer sends.
 
 use proptest::prelude::*;
-use wire::scram::client::{Binding, Client, MESSAGE_BYTES_MAX as SERVER_BYTES_MAX, Waiting};
-use wire::scram::server::{MESSAGE_BYTES_MAX, Offer, Server};
+use wire::scram::client::{Binding, Client, MESSAGE_BYTES_MAX as SERVER_BYTES_MAX, PendingVerification};
+use wire::scram::server::{MESSAGE_BYTES_MAX, MechanismOffer, Server};
 use wire::scram::{Error, Mechanism, Nonce, Verifier};
 
 use crate::scram::{PASSWORD, PLAIN, nonce, password, pencil};
 
-const PLUS: Offer<'static> = Offer { chosen: Mechanism::Plus, end_point: Some(&[7; 32]) };
+const PLUS: MechanismOffer<'static> = MechanismOffer { chosen: Mechanism::Plus, end_point: Some(&[7; 32]) };
 
-fn begin(offer: Offer<'_>, message: &[u8]) -> Result<(Server, String), Error> {
+fn begin(offer: MechanismOffer<'_>, message: &[u8]) -> Result<(Server, String), Error> {
     Server::begin(&pencil(), offer, &nonce(2), message)
 }
 
 #[track_caller]
-fn first_refused(offer: Offer<'_>, message: &str, expected: &str, sqlstate: &str) {
+fn first_refused(offer: MechanismOffer<'_>, message: &str, expected: &str, sqlstate: &str) {
     let error = begin(offer, message.as_bytes()).expect_err(message);
     assert_eq!((error.to_string().as_str(), error.sqlstate()), (expected, sqlstate), "{message}");
 }
@@ -93,7 +93,7 @@ fn a_proof_of_another_exchange_is_worthless() {
     assert_eq!(server.finish(right.as_bytes()).unwrap_err(), Error::NonceMismatch);
 }
 
-fn answer(server_first: &[u8]) -> Result<(Waiting, String), Error> {
+fn answer(server_first: &[u8]) -> Result<(PendingVerification, String), Error> {
     let nonce = Nonce::from_text("abc").expect("a nonce");
     Client::new(password(PASSWORD), Binding::Unsupported, nonce).answer(server_first)
 }

@@ -4,13 +4,13 @@
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::password::scram_sha_256;
 use proptest::prelude::*;
-use wire::scram::server::{Offer, Server};
+use wire::scram::server::{MechanismOffer, Server};
 use wire::scram::{Mechanism, Verifier};
 
 use crate::scram::{PLAIN, nonce};
 
 /// Whether their client and our server agree, in both directions.
-fn agree(verifier: &Verifier, password: &[u8], binding: ChannelBinding, offer: Offer<'_>) -> bool {
+fn agree(verifier: &Verifier, password: &[u8], binding: ChannelBinding, offer: MechanismOffer<'_>) -> bool {
     let mut client = ScramSha256::new(password, binding);
     let (server, server_first) =
         Server::begin(verifier, offer, &nonce(2), client.message()).expect("their first message");
@@ -27,7 +27,7 @@ fn agree(verifier: &Verifier, password: &[u8], binding: ChannelBinding, offer: O
 #[test]
 fn their_client_logs_in() {
     let verifier = Verifier::from_password(b"pencil", vec![1; 16], 4_096).unwrap();
-    let plus = Offer { chosen: Mechanism::Plus, end_point: Some(&[7; 32]) };
+    let plus = MechanismOffer { chosen: Mechanism::Plus, end_point: Some(&[7; 32]) };
     let bound = |byte| ChannelBinding::tls_server_end_point(vec![byte; 32]);
     assert!(agree(&verifier, b"pencil", ChannelBinding::unsupported(), PLAIN));
     assert!(agree(&verifier, b"pencil", ChannelBinding::unrequested(), PLAIN));

@@ -2,7 +2,9 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use wire::start::{Encryption, First, Look, Replication, StartError, Startup, Version, ask};
+use wire::start::{
+    Encryption, InitialMessage, PacketStatus, Replication, StartError, Startup, Version, request,
+};
 
 /// A packet of any code and body, with its true length.
 pub fn packet(code: u32, body: &[u8]) -> Vec<u8> {
@@ -22,8 +24,8 @@ pub fn startup(body: &str) -> Result<Startup, StartError> {
 
 /// Reads a startup packet, all of it.
 pub fn read(packet: &[u8]) -> Result<Startup, StartError> {
-    match First::look(packet)? {
-        Look::Found { what: First::Startup(startup), bytes_consumed } => {
+    match InitialMessage::decode(packet)? {
+        PacketStatus::Found { what: InitialMessage::Startup(startup), bytes_consumed } => {
             assert_eq!(bytes_consumed, packet.len());
             Ok(startup)
         }
@@ -125,13 +127,13 @@ fn other_major_versions() {
 
 #[test]
 fn requests() {
-    let found = |what, bytes_consumed| Ok(Look::Found { what, bytes_consumed });
+    let found = |what, bytes_consumed| Ok(PacketStatus::Found { what, bytes_consumed });
     let gss = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
-    assert_eq!(First::look(&ask::SSL_REQUEST_PACKET), found(First::SslRequest, 8));
-    assert_eq!(First::look(&gss), found(First::GssEncRequest, 8));
-    assert_eq!(First::look(&[0x16]), found(First::DirectTls, 0));
-    assert_eq!(First::look(&[0x16, 0x03, 0x01]), found(First::DirectTls, 0));
-    assert_eq!(First::look(&packet(0x04d2_162f, b"x")), Err(StartError::Length));
+    assert_eq!(InitialMessage::decode(&request::SSL_REQUEST_PACKET), found(InitialMessage::SslRequest, 8));
+    assert_eq!(InitialMessage::decode(&gss), found(InitialMessage::GssEncRequest, 8));
+    assert_eq!(InitialMessage::decode(&[0x16]), found(InitialMessage::DirectTls, 0));
+    assert_eq!(InitialMessage::decode(&[0x16, 0x03, 0x01]), found(InitialMessage::DirectTls, 0));
+    assert_eq!(InitialMessage::decode(&packet(0x04d2_162f, b"x")), Err(StartError::Length));
 }
 
 #[test]
@@ -139,8 +141,8 @@ fn nothing_in_clear_behind_a_request() {
     let ssl = "received unencrypted data after SSL request";
     let gss = "received unencrypted data after GSSAPI encryption request";
     for (behind, text) in [(Encryption::Ssl, ssl), (Encryption::Gss, gss)] {
-        refused(First::nothing_behind(behind, b"Q").unwrap_err(), "08P01", text);
-        assert_eq!(First::nothing_behind(behind, &[]), Ok(()));
+        refused(InitialMessage::nothing_behind(behind, b"Q").unwrap_err(), "08P01", text);
+        assert_eq!(InitialMessage::nothing_behind(behind, &[]), Ok(()));
     }
 }
 
@@ -149,24 +151,27 @@ fn cancel_keys_have_bounds() {
     for (bytes, is_good) in [(0, false), (3, false), (4, true), (32, true), (256, true), (257, false)] {
         let body = [&7u32.to_be_bytes()[..], &vec![9; bytes]].concat();
         let packet = packet(0x04d2_162e, &body);
-        match First::look(&packet) {
-            Ok(Look::Found { what: First::Cancel(cancel), bytes_consumed }) if is_good => {
+        match InitialMessage::decode(&packet) {
+            Ok(PacketStatus::Found { what: InitialMessage::Cancel(cancel), bytes_consumed }) if is_good => {
                 assert_eq!((cancel.pid, cancel.secret.len(), bytes_consumed), (7, bytes, packet.len()));
                 assert!(!format!("{cancel:?}").contains('9'));
             }
             other => assert_eq!(other, Err(StartError::CancelLength), "{bytes} bytes"),
         }
     }
-    assert_eq!(First::look(&packet(0x04d2_162e, b"abc")), Err(StartError::CancelLength));
+    assert_eq!(InitialMessage::decode(&packet(0x04d2_162e, b"abc")), Err(StartError::CancelLength));
 }
 
 #[test]
 fn a_hostile_length_is_refused_with_its_fourth_byte() {
     for length in [0, 1, 4, 7, 10_005, 0x7fff_ffff, 0x8000_0000, 0xffff_ffff, u32::from_be_bytes(*b"GET ")] {
-        assert_eq!(First::look(&length.to_be_bytes()), Err(StartError::Length), "{length}");
+        assert_eq!(InitialMessage::decode(&length.to_be_bytes()), Err(StartError::Length), "{length}");
     }
     for length in [8u32, 10_004] {
-        assert_eq!(First::look(&length.to_be_bytes()), Ok(Look::NeedMore { at_least: length as usize }));
+        assert_eq!(
+            InitialMessage::decode(&length.to_be_bytes()),
+            Ok(PacketStatus::NeedMore { at_least: length as usize })
+        );
     }
 }
 
@@ -189,39 +194,39 @@ fn honest() -> impl Strategy<Value = Vec<u8>> {
     });
     let cancel = (any::<u32>(), vec(any::<u8>(), 4..=256)).prop_map(|(pid, secret)| {
         let mut out = Vec::new();
-        ask::cancel(pid, &secret, &mut out);
+        request::cancel(pid, &secret, &mut out);
         out
     });
-    prop_oneof![startup, cancel, Just(ask::SSL_REQUEST_PACKET.to_vec()), Just(packet(0x04d2_1630, b"")),]
+    prop_oneof![startup, cancel, Just(request::SSL_REQUEST_PACKET.to_vec()), Just(packet(0x04d2_1630, b"")),]
 }
 
 proptest! {
     #[test]
     fn pieces_amount_to_the_whole(message in honest(), next in vec(any::<u8>(), 0..20)) {
-        let whole = First::look(&message);
+        let whole = InitialMessage::decode(&message);
         let is_found =
-            matches!(&whole, Ok(Look::Found { bytes_consumed, .. }) if *bytes_consumed == message.len());
+            matches!(&whole, Ok(PacketStatus::Found { bytes_consumed, .. }) if *bytes_consumed == message.len());
         prop_assert!(is_found, "{whole:?}");
         for end in 0..message.len() {
-            match First::look(&message[..end]) {
-                Ok(Look::NeedMore { at_least }) => prop_assert!(end < at_least && at_least <= message.len()),
+            match InitialMessage::decode(&message[..end]) {
+                Ok(PacketStatus::NeedMore { at_least }) => prop_assert!(end < at_least && at_least <= message.len()),
                 other => prop_assert!(false, "{end}: {other:?}"),
             }
         }
         let followed = [&message[..], &next[..]].concat();
-        prop_assert_eq!(First::look(&followed), whole);
+        prop_assert_eq!(InitialMessage::decode(&followed), whole);
     }
 
     #[test]
     fn nothing_panics(bytes in vec(any::<u8>(), 0..300)) {
-        let _ = First::look(&bytes);
+        let _ = InitialMessage::decode(&bytes);
     }
 
     #[test]
     fn no_body_panics(code in prop_oneof![Just(0x30000u32), Just(0x30002), Just(0x04d2_162e), any::<u32>()],
                       body in vec(prop_oneof![Just(0u8), Just(b'-'), Just(b'\\'), any::<u8>()], 0..200)) {
         let body = [b"user\0x\0", &body[..], b"\0"].concat();
-        if let Ok(Look::Found { what: First::Startup(s), .. }) = First::look(&packet(code, &body)) {
+        if let Ok(PacketStatus::Found { what: InitialMessage::Startup(s), .. }) = InitialMessage::decode(&packet(code, &body)) {
             let _ = (s.settings(), s.unknown_options().count(), format!("{s:?}"));
         }
     }

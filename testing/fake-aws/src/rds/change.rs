@@ -5,13 +5,13 @@ use std::sync::Arc;
 use super::Request;
 use crate::error::{Error, Result};
 use crate::transitions::{Transition, begin, regroup};
-use crate::world::{Cloud, Instance, Key, Pending};
+use crate::world::{Cloud, Instance, InstanceKey, PendingChanges};
 
 pub const OPERATIONAL: &[&str] = &["available", "storage-optimization"];
 const CHANGEABLE: &[&str] =
     &["available", "backing-up", "storage-optimization", "storage-full", "incompatible-parameters"];
 
-pub fn promote(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
+pub fn promote(cloud: &Arc<Cloud>, key: InstanceKey, request: &Request) -> Result<()> {
     let backup_days = request.backup_days()?.unwrap_or(1);
     if cloud.instance(key).source.is_none() {
         return Err(Error::state("DB Instance is not a read replica."));
@@ -24,14 +24,14 @@ pub fn promote(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
     Ok(())
 }
 
-pub fn modify(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
+pub fn modify(cloud: &Arc<Cloud>, key: InstanceKey, request: &Request) -> Result<()> {
     let Instance { id, settings, pending, .. } = require(cloud, key, CHANGEABLE)?;
     let rename = "NewDBInstanceIdentifier";
     let new_id = request.get(rename).map(|_| request.identifier(rename)).transpose()?;
     if let Some(new) = new_id.as_ref().filter(|new| **new != id && new_id != pending.id) {
         cloud.read().fleet.check_unused(&request.region, new)?;
     }
-    let pending = Pending {
+    let pending = PendingChanges {
         id: new_id.or(pending.id).filter(|new| *new != id),
         class: request.class()?.or(pending.class).filter(|new| *new != settings.class),
         multi_az: request
@@ -53,7 +53,7 @@ pub fn modify(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
     let protected = request.parsed("DeletionProtection")?.unwrap_or(settings.protected);
     let groups = request.groups()?;
     // Without it, values wait for a maintenance window, which never comes here.
-    if request.flag("ApplyImmediately")? && pending != Pending::default() {
+    if request.flag("ApplyImmediately")? && pending != PendingChanges::default() {
         begin(cloud, key, Transition::Modify);
     }
     cloud.edit(key, |instance| (instance.pending, instance.settings.protected) = (pending, protected));
@@ -64,7 +64,7 @@ pub fn modify(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
     Ok(())
 }
 
-pub fn reboot(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
+pub fn reboot(cloud: &Arc<Cloud>, key: InstanceKey, request: &Request) -> Result<()> {
     let failover = request.flag("ForceFailover")?;
     if require(cloud, key, CHANGEABLE)?.settings.secondary_zone.is_none() && failover {
         return Err(Error::combination(
@@ -76,7 +76,7 @@ pub fn reboot(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
     Ok(())
 }
 
-pub fn stop(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
+pub fn stop(cloud: &Arc<Cloud>, key: InstanceKey) -> Result<()> {
     if require(cloud, key, &["available"])?.source.is_some()
         || cloud.read().fleet.replicas(key).next().is_some()
     {
@@ -87,14 +87,14 @@ pub fn stop(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
     Ok(())
 }
 
-pub fn start(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
+pub fn start(cloud: &Arc<Cloud>, key: InstanceKey) -> Result<()> {
     require(cloud, key, &["stopped"])?;
     cloud.edit(key, |instance| instance.status = "starting");
     begin(cloud, key, Transition::Start);
     Ok(())
 }
 
-pub fn delete(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
+pub fn delete(cloud: &Arc<Cloud>, key: InstanceKey, request: &Request) -> Result<()> {
     let instance = standalone(cloud, key)?;
     if instance.condition.doomed {
         return Err(Error::state(format!("Instance {} is already being deleted.", instance.id)));
@@ -146,7 +146,7 @@ pub fn fail_cluster_over(cloud: &Arc<Cloud>, request: &Request) -> Result<()> {
 }
 
 /// The instance, if it is in one of the statuses and in no cluster.
-pub fn require(cloud: &Cloud, key: Key, statuses: &[&str]) -> Result<Instance> {
+pub fn require(cloud: &Cloud, key: InstanceKey, statuses: &[&str]) -> Result<Instance> {
     let instance = standalone(cloud, key)?;
     if !statuses.contains(&cloud.read().fleet.status(key)) {
         return Err(Error::state(format!("Instance {} is not in {} state.", instance.id, statuses[0])));
@@ -154,7 +154,7 @@ pub fn require(cloud: &Cloud, key: Key, statuses: &[&str]) -> Result<Instance> {
     Ok(instance)
 }
 
-fn standalone(cloud: &Cloud, key: Key) -> Result<Instance> {
+fn standalone(cloud: &Cloud, key: InstanceKey) -> Result<Instance> {
     let instance = Some(cloud.instance(key)).filter(|instance| instance.cluster.is_none());
     instance
         .ok_or(Error::combination("This operation is not supported for a member of a Multi-AZ DB cluster."))

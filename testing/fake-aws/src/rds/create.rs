@@ -7,8 +7,8 @@ use super::change::{OPERATIONAL, require};
 use crate::error::{Error, Result};
 use crate::server::{SUPERUSER, Server};
 use crate::transitions::{Transition, begin};
-use crate::world::{Cloud, Cluster, Instance, Key, Settings, Volume};
-use crate::{ACCOUNT, DATABASE, MASTER_PASSWORD, listener, measure};
+use crate::world::{Cloud, Cluster, Instance, InstanceKey, InstanceSettings, Volume};
+use crate::{ACCOUNT, DATABASE, MASTER_PASSWORD, listener, metrics};
 
 const DEFAULT_GROUP: &str = "sg-default";
 
@@ -83,7 +83,7 @@ pub fn cluster(cloud: &Arc<Cloud>, request: &Request) -> Result<()> {
     let endpoint = listener::open(cloud, request.parsed("Port")?.unwrap_or(0))?;
     let reader_endpoint = listener::open(cloud, endpoint.port())?;
     let member = |(name, zone)| {
-        add(cloud, request, name, Settings { zone: format!("{region}{zone}"), ..settings.clone() })
+        add(cloud, request, name, InstanceSettings { zone: format!("{region}{zone}"), ..settings.clone() })
     };
     let members = names.into_iter().zip('a'..).map(member).collect::<Result<Vec<_>>>()?;
     let (writer, place) = (members[0], cloud.read().fleet.clusters.len());
@@ -106,7 +106,7 @@ fn check_room(cloud: &Cloud, region: &str, ids: &[String]) -> Result<()> {
 }
 
 /// The settings and the master's password of an instance without a source.
-fn fresh(cloud: &Cloud, request: &Request) -> Result<(Settings, String)> {
+fn fresh(cloud: &Cloud, request: &Request) -> Result<(InstanceSettings, String)> {
     if request.required("Engine")? != "postgres" {
         return Err(Error::value("Invalid DB engine"));
     }
@@ -117,7 +117,7 @@ fn fresh(cloud: &Cloud, request: &Request) -> Result<(Settings, String)> {
     }
     let (subnet_group, parameter_group) = default_groups(cloud);
     let default_key = format!("arn:aws:kms:{}:{ACCOUNT}:key/default", request.region);
-    let base = Settings {
+    let base = InstanceSettings {
         class: request.class()?.ok_or(Error::missing("DBInstanceClass"))?,
         master: sql_name(request.required("MasterUsername")?)?,
         database: sql_name(request.get("DBName").or(request.get("DatabaseName")).unwrap_or(DATABASE))?,
@@ -128,13 +128,13 @@ fn fresh(cloud: &Cloud, request: &Request) -> Result<(Settings, String)> {
         kms_key: request.flag("StorageEncrypted")?.then_some(kms_key(request)?.unwrap_or(default_key)),
         subnet_group,
         parameter_group,
-        ..Settings::default()
+        ..InstanceSettings::default()
     };
     Ok((settings(request, base)?, password.into()))
 }
 
 /// IAM, Multi-AZ, protection, the volume and tags come from the request alone, never from `base`.
-fn settings(request: &Request, base: Settings) -> Result<Settings> {
+fn settings(request: &Request, base: InstanceSettings) -> Result<InstanceSettings> {
     let zone = request.parsed("AvailabilityZone")?.unwrap_or(format!("{}a", request.region));
     if !('a'..='f').any(|letter| zone == format!("{}{letter}", request.region)) {
         return Err(Error::value(format!("{zone} is not a valid availability zone.")));
@@ -146,7 +146,7 @@ fn settings(request: &Request, base: Settings) -> Result<Settings> {
     }
     let tag = |(key, n)| (key, request.get(&format!("Tags.Tag.{n}.Value")).unwrap_or_default().into());
     let storage_gib = request.parsed("AllocatedStorage")?.unwrap_or(base.storage_gib);
-    let mut settings = Settings {
+    let mut settings = InstanceSettings {
         zone,
         class: request.class()?.unwrap_or(base.class),
         storage_gib,
@@ -215,7 +215,7 @@ fn sql_name(name: &str) -> Result<String> {
     }
 }
 
-fn add(cloud: &Arc<Cloud>, request: &Request, id: String, settings: Settings) -> Result<Key> {
+fn add(cloud: &Arc<Cloud>, request: &Request, id: String, settings: InstanceSettings) -> Result<InstanceKey> {
     let key = cloud.read().fleet.instances.len();
     let instance = Instance {
         first_id: id.clone(),
@@ -233,6 +233,6 @@ fn add(cloud: &Arc<Cloud>, request: &Request, id: String, settings: Settings) ->
     };
     cloud.change().fleet.instances.push(instance);
     listener::link(cloud, key)?;
-    tokio::spawn(measure::watch(cloud.clone(), key));
+    tokio::spawn(metrics::watch(cloud.clone(), key));
     Ok(key)
 }

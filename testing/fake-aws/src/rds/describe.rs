@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Request, xml};
 use crate::error::{Error, Result};
-use crate::world::{Cloud, World};
+use crate::world::{Cloud, CloudState};
 
 pub fn instances(cloud: &Cloud, request: &Request) -> Result<String> {
     let world = cloud.read();
@@ -46,7 +46,7 @@ pub fn clusters(cloud: &Cloud, request: &Request) -> Result<String> {
     )
 }
 
-pub fn events(world: &World, request: &Request) -> Result<String> {
+pub fn events(world: &CloudState, request: &Request) -> Result<String> {
     let (id, kind) = (request.get("SourceIdentifier"), request.get("SourceType"));
     if id.is_some() && kind.is_none() {
         return Err(Error::combination("Cannot specify source identifier without source type"));
@@ -71,7 +71,7 @@ pub fn events(world: &World, request: &Request) -> Result<String> {
 }
 
 fn page(
-    world: &World,
+    world: &CloudState,
     request: &Request,
     name: &str,
     records: impl Iterator<Item = String>,

@@ -1,6 +1,6 @@
 //! Instances, clusters and events under the names that they have on the wire.
 
-use crate::world::{Event, Fleet, Instance, Key, Pending, Settings, arn};
+use crate::world::{Event, Fleet, Instance, InstanceKey, InstanceSettings, PendingChanges, arn};
 
 pub fn element(name: &str, children: impl IntoIterator<Item = String>) -> String {
     format!("<{name}>{}</{name}>", String::from_iter(children))
@@ -14,13 +14,13 @@ pub fn optional(name: &str, value: Option<impl ToString>) -> String {
     value.map(|value| text(name, value)).unwrap_or_default()
 }
 
-pub fn resource_id(key: Key) -> String {
+pub fn resource_id(key: InstanceKey) -> String {
     format!("db-FAKE{key:022}")
 }
 
-pub fn instance(fleet: &Fleet, key: Key, version: &str) -> String {
+pub fn instance(fleet: &Fleet, key: InstanceKey, version: &str) -> String {
     let instance @ Instance { settings, endpoint, .. } = &fleet[key];
-    let name = |other: Key| {
+    let name = |other: InstanceKey| {
         if fleet[other].region == instance.region { fleet[other].id.clone() } else { fleet[other].arn() }
     };
     let replicas = fleet.replicas(key).map(|replica| text("ReadReplicaDBInstanceIdentifier", name(replica)));
@@ -68,7 +68,7 @@ pub fn cluster_status(fleet: &Fleet, at: usize) -> &'static str {
 pub fn cluster(fleet: &Fleet, at: usize, version: &str) -> String {
     let cluster = &fleet.clusters[at];
     let writer = &fleet[cluster.writer];
-    let member = |&key: &Key| {
+    let member = |&key: &InstanceKey| {
         let fields =
             [text("DBInstanceIdentifier", &fleet[key].id), text("IsClusterWriter", key == cluster.writer)];
         element("DBClusterMember", fields)
@@ -111,7 +111,7 @@ pub fn event(event: &Event) -> String {
     element("Event", fields)
 }
 
-fn common(settings: &Settings, version: &str) -> String {
+fn common(settings: &InstanceSettings, version: &str) -> String {
     let tags =
         settings.tags.iter().map(|(key, value)| element("Tag", [text("Key", key), text("Value", value)]));
     String::from_iter([
@@ -133,7 +133,7 @@ fn common(settings: &Settings, version: &str) -> String {
     ])
 }
 
-fn pending(pending: &Pending) -> String {
+fn pending(pending: &PendingChanges) -> String {
     let fields = [
         optional("DBInstanceIdentifier", pending.id.as_ref()),
         optional("DBInstanceClass", pending.class.as_ref()),

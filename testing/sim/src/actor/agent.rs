@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use cluster::command::{Kind, MemberState};
 use cluster::election_state::ElectionState;
-use cluster::report::{Leading, Report, ServerReport, ServerState, StandbyProgress};
+use cluster::report::{LeaderReport, Report, ServerReport, ServerState, StandbyProgress};
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, NodeId, Term, Time};
-use failover::Event;
+use failover::ControllerEvent;
 use failover::STALL_LIMIT;
 use failover::pace::Pace;
 use failover::suspicion::LATE_MAX;
 
-use crate::base::clock::{Us, ms, us};
+use crate::base::clock::{Micros, ms, us};
 use crate::base::mutation::Env;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::server::Process;
 use crate::base::wal::Wal;
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::state::host::Host;
 use crate::world::World;
 
@@ -32,19 +32,19 @@ const LOOK_AFTER: Duration = Duration::from_millis(180);
 /// Between two looks at it (`agent::monitor::probes::LOOK`).
 const LOOK: Duration = Duration::from_millis(50);
 /// Between two probes while nothing moves, and while something does.
-const PROBE: (Us, Us) = (ms(750), ms(100));
+const PROBE: (Micros, Micros) = (ms(750), ms(100));
 /// A leader whose WAL is silent for so long (`agent::run::LOOK_AFTER_WAL`).
 const LOOK_AFTER_WAL: Duration = Duration::from_millis(2600);
 /// Between two looks at that (`agent::run::LOOK_AGAIN`).
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// Between two reads of the store by a leader that needs them.
-const READ: Us = ms(400);
+const READ: Micros = ms(400);
 /// From an agent's death to the next one's first turn.
-const AGENT_STARTS: Us = ms(150);
+const AGENT_STARTS: Micros = ms(150);
 
 impl World {
     /// An agent begins: it knows what is on disk, and looks at its server.
-    pub(crate) fn start_agent(&mut self, at: At) {
+    pub(crate) fn start_agent(&mut self, at: HostIndex) {
         let now = self.hosts[at].clock.local(self.now);
         let host = &mut self.hosts[at];
         (host.agent.turned, host.agent.tick) = (now, Duration::ZERO);
@@ -56,7 +56,7 @@ impl World {
         let known = self.store.known_at_start(at, sure);
         if known.exists() && self.store.group.is_none() {
             let life = self.hosts[at].agent.life;
-            self.tell(at, life, Event::State(known));
+            self.tell(at, life, ControllerEvent::State(known));
         }
         self.probe_in(at, ms(20));
         self.after(ms(5), SimEvent::Learn(at));
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// A guard starts an agent in place of the one that died.
-    pub(crate) fn agent_starts(&mut self, at: At, life: u32) {
+    pub(crate) fn agent_starts(&mut self, at: HostIndex, life: u32) {
         let host = &self.hosts[at];
         if host.agent.life == life && !host.agent.runs && host.up {
             if !host.guards() {
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// The agent's process ends; the guard starts another.
-    pub(crate) fn kill_agent(&mut self, at: At) {
+    pub(crate) fn kill_agent(&mut self, at: HostIndex) {
         let host = &mut self.hosts[at];
         if !host.agent.runs {
             return;
@@ -96,7 +96,7 @@ impl World {
     }
 
     /// Something for the agent's process: now, or when it runs again.
-    pub(crate) fn tell(&mut self, at: At, life: u32, event: Event) {
+    pub(crate) fn tell(&mut self, at: HostIndex, life: u32, event: ControllerEvent) {
         let host = &mut self.hosts[at];
         if host.agent.life != life || !host.agent.runs || !host.up {
             return;
@@ -109,13 +109,13 @@ impl World {
     }
 
     /// A report comes in.
-    pub(crate) fn hear(&mut self, at: At, report: &Rc<Report>) {
+    pub(crate) fn hear(&mut self, at: HostIndex, report: &Rc<Report>) {
         let life = self.hosts[at].agent.life;
-        self.tell(at, life, Event::Report(Box::new((**report).clone())));
+        self.tell(at, life, ControllerEvent::Report(Box::new((**report).clone())));
     }
 
     /// The agent runs again after it was stopped: all that came in, late.
-    pub(crate) fn thaw_agent(&mut self, at: At) {
+    pub(crate) fn thaw_agent(&mut self, at: HostIndex) {
         while self.hosts[at].is_awake() {
             let Some(event) = self.hosts[at].agent.inbox.pop_front() else { break };
             self.loop_once(at, event);
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// The loop's timer.
-    pub(crate) fn turn(&mut self, at: At, turn: u64) {
+    pub(crate) fn turn(&mut self, at: HostIndex, turn: u64) {
         let host = &self.hosts[at];
         if host.agent.turn != turn || !host.is_awake() {
             return;
@@ -142,17 +142,17 @@ impl World {
         if now < due {
             return self.turn_in(at, due.since(now));
         }
-        self.loop_once(at, Event::Tick);
+        self.loop_once(at, ControllerEvent::Tick);
     }
 
-    fn turn_in(&mut self, at: At, delay: Duration) {
+    fn turn_in(&mut self, at: HostIndex, delay: Duration) {
         self.hosts[at].agent.turn += 1;
         let turn = self.hosts[at].agent.turn;
         self.after(us(delay), SimEvent::Turn(at, turn));
     }
 
     /// One turn of the loop (`Agent::run`).
-    fn loop_once(&mut self, at: At, event: Event) {
+    fn loop_once(&mut self, at: HostIndex, event: ControllerEvent) {
         let host = &mut self.hosts[at];
         let now = host.clock.local(self.now);
         let (gap, tick) = (now.since(host.agent.turned), host.agent.tick);
@@ -161,7 +161,7 @@ impl World {
             host.ghost.late_until = now + gap.saturating_sub(tick).min(LATE_MAX);
         }
         if gap > tick + LATE && !self.is(Env::LatenessIgnored) {
-            self.feed(at, Event::Late(gap.saturating_sub(tick)));
+            self.feed(at, ControllerEvent::Late(gap.saturating_sub(tick)));
         }
         self.feed(at, event);
         if !self.hosts[at].is_awake() {
@@ -174,7 +174,7 @@ impl World {
         self.turn_in(at, tick);
     }
 
-    fn pace(&self, at: At) -> Pace {
+    fn pace(&self, at: HostIndex) -> Pace {
         let host = &self.hosts[at];
         let now = host.clock.local(self.now);
         let state = self.seen_by(at);
@@ -187,10 +187,10 @@ impl World {
         }
     }
 
-    fn feed(&mut self, at: At, event: Event) {
+    fn feed(&mut self, at: HostIndex, event: ControllerEvent) {
         let host = &mut self.hosts[at];
         let (now, wall) = (host.clock.local(self.now), host.clock.wall_ms(self.now));
-        if let Event::Report(report) = &event {
+        if let ControllerEvent::Report(report) = &event {
             let state = host.agent.controller.view(now, wall).state;
             if state.ctl.leader.as_ref() == Some(&report.member) {
                 host.agent.led = now;
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// A bare promise is written by the loop itself, which waits for the disk.
-    fn promise(&mut self, at: At, term: Term) {
+    fn promise(&mut self, at: HostIndex, term: Term) {
         let host = &mut self.hosts[at];
         host.vows.promise = host.vows.promise.max(term);
         let vows = Box::new(host.vows.clone());
@@ -225,14 +225,14 @@ impl World {
             let over = crate::state::event::FaultEnd::AgentGoesOn(at, life);
             self.at(stalled, SimEvent::FaultEnd(self.calms, Box::new(over)));
         }
-        self.tell(at, life, Event::Vows(vows));
+        self.tell(at, life, ControllerEvent::Vows(vows));
     }
 
     /// Heartbeat, guard, and looks at what is silent (`Agent::breathe`).
-    fn breathe(&mut self, at: At) {
+    fn breathe(&mut self, at: HostIndex) {
         let now = self.hosts[at].clock.local(self.now);
         let pace = self.pace(at);
-        if pace.must_speak() {
+        if pace.must_report() {
             self.speak(at);
         }
         let quiet = self.hosts[at].agent.controller.leader_server_silent(now);
@@ -250,7 +250,7 @@ impl World {
     }
 
     /// `agent::monitor::disk_watch`: a leader's byte that is not on disk for too long.
-    fn watch_disk(&mut self, at: At, now: Time) {
+    fn watch_disk(&mut self, at: HostIndex, now: Time) {
         let leads = self.pace(at).leads;
         let hangs = self.hosts[at].disk.stalled_until > self.now && leads;
         let agent = &mut self.hosts[at].agent;
@@ -260,11 +260,11 @@ impl World {
             agent.stalled = stalled;
             let life = agent.life;
             self.note(Some(at), || format!("its disk {}", if stalled { "hangs" } else { "works again" }));
-            self.tell(at, life, Event::Stalled(stalled));
+            self.tell(at, life, ControllerEvent::Stalled(stalled));
         }
     }
 
-    fn look_at_leader(&mut self, at: At, now: Time, pause: Duration) {
+    fn look_at_leader(&mut self, at: HostIndex, now: Time, pause: Duration) {
         if now.since(self.hosts[at].agent.looked) < pause {
             return;
         }
@@ -283,7 +283,7 @@ impl World {
         }
     }
 
-    fn needs_read(&self, at: At, leads: bool) -> bool {
+    fn needs_read(&self, at: HostIndex, leads: bool) -> bool {
         let host = &self.hosts[at];
         let view = host.agent.controller.view(host.clock.local(self.now), 0);
         let asynchronous = view.state.rules.iter().any(|r| r.mode == Durability::Async);
@@ -291,7 +291,7 @@ impl World {
     }
 
     /// A linearizable read is answered; the next may begin a while later.
-    pub(crate) fn read(&mut self, at: At, life: u32, began: Us, term: Term) {
+    pub(crate) fn read(&mut self, at: HostIndex, life: u32, began: Micros, term: Term) {
         if self.hosts[at].agent.life != life {
             return;
         }
@@ -305,15 +305,15 @@ impl World {
         let started = self.hosts[at].clock.local(from);
         self.hosts[at].agent.reading = true;
         self.after(READ, SimEvent::Read(at, life, 0, Term(0)));
-        self.tell(at, life, Event::StoreRead(started, term));
+        self.tell(at, life, ControllerEvent::StoreRead(started, term));
     }
 
     /// Sends our report to everybody.
-    pub(crate) fn speak(&mut self, at: At) {
+    pub(crate) fn speak(&mut self, at: HostIndex) {
         let now = self.hosts[at].clock.local(self.now);
         self.hosts[at].agent.spoke = now;
         let Some(report) = self.hosts[at].agent.controller.next_report(now) else { return };
-        self.check_invariants(&Moment::Spoke { at, misses: report.misses.is_some() });
+        self.check_invariants(&ObservedEvent::Spoke { at, misses: report.misses.is_some() });
         let report = Rc::new(report);
         self.remember_said(at, &report);
         for to in 0..self.hosts.len() {
@@ -327,18 +327,18 @@ impl World {
     }
 
     /// Looks at the own server at once: something happened.
-    pub(crate) fn again(&mut self, at: At) {
+    pub(crate) fn again(&mut self, at: HostIndex) {
         self.probe_in(at, ms(3));
     }
 
-    fn probe_in(&mut self, at: At, delay: Us) {
+    fn probe_in(&mut self, at: HostIndex, delay: Micros) {
         self.hosts[at].agent.probe += 1;
         let probe = self.hosts[at].agent.probe;
         self.after(delay, SimEvent::Probe(at, probe));
     }
 
     /// `watchers::probe`.
-    pub(crate) fn probe(&mut self, at: At, probe: u64) {
+    pub(crate) fn probe(&mut self, at: HostIndex, probe: u64) {
         let host = &self.hosts[at];
         if host.agent.probe != probe || !host.is_awake() || host.kind == Kind::Witness {
             return;
@@ -350,16 +350,16 @@ impl World {
         let pause = if self.is_moving(at) { PROBE.1 } else { PROBE.0 };
         self.probe_in(at, pause);
         if let Some(ago) = heard {
-            self.tell(at, life, Event::LeaderAlive(ago));
+            self.tell(at, life, ControllerEvent::LeaderAlive(ago));
         }
-        self.tell(at, life, Event::Hung(hung));
+        self.tell(at, life, ControllerEvent::Hung(hung));
         let seen = self.seen(at);
         self.tell(at, life, seen);
         let checked = self.hosts[at].check_stamp();
         self.tell(at, life, checked);
     }
 
-    fn is_moving(&self, at: At) -> bool {
+    fn is_moving(&self, at: HostIndex) -> bool {
         let state = self.seen_by(at);
         let s = &self.hosts[at].server;
         let settled = s.is_primary() || self.streams_in(at) == Some(state.ctl.term);
@@ -372,19 +372,19 @@ impl World {
     }
 
     /// The term whose leader's WAL comes in.
-    fn streams_in(&self, at: At) -> Option<Term> {
+    fn streams_in(&self, at: HostIndex) -> Option<Term> {
         let receiver = self.hosts[at].server.receiver.as_ref()?;
         self.streams.get(&receiver.stream).map(|s| s.term)
     }
 
     /// From whose server this one streams.
-    pub(crate) fn upstream(&self, at: At) -> Option<At> {
+    pub(crate) fn upstream(&self, at: HostIndex) -> Option<HostIndex> {
         let receiver = self.hosts[at].server.receiver.as_ref()?;
         self.streams.get(&receiver.stream).map(|s| s.up)
     }
 
     /// What a probe of the own server says.
-    pub(crate) fn seen(&self, at: At) -> Event {
+    pub(crate) fn seen(&self, at: HostIndex) -> ControllerEvent {
         let s = &self.hosts[at].server;
         let hung = s.runs() && s.stopped.contains(&Process::Postmaster);
         let known =
@@ -407,16 +407,16 @@ impl World {
         // Its process, by the count of its lives.
         report.postmaster_pid = if s.runs() { s.life } else { 0 };
         let leading = (s.is_primary() && !hung).then(|| Box::new(self.leading(at)));
-        Event::Probed(Box::new(report), leading)
+        ControllerEvent::Probed(Box::new(report), leading)
     }
 
     /// While nothing streams, the log itself tells whose it is.
-    fn lineage(&self, at: At) -> cluster::Lineage {
+    fn lineage(&self, at: HostIndex) -> cluster::Lineage {
         let s = &self.hosts[at].server;
         if s.receiver.is_some() || s.is_primary() { s.wal.lineage.clone() } else { s.wal.log_lineage() }
     }
 
-    fn leading(&self, at: At) -> Leading {
+    fn leading(&self, at: HostIndex) -> LeaderReport {
         let s = &self.hosts[at].server;
         let row = |(member, id): (&MemberId, &u64)| {
             let stream = self.streams.get(id)?;
@@ -434,23 +434,23 @@ impl World {
         };
         let standbys = s.senders.iter().filter_map(row).collect();
         let waiters = u32::try_from(s.waiting.len()).unwrap_or(u32::MAX);
-        Leading { end: Wal::lsn(s.wal.flushed), standbys, waiters, ..Leading::default() }
+        LeaderReport { end: Wal::lsn(s.wal.flushed), standbys, waiters, ..LeaderReport::default() }
     }
 
     /// Takes up the seat that is agreed for it, durably.
-    pub(crate) fn adopt_membership(&mut self, at: At, state: &Arc<cluster::ClusterState>) {
+    pub(crate) fn adopt_membership(&mut self, at: HostIndex, state: &Arc<cluster::ClusterState>) {
         let host = &mut self.hosts[at];
         let Some(id) = state.member_id(&host.name).filter(|id| id.incarnation > 0) else { return };
         // What a member begins with may be from before its present life.
         if host.vows.member.as_ref().is_none_or(|old| old.incarnation < id.incarnation) {
             host.vows.member = Some(id);
             let (life, vows) = (host.agent.life, Box::new(host.vows.clone()));
-            self.tell(at, life, Event::Vows(vows));
+            self.tell(at, life, ControllerEvent::Vows(vows));
         }
     }
 
     /// Registers a host and starts its agent.
-    pub(crate) fn add(&mut self, name: &NodeId, kind: Kind) -> At {
+    pub(crate) fn add(&mut self, name: &NodeId, kind: Kind) -> HostIndex {
         let at = self.places.get(name).copied().unwrap_or(self.hosts.len());
         let mut host = Host::new(name.clone(), kind);
         if let Some(old) = self.hosts.get(at) {

@@ -4,17 +4,17 @@
 //! nobody else writes, or reads. A write whose connection is lost is ambiguous:
 //! it may be there or not. One that was refused must never be seen.
 
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::server::Process;
 use crate::state::client::{Client, Write, WriteOutcome};
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 /// Longest that a client waits for an answer.
-const TIMEOUT: Us = ms(3000);
+const TIMEOUT: Micros = ms(3000);
 
 impl World {
     /// A client's next operation.
@@ -30,12 +30,12 @@ impl World {
             host.up && !host.paused && host.server.is_primary() && host.server.works(Process::Backend);
         if !answers {
             // As a driver with several hosts: it tries the next one.
-            self.clients[client].target = self.rng.below(self.hosts.len() as u64) as At;
+            self.clients[client].target = self.rng.below(self.hosts.len() as u64) as HostIndex;
             let pause = self.rng.range(ms(5), ms(60));
             return self.after(pause, SimEvent::Client(client));
         }
         if self.rng.chance(150) {
-            self.check_invariants(&Moment::Read { at: target });
+            self.check_invariants(&ObservedEvent::Read { at: target });
             return self.next_operation(client);
         }
         let write = self.new_write();
@@ -91,13 +91,13 @@ impl World {
             w.fate = if guesses { WriteOutcome::Failed } else { WriteOutcome::Ambiguous };
         }
         if self.load {
-            self.clients[client].target = self.rng.below(self.hosts.len() as u64) as At;
+            self.clients[client].target = self.rng.below(self.hosts.len() as u64) as HostIndex;
             self.next_operation(client);
         }
     }
 
     /// A server's connections are gone.
-    pub(crate) fn clients_lose(&mut self, at: At) {
+    pub(crate) fn clients_lose(&mut self, at: HostIndex) {
         for client in 0..self.clients.len() {
             if self.clients[client].target == at {
                 self.disconnect(client);
@@ -106,10 +106,10 @@ impl World {
     }
 
     /// So many clients, with pauses of up to `pause`.
-    pub(crate) fn start_load(&mut self, count: usize, pause: Us) {
+    pub(crate) fn start_load(&mut self, count: usize, pause: Micros) {
         self.load = true;
         for _ in 0..count {
-            let target = self.rng.below(self.hosts.len() as u64) as At;
+            let target = self.rng.below(self.hosts.len() as u64) as HostIndex;
             self.clients.push(Client { target, waits: None, number: 0, pause });
             let first = self.rng.below(pause);
             self.after(first, SimEvent::Client(self.clients.len() - 1));

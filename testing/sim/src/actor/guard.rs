@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use cluster::Time;
 
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::state::event::SimEvent;
 use crate::world::World;
 
@@ -16,11 +16,11 @@ const ARM: Duration = Duration::from_millis(250);
 /// Longest that a guard may take to answer (`guard::client::ANSWER_LIMIT`).
 const GUARD_ANSWERS: Duration = Duration::from_secs(8);
 /// A guard that has nothing nearer looks at its clock this often.
-const GUARD_LOOKS: Us = ms(1000);
+const GUARD_LOOKS: Micros = ms(1000);
 
 impl World {
     /// The deadline, which is also a sign of life (`watchers::arm`).
-    pub(crate) fn arm(&mut self, at: At, now: Time) {
+    pub(crate) fn arm(&mut self, at: HostIndex, now: Time) {
         let host = &mut self.hosts[at];
         if now.since(host.agent.armed) < ARM {
             return;
@@ -40,7 +40,7 @@ impl World {
 
     /// The guard owes an answer: the agent keeps the deadline itself (`guard::agent_deadline`),
     /// and ends in the end, the server before it (`watchers::arm`).
-    fn keep_deadline_alone(&mut self, at: At, now: Time) {
+    fn keep_deadline_alone(&mut self, at: HostIndex, now: Time) {
         let host = &self.hosts[at];
         if now.since(host.guard.heard) > GUARD_ANSWERS {
             self.note(Some(at), || "the agent gives its guard up, and kills the server".into());
@@ -55,7 +55,7 @@ impl World {
     }
 
     /// The deadline as the agent keeps it.
-    pub(crate) fn second_hand(&mut self, at: At, life: u32) {
+    pub(crate) fn second_hand(&mut self, at: HostIndex, life: u32) {
         let host = &self.hosts[at];
         let now = host.clock.local(self.now);
         let over = host.agent.until.is_some_and(|until| now >= until);
@@ -66,14 +66,14 @@ impl World {
         }
     }
 
-    pub(crate) fn guard_in(&mut self, at: At, delay: Us) {
+    pub(crate) fn guard_in(&mut self, at: HostIndex, delay: Micros) {
         self.hosts[at].guard.timer += 1;
         let timer = self.hosts[at].guard.timer;
         self.after(delay, SimEvent::Guard(at, timer));
     }
 
     /// The guard kills a silent agent, and a server whose deadline has passed.
-    pub(crate) fn guard(&mut self, at: At, timer: u64) {
+    pub(crate) fn guard(&mut self, at: HostIndex, timer: u64) {
         let host = &self.hosts[at];
         if host.guard.timer != timer || !host.guards() {
             return;

@@ -10,7 +10,7 @@ use cluster::{Durability, NodeId, Settings};
 use failover::forecast;
 use failover::forecast::{ClusterSnapshot, FailoverRequest, RestartRequest};
 
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::syntax::ScenarioLine;
 use crate::world::World;
 
@@ -18,7 +18,7 @@ use crate::world::World;
 pub const CROWD: usize = 100;
 
 /// A change, or the refusal that the agent foresees.
-type Foreseen = Result<Change, (&'static str, String)>;
+type PrecheckResult = Result<Change, (&'static str, String)>;
 
 /// Asks for what the line says, through whoever reaches the store.
 ///
@@ -30,12 +30,12 @@ pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let names = !plain.contains(&line.word(1)) && !plain.contains(&line.word(0));
     let named = names.then(|| line.node(1)).transpose()?;
     let must = || named.clone().ok_or("name a node".to_string());
-    let awake = |at: &At| world.hosts[*at].is_awake() && world.reaches_store(*at);
-    let removed = |at: &At| {
+    let awake = |at: &HostIndex| world.hosts[*at].is_awake() && world.reaches_store(*at);
+    let removed = |at: &HostIndex| {
         let member = world.truth.members.get(&world.hosts[*at].name);
         member.is_some_and(|m| m.state == MemberState::Removed)
     };
-    let mut all: Vec<At> = (0..world.hosts.len()).filter(awake).collect();
+    let mut all: Vec<HostIndex> = (0..world.hosts.len()).filter(awake).collect();
     // Who was taken out hears nobody.
     all.sort_by_key(removed);
     let at = *all.first().ok_or("nobody reaches the store")?;
@@ -110,7 +110,7 @@ pub fn durability(word: &str) -> Result<Durability, String> {
     }
 }
 
-fn reports(world: &mut World, at: At) -> BTreeMap<NodeId, (Report, u64)> {
+fn reports(world: &mut World, at: HostIndex) -> BTreeMap<NodeId, (Report, u64)> {
     let host = &mut world.hosts[at];
     let now = host.clock.local(world.now);
     let own = host.agent.controller.next_report(now);
@@ -120,7 +120,7 @@ fn reports(world: &mut World, at: At) -> BTreeMap<NodeId, (Report, u64)> {
     peers.chain(own.map(|r| (host.name.clone(), (r, 0)))).collect()
 }
 
-fn switchover(world: &mut World, at: At, to: Option<NodeId>) -> Foreseen {
+fn switchover(world: &mut World, at: HostIndex, to: Option<NodeId>) -> PrecheckResult {
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
     let scene = ClusterSnapshot { state: &state, reports: &reports };
     let by = world.hosts[at].name.clone();
@@ -130,7 +130,7 @@ fn switchover(world: &mut World, at: At, to: Option<NodeId>) -> Foreseen {
 }
 
 /// Of a leader it is planned for now: another takes over first.
-fn maintenance(world: &mut World, at: At, node: NodeId, on: bool) -> Foreseen {
+fn maintenance(world: &mut World, at: HostIndex, node: NodeId, on: bool) -> PrecheckResult {
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
     let scene = ClusterSnapshot { state: &state, reports: &reports };
     let moves = on && forecast::maintenance(scene, &node).map_err(|e| (e.code(), e.to_string()))?;
@@ -139,7 +139,7 @@ fn maintenance(world: &mut World, at: At, node: NodeId, on: bool) -> Foreseen {
 }
 
 /// `restart [n1 n2] [leader-first] [anyway]`.
-fn restart(world: &mut World, at: At, line: &ScenarioLine) -> Foreseen {
+fn restart(world: &mut World, at: HostIndex, line: &ScenarioLine) -> PrecheckResult {
     let says = |word: &str| line.words.iter().any(|w| w == word);
     let nodes = line.words.iter().skip(1).filter(|w| !["leader-first", "anyway"].contains(&w.as_str()));
     let nodes = nodes.filter_map(|n| NodeId::new(n).ok()).collect();
@@ -150,7 +150,12 @@ fn restart(world: &mut World, at: At, line: &ScenarioLine) -> Foreseen {
     turns.map(|t| t.change).map_err(|e| (e.code(), e.to_string()))
 }
 
-fn failover(world: &mut World, at: At, line: &ScenarioLine, to: Option<NodeId>) -> Result<Foreseen, String> {
+fn failover(
+    world: &mut World,
+    at: HostIndex,
+    line: &ScenarioLine,
+    to: Option<NodeId>,
+) -> Result<PrecheckResult, String> {
     let names = line.after("losing").unwrap_or("").split(',').filter(|n| !n.is_empty());
     let leader = world.truth.ctl.leader.as_ref().map_or("", |l| l.node.as_str());
     let dead: Result<BTreeSet<NodeId>, _> =
@@ -205,7 +210,7 @@ pub fn join(world: &mut World, name: &NodeId) -> Result<(), String> {
 }
 
 /// Adds a host of that kind, or its next life with an empty disk.
-pub fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> At {
+pub fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> HostIndex {
     let at = world.places.get(name).copied().unwrap_or(world.hosts.len());
     // Its disk is empty, of the last entries as well.
     world.store.remember(at, std::sync::Arc::default());

@@ -5,17 +5,17 @@ use std::time::Duration;
 use cluster::Time;
 
 /// Microseconds since the world began.
-pub type Us = u64;
+pub type Micros = u64;
 
-/// Milliseconds as `Us`.
+/// Milliseconds as `Micros`.
 #[must_use]
-pub const fn ms(n: u64) -> Us {
+pub const fn ms(n: u64) -> Micros {
     n * 1000
 }
 
-/// A span as `Us`.
+/// A span as `Micros`.
 #[must_use]
-pub fn us(span: Duration) -> Us {
+pub fn us(span: Duration) -> Micros {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -24,7 +24,7 @@ pub fn us(span: Duration) -> Us {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     /// Reading at the world's beginning.
-    pub origin: Us,
+    pub origin: Micros,
     /// How much faster it runs than the world, in parts per million.
     pub drift_ppm: i64,
     /// How far the wall clock is from the world's, in microseconds.
@@ -34,13 +34,13 @@ pub struct Clock {
 impl Clock {
     /// What CLOCK_BOOTTIME shows at `now`.
     #[must_use]
-    pub fn local(&self, now: Us) -> Time {
+    pub fn local(&self, now: Micros) -> Time {
         Time(Duration::from_micros(self.origin + self.scaled(now)))
     }
 
     /// The moment at which CLOCK_BOOTTIME will show `local`; never before it does.
     #[must_use]
-    pub fn moment(&self, local: Time) -> Us {
+    pub fn moment(&self, local: Time) -> Micros {
         let since = i128::from(us(local.0).saturating_sub(self.origin));
         let world = since * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm));
         u64::try_from(world).unwrap_or(u64::MAX).saturating_add(1)
@@ -48,12 +48,12 @@ impl Clock {
 
     /// Unix milliseconds by the wall clock at `now`.
     #[must_use]
-    pub fn wall_ms(&self, now: Us) -> u64 {
+    pub fn wall_ms(&self, now: Micros) -> u64 {
         let us = i64::try_from(now).unwrap_or(i64::MAX).saturating_add(self.wall_offset);
         u64::try_from(us / 1000).unwrap_or(0)
     }
 
-    fn scaled(&self, now: Us) -> Us {
+    fn scaled(&self, now: Micros) -> Micros {
         let drift = i128::from(now) * i128::from(self.drift_ppm) / 1_000_000;
         u64::try_from(i128::from(now) + drift).unwrap_or(0)
     }

@@ -3,19 +3,19 @@
 //! Words between agents may be lost, late, twice or out of order. Connections of
 //! PostgreSQL are TCP's: in order and whole, or broken after a while.
 
-use super::clock::{Us, ms};
+use super::clock::{Micros, ms};
 use super::rng::Rng;
 
 /// A host's place in the world.
-pub type At = usize;
+pub type HostIndex = usize;
 
 /// How links behave while nobody cuts them.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct LinkConditions {
     /// Least delay of one way.
-    pub delay: Us,
+    pub delay: Micros,
     /// Most that chance adds to it.
-    pub jitter: Us,
+    pub jitter: Micros,
     /// Words between agents lost, per mille.
     pub loss: u64,
     /// Words between agents that come twice, per mille.
@@ -24,11 +24,11 @@ pub struct Weather {
     pub stray: u64,
 }
 
-impl Weather {
+impl LinkConditions {
     /// Nothing but a millisecond of way.
     #[must_use]
-    pub const fn calm() -> Weather {
-        Weather { delay: ms(1), jitter: 0, loss: 0, twice: 0, stray: 0 }
+    pub const fn calm() -> LinkConditions {
+        LinkConditions { delay: ms(1), jitter: 0, loss: 0, twice: 0, stray: 0 }
     }
 }
 
@@ -40,13 +40,13 @@ pub struct Network {
     closed: Vec<u32>,
     lossy: Vec<u64>,
     /// How links behave.
-    pub weather: Weather,
+    pub weather: LinkConditions,
 }
 
 impl Network {
     /// Links that work, between nobody yet.
     #[must_use]
-    pub fn new(weather: Weather) -> Network {
+    pub fn new(weather: LinkConditions) -> Network {
         Network { size: 0, cut: Vec::new(), closed: Vec::new(), lossy: Vec::new(), weather }
     }
 
@@ -67,29 +67,29 @@ impl Network {
     }
 
     /// Cuts the way from `a` to `b`, once more if it is cut already.
-    pub fn cut(&mut self, a: At, b: At) {
+    pub fn cut(&mut self, a: HostIndex, b: HostIndex) {
         self.cut[a * self.size + b] += 1;
     }
 
     /// Takes back one cut.
-    pub fn restore(&mut self, a: At, b: At) {
+    pub fn restore(&mut self, a: HostIndex, b: HostIndex) {
         let cuts = &mut self.cut[a * self.size + b];
         *cuts = cuts.saturating_sub(1);
     }
 
     /// Closes the port of the PostgreSQL at `b` for `a`, once more if it is closed already.
-    pub fn close(&mut self, a: At, b: At) {
+    pub fn close(&mut self, a: HostIndex, b: HostIndex) {
         self.closed[a * self.size + b] += 1;
     }
 
     /// Takes that back once.
-    pub fn open(&mut self, a: At, b: At) {
+    pub fn open(&mut self, a: HostIndex, b: HostIndex) {
         let closed = &mut self.closed[a * self.size + b];
         *closed = closed.saturating_sub(1);
     }
 
     /// Loses so many per mille of the words from `a` to `b`.
-    pub fn lose(&mut self, a: At, b: At, per_mille: u64) {
+    pub fn lose(&mut self, a: HostIndex, b: HostIndex, per_mille: u64) {
         self.lossy[a * self.size + b] = per_mille;
     }
 
@@ -102,36 +102,36 @@ impl Network {
 
     /// Whether anything gets from `a` to `b`.
     #[must_use]
-    pub fn passes(&self, a: At, b: At) -> bool {
+    pub fn passes(&self, a: HostIndex, b: HostIndex) -> bool {
         a == b || self.cut[a * self.size + b] == 0
     }
 
     /// Whether `a` and `b` can hold a connection.
     #[must_use]
-    pub fn both(&self, a: At, b: At) -> bool {
+    pub fn both(&self, a: HostIndex, b: HostIndex) -> bool {
         self.passes(a, b) && self.passes(b, a)
     }
 
     /// Whether `a` and the PostgreSQL at `b` can hold a connection.
     #[must_use]
-    pub fn connects(&self, a: At, b: At) -> bool {
+    pub fn connects(&self, a: HostIndex, b: HostIndex) -> bool {
         self.both(a, b) && (a == b || self.closed[a * self.size + b] == 0)
     }
 
     /// Whether anything gets from `from` to `to` on a connection that `a` made to the
     /// PostgreSQL at `b`.
     #[must_use]
-    pub fn carries(&self, a: At, b: At, from: At, to: At) -> bool {
+    pub fn carries(&self, a: HostIndex, b: HostIndex, from: HostIndex, to: HostIndex) -> bool {
         self.passes(from, to) && (a == b || self.closed[a * self.size + b] == 0)
     }
 
     /// How long one way takes this time.
-    pub fn delay(&self, rng: &mut Rng) -> Us {
+    pub fn delay(&self, rng: &mut Rng) -> Micros {
         self.weather.delay + rng.below(self.weather.jitter + 1)
     }
 
     /// When copies of a word from one agent to another come in: none if it is lost.
-    pub fn word(&self, a: At, b: At, rng: &mut Rng) -> [Option<Us>; 2] {
+    pub fn word(&self, a: HostIndex, b: HostIndex, rng: &mut Rng) -> [Option<Micros>; 2] {
         let loss = self.weather.loss.max(self.lossy[a * self.size + b]);
         if loss > 0 && rng.chance(loss) {
             return [None, None];

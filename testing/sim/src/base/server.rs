@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use cluster::report::{Progress, ServerState};
 use cluster::{Lineage, MemberId, SyncRule, Term, Timeline};
 
-use super::clock::Us;
-use super::network::At;
+use super::clock::Micros;
+use super::network::HostIndex;
 use super::wal::Wal;
 
 /// `synchronous_standby_names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Names {
+pub enum SyncStandbyNames {
     /// A name that nobody has: nobody can acknowledge (C-9).
     #[default]
     Placeholder,
@@ -26,19 +26,19 @@ pub enum Names {
     Set(SyncRule),
 }
 
-impl Names {
+impl SyncStandbyNames {
     /// Whether it is the empty string, under which nobody is waited for.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        matches!(self, Names::Set(rule) if rule.is_leader_only())
+        matches!(self, SyncStandbyNames::Set(rule) if rule.is_leader_only())
     }
 
     /// The rule, if it is one that names somebody.
     #[must_use]
     pub fn rule(&self) -> Option<&SyncRule> {
         match self {
-            Names::Set(rule) if !rule.is_leader_only() => Some(rule),
-            Names::Set(_) | Names::Placeholder => None,
+            SyncStandbyNames::Set(rule) if !rule.is_leader_only() => Some(rule),
+            SyncStandbyNames::Set(_) | SyncStandbyNames::Placeholder => None,
         }
     }
 }
@@ -62,7 +62,7 @@ pub enum Process {
 
 /// A session that waits for its commit to be acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiter {
+pub struct CommitWaiter {
     /// Records that must be flushed.
     pub count: usize,
     /// Which write.
@@ -75,7 +75,7 @@ pub struct Waiter {
 
 /// A walreceiver that has a connection.
 #[derive(Clone, Debug)]
-pub struct Receiver {
+pub struct WalReceiver {
     /// Of which stream.
     pub stream: u64,
 }
@@ -96,19 +96,19 @@ pub struct Server {
     /// `standby.signal` is there, so that a start is one of a standby (I10).
     pub signal_file: bool,
     /// `synchronous_standby_names` in the file.
-    pub names: Names,
+    pub names: SyncStandbyNames,
     /// The same, as new backends see it.
-    pub names_live: Names,
+    pub names_live: SyncStandbyNames,
     /// Whether backends wait at all: the checkpointer's `sync_standbys_defined`.
     pub defined: bool,
     /// Whom the file says to stream from, in which term.
-    pub upstream: Option<(At, Term)>,
+    pub upstream: Option<(HostIndex, Term)>,
     /// The same, as the startup process last read it.
-    pub upstream_live: Option<(At, Term)>,
+    pub upstream_live: Option<(HostIndex, Term)>,
     /// The term whose replication credential is on disk (C-5).
     pub credential: Option<Term>,
     /// The walreceiver, while there is one.
-    pub receiver: Option<Receiver>,
+    pub receiver: Option<WalReceiver>,
     /// Replay is paused by hand.
     pub replay_paused: bool,
     /// Processes that a signal has stopped.
@@ -116,15 +116,15 @@ pub struct Server {
     /// Streams that it serves, by the slot that each of them holds.
     pub senders: BTreeMap<MemberId, u64>,
     /// Sessions that wait for standbys.
-    pub waiting: VecDeque<Waiter>,
+    pub waiting: VecDeque<CommitWaiter>,
     /// Sessions that wait for the own disk.
-    pub flushing: VecDeque<Waiter>,
+    pub flushing: VecDeque<CommitWaiter>,
     /// The timeline that the control file names: `pg_rewind` believes it.
     pub checkpointed: Timeline,
     /// It was asked to shut down and takes no new commits.
     pub shutting_down: bool,
     /// When the last WAL came in.
-    pub heard_at: Us,
+    pub heard_at: Micros,
     /// An fsync of its log is under way.
     pub syncing: bool,
     /// The life in which sessions have outlived their postmaster; 0 when there are none.
@@ -227,12 +227,12 @@ impl Server {
     }
 
     /// Whether it is in recovery with WAL of its own still to replay.
-    pub(crate) fn replays(&self, now: Us) -> bool {
+    pub(crate) fn replays(&self, now: Micros) -> bool {
         matches!(self.state, ServerState::Starting | ServerState::Standby) && now < self.backlog.replayed_at
     }
 
     /// What a probe reports of that replay.
-    pub(crate) fn work(&self, now: Us) -> Option<Progress> {
+    pub(crate) fn work(&self, now: Micros) -> Option<Progress> {
         let advances = self.replays(now) && self.receiver.is_none() && self.works(Process::Startup);
         advances.then(|| Progress { what: "recovery".into(), percent: None, detail: String::new() })
     }
@@ -242,11 +242,11 @@ impl Server {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backlog {
     /// What replay takes after each start, until a checkpoint or restartpoint.
-    pub redo: Us,
+    pub redo: Micros,
     /// When the running server will have replayed its WAL.
-    pub replayed_at: Us,
+    pub replayed_at: Micros,
     /// What the next checkpoint takes.
-    pub checkpoint: Us,
+    pub checkpoint: Micros,
     /// What the next rewind or clone takes.
-    pub copy: Us,
+    pub copy: Micros,
 }

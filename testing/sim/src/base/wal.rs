@@ -14,7 +14,7 @@ pub const SEGMENT: usize = 64;
 
 /// What a record does for the write that it belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Step {
+pub enum WritePhase {
     /// Everything: a transaction of one record.
     #[default]
     Whole,
@@ -34,20 +34,20 @@ pub struct Record {
     /// The client's write that it belongs to; `None` for the server's own.
     pub write: Option<u32>,
     /// What it does for that.
-    pub step: Step,
+    pub step: WritePhase,
 }
 
 impl Record {
     /// The write whose transaction has its number by this record.
     #[must_use]
     pub fn begins(&self) -> Option<u32> {
-        self.write.filter(|_| self.step != Step::Commits)
+        self.write.filter(|_| self.step != WritePhase::Commits)
     }
 
     /// The write that it commits.
     #[must_use]
     pub fn commits(&self) -> Option<u32> {
-        self.write.filter(|_| self.step != Step::Begins)
+        self.write.filter(|_| self.step != WritePhase::Begins)
     }
 }
 
@@ -109,11 +109,11 @@ impl Wal {
 
     /// Writes a record on the newest timeline.
     pub fn append(&mut self, id: u32, write: Option<u32>) {
-        self.append_step(id, write, Step::Whole);
+        self.append_step(id, write, WritePhase::Whole);
     }
 
     /// Writes a record that is one step of its transaction.
-    pub fn append_step(&mut self, id: u32, write: Option<u32>, step: Step) {
+    pub fn append_step(&mut self, id: u32, write: Option<u32>, step: WritePhase) {
         self.records.push(Record { id, timeline: self.lineage.timeline, write, step });
     }
 

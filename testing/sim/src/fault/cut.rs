@@ -1,8 +1,8 @@
 //! Links are cut: `cut n1`, `cut n1 n2`, `cut n1 > n2`, each also `for 2s`; `heal`.
 
 use super::{Fault, host_at, last, lasts, span_text};
-use crate::base::clock::Us;
-use crate::base::network::At;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
 use crate::state::event::FaultEnd;
 use crate::world::World;
 
@@ -52,13 +52,13 @@ pub(super) const FAULT: Fault = Fault {
 };
 
 /// These two on one side, all others on the other.
-fn split(world: &mut World, a: At, b: At, span: Option<Us>) {
+fn split(world: &mut World, a: HostIndex, b: HostIndex, span: Option<Micros>) {
     for other in (0..world.hosts.len()).filter(|x| *x != a && *x != b) {
         cut(world, &[(a, other), (other, a), (b, other), (other, b)], span);
     }
 }
 
-fn cut(world: &mut World, ways: &[(At, At)], span: Option<Us>) {
+fn cut(world: &mut World, ways: &[(HostIndex, HostIndex)], span: Option<Micros>) {
     for (from, to) in ways {
         world.network.cut(*from, *to);
         if let Some(span) = span {

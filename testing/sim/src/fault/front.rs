@@ -17,15 +17,15 @@
 //! ```
 
 use cluster::NodeId;
-use route::Rules;
+use route::SessionOptions;
 
-use crate::base::clock::{Us, us};
-use crate::base::network::At;
+use crate::base::clock::{Micros, us};
+use crate::base::network::HostIndex;
 use crate::base::syntax::ScenarioLine;
 use crate::base::wal::Record;
 use crate::state::event::{FaultEnd, SimEvent};
 use crate::state::front::app::App;
-use crate::state::front::op::{Kind, OpResult};
+use crate::state::front::op::{OpKind, OpResult};
 use crate::world::World;
 
 /// Connections of each proxy: fewer than it has applications.
@@ -53,11 +53,11 @@ fn proxy(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let home = line.after("on").map(NodeId::new).transpose().map_err(|e| e.to_string())?;
     let home = home.map(|home| world.place(&home)).transpose()?;
     let settles = line.after("settle").unwrap_or("all");
-    let rules = Rules {
+    let rules = SessionOptions {
         rides: true,
         settle_commits: settles != "none",
         settle_autocommit: settles == "all",
-        ..Rules::default()
+        ..SessionOptions::default()
     };
     world.add_proxy(line.word(1), home, rules, SIZE);
     if line.words.iter().any(|w| w == "strict") {
@@ -79,12 +79,12 @@ fn apps(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
 fn via(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let proxy = proxy_at(world, line.word(1))?;
     let kind = match line.word(3) {
-        "single" => Kind::Single,
-        "prepared" => Kind::Prepared,
-        "block" => Kind::Block,
-        "at-once" => Kind::AtOnce,
-        "undone" => Kind::Undone,
-        "read" => Kind::Read,
+        "single" => OpKind::Single,
+        "prepared" => OpKind::Prepared,
+        "block" => OpKind::Block,
+        "at-once" => OpKind::AtOnce,
+        "undone" => OpKind::Undone,
+        "read" => OpKind::Read,
         other => return Err(format!("'{other}' is nothing that applications do")),
     };
     let app = world.add_app(proxy, None);
@@ -107,7 +107,7 @@ fn deafen(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     Ok(())
 }
 
-fn last(world: &mut World, span: Option<Us>, over: FaultEnd) {
+fn last(world: &mut World, span: Option<Micros>, over: FaultEnd) {
     if let Some(span) = span {
         world.after(span, SimEvent::FaultEnd(world.calms, Box::new(over)));
     }
@@ -117,7 +117,7 @@ fn proxy_at(world: &World, name: &str) -> Result<usize, String> {
     world.front.proxies.iter().position(|p| p.name == name).ok_or(format!("there is no proxy {name}"))
 }
 
-fn server(world: &World, line: &ScenarioLine, i: usize) -> Result<At, String> {
+fn server(world: &World, line: &ScenarioLine, i: usize) -> Result<HostIndex, String> {
     let leader = world.truth.ctl.leader.as_ref().filter(|_| line.word(i) == crate::actor::operator::LEADER);
     match leader {
         Some(leader) => world.place(&leader.node),
@@ -129,11 +129,11 @@ fn named(world: &World, name: &str) -> Result<usize, String> {
     world.front.named.get(name).copied().ok_or(format!("there is no operation {name}"))
 }
 
-type Check = Box<dyn Fn(&World) -> bool>;
+type FrontCheck = Box<dyn Fn(&World) -> bool>;
 
 /// What an `expect` line asks of the front; `None` if it is about something else.
 #[must_use]
-pub fn condition(line: &ScenarioLine) -> Option<Check> {
+pub fn condition(line: &ScenarioLine) -> Option<FrontCheck> {
     let (name, what) = (line.word(2).to_string(), line.word(3).to_string());
     Some(match line.word(1) {
         "told" => Box::new(move |w| {

@@ -1,7 +1,7 @@
 //! Everything that is wrong ends: `calm`.
 
 use super::{Fault, guard, host, pause_host};
-use crate::base::network::Weather;
+use crate::base::network::LinkConditions;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -20,7 +20,7 @@ fn calm(world: &mut World) {
     world.calms += 1;
     world.network.heal();
     world.calm_front();
-    world.network.weather = Weather { loss: 0, twice: 0, stray: 0, ..world.network.weather };
+    world.network.weather = LinkConditions { loss: 0, twice: 0, stray: 0, ..world.network.weather };
     (world.store.leaderless_until, world.store.lost_replies, world.store.late_news) = (0, 0, 0);
     world.store.slow_reload = 0;
     for at in 0..world.hosts.len() {

@@ -150,7 +150,7 @@ fn triggers(s: &ClusterState, node: &NodeId, all: &mut Vec<Request>) {
     operator(Some(nobody()), BTreeSet::new());
     operator(Some(node.clone()), BTreeSet::from([node.clone()]));
     operator(None, BTreeSet::from([nobody()]));
-    let seated = s.members.iter().filter(|(_, m)| m.has_seat()).map(|(n, _)| n.clone()).collect();
+    let seated = s.members.iter().filter(|(_, m)| m.has_membership()).map(|(n, _)| n.clone()).collect();
     operator(None, seated);
     let by = BTreeSet::new();
     all.push((None, Change::BeginTerm { term, trigger: Trigger::Missed { by, silent_ms: 1 } }));

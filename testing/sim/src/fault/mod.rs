@@ -1,11 +1,10 @@
 //! What can go wrong, one kind a file, each in the words of scenarios.
 //!
 //! A kind draws lines for a storm and does what a line says. What lasts ends by
-//! itself (`for 2s`) or with `calm`, which ends everything.
+//! itself (`for 2s`) or with `heal_all`, which ends everything.
 
 mod agent;
 mod backend;
-mod calm;
 mod clock;
 mod cut;
 mod disk;
@@ -14,6 +13,7 @@ mod foreign;
 mod freeze;
 pub(crate) mod front;
 mod guard;
+mod heal_all;
 mod host;
 pub(crate) mod invalid_commands;
 mod loss;
@@ -27,13 +27,13 @@ mod restore;
 mod rogue;
 pub(crate) mod slow;
 mod store;
-mod tear;
+mod torn_record;
 mod user_promote;
 mod wipe;
 
 use crate::actor::operator::LEADER;
-use crate::base::clock::{Us, us};
-use crate::base::network::At;
+use crate::base::clock::{Micros, us};
+use crate::base::network::HostIndex;
 use crate::base::rng::Rng;
 use crate::base::syntax::ScenarioLine;
 use crate::state::event::{FaultEnd, SimEvent};
@@ -106,7 +106,7 @@ pub const FAULTS: [Fault; 24] = [
     disk::FAULT,
     clock::FAULT,
     replay::FAULT,
-    tear::FAULT,
+    torn_record::FAULT,
     foreign::FAULT,
     wipe::FAULT,
     restore::FAULT,
@@ -114,7 +114,7 @@ pub const FAULTS: [Fault; 24] = [
     store::FAULT,
     operator::FAULT,
     rogue::FAULT,
-    calm::FAULT,
+    heal_all::FAULT,
 ];
 
 /// Does what a line says.
@@ -177,18 +177,18 @@ pub(crate) fn end(world: &mut World, calms: u32, over: FaultEnd) {
 }
 
 /// The host named at `i` of a line.
-fn host_at(world: &World, line: &ScenarioLine, i: usize) -> Result<At, String> {
+fn host_at(world: &World, line: &ScenarioLine, i: usize) -> Result<HostIndex, String> {
     let node = line.node(i)?;
     let leader = world.truth.ctl.leader.as_ref().filter(|_| node.as_str() == LEADER);
     world.place(leader.map_or(&node, |l| &l.node))
 }
 
 /// How long a line says that it lasts.
-fn lasts(line: &ScenarioLine) -> Result<Option<Us>, String> {
+fn lasts(line: &ScenarioLine) -> Result<Option<Micros>, String> {
     Ok(line.span("for")?.map(us))
 }
 
-fn last(world: &mut World, span: Us, over: FaultEnd) {
+fn last(world: &mut World, span: Micros, over: FaultEnd) {
     let calms = world.calms;
     world.after(span, SimEvent::FaultEnd(calms, Box::new(over)));
 }

@@ -11,7 +11,7 @@ use cluster::{MemberId, NodeId, Settings, SyncRule, Timeline};
 use super::{Fault, last, span_text};
 use crate::actor::operator::{fresh, join};
 use crate::base::clock::us;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::rng::Rng;
 use crate::state::event::FaultEnd;
 use crate::world::World;
@@ -51,7 +51,7 @@ pub(super) fn go(world: &mut World, number: u64) -> Result<(), String> {
 fn ask_some(world: &mut World, number: u64) -> Result<(), String> {
     let mut rng = Rng::new(number);
     for _ in 0..8 {
-        let at = rng.below(world.hosts.len() as u64) as At;
+        let at = rng.below(world.hosts.len() as u64) as HostIndex;
         if !world.hosts[at].is_awake() || !world.reaches_store(at) || !world.truth.exists() {
             continue;
         }
@@ -83,7 +83,7 @@ fn ask_some(world: &mut World, number: u64) -> Result<(), String> {
 
 /// An election that would pass, but for one thing.
 fn spoil(world: &mut World, rng: &mut Rng) {
-    let at = rng.below(world.hosts.len() as u64) as At;
+    let at = rng.below(world.hosts.len() as u64) as HostIndex;
     let Change::Elect(ballot) = elect(world, rng, at) else { return };
     let own = SyncRule::new(BTreeSet::from([ballot.leader.clone()]), 1);
     let own = Ballot { rule: own.unwrap_or_else(|_| SyncRule::leader_only()), ..ballot.clone() };
@@ -93,7 +93,7 @@ fn spoil(world: &mut World, rng: &mut Rng) {
     super::invalid_commands::refused(world, &by, Change::Elect(elsewhere));
 }
 
-fn draw(world: &World, rng: &mut Rng, at: At) -> Change {
+fn draw(world: &World, rng: &mut Rng, at: HostIndex) -> Change {
     let s = &world.truth;
     let names: Vec<NodeId> = s.members.keys().cloned().collect();
     let node = rng.of(&names).clone();
@@ -174,7 +174,7 @@ fn rule(rng: &mut Rng, ids: &[MemberId]) -> SyncRule {
 }
 
 /// An election on some of what one agent has heard.
-fn elect(world: &World, rng: &mut Rng, at: At) -> Change {
+fn elect(world: &World, rng: &mut Rng, at: HostIndex) -> Change {
     let s = &world.truth;
     let host = &world.hosts[at];
     let view = host.agent.controller.view(host.clock.local(world.now), 0);

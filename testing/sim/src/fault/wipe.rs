@@ -14,7 +14,7 @@ pub(super) const FAULT: Fault = Fault {
             let name = line.node(1)?;
             let at = world.place(&name)?;
             let kind = world.hosts[at].kind;
-            let seated = world.truth.members.get(&name).is_some_and(|m| m.has_seat());
+            let seated = world.truth.members.get(&name).is_some_and(|m| m.has_membership());
             if !seated || (line.word(0) == "lose-disk" && !is_whole(world)) {
                 return Ok(());
             }

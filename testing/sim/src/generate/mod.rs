@@ -123,7 +123,7 @@ pub fn generate(seed: u64) -> String {
         topology.wiped = Some((*rng.of(data)).to_string());
         topology.promoted = None;
     }
-    let mut changes = Changes::of(seed, head, topology.wiped.is_some());
+    let mut changes = DurabilityChanges::of(seed, head, topology.wiped.is_some());
     if changes.any() {
         // Where a leader may be alone a user promotes nobody.
         topology.promoted = None;
@@ -211,15 +211,15 @@ fn outages(text: &mut String, rng: &mut Rng, topology: &Topology, everybody: &st
 /// Changes of durability, in one storm of ten: between quorum and relaxed, or from async to
 /// quorum and back. No storm becomes async that was not: hosts stand still in it for longer
 /// than a lease.
-struct Changes {
+struct DurabilityChanges {
     rng: Rng,
     first: &'static str,
     others: &'static [&'static str],
     changed: bool,
 }
 
-impl Changes {
-    fn of(seed: u64, head: &str, wiped: bool) -> Changes {
+impl DurabilityChanges {
+    fn of(seed: u64, head: &str, wiped: bool) -> DurabilityChanges {
         // A chance of their own, so that every other storm stays as it is.
         let mut rng = Rng::new(seed ^ 0xD07A);
         let (first, others): (_, &'static [_]) = match head.split("durability ").nth(1) {
@@ -231,7 +231,7 @@ impl Changes {
         };
         // One copy that may be the only one is not to be lost.
         let any = rng.chance(100) && !wiped;
-        Changes { rng, first, others: if any { others } else { &[] }, changed: false }
+        DurabilityChanges { rng, first, others: if any { others } else { &[] }, changed: false }
     }
 
     fn any(&self) -> bool {

@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 
 use cluster::command::Change;
 
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
 use crate::base::wal::Record;
-use crate::state::front::op::{Kind, Op, OpResult, Sends, UNKNOWN};
-use crate::state::history::Moment;
+use crate::state::front::op::{Op, OpKind, OpResult, SendKind, UNKNOWN};
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 /// What a client may be told of a statement of this model besides that it is done.
 const CODES: [&str; 6] = ["40001", UNKNOWN, "57014", "57P03", "53300", "ROLLBACK"];
 /// Longest that a statement may be held: the limit, and two looks of who keeps it.
-const HELD_MAX: Us = ms(8000) + 2 * ms(100);
+const HELD_MAX: Micros = ms(8000) + 2 * ms(100);
 /// Longest that anything may take once the cluster is whole and nobody asks for more.
-const REST: Us = ms(2500);
+const REST: Micros = ms(2500);
 
 fn op_name(world: &World, op: usize) -> String {
     let o = &world.front.ops[op];
@@ -30,19 +30,19 @@ fn op_name(world: &World, op: usize) -> String {
 }
 
 /// F1 Done: what an application was told is done has committed somewhere. That it stays is I1's.
-pub(super) fn done(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::OpResult { op } = moment else { return None };
+pub(super) fn done(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::OpResult { op } = moment else { return None };
     let o = &world.front.ops[*op];
-    if !o.is_done() || o.kind == Kind::Read {
+    if !o.is_done() || o.kind == OpKind::Read {
         return None;
     }
     let committed = o.runs.iter().any(|w| world.writes[*w as usize].place.0 > 0);
-    (o.kind == Kind::Undone || !committed)
+    (o.kind == OpKind::Undone || !committed)
         .then(|| format!("{} was told that it is done, and nothing has committed", op_name(world, *op)))
 }
 
 /// F2 Refused: what was refused, or rolled back, is not in the log of whoever leads, then or later.
-pub(super) fn refused(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn refused(world: &World, moment: &ObservedEvent) -> Option<String> {
     let at = leader_at(world, moment)?;
     let committed = committed_in(world, at);
     let risen = world
@@ -56,30 +56,30 @@ pub(super) fn refused(world: &World, moment: &Moment) -> Option<String> {
 
 /// F3 Unknown: 'whether it did is not known' is said only of what was under way when its server was lost, and
 /// where neither its number nor what became of that could be had.
-pub(super) fn unknown(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::OpResult { op } = moment else { return None };
+pub(super) fn unknown(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::OpResult { op } = moment else { return None };
     let o = &world.front.ops[*op];
     if !matches!(&o.told, Some((OpResult::Failed(code), _)) if code == UNKNOWN) {
         return None;
     }
     let rules = world.front.proxies[world.front.apps[o.app].proxy].rules;
     let asks = match o.kind {
-        Kind::Single | Kind::Prepared => rules.settle_autocommit,
+        OpKind::Single | OpKind::Prepared => rules.settle_autocommit,
         // Nothing is asked between what is sent at once, and a commit may be cut short.
-        Kind::AtOnce => false,
-        Kind::Block | Kind::Undone | Kind::Read => rules.settle_commits,
+        OpKind::AtOnce => false,
+        OpKind::Block | OpKind::Undone | OpKind::Read => rules.settle_commits,
     };
     let why = o.loss.unsettled.is_some() || o.loss.unnumbered || !asks;
-    let lost = o.loss.lost && why && !matches!(o.kind, Kind::Read | Kind::Undone);
+    let lost = o.loss.lost && why && !matches!(o.kind, OpKind::Read | OpKind::Undone);
     // One in a batch can't be proven while more is on its way.
-    let fair = lost || o.cut_short && o.kind == Kind::AtOnce;
+    let fair = lost || o.cut_short && o.kind == OpKind::AtOnce;
     (!fair).then(|| format!("{} was told that nobody knows: {:?}", op_name(world, *op), o.loss))
 }
 
 /// F4 Once: no log ever has two commits of the same operation.
-pub(super) fn once(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn once(world: &World, moment: &ObservedEvent) -> Option<String> {
     let (at, ops) = match moment {
-        Moment::Committed { at, op } => (*at, *op..*op + 1),
+        ObservedEvent::Committed { at, op } => (*at, *op..*op + 1),
         _ => (leader_at(world, moment)?, 0..world.front.ops.len()),
     };
     let many = |o: &Op| o.runs.len() > 1;
@@ -102,12 +102,12 @@ pub(super) fn once(world: &World, moment: &Moment) -> Option<String> {
 /// F5 Sent: nothing new goes to anybody but the leader of the newest term that the proxy knows, nor to
 /// one that hands over; nothing that a client says goes anywhere once that term is known to be over, and nothing
 /// at all to an older leader once it knows the newer.
-pub(super) fn sent(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Sent { app, to, term, sends } = moment else { return None };
+pub(super) fn sent(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Sent { app, to, term, sends } = moment else { return None };
     let p = &world.front.proxies[world.front.apps[*app].proxy];
     let leads = p.merged.leader.as_ref().and_then(|l| world.places.get(&l.name).copied());
-    let held = *sends == Sends::First && (leads != Some(*to) || p.merged.handing_over);
-    let over = *sends != Sends::Ours && p.merged.term != term.0;
+    let held = *sends == SendKind::First && (leads != Some(*to) || p.merged.handing_over);
+    let over = *sends != SendKind::Ours && p.merged.term != term.0;
     let old = over || leads.is_some() && leads != Some(*to);
     (held || old).then(|| {
         format!(
@@ -122,8 +122,8 @@ pub(super) fn sent(world: &World, moment: &Moment) -> Option<String> {
 }
 
 /// F6 Stays: no session is closed, and nobody is told what no statement of its own can cause.
-pub(super) fn stays(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::OpResult { op } = moment else { return None };
+pub(super) fn stays(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::OpResult { op } = moment else { return None };
     let told = &world.front.ops[*op].told.as_ref()?.0;
     let fair = match told {
         OpResult::Done | OpResult::Lost => true,
@@ -134,16 +134,16 @@ pub(super) fn stays(world: &World, moment: &Moment) -> Option<String> {
 }
 
 /// F7 Held: nobody waits for a server longer than the limit; and with all faults over everybody has an answer.
-pub(super) fn held(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn held(world: &World, moment: &ObservedEvent) -> Option<String> {
     match moment {
-        Moment::Step => {
+        ObservedEvent::Step => {
             let late = |p: &&crate::state::front::proxy::Proxy| {
                 p.home.is_none() && p.queue.front().is_some_and(|w| world.now > w.since + HELD_MAX)
             };
             let p = world.front.proxies.iter().find(late)?;
             Some(format!("{} holds a statement for longer than it may", p.name))
         }
-        Moment::Ended => {
+        ObservedEvent::Ended => {
             let stuck = |o: &&Op| o.told.is_none() && world.now > o.since + REST;
             let op = world.front.ops.iter().position(|o| stuck(&o))?;
             let app = &world.front.apps[world.front.ops[op].app];
@@ -154,18 +154,20 @@ pub(super) fn held(world: &World, moment: &Moment) -> Option<String> {
 }
 
 /// Whose log counts in this moment.
-fn leader_at(world: &World, moment: &Moment) -> Option<At> {
+fn leader_at(world: &World, moment: &ObservedEvent) -> Option<HostIndex> {
     if world.front.ops.is_empty() {
         return None;
     }
     let node = match moment {
-        Moment::Agreed { command, .. } if matches!(command.change, Change::Opened { .. }) => &command.by,
-        Moment::Ended => &world.truth.ctl.leader.as_ref()?.node,
+        ObservedEvent::Agreed { command, .. } if matches!(command.change, Change::Opened { .. }) => {
+            &command.by
+        }
+        ObservedEvent::Ended => &world.truth.ctl.leader.as_ref()?.node,
         _ => return None,
     };
     world.places.get(node).copied()
 }
 
-fn committed_in(world: &World, at: At) -> BTreeSet<u32> {
+fn committed_in(world: &World, at: HostIndex) -> BTreeSet<u32> {
     world.hosts[at].server.wal.records.iter().filter_map(Record::commits).collect()
 }

@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 use cluster::command::{Change, MemberState, Trigger};
 use cluster::{Lsn, NodeId, Term};
 
-use crate::base::network::At;
-use crate::state::history::Moment;
+use crate::base::network::HostIndex;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
     /// Takes a moment into memory, after every invariant has looked at it.
-    pub(crate) fn remember(&mut self, moment: &Moment) {
+    pub(crate) fn remember(&mut self, moment: &ObservedEvent) {
         match moment {
-            Moment::Acked { at, write } => self.remember_ack(*at, *write),
-            Moment::Promoted { at, term } => {
+            ObservedEvent::Acked { at, write } => self.remember_ack(*at, *write),
+            ObservedEvent::Promoted { at, term } => {
                 let lineage = &self.hosts[*at].server.wal.lineage;
                 let last = lineage.ancestors.last();
                 let birth = (last.map(|b| b.timeline), last.map_or(Lsn::ZERO, |b| b.end), *term, *at);
                 self.observed.births.insert(lineage.timeline, birth);
             }
-            Moment::Agreed { command, .. } => match &command.change {
+            ObservedEvent::Agreed { command, .. } => match &command.change {
                 Change::Opened { term, .. } => {
                     let now = self.now;
                     self.observed.opened.push((*term, now));
@@ -39,7 +39,7 @@ impl World {
         }
     }
 
-    fn remember_ack(&mut self, at: At, write: u32) {
+    fn remember_ack(&mut self, at: HostIndex, write: u32) {
         let term = self.hosts[at].ghost.leads;
         let name = &self.hosts[at].name;
         let leased = |r: &cluster::ActiveRule| r.term == term && r.mode == cluster::Durability::Async;
@@ -73,10 +73,12 @@ impl World {
         let members = self.truth.members.iter();
         let before = members.filter(|(_, m)| m.state == MemberState::WrittenOff);
         let before = before.filter_map(|(n, _)| self.places.get(n).copied());
-        let dead: BTreeSet<At> = dead.filter_map(|n| self.places.get(n).copied()).chain(before).collect();
+        let dead: BTreeSet<HostIndex> =
+            dead.filter_map(|n| self.places.get(n).copied()).chain(before).collect();
         for write in self.observed.acked.clone() {
             let (count, id) = self.writes[write as usize].place;
-            let has = |at: At| self.hosts[at].server.wal.records.get(count - 1).is_some_and(|r| r.id == id);
+            let has =
+                |at: HostIndex| self.hosts[at].server.wal.records.get(count - 1).is_some_and(|r| r.id == id);
             let left = (0..self.hosts.len()).any(|at| !dead.contains(&at) && has(at));
             self.writes[write as usize].forfeited |= !left;
         }

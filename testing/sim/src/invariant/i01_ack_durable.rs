@@ -14,14 +14,14 @@
 use cluster::command::{Change, Trigger};
 use cluster::{ActiveRule, ClusterState, MemberId, Reason, Term};
 
-use crate::base::network::At;
-use crate::state::history::Moment;
+use crate::base::network::HostIndex;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
     match moment {
-        Moment::Acked { at, write } => is_unbacked(world, *at, *write),
-        Moment::Agreed { old, command } => match &command.change {
+        ObservedEvent::Acked { at, write } => is_unbacked(world, *at, *write),
+        ObservedEvent::Agreed { old, command } => match &command.change {
             Change::Elect(b) | Change::BeginAndElect(b) => elected_behind(world, old, &b.leader),
             Change::RuleEnd { .. } if !world.rogue => {
                 uncovered(world, world.truth.ctl.leader.as_ref().map(|l| &l.node)?)
@@ -34,7 +34,7 @@ pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
 }
 
 /// An acknowledgement while fewer disks have the record than every agreed rule asks for.
-fn is_unbacked(world: &World, at: At, write: u32) -> Option<String> {
+fn is_unbacked(world: &World, at: HostIndex, write: u32) -> Option<String> {
     let host = &world.hosts[at];
     let (term, (count, id)) = (host.ghost.leads, world.writes[write as usize].place);
     let has = |m: &&MemberId| {
@@ -108,14 +108,14 @@ fn releasable(world: &World, rule: &ActiveRule) -> Option<(usize, u32)> {
     replies.get(rule.rule.acks().checked_sub(1)? as usize).copied()
 }
 
-fn lacks(world: &World, moment: &Moment) -> Option<String> {
+fn lacks(world: &World, moment: &ObservedEvent) -> Option<String> {
     let leader = match moment {
-        Moment::Agreed { command, .. } => match &command.change {
+        ObservedEvent::Agreed { command, .. } => match &command.change {
             Change::Elect(ballot) | Change::BeginAndElect(ballot) => &ballot.leader.node,
             Change::Opened { .. } => &command.by,
             _ => return None,
         },
-        Moment::Ended => &world.truth.ctl.leader.as_ref()?.node,
+        ObservedEvent::Ended => &world.truth.ctl.leader.as_ref()?.node,
         _ => return None,
     };
     let at = *world.places.get(leader)?;
@@ -129,7 +129,7 @@ fn lacks(world: &World, moment: &Moment) -> Option<String> {
     ))
 }
 
-fn is_lost(world: &World, at: At, write: u32) -> bool {
+fn is_lost(world: &World, at: HostIndex, write: u32) -> bool {
     let w = &world.writes[write as usize];
     let (count, id) = w.place;
     let kept = world.hosts[at].server.wal.records.get(count.wrapping_sub(1)).is_some_and(|r| r.id == id);

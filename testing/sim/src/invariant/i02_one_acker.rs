@@ -5,11 +5,11 @@
 //! but for what the later one has: acknowledgements of standbys that lay in a
 //! socket when they were recruited (2.1).
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Acked { at, write } = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Acked { at, write } = moment else { return None };
     let host = &world.hosts[*at];
     let (term, newest) = (host.ghost.leads, world.observed.newest_acker);
     if host.server.by_user {

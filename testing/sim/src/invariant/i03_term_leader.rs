@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
     match moment {
-        Moment::Promoted { at, term } => {
+        ObservedEvent::Promoted { at, term } => {
             let host = &world.hosts[*at];
             let elected = world.truth.elections.iter().any(|e| e.term == *term && e.leader.node == host.name);
             if !elected {
@@ -22,7 +22,7 @@ pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
             let again = host.ghost.promoted.contains(term);
             again.then(|| format!("{} was promoted twice in term {term}", host.name))
         }
-        Moment::Agreed { old, .. } => {
+        ObservedEvent::Agreed { old, .. } => {
             if world.truth.ctl.term < old.ctl.term {
                 return Some(format!("the term went back from {} to {}", old.ctl.term, world.truth.ctl.term));
             }
@@ -30,7 +30,7 @@ pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
             let twice = world.truth.elections.iter().find(|e| !terms.insert(e.term))?;
             Some(format!("term {} has two elections", twice.term))
         }
-        Moment::Started { at } => {
+        ObservedEvent::Started { at } => {
             let host = &world.hosts[*at];
             host.server.is_primary().then(|| format!("{} was started read-write", host.name))
         }

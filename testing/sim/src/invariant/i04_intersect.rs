@@ -3,26 +3,26 @@
 //!
 //! Source: docs/protocol.md, section 5 and (i).
 
-use crate::base::server::Names;
-use crate::state::history::Moment;
-use crate::state::stream::Stream;
+use crate::base::server::SyncStandbyNames;
+use crate::state::history::ObservedEvent;
+use crate::state::stream::ReplicationStream;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Step = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Step = moment else { return None };
     let term = world.truth.ctl.term;
     let leader = world.truth.ctl.leader.as_ref()?;
     let host = &world.hosts[*world.places.get(&leader.node)?];
     if !host.server.is_primary() || host.ghost.leads != term || host.server.by_user {
         return None;
     }
-    let agreed = |names: &Names| match names {
-        Names::Placeholder => true,
-        Names::Set(rule) => world.truth.own_rules().any(|r| r.rule == *rule),
+    let agreed = |names: &SyncStandbyNames| match names {
+        SyncStandbyNames::Placeholder => true,
+        SyncStandbyNames::Set(rule) => world.truth.own_rules().any(|r| r.rule == *rule),
     };
     let senders = host.server.senders.values().filter_map(|id| world.streams.get(id));
     // One whose own reading does not name its standby releases nobody.
-    let releases = |s: &&Stream| s.names.rule().is_some_and(|r| r.names(&s.member));
+    let releases = |s: &&ReplicationStream| s.names.rule().is_some_and(|r| r.names(&s.member));
     if let Some(s) = senders.filter(releases).find(|s| !agreed(&s.names)) {
         return Some(format!(
             "the walsender of {} for {} releases under {:?}, which is not agreed",

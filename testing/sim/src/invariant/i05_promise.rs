@@ -3,11 +3,11 @@
 //!
 //! Source: docs/protocol.md, section 5, C-4 and C-5.
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::AckSent { at, term } = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::AckSent { at, term } = moment else { return None };
     let host = &world.hosts[*at];
     (host.ghost.reported > *term).then(|| {
         format!(

@@ -4,11 +4,11 @@
 //! Source: docs/protocol.md, section 5 and C-1.
 
 use crate::base::wal::Wal;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Recruited { at, answer } = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Recruited { at, answer } = moment else { return None };
     let host = &world.hosts[*at];
     let position = answer.position?;
     let name = &host.name;

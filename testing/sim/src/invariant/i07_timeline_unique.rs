@@ -6,11 +6,11 @@
 
 use cluster::Lsn;
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Promoted { at, term } = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Promoted { at, term } = moment else { return None };
     let lineage = &world.hosts[*at].server.wal.lineage;
     let last = lineage.ancestors.last();
     let now = (last.map(|b| b.timeline), last.map_or(Lsn::ZERO, |b| b.end), *term, *at);

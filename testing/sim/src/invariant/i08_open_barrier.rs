@@ -7,11 +7,11 @@ use cluster::MemberId;
 use cluster::command::Change;
 
 use crate::base::wal::Wal;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Agreed { old, command } = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Agreed { old, command } = moment else { return None };
     let Change::Opened { term, switch_lsn, sub, .. } = &command.change else { return None };
     let rule = &old.rules.iter().find(|r| r.sub == *sub)?.rule;
     let leader = &world.hosts[*world.places.get(&command.by)?];

@@ -4,16 +4,16 @@
 //! Source: docs/protocol.md, section 5, 2.4 ("direct connections") and C-25. The
 //! strict form, with read grants and route leases, comes with the proxy.
 
-use crate::base::clock::{Us, ms};
-use crate::state::history::Moment;
+use crate::base::clock::{Micros, ms};
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 /// Beyond the deadline itself: grants are believed for S, a deadline is armed up to
 /// 0.4 s late, clocks drift.
-const SLACK: Us = ms(2500);
+const SLACK: Micros = ms(2500);
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Read { at } = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Read { at } = moment else { return None };
     let host = &world.hosts[*at];
     let term = host.ghost.leads;
     let (later, opened) = world.observed.opened.iter().find(|(t, _)| *t > term)?;

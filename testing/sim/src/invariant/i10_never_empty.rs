@@ -8,14 +8,14 @@
 use cluster::report::ServerState;
 use cluster::{ClusterState, Durability};
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    if let Moment::Agreed { old, .. } = moment {
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    if let ObservedEvent::Agreed { old, .. } = moment {
         return alone_in_quorum(world, old);
     }
-    let Moment::Step = moment else { return None };
+    let ObservedEvent::Step = moment else { return None };
     world.hosts.iter().find_map(|host| {
         let s = &host.server;
         if s.state == ServerState::Down && !s.signal_file && s.sysid != 0 {

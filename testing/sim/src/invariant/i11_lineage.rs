@@ -3,13 +3,13 @@
 //!
 //! Source: docs/protocol.md, section 5, (h) and C-11.
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
     let (from, to, how) = match moment {
-        Moment::Attached { up, down } => (*up, *down, "streams from"),
-        Moment::Rebuilt { at, from } => (*from, *at, "was rebuilt from"),
+        ObservedEvent::Attached { up, down } => (*up, *down, "streams from"),
+        ObservedEvent::Rebuilt { at, from } => (*from, *at, "was rebuilt from"),
         _ => return None,
     };
     let (up, down) = (&world.hosts[from], &world.hosts[to]);

@@ -4,11 +4,11 @@
 //! not failed but ambiguous.
 
 use crate::state::client::WriteOutcome;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Ended = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Ended = moment else { return None };
     let at = *world.places.get(&world.truth.ctl.leader.as_ref()?.node)?;
     let wal = &world.hosts[at].server.wal;
     let seen = wal.records.iter().filter_map(crate::base::wal::Record::commits);

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 use crate::base::wal::{Record, Wal};
 use crate::state::client::WriteOutcome;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Ended = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Ended = moment else { return None };
     let at = *world.places.get(&world.truth.ctl.leader.as_ref()?.node)?;
     let wal = &world.hosts[at].server.wal;
     let by_xid: Vec<u32> = wal.records.iter().filter_map(Record::begins).collect();

@@ -14,25 +14,25 @@ use std::collections::BTreeSet;
 use cluster::command::{Change, Member, Trigger};
 use cluster::{ClusterState, Command, Durability, MemberId, NodeId};
 
-use crate::base::clock::{Us, ms};
-use crate::state::history::Moment;
+use crate::base::clock::{Micros, ms};
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 /// Most terms that may begin between the end of all faults and rest.
 pub const TERMS_TO_HEAL_MAX: u64 = 8;
 
 /// By then a leader that reaches the store knows of a pause.
-const NEWS: Us = ms(5000);
+const NEWS: Micros = ms(5000);
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
     match moment {
-        Moment::Agreed { old, command } if !world.rogue => needless(world, old, command),
-        Moment::Spoke { at, misses: true } => {
+        ObservedEvent::Agreed { old, command } if !world.rogue => needless(world, old, command),
+        ObservedEvent::Spoke { at, misses: true } => {
             let host = &world.hosts[*at];
             let late = host.clock.local(world.now) < host.ghost.late_until;
             late.then(|| format!("{} misses its leader, and has itself stood still", host.name))
         }
-        Moment::Ended => endless(world),
+        ObservedEvent::Ended => endless(world),
         _ => None,
     }
 }
@@ -81,7 +81,7 @@ fn heard(world: &World, old: &ClusterState, proposer: &NodeId, by: &BTreeSet<Nod
     let view = host.agent.controller.view(now, 0);
     let suspicion_ms = old.settings.timing.suspicion_ms;
     let says = |node: &NodeId, heard: &failover::PeerReport| {
-        let seat = old.members.get(node).is_some_and(Member::has_seat);
+        let seat = old.members.get(node).is_some_and(Member::has_membership);
         let asked = !host.ghost.asked.is_empty();
         let before = host.ghost.asked.iter().all(|(since, until)| heard.at >= *since && heard.at < *until);
         let hears = heard.report.hears.get(leader).is_some_and(|age| *age < suspicion_ms);

@@ -5,11 +5,11 @@
 //! slots; physical ones are looked at here: a standby is never ahead of its leader's
 //! flushed end, since walsenders send only what is flushed.
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Step = moment else { return None };
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
+    let ObservedEvent::Step = moment else { return None };
     world.streams.values().find_map(|s| {
         let (up, down) = (&world.hosts[s.up], &world.hosts[s.down]);
         let live = up.server.life == s.lives.0 && down.server.life == s.lives.1;

@@ -7,13 +7,13 @@
 use cluster::Term;
 use cluster::command::Change;
 
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
-pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &ObservedEvent) -> Option<String> {
     match moment {
-        Moment::Leased { proxy } => outlived(world, *proxy),
-        Moment::Agreed { old, command } => {
+        ObservedEvent::Leased { proxy } => outlived(world, *proxy),
+        ObservedEvent::Agreed { old, command } => {
             let elects = matches!(command.change, Change::Elect(_) | Change::BeginAndElect(_));
             // Whom an operator declared dead may live, and grant (C-18).
             let word = old.ctl.written_off.is_empty() && world.truth.ctl.written_off.is_empty();

@@ -23,13 +23,13 @@ mod i14_progress;
 mod i15_slot_safe;
 mod lease;
 
-use crate::state::history::{Moment, Violation};
+use crate::state::history::{ObservedEvent, Violation};
 use crate::world::World;
 
-type Check = fn(&World, &Moment) -> Option<String>;
+type InvariantCheck = fn(&World, &ObservedEvent) -> Option<String>;
 
 /// Every invariant, by the name that docs/protocol.md gives it.
-const INVARIANTS: [(&str, Check); 23] = [
+const INVARIANTS: [(&str, InvariantCheck); 23] = [
     ("I1 AckDurable", i01_ack_durable::check),
     ("I2 OneAcker", i02_one_acker::check),
     ("I3 TermLeader", i03_term_leader::check),
@@ -57,7 +57,7 @@ const INVARIANTS: [(&str, Check); 23] = [
 
 impl World {
     /// A moment that invariants look at.
-    pub(crate) fn check_invariants(&mut self, moment: &Moment) {
+    pub(crate) fn check_invariants(&mut self, moment: &ObservedEvent) {
         if self.violation.is_none() {
             self.violation = INVARIANTS
                 .iter()

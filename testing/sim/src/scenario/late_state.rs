@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::{Ballot, Change, Evidence, Kind, MemberState, Registration, Trigger};
-use cluster::election_state::Promoting;
+use cluster::election_state::PendingPromotion;
 use cluster::report::ServerState;
 use cluster::{Durability, MemberId, NodeId, Position, Settings, SyncRule, Term, Timeline};
 use failover::sync_standbys::next_towards;
 
 use crate::actor::operator::join;
-use crate::base::network::At;
-use crate::base::server::Names;
+use crate::base::network::HostIndex;
+use crate::base::server::SyncStandbyNames;
 use crate::base::syntax::ScenarioLine;
 use crate::state::event::SimEvent;
 use crate::world::World;
@@ -26,7 +26,7 @@ use crate::world::World;
 pub fn begin(world: &mut World, settings: &Settings, line: &ScenarioLine) -> Result<(), String> {
     let terms: u64 = line.word(1).parse().map_err(|_| "late TERMS")?;
     let has = |word: &str| line.words.iter().any(|w| w == word);
-    let mut late = Late { world, leader: 0, term: Term(1) };
+    let mut late = LateStateBuilder { world, leader: 0, term: Term(1) };
     late.claim(settings)?;
     for n in 2..=terms {
         let tail = n == terms && has("tail");
@@ -37,27 +37,27 @@ pub fn begin(world: &mut World, settings: &Settings, line: &ScenarioLine) -> Res
     Ok(())
 }
 
-struct Late<'a> {
+struct LateStateBuilder<'a> {
     world: &'a mut World,
-    leader: At,
+    leader: HostIndex,
     term: Term,
 }
 
-impl Late<'_> {
-    fn ask(&mut self, at: At, change: Change) -> Result<(), String> {
+impl LateStateBuilder<'_> {
+    fn ask(&mut self, at: HostIndex, change: Change) -> Result<(), String> {
         let by = self.world.hosts[at].name.clone();
         self.world.ask(&by, change).map_err(|e| e.to_string())
     }
 
-    fn data(&self) -> Vec<At> {
+    fn data(&self) -> Vec<HostIndex> {
         (0..self.world.hosts.len()).filter(|at| self.world.hosts[*at].kind.keeps_wal()).collect()
     }
 
-    fn electable(&self, old: At) -> Vec<At> {
+    fn electable(&self, old: HostIndex) -> Vec<HostIndex> {
         self.data().into_iter().filter(|at| *at != old && self.world.hosts[*at].kind == Kind::Data).collect()
     }
 
-    fn id(&self, at: At) -> MemberId {
+    fn id(&self, at: HostIndex) -> MemberId {
         MemberId::new(self.world.hosts[at].name.clone(), 1)
     }
 
@@ -107,7 +107,7 @@ impl Late<'_> {
     }
 
     /// Promotes, and opens the term.
-    fn open(&mut self, at: At, term: Term, tli: Timeline) -> Result<(), String> {
+    fn open(&mut self, at: HostIndex, term: Term, tli: Timeline) -> Result<(), String> {
         let rule = self.world.truth.newest_rule().cloned().ok_or("no rule")?;
         let id = self.record();
         let host = &mut self.world.hosts[at];
@@ -116,17 +116,17 @@ impl Late<'_> {
         host.server.promote(tli, id);
         host.server.signal_file = true;
         host.server.checkpointed = tli;
-        host.server.names = Names::Set(rule.rule.clone());
+        host.server.names = SyncStandbyNames::Set(rule.rule.clone());
         host.server.names_live = host.server.names.clone();
         host.server.defined = !rule.rule.is_leader_only();
         host.vows.promise = term;
-        host.vows.promoting = Some(Promoting { term, next_xid });
+        host.vows.promoting = Some(PendingPromotion { term, next_xid });
         host.vows.sysid = 7;
-        self.world.check_invariants(&crate::state::history::Moment::Promoted { at, term });
+        self.world.check_invariants(&crate::state::history::ObservedEvent::Promoted { at, term });
         self.world.hosts[at].ghost.promoted.push(term);
         self.world.hosts[at].ghost.leads = term;
         // Its standbys have the beginning of its timeline.
-        let standbys: Vec<At> =
+        let standbys: Vec<HostIndex> =
             rule.rule.standbys().iter().filter_map(|m| self.world.places.get(&m.node).copied()).collect();
         for standby in standbys {
             self.follow(standby, at);
@@ -138,7 +138,7 @@ impl Late<'_> {
     }
 
     /// A standby that has all that its leader has.
-    fn follow(&mut self, at: At, leader: At) {
+    fn follow(&mut self, at: HostIndex, leader: HostIndex) {
         let term = self.world.hosts[leader].ghost.leads;
         let (wal, checkpointed) =
             (self.world.hosts[leader].server.wal.clone(), self.world.hosts[leader].server.checkpointed);
@@ -149,7 +149,8 @@ impl Late<'_> {
         host.server.wal = wal;
         host.server.wal.sync();
         host.server.replayed = host.server.wal.records.len();
-        (host.server.names, host.server.names_live) = (Names::Placeholder, Names::Placeholder);
+        (host.server.names, host.server.names_live) =
+            (SyncStandbyNames::Placeholder, SyncStandbyNames::Placeholder);
         (host.server.defined, host.server.signal_file) = (true, true);
         host.server.credential = Some(term);
         host.server.upstream = Some((leader, term));
@@ -168,7 +169,7 @@ impl Late<'_> {
             )?;
             let keep = self.world.truth.newest_rule().map_or(0, |r| r.sub);
             let server = &mut self.world.hosts[self.leader].server;
-            server.names = Names::Set(rule);
+            server.names = SyncStandbyNames::Set(rule);
             server.names_live = server.names.clone();
             server.defined = true;
             let lsn = self.world.hosts[self.leader].server.wal.end();
@@ -177,7 +178,7 @@ impl Late<'_> {
         Ok(())
     }
 
-    fn evidence(&self, at: At, term: Term) -> Evidence {
+    fn evidence(&self, at: HostIndex, term: Term) -> Evidence {
         let host = &self.world.hosts[at];
         let owner = cluster::lineage::term_of(host.server.wal.owner(), &self.world.truth.elections);
         Evidence {
@@ -217,7 +218,7 @@ impl Late<'_> {
         Ok(())
     }
 
-    fn write_some(&mut self, at: At) {
+    fn write_some(&mut self, at: HostIndex) {
         for _ in 0..1 + self.world.rng.below(4) {
             let id = self.record();
             self.world.hosts[at].server.wal.append(id, None);
@@ -233,7 +234,7 @@ impl Late<'_> {
     }
 
     /// Begins the next term and gathers what its election rests on.
-    fn election(&mut self, next: At, tail: bool) -> Result<(Term, Ballot), String> {
+    fn election(&mut self, next: HostIndex, tail: bool) -> Result<(Term, Ballot), String> {
         let old = self.leader;
         let term = self.term.next();
         let trigger = Trigger::Operator { to: None, accept_loss: BTreeSet::new() };
@@ -241,7 +242,7 @@ impl Late<'_> {
         if !tail {
             self.world.hosts[old].vows.resigned = self.term;
         }
-        let asked: Vec<At> = self.data().into_iter().filter(|at| !tail || *at != old).collect();
+        let asked: Vec<HostIndex> = self.data().into_iter().filter(|at| !tail || *at != old).collect();
         for at in (0..self.world.hosts.len()).filter(|at| !tail || *at != old) {
             self.world.hosts[at].vows.promise = term;
         }
@@ -266,7 +267,7 @@ impl Late<'_> {
     }
 
     /// The old leader's server is down, with a tail that nobody else has if so wanted.
-    fn stop(&mut self, at: At, tail: bool) {
+    fn stop(&mut self, at: HostIndex, tail: bool) {
         if tail {
             for _ in 0..1 + self.world.rng.below(3) {
                 let id = self.record();
@@ -276,7 +277,7 @@ impl Late<'_> {
         }
         let server = &mut self.world.hosts[at].server;
         server.vanish();
-        server.names = Names::Placeholder;
+        server.names = SyncStandbyNames::Placeholder;
     }
 
     fn half_way(&mut self, changing: bool, revoking: bool, elected: bool) -> Result<(), String> {
@@ -332,6 +333,6 @@ impl Late<'_> {
             let life = self.world.hosts[at].server.life;
             self.world.after(1000, SimEvent::Receive(at, life));
         }
-        self.world.counts = crate::world::Counts::default();
+        self.world.counts = crate::world::RunCounters::default();
     }
 }

@@ -10,8 +10,8 @@ use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::state::Phase;
 use cluster::{Durability, NodeId, Reason};
 
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
 use crate::base::rng::Rng;
 use crate::base::syntax::ScenarioLine;
 use crate::world::World;
@@ -45,13 +45,13 @@ fn bound(what: &str, asynchronous: bool) -> u64 {
 }
 
 /// A stream that is as old as this is known to the leader's agent, and to who asks it.
-const SEEN: Us = ms(1500);
+const SEEN: Micros = ms(1500);
 
 /// Which node a rehearsal is about: the first word that names one.
 ///
 /// # Errors
 /// That no word does.
-fn about(world: &World, line: &ScenarioLine) -> Result<At, String> {
+fn about(world: &World, line: &ScenarioLine) -> Result<HostIndex, String> {
     let node = line.words.iter().find_map(|w| match w.as_str() {
         crate::actor::operator::LEADER => world.truth.ctl.leader.as_ref().map(|l| l.node.clone()),
         name => NodeId::new(name).ok().filter(|n| world.places.contains_key(n)),
@@ -125,7 +125,7 @@ fn is_whole(world: &World) -> bool {
 }
 
 /// Whether the cluster can go on in what the line says.
-fn can_bear(world: &World, line: &ScenarioLine, at: At) -> bool {
+fn can_bear(world: &World, line: &ScenarioLine, at: HostIndex) -> bool {
     match (line.word(0), line.word(2)) {
         ("switchover", _) => true,
         // One link: both ends are there, a third agent hears them, and in quorum a third copy
@@ -143,7 +143,7 @@ fn can_bear(world: &World, line: &ScenarioLine, at: At) -> bool {
 
 /// Whether the others can go on without `at`: the store has its majority, and the
 /// commit rule those it needs.
-fn can_spare(world: &World, at: At) -> bool {
+fn can_spare(world: &World, at: HostIndex) -> bool {
     let s = &world.truth;
     let gone = &world.hosts[at].name;
     let seats = s.members.values().filter(|m| m.votes()).count();

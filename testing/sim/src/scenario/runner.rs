@@ -12,13 +12,13 @@ use crate::actor::operator;
 use crate::base::clock::{Clock, ms, us};
 use crate::base::disk::Disk;
 use crate::base::mutation::Mutation;
-use crate::base::network::Weather;
+use crate::base::network::LinkConditions;
 use crate::base::syntax::{ScenarioLine, parse, span};
 use crate::fault;
 use crate::state::client::WriteOutcome;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::state::host::Host;
-use crate::world::point::Armed;
+use crate::world::point::ArmedFault;
 use crate::world::{RECENT, World};
 
 /// Longest that anything is waited for in a scenario that says nothing else.
@@ -26,7 +26,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a scenario failed.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct ScenarioFailure {
     /// The invariant that was broken; none if the scenario expected something that did not come.
     pub invariant: Option<&'static str>,
     /// In words: the line, what was found, the cluster's history.
@@ -44,7 +44,7 @@ pub fn check(text: &str) -> Result<World, String> {
 
 /// Tells a scenario with a deliberate mistake, if one is named, and keeps its trace,
 /// if that is wanted. Gives the trace, and the world or how it failed.
-pub fn run(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result<(), Failure>) {
+pub fn run(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result<(), ScenarioFailure>) {
     let lines = parse(text);
     let seed = lines.iter().find(|l| l.word(0) == "seed").and_then(|l| l.word(1).parse().ok());
     let mut world = World::new(seed);
@@ -64,11 +64,11 @@ pub fn run(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result
             let at = interpreter.world.now;
             interpreter.world.trace.line(at, "-", &format!("LAW {what}"));
             let text = interpreter.complain(line, &what);
-            return (interpreter.world, Err(Failure { invariant: Some(invariant), text }));
+            return (interpreter.world, Err(ScenarioFailure { invariant: Some(invariant), text }));
         }
         if let Err(why) = told {
             let text = interpreter.complain(line, &why);
-            return (interpreter.world, Err(Failure { invariant: None, text }));
+            return (interpreter.world, Err(ScenarioFailure { invariant: None, text }));
         }
     }
     (interpreter.world, Ok(()))
@@ -208,7 +208,7 @@ impl Interpreter {
 
     fn weather(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let number = |key: &str| line.after(key).and_then(|w| w.parse().ok()).unwrap_or(0);
-        self.world.network.weather = Weather {
+        self.world.network.weather = LinkConditions {
             delay: us(span(line.word(1))?),
             jitter: us(span(line.word(2))?),
             loss: number("loss"),
@@ -244,7 +244,7 @@ impl Interpreter {
         let (point, on) = (line.word(1).to_string(), line.word(2));
         let on = if on == "any" { None } else { Some(self.world.place(&line.node(2)?)?) };
         let line = ScenarioLine { number: line.number, words: line.words[3..].to_vec() };
-        self.world.armed.push(Armed { point, on, line, inject: fault::act });
+        self.world.armed.push(ArmedFault { point, on, line, inject: fault::act });
         Ok(())
     }
 
@@ -348,7 +348,7 @@ impl Interpreter {
         self.world.load = false;
         let term = self.world.truth.ctl.term;
         self.world.run_for(Duration::from_secs(3));
-        self.world.check_invariants(&Moment::Ended);
+        self.world.check_invariants(&ObservedEvent::Ended);
         if self.world.violation.is_none() && self.world.truth.ctl.term != term {
             return Err(format!("term {} ended with nothing wrong", term));
         }
@@ -372,10 +372,10 @@ fn fate(w: &World, name: &str) -> Option<WriteOutcome> {
     w.named.get(name).map(|x| w.writes[*x as usize].fate)
 }
 
-type Check = Box<dyn Fn(&World) -> bool>;
+type ExpectationCheck = Box<dyn Fn(&World) -> bool>;
 
 /// What an `expect` line asks of the world.
-fn condition(line: &ScenarioLine) -> Result<Check, String> {
+fn condition(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
     let word = line.word(2).to_string();
     if let Some(check) = crate::fault::front::condition(line) {
         return Ok(check);
@@ -423,7 +423,7 @@ fn condition(line: &ScenarioLine) -> Result<Check, String> {
     })
 }
 
-fn leads(line: &ScenarioLine) -> Result<Check, String> {
+fn leads(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
     let term: Option<u64> =
         line.after("term").map(|t| t.parse().map_err(|_| "a term is a number")).transpose()?;
     let names: Vec<String> =
@@ -443,7 +443,7 @@ fn leads(line: &ScenarioLine) -> Result<Check, String> {
     }))
 }
 
-fn rule_is(line: &ScenarioLine) -> Check {
+fn rule_is(line: &ScenarioLine) -> ExpectationCheck {
     let rest = line.words.iter().skip(2).take_while(|w| *w != "within" && *w != "for");
     let wanted: BTreeSet<String> = rest.filter(|w| *w != "nobody").cloned().collect();
     Box::new(move |w| {

@@ -1,9 +1,9 @@
 //! The progress of an action that an agent is executing.
 
 use cluster::Action;
-use cluster::report::Recruited;
+use cluster::report::RecruitReply;
 
-use crate::base::clock::Us;
+use crate::base::clock::Micros;
 
 /// An action under way.
 #[derive(Clone, Debug)]
@@ -15,16 +15,16 @@ pub struct RunningAction {
     /// The step that comes next.
     pub step: u8,
     /// When this step was first tried.
-    pub since: Us,
+    pub since: Micros,
     /// What earlier steps found out.
-    pub found: Found,
+    pub found: ActionFindings,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct ActionFindings {
     pub count: usize,
     pub next_xid: u64,
-    pub recruited: Option<Recruited>,
+    pub recruited: Option<RecruitReply>,
     pub clean: bool,
-    pub read_at: Us,
+    pub read_at: Micros,
 }

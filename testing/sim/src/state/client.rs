@@ -2,8 +2,8 @@
 
 use cluster::Term;
 
-use crate::base::clock::Us;
-use crate::base::network::At;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
 
 /// What a client knows of its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Write {
     /// What its client was told.
     pub fate: WriteOutcome,
     /// Where it was executed.
-    pub on: Option<At>,
+    pub on: Option<HostIndex>,
     /// In which term the server that acknowledged it was promoted.
     pub term: Term,
     /// In which term the server that executed it was promoted.
@@ -34,7 +34,7 @@ pub struct Write {
     /// The transaction id it was given there.
     pub xid: u64,
     /// When it was acknowledged.
-    pub acked_at: Us,
+    pub acked_at: Micros,
     /// Nobody was waited for, by a rule of async.
     pub leased: bool,
     /// An operator has accepted that it may be lost.
@@ -57,7 +57,7 @@ impl Write {
     }
 
     /// Its record is written.
-    pub fn place(&mut self, on: At, ran_in: Term, place: (usize, u32), xid: u64) {
+    pub fn place(&mut self, on: HostIndex, ran_in: Term, place: (usize, u32), xid: u64) {
         (self.on, self.ran_in, self.place, self.xid) = (Some(on), ran_in, place, xid);
     }
 }
@@ -66,11 +66,11 @@ impl Write {
 #[derive(Clone, Debug)]
 pub struct Client {
     /// Where it is connected.
-    pub target: At,
+    pub target: HostIndex,
     /// The write it waits for.
     pub waits: Option<u32>,
     /// Counts its operations.
     pub number: u64,
     /// Longest pause between two of them.
-    pub pause: Us,
+    pub pause: Micros,
 }

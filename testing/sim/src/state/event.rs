@@ -5,57 +5,57 @@ use std::rc::Rc;
 use cluster::Term;
 use cluster::command::Change;
 use cluster::report::Report;
-use failover::Event;
-use route::lease::Given;
+use failover::ControllerEvent;
+use route::lease::LeaseGrant;
 use route::routes::Routes;
 
-use crate::base::clock::Us;
-use crate::base::network::At;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
 use crate::base::wal::Record;
 
 /// Something that is due.
 #[derive(Debug)]
 pub enum SimEvent {
     /// An agent's word reaches another agent.
-    Word(At, Rc<Report>),
+    Word(HostIndex, Rc<Report>),
     /// An agent's loop wakes up.
-    Turn(At, u64),
+    Turn(HostIndex, u64),
     /// An agent looks at its own server.
-    Probe(At, u64),
+    Probe(HostIndex, u64),
     /// An agent's look at the leader's server has an answer.
-    Alive(At, u32),
+    Alive(HostIndex, u32),
     /// A guard looks at its clock.
-    Guard(At, u64),
+    Guard(HostIndex, u64),
     /// An agent keeps the deadline of a guard that stands still.
-    SecondHand(At, u32),
+    SecondHand(HostIndex, u32),
     /// A guard starts an agent.
-    AgentStarts(At, u32),
+    AgentStarts(HostIndex, u32),
     /// An action goes on.
-    ActionStep(At, u32, u32),
+    ActionStep(HostIndex, u32, u32),
     /// Something for the agent's process of that life.
-    Tell(At, u32, Box<Event>),
+    Tell(HostIndex, u32, Box<ControllerEvent>),
     /// News of the store reaches a node.
-    Learn(At),
+    Learn(HostIndex),
     /// The store commits a command, or does not.
-    Commit(At, u32, Box<Change>),
+    Commit(HostIndex, u32, Box<Change>),
     /// A linearizable read of the store, begun then, is answered with the term that it saw.
-    Read(At, u32, Us, Term),
+    Read(HostIndex, u32, Micros, Term),
     /// A server that was asked to shut down goes on with it, whoever asked.
-    ShutDown(At, u32),
+    ShutDown(HostIndex, u32),
     /// A server that starts is ready.
-    Ready(At, u32),
+    Ready(HostIndex, u32),
     /// A standby tries to stream.
-    Receive(At, u32),
+    Receive(HostIndex, u32),
     /// The startup process reads its settings again.
-    StartupReloads(At, u32),
+    StartupReloads(HostIndex, u32),
     /// The checkpointer does.
-    CheckpointerReloads(At, u32),
+    CheckpointerReloads(HostIndex, u32),
     /// A walsender does.
     SenderReloads(u64),
     /// The postmaster has signalled this walsender.
     SenderSignalled(u64),
     /// The postmaster has signalled all its children.
-    Signalled(At, u32),
+    Signalled(HostIndex, u32),
     /// WAL reaches a walreceiver.
     Chunk {
         /// Of which stream.
@@ -83,27 +83,27 @@ pub enum SimEvent {
     /// A walsender is over.
     SenderEnds(u64),
     /// A walreceiver learns that its stream is over.
-    ReceiverEnds(At, u64),
+    ReceiverEnds(HostIndex, u64),
     /// A primary's fsync is done.
-    Flushed(At, u32, usize),
+    Flushed(HostIndex, u32, usize),
     /// Sessions that outlived their postmaster come to an end.
-    Orphans(At, u32, Vec<crate::base::server::Waiter>),
+    Orphans(HostIndex, u32, Vec<crate::base::server::CommitWaiter>),
     /// A client does its next operation.
     Client(usize),
     /// A client has waited long enough.
     ClientTimeout(usize, u64),
     /// A member of the store's group looks at its clock.
-    RaftTick(At, u32),
+    RaftTick(HostIndex, u32),
     /// Something from one member of the group to another.
-    RaftWord(At, Box<consensus::Message>),
+    RaftWord(HostIndex, Box<consensus::Message>),
     /// What a member wrote is on disk.
-    RaftWritten(At, u32),
+    RaftWritten(HostIndex, u32),
     /// An agent submits to the group.
-    RaftSubmit(At, u32, Box<Change>),
+    RaftSubmit(HostIndex, u32, Box<Change>),
     /// Somebody else asks the group, through that agent.
-    RaftPassOn(At, u32, Box<cluster::command::Command>),
+    RaftPassOn(HostIndex, u32, Box<cluster::command::Command>),
     /// An agent reads from the group.
-    RaftRead(At, u32),
+    RaftRead(HostIndex, u32),
     /// Something before the servers.
     Front(Box<crate::state::event::FrontEvent>),
     /// A fault that lasts, begun after so many calms, is over.
@@ -114,19 +114,19 @@ pub enum SimEvent {
 #[derive(Debug)]
 pub enum FrontEvent {
     /// An agent says again where clients may go.
-    KeepAlive(At),
+    KeepAlive(HostIndex),
     /// It reaches that proxy.
-    Routes(usize, At, Rc<Routes>),
+    Routes(usize, HostIndex, Rc<Routes>),
     /// A proxy looks at its clock.
     Tick(usize),
     /// "No transaction of mine runs in this term", or not any more, reaches an agent.
-    Drained(usize, At, Option<Term>),
+    Drained(usize, HostIndex, Option<Term>),
     /// A proxy asks for its next lease.
     LeaseTick(usize),
     /// That reaches an agent.
-    LeaseAsked(usize, At, u64),
+    LeaseAsked(usize, HostIndex, u64),
     /// The answer reaches the proxy.
-    LeaseGiven(usize, Given),
+    LeaseGiven(usize, LeaseGrant),
     /// An application goes on with its operation of that number.
     App(usize, u64),
     /// An application cancels what its operation of that number waits for.
@@ -151,31 +151,31 @@ pub enum FrontEvent {
 #[derive(Clone, Debug)]
 pub enum FaultEnd {
     /// The agent waited for its disk and goes on.
-    AgentGoesOn(At, u32),
+    AgentGoesOn(HostIndex, u32),
     /// A stopped agent is continued.
-    Agent(At),
+    Agent(HostIndex),
     /// Stopped processes of the server of that life are continued.
-    Processes(At, u32),
+    Processes(HostIndex, u32),
     /// A stopped guard is continued.
-    Guard(At),
+    Guard(HostIndex),
     /// A host gets its power back.
-    Power(At),
+    Power(HostIndex),
     /// A paused host runs again.
-    Host(At),
+    Host(HostIndex),
     /// A link that was cut works again.
-    Link(At, At),
+    Link(HostIndex, HostIndex),
     /// A port can be reached again from that host.
-    Port(At, At),
+    Port(HostIndex, HostIndex),
     /// A link flaps once more, so often.
-    Flap(At, At, u32),
+    Flap(HostIndex, HostIndex, u32),
     /// A guard that died is started again, and its agent with it.
-    Restart(At, u32),
+    Restart(HostIndex, u32),
     /// A rogue asks for that.
     Rogue(u64),
     /// There is room again.
-    Room(At),
+    Room(HostIndex),
     /// The link between a proxy and a server works again.
-    ProxyLink(usize, At),
+    ProxyLink(usize, HostIndex),
     /// A proxy hears agents again.
     ProxyHears(usize),
 }

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster::report::Recruited;
+use cluster::report::RecruitReply;
 use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Term, Timeline};
 
-use crate::base::clock::Us;
-use crate::base::network::At;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
 use crate::base::wal::Record;
 
 /// A moment that an invariant may have something to say about.
 #[derive(Debug)]
-pub enum Moment {
+pub enum ObservedEvent {
     /// Something happened.
     Step,
     /// A server tells a client that a write is committed.
     Acked {
         /// Where.
-        at: At,
+        at: HostIndex,
         /// Which.
         write: u32,
     },
@@ -32,70 +32,70 @@ pub enum Moment {
     /// A server has become primary by an action.
     Promoted {
         /// Which.
-        at: At,
+        at: HostIndex,
         /// In which term.
         term: Term,
     },
     /// A standby begins to stream.
     Attached {
         /// From whom.
-        up: At,
+        up: HostIndex,
         /// Which.
-        down: At,
+        down: HostIndex,
     },
     /// A walreceiver acknowledges.
     AckSent {
         /// Which.
-        at: At,
+        at: HostIndex,
         /// To a leader of this term.
         term: Term,
     },
     /// An agent says that it is recruited.
     Recruited {
         /// Which.
-        at: At,
+        at: HostIndex,
         /// Its answer.
-        answer: Recruited,
+        answer: RecruitReply,
     },
     /// A server has come up.
     Started {
         /// Which.
-        at: At,
+        at: HostIndex,
     },
     /// A directory was made anew.
     Rebuilt {
         /// Which.
-        at: At,
+        at: HostIndex,
         /// From whose.
-        from: At,
+        from: HostIndex,
     },
     /// An agent sends its report.
     Spoke {
         /// Whose.
-        at: At,
+        at: HostIndex,
         /// Whether it says that it misses the leader.
         misses: bool,
     },
     /// A client reads.
     Read {
         /// Where.
-        at: At,
+        at: HostIndex,
     },
     /// A proxy gives a server an application, or something of what it wants.
     Sent {
         /// Whose it is.
         app: usize,
         /// To which server.
-        to: At,
+        to: HostIndex,
         /// In which term it was taken from the pool.
         term: Term,
         /// What.
-        sends: crate::state::front::op::Sends,
+        sends: crate::state::front::op::SendKind,
     },
     /// A server has written the commit of an application's operation.
     Committed {
         /// Where.
-        at: At,
+        at: HostIndex,
         /// Which.
         op: usize,
     },
@@ -123,7 +123,7 @@ pub struct Violation {
 }
 
 /// How a timeline came about: from which parent, where, in which term, on which host.
-pub type Birth = (Option<Timeline>, Lsn, Term, At);
+pub type TimelineOrigin = (Option<Timeline>, Lsn, Term, HostIndex);
 
 /// What invariants remember.
 #[derive(Debug, Default)]
@@ -133,7 +133,7 @@ pub struct Observations {
     /// The newest term whose leader acknowledged anything.
     pub newest_acker: Term,
     /// Every timeline that was opened by an action.
-    pub births: BTreeMap<Timeline, Birth>,
+    pub births: BTreeMap<Timeline, TimelineOrigin>,
     /// Nodes that an operator declared dead, and in which term.
     pub dead: BTreeMap<NodeId, Term>,
     /// Lives whose disk was lost.
@@ -141,11 +141,11 @@ pub struct Observations {
     /// The last reply of each member in each term: how many records, and the last one.
     pub replied: BTreeMap<(Term, MemberId), (usize, Record)>,
     /// When failover by itself was last paused.
-    pub paused_at: Option<Us>,
+    pub paused_at: Option<Micros>,
     /// When each term was opened.
-    pub opened: Vec<(Term, Us)>,
+    pub opened: Vec<(Term, Micros)>,
     /// When a host was last without a guard that could act.
-    pub unguarded: BTreeMap<At, Us>,
+    pub unguarded: BTreeMap<HostIndex, Micros>,
     /// How many terms had begun when all faults were over.
     pub terms_at_heal: Option<u64>,
 }

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use cluster::command::Kind;
-use cluster::report::{Recruited, ServerState, WalTrust};
+use cluster::report::{RecruitReply, ServerState, WalTrust};
 use cluster::{ElectionState, NodeId, Term, Time};
-use failover::Facts;
-use failover::{Controller, Event};
+use failover::LocalState;
+use failover::{Controller, ControllerEvent};
 
 use super::action::RunningAction;
 use crate::base::clock::Clock;
@@ -26,7 +26,7 @@ pub struct Agent {
     /// A signal has stopped it.
     pub stopped: bool,
     /// What came in while it was stopped.
-    pub inbox: VecDeque<Event>,
+    pub inbox: VecDeque<ControllerEvent>,
     /// The action under way.
     pub running: Option<RunningAction>,
     /// When its loop last turned, by the host's clock.
@@ -62,7 +62,7 @@ impl Agent {
     /// what it says for old news of an earlier one (the real agent's is drawn).
     pub(crate) fn begin_life(&mut self, name: &NodeId, kind: Kind, life: u32, vows: ElectionState) {
         self.life = life;
-        self.controller = Controller::new(Facts::new(name.clone(), u64::from(life), kind, vows));
+        self.controller = Controller::new(LocalState::new(name.clone(), u64::from(life), kind, vows));
     }
 }
 
@@ -81,7 +81,7 @@ pub struct Guard {
 
 /// What really happened on a host, for the invariants alone.
 #[derive(Clone, Debug, Default)]
-pub struct Ghost {
+pub struct GhostState {
     /// The last record that it acknowledged to a leader: its place and its number.
     pub acked: Option<(usize, u32)>,
     /// The newest term that it reported to be recruited for.
@@ -93,7 +93,7 @@ pub struct Ghost {
     /// Since when it missed the leader and when it asked for a term, by its clock, the last times.
     pub asked: Vec<(Time, Time)>,
     /// When it last asked for a change of the rule.
-    pub rule_asked: crate::base::clock::Us,
+    pub rule_asked: crate::base::clock::Micros,
     /// Until when its agent, whose loop ran late, must suspect nobody.
     pub late_until: Time,
 }
@@ -137,7 +137,7 @@ pub struct Host {
     /// What shows a restore.
     pub stamp: Stamp,
     /// For the invariants.
-    pub ghost: Ghost,
+    pub ghost: GhostState,
 }
 
 impl Host {
@@ -145,7 +145,7 @@ impl Host {
     #[must_use]
     pub fn new(name: NodeId, kind: Kind) -> Host {
         let vows = ElectionState::default();
-        let facts = Facts::new(name.clone(), 1, kind, vows.clone());
+        let facts = LocalState::new(name.clone(), 1, kind, vows.clone());
         let agent = Agent {
             controller: Controller::new(facts),
             life: 1,
@@ -180,7 +180,7 @@ impl Host {
             server: Server { state: ServerState::Empty, ..Server::default() },
             snapshot: None,
             stamp: Stamp::default(),
-            ghost: Ghost::default(),
+            ghost: GhostState::default(),
         }
     }
 
@@ -210,7 +210,7 @@ impl Host {
     }
 
     /// One check of the WAL directory (`agent::monitor::stamp`).
-    pub(crate) fn check_stamp(&mut self) -> Event {
+    pub(crate) fn check_stamp(&mut self) -> ControllerEvent {
         let first = std::mem::replace(&mut self.stamp.checked_by, self.agent.life) != self.agent.life;
         let replaced = std::mem::take(&mut self.stamp.replaced);
         let own = self.agent.controller.view(Time::default(), 0).me.wal.trust();
@@ -219,7 +219,7 @@ impl Host {
         } else if !first && own == WalTrust::Verified {
             self.stamp.trust = own;
         }
-        Event::WalChecked((first || replaced).then_some(self.stamp.trust))
+        ControllerEvent::WalChecked((first || replaced).then_some(self.stamp.trust))
     }
 
     /// Whether its agent can act now.
@@ -236,14 +236,14 @@ impl Host {
 
     /// The answer to a recruiting term, as read now (C-1).
     #[must_use]
-    pub fn position(&self, term: Term) -> Recruited {
+    pub fn position(&self, term: Term) -> RecruitReply {
         let wal = &self.server.wal;
         let state = &self.agent.controller.view(Time::default(), 0).state.elections;
         let owner = crate::base::mutation::position_owner(wal);
         let position =
             cluster::lineage::term_of(owner, state).map(|term| cluster::Position::new(term, wal.end()));
         let replay = if self.server.backlog.redo > 0 { cluster::Lsn::ZERO } else { wal.end() };
-        Recruited { term, position, lineage: crate::base::mutation::position_lineage(wal), replay }
+        RecruitReply { term, position, lineage: crate::base::mutation::position_lineage(wal), replay }
     }
 
     /// The next transaction id as far as replay has come.

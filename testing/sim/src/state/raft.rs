@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use cluster::ClusterState;
-use consensus::{Log, Machine, Message, Work};
+use consensus::{MemoryLog, Message, RaftMachine, ReadyWork};
 
-use crate::base::clock::Us;
+use crate::base::clock::Micros;
 
 /// All of them.
-pub struct Group {
+pub struct RaftGroup {
     pub peers: Vec<RaftPeer>,
     /// The newest entry that anybody has applied, and all of them so far.
     pub applied: u64,
@@ -17,7 +17,7 @@ pub struct Group {
     pub seed: u64,
 }
 
-impl std::fmt::Debug for Group {
+impl std::fmt::Debug for RaftGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "a group of {} that has agreed on {}", self.peers.len(), self.applied)
     }
@@ -30,19 +30,19 @@ pub struct RaftPeer {
     pub id: u64,
     /// By which request it asks for one.
     pub nonce: Option<u64>,
-    pub disk: Log,
-    pub machine: Option<Machine>,
+    pub disk: MemoryLog,
+    pub machine: Option<RaftMachine>,
     pub life: u32,
-    pub busy: Option<Work>,
+    pub busy: Option<ReadyWork>,
     pub written: bool,
-    pub held_until: Us,
+    pub held_until: Micros,
     pub inbox: VecDeque<Message>,
     pub applied: u64,
     pub state: Arc<ClusterState>,
     pub number: u64,
     pub waiting: BTreeMap<u64, PendingCommand>,
     pub reading: BTreeMap<u64, PendingRead>,
-    pub voters_at: Us,
+    pub voters_at: Micros,
     pub fold: bool,
 }
 
@@ -51,14 +51,14 @@ pub struct PendingCommand {
     /// Whether the agent waits, and not an operator.
     pub agent: bool,
     pub bytes: Vec<u8>,
-    pub until: Us,
-    pub again: Us,
+    pub until: Micros,
+    pub again: Micros,
 }
 
 /// A linearizable read.
 pub struct PendingRead {
-    pub began: Us,
+    pub began: Micros,
     pub at: Option<u64>,
-    pub until: Us,
-    pub again: Us,
+    pub until: Micros,
+    pub again: Micros,
 }

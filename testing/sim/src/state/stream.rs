@@ -2,17 +2,17 @@
 
 use cluster::{MemberId, Term};
 
-use crate::base::clock::Us;
-use crate::base::network::At;
-use crate::base::server::Names;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
+use crate::base::server::SyncStandbyNames;
 
 /// One connection.
 #[derive(Clone, Debug)]
-pub struct Stream {
+pub struct ReplicationStream {
     /// Who sends.
-    pub up: At,
+    pub up: HostIndex,
     /// Who receives.
-    pub down: At,
+    pub down: HostIndex,
     /// Of which lives of the two servers.
     pub lives: (u32, u32),
     /// The term of the credential by which it came about.
@@ -26,15 +26,15 @@ pub struct Stream {
     /// Records that the receiver acknowledged, as the walsender knows.
     pub flush: usize,
     /// `synchronous_standby_names` as this walsender last read it.
-    pub names: Names,
+    pub names: SyncStandbyNames,
     /// It was signalled to read it again, and has not yet.
     pub reload: bool,
     /// It was signalled between its look at the settings and its reading of replies, and
     /// stands still until then: what has come in is read under the old settings, and the
     /// new ones before anything is sent (`WalSndLoop` in walsender.c).
-    pub still_until: Option<Us>,
+    pub still_until: Option<Micros>,
     /// When its last reply came in.
-    pub replied_at: Us,
+    pub replied_at: Micros,
     /// When it came about.
-    pub since: Us,
+    pub since: Micros,
 }

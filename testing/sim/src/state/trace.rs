@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::event::SimEvent;
-use crate::base::clock::Us;
+use crate::base::clock::Micros;
 
 /// How to read a trace.
 pub const LEGEND: &str = "\
@@ -35,7 +35,7 @@ impl Trace {
     }
 
     /// Adds a line.
-    pub fn line(&mut self, now: Us, who: &str, what: &str) {
+    pub fn line(&mut self, now: Micros, who: &str, what: &str) {
         if let Some(kept) = &mut self.kept {
             let (s, rest) = (now / 1_000_000, now % 1_000_000);
             let _ = writeln!(kept, "+{s}.{rest:06}s {who:<6} {what}");
@@ -43,7 +43,7 @@ impl Trace {
     }
 
     /// Counts an event into the digest (FNV-1a over moment and kind).
-    pub fn count(&mut self, now: Us, what: &SimEvent) {
+    pub fn count(&mut self, now: Micros, what: &SimEvent) {
         let kind = match what {
             SimEvent::Word(at, _) => 1 + (*at as u64) * 64,
             SimEvent::Turn(at, _) => 2 + (*at as u64) * 64,

@@ -14,50 +14,50 @@ use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term, Time};
 
-use crate::base::clock::{Us, us};
+use crate::base::clock::{Micros, us};
 use crate::base::mutation::{Env, Mutation};
-use crate::base::network::{At, Network, Weather};
+use crate::base::network::{HostIndex, LinkConditions, Network};
 use crate::base::rng::Rng;
 use crate::state::client::{Client, Write};
 use crate::state::event::SimEvent;
-use crate::state::front::Front;
+use crate::state::front::ProxyTier;
 use crate::state::history::{Observations, Violation};
 use crate::state::host::Host;
 use crate::state::store::Store;
-use crate::state::stream::Stream;
+use crate::state::stream::ReplicationStream;
 use crate::state::trace::Trace;
-use crate::world::point::{Armed, Point};
+use crate::world::point::{ArmedFault, InjectionPoint};
 
 /// How long an acknowledged write shows that the cluster is serving.
 pub const RECENT: Duration = Duration::from_secs(1);
 
-struct Item {
-    at: Us,
+struct QueuedEvent {
+    at: Micros,
     number: u64,
     what: SimEvent,
 }
 
-impl PartialEq for Item {
-    fn eq(&self, other: &Item) -> bool {
+impl PartialEq for QueuedEvent {
+    fn eq(&self, other: &QueuedEvent) -> bool {
         (self.at, self.number) == (other.at, other.number)
     }
 }
-impl Eq for Item {}
-impl PartialOrd for Item {
-    fn partial_cmp(&self, other: &Item) -> Option<Ordering> {
+impl Eq for QueuedEvent {}
+impl PartialOrd for QueuedEvent {
+    fn partial_cmp(&self, other: &QueuedEvent) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Item {
+impl Ord for QueuedEvent {
     // The heap gives the greatest first, and the earliest is wanted.
-    fn cmp(&self, other: &Item) -> Ordering {
+    fn cmp(&self, other: &QueuedEvent) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }
 }
 
 /// What a run came to, for the summary.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct RunCounters {
     /// Faults that were really done.
     pub faults: u64,
     /// Terms that began after the first.
@@ -75,8 +75,8 @@ pub struct Counts {
 /// Everything.
 pub struct World {
     /// Now.
-    pub now: Us,
-    queue: BinaryHeap<Item>,
+    pub now: Micros,
+    queue: BinaryHeap<QueuedEvent>,
     number: u64,
     /// Chance.
     pub(crate) rng: Rng,
@@ -85,7 +85,7 @@ pub struct World {
     /// Hosts.
     pub(crate) hosts: Vec<Host>,
     /// Hosts by name.
-    pub(crate) places: BTreeMap<NodeId, At>,
+    pub(crate) places: BTreeMap<NodeId, HostIndex>,
     /// Links.
     pub(crate) network: Network,
     /// What is agreed.
@@ -93,7 +93,7 @@ pub struct World {
     /// How it is reached.
     pub(crate) store: Store,
     /// Connections of replication.
-    pub(crate) streams: BTreeMap<u64, Stream>,
+    pub(crate) streams: BTreeMap<u64, ReplicationStream>,
     pub(crate) next_stream: u64,
     pub(crate) next_record: u32,
     pub(crate) next_action: u32,
@@ -104,7 +104,7 @@ pub struct World {
     /// Writes that a scenario named.
     pub(crate) named: BTreeMap<String, u32>,
     /// Faults that wait for a moment.
-    pub(crate) armed: Vec<Armed>,
+    pub(crate) armed: Vec<ArmedFault>,
     /// How often everything that was wrong has ended: what was to end later has ended, too.
     pub(crate) calms: u32,
     /// The last refusal: its code, and in words.
@@ -122,13 +122,13 @@ pub struct World {
     /// What was reached.
     pub marks: BTreeSet<String>,
     /// What it came to.
-    pub counts: Counts,
+    pub counts: RunCounters,
     /// Writes and reads go on.
     pub(crate) load: bool,
     /// What is asked right now is no agent's own idea.
     pub(crate) rogue: bool,
     /// Those who come through proxies.
-    pub(crate) front: Front,
+    pub(crate) front: ProxyTier,
 }
 
 impl World {
@@ -143,7 +143,7 @@ impl World {
             chancy: seed.is_some(),
             hosts: Vec::new(),
             places: BTreeMap::new(),
-            network: Network::new(Weather::calm()),
+            network: Network::new(LinkConditions::calm()),
             truth: Arc::new(ClusterState::default()),
             store: Store::default(),
             streams: BTreeMap::new(),
@@ -162,26 +162,26 @@ impl World {
             mutation: None,
             trace: Trace::default(),
             marks: BTreeSet::new(),
-            counts: Counts::default(),
+            counts: RunCounters::default(),
             load: false,
             rogue: false,
-            front: Front::new(seed),
+            front: ProxyTier::new(seed),
         }
     }
 
     /// Puts something on the queue for `at`.
-    pub(crate) fn at(&mut self, at: Us, what: SimEvent) {
+    pub(crate) fn at(&mut self, at: Micros, what: SimEvent) {
         self.number += 1;
-        self.queue.push(Item { at: at.max(self.now), number: self.number, what });
+        self.queue.push(QueuedEvent { at: at.max(self.now), number: self.number, what });
     }
 
     /// Puts something on the queue for `delay` from now.
-    pub(crate) fn after(&mut self, delay: Us, what: SimEvent) {
+    pub(crate) fn after(&mut self, delay: Micros, what: SimEvent) {
         self.at(self.now.saturating_add(delay), what);
     }
 
     /// When the next event is due.
-    pub(crate) fn next_due(&self) -> Option<Us> {
+    pub(crate) fn next_due(&self) -> Option<Micros> {
         self.queue.peek().map(|item| item.at)
     }
 
@@ -195,7 +195,7 @@ impl World {
     }
 
     /// From `low` to `high` by chance, or the middle where chance has no part.
-    pub(crate) fn span(&mut self, low: Us, high: Us) -> Us {
+    pub(crate) fn span(&mut self, low: Micros, high: Micros) -> Micros {
         if self.chancy { self.rng.range(low, high) } else { low.midpoint(high) }
     }
 
@@ -206,14 +206,14 @@ impl World {
     }
 
     /// A moment that armed faults wait for.
-    pub(crate) fn reach(&mut self, point: Point, at: At) {
+    pub(crate) fn reach(&mut self, point: InjectionPoint, at: HostIndex) {
         if !self.armed.is_empty() {
             crate::world::point::reach(self, point, at);
         }
     }
 
     /// A line of the trace, made only when somebody reads it.
-    pub(crate) fn note(&mut self, at: Option<At>, line: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, at: Option<HostIndex>, line: impl FnOnce() -> String) {
         if self.trace.is_kept() {
             let name = at.map_or("-", |at| self.hosts[at].name.as_str()).to_string();
             self.trace.line(self.now, &name, &line());
@@ -229,7 +229,7 @@ impl World {
 
     /// The agreed state as that node's agent knows it.
     #[must_use]
-    pub(crate) fn seen_by(&self, at: At) -> &ClusterState {
+    pub(crate) fn seen_by(&self, at: HostIndex) -> &ClusterState {
         self.hosts[at].agent.controller.view(cluster::Time::default(), 0).state
     }
 
@@ -243,7 +243,7 @@ impl World {
 
     /// The leader of the current term, once it takes writes.
     #[must_use]
-    pub(crate) fn open_leader(&self) -> Option<(Term, At)> {
+    pub(crate) fn open_leader(&self) -> Option<(Term, HostIndex)> {
         if self.truth.ctl.phase != Phase::Open {
             return None;
         }
@@ -256,7 +256,7 @@ impl World {
     ///
     /// # Errors
     /// That there is none.
-    pub(crate) fn place(&self, name: &NodeId) -> Result<At, String> {
+    pub(crate) fn place(&self, name: &NodeId) -> Result<HostIndex, String> {
         self.places.get(name).copied().ok_or_else(|| format!("there is no {name}"))
     }
 

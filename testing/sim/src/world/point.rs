@@ -4,12 +4,12 @@
 //! that was just agreed. What is armed there is done once, at the first that comes.
 
 use super::World;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::syntax::ScenarioLine;
 
 /// A moment in the life of an action or of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Point {
+pub struct InjectionPoint {
     /// The kind of action or of command.
     pub what: &'static str,
     /// Which step is about to be done; 0 for a command.
@@ -18,11 +18,11 @@ pub struct Point {
 
 /// A fault that waits for a point.
 #[derive(Clone, Debug)]
-pub struct Armed {
+pub struct ArmedFault {
     /// For which, as text.
     pub point: String,
     /// On whose host; nobody's in particular if `None`.
-    pub on: Option<At>,
+    pub on: Option<HostIndex>,
     /// What is done then; the word `it` stands for the host at which it happened.
     pub line: ScenarioLine,
     /// Injects the fault that `line` describes.
@@ -30,10 +30,10 @@ pub struct Armed {
 }
 
 /// Something has come to a point.
-pub(crate) fn reach(world: &mut World, point: Point, at: At) {
+pub(crate) fn reach(world: &mut World, point: InjectionPoint, at: HostIndex) {
     let text =
         if point.step == 0 { point.what.to_string() } else { format!("{}:{}", point.what, point.step) };
-    let due = |a: &Armed| a.point == text && a.on.is_none_or(|on| on == at);
+    let due = |a: &ArmedFault| a.point == text && a.on.is_none_or(|on| on == at);
     while let Some(found) = world.armed.iter().position(due) {
         let armed = world.armed.remove(found);
         let name = world.hosts[at].name.to_string();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::operations::{RestartBody, WhenBody};
+use api::operations::{RestartBody, ScheduleBody};
 use api::requests::{FailoverBody, Problem, SwitchoverBody};
 use axum::body::{Bytes, to_bytes};
 use axum::extract::State;
@@ -25,14 +25,14 @@ use super::ApiState;
 use super::node::LocalNode;
 use crate::base::clock;
 use crate::http::access::BODY_BYTES_MAX;
-use crate::http::reply::{Answer, Request, submit};
+use crate::http::reply::{HttpResult, Request, submit};
 use crate::http::v1::{members, operations, switchover};
 
 /// Longest that an answer waits for what was asked for.
 const DONE_LIMIT: Duration = Duration::from_secs(60);
 /// Longest that a client may ask to wait.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A status code and a line of text.
 fn reply(status: StatusCode, text: &str) -> Response {
@@ -61,7 +61,7 @@ async fn until<T>(api: &ApiState, limit: Duration, seen: impl Fn(&ClusterState) 
         if let Some(found) = seen(&api.store.state()) {
             return Some(found);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     None
 }
@@ -86,18 +86,18 @@ fn scheduled(text: &str, what: &str) -> Result<u64, Response> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct SwitchoverRequest {
+struct PatroniSwitchoverRequest {
     leader: Option<NodeId>,
     #[serde(alias = "member")]
     candidate: Option<NodeId>,
     scheduled_at: Option<String>,
 }
 
-pub(in crate::http) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(in crate::http) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> HttpResult {
     switch(api, read(&bytes)?).await
 }
 
-async fn switch(api: ApiState, asked: SwitchoverRequest) -> Answer {
+async fn switch(api: ApiState, asked: PatroniSwitchoverRequest) -> HttpResult {
     let state = api.store.state();
     let leads = state.ctl.leader.as_ref().map(|l| l.node.clone());
     let Some(leader) = asked.leader else {
@@ -121,8 +121,8 @@ async fn switch(api: ApiState, asked: SwitchoverRequest) -> Answer {
     Ok(moved(&api, "Switch", state.ctl.term.0, asked.candidate.as_ref()).await)
 }
 
-pub(in crate::http) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: SwitchoverRequest = read(&bytes)?;
+pub(in crate::http) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> HttpResult {
+    let asked: PatroniSwitchoverRequest = read(&bytes)?;
     // As Patroni does: who names the leader means a switchover.
     if asked.leader.is_some() {
         return switch(api, asked).await;
@@ -164,7 +164,7 @@ async fn moved(api: &ApiState, verb: &str, term: u64, candidate: Option<&NodeId>
     }
 }
 
-pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {
+pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> HttpResult {
     if api.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
         return Ok(reply(StatusCode::NOT_FOUND, "no switchover is scheduled"));
     }
@@ -175,7 +175,7 @@ pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> A
 /// Whose servers a restart is for, as Patroni's own clients say it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Restart {
+struct PatroniRestartRequest {
     schedule: Option<String>,
     role: Option<String>,
     postgres_version: Option<String>,
@@ -183,7 +183,7 @@ struct Restart {
     timeout: Option<Value>,
 }
 
-impl Restart {
+impl PatroniRestartRequest {
     /// Whether this node is meant.
     fn fits(&self, local_node: &LocalNode) -> Result<bool, Response> {
         let server = local_node.server().cloned().unwrap_or_default();
@@ -228,8 +228,8 @@ fn version(text: &str) -> Option<u32> {
     major.parse::<u32>().ok()?.checked_mul(10_000)?.checked_add(minor.parse().ok()?)
 }
 
-pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: Restart = read(&bytes)?;
+pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> HttpResult {
+    let asked: PatroniRestartRequest = read(&bytes)?;
     let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
     if at_ms.is_some() && asked.has_conditions() {
         let words = "A restart for later takes no conditions here: ask for it when they are true";
@@ -272,7 +272,7 @@ fn planned(api: &ApiState) -> Option<u64> {
     api.store.state().plans.iter().find(|p| ours(&p.task)).map(|p| p.id)
 }
 
-pub(in crate::http) async fn cancel_restart(State(api): State<ApiState>) -> Answer {
+pub(in crate::http) async fn cancel_restart(State(api): State<ApiState>) -> HttpResult {
     let Some(id) = planned(&api) else {
         return Ok(reply(StatusCode::NOT_FOUND, "no restarts are scheduled"));
     };
@@ -281,13 +281,13 @@ pub(in crate::http) async fn cancel_restart(State(api): State<ApiState>) -> Answ
 }
 
 /// Every member's, where Patroni reloads one: settings are the cluster's here.
-pub(in crate::http) async fn reload(State(api): State<ApiState>) -> Answer {
-    operations::reload(api, Request::internal(&WhenBody::default())).await?;
+pub(in crate::http) async fn reload(State(api): State<ApiState>) -> HttpResult {
+    operations::reload(api, Request::internal(&ScheduleBody::default())).await?;
     Ok(reply(StatusCode::ACCEPTED, "reload scheduled"))
 }
 
 /// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
-pub(in crate::http) async fn reinitialize(State(api): State<ApiState>) -> Answer {
+pub(in crate::http) async fn reinitialize(State(api): State<ApiState>) -> HttpResult {
     let me = api.config.name.to_string();
     match members::reinit(api, me, Request::internal(&())).await {
         Ok(_) => Ok(reply(StatusCode::OK, "reinitialize started")),

@@ -14,7 +14,7 @@ use super::node::{LocalNode, SyncRole};
 const READY_LAG_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum HealthCheck {
     Primary,
     /// We have no leader that is a standby itself: in a standby cluster each member follows the source.
     StandbyLeader,
@@ -30,26 +30,26 @@ pub(super) enum Check {
     Readiness,
 }
 
-pub(super) const PATHS: &[(&str, Check)] = &[
-    ("/primary", Check::Primary),
-    ("/master", Check::Primary),
-    ("/leader", Check::Primary),
-    ("/read-write", Check::Primary),
-    ("/standby-leader", Check::StandbyLeader),
-    ("/standby_leader", Check::StandbyLeader),
-    ("/replica", Check::Replica),
-    ("/read-only", Check::ReadOnly),
-    ("/sync", Check::Sync),
-    ("/synchronous", Check::Sync),
-    ("/read-only-sync", Check::ReadOnlySync),
-    ("/read-only-synchronous", Check::ReadOnlySync),
-    ("/quorum", Check::Quorum),
-    ("/read-only-quorum", Check::ReadOnlyQuorum),
-    ("/async", Check::Async),
-    ("/asynchronous", Check::Async),
-    ("/health", Check::Health),
-    ("/liveness", Check::Liveness),
-    ("/readiness", Check::Readiness),
+pub(super) const PATHS: &[(&str, HealthCheck)] = &[
+    ("/primary", HealthCheck::Primary),
+    ("/master", HealthCheck::Primary),
+    ("/leader", HealthCheck::Primary),
+    ("/read-write", HealthCheck::Primary),
+    ("/standby-leader", HealthCheck::StandbyLeader),
+    ("/standby_leader", HealthCheck::StandbyLeader),
+    ("/replica", HealthCheck::Replica),
+    ("/read-only", HealthCheck::ReadOnly),
+    ("/sync", HealthCheck::Sync),
+    ("/synchronous", HealthCheck::Sync),
+    ("/read-only-sync", HealthCheck::ReadOnlySync),
+    ("/read-only-synchronous", HealthCheck::ReadOnlySync),
+    ("/quorum", HealthCheck::Quorum),
+    ("/read-only-quorum", HealthCheck::ReadOnlyQuorum),
+    ("/async", HealthCheck::Async),
+    ("/asynchronous", HealthCheck::Async),
+    ("/health", HealthCheck::Health),
+    ("/liveness", HealthCheck::Liveness),
+    ("/readiness", HealthCheck::Readiness),
 ];
 
 /// What is asked for besides; names that nobody knows are passed over, as Patroni does.
@@ -99,23 +99,23 @@ fn bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-pub(super) async fn answer(api: ApiState, check: Check, query: Option<String>) -> Response {
+pub(super) async fn answer(api: ApiState, check: HealthCheck, query: Option<String>) -> Response {
     let local_node = LocalNode::of(&api);
     let well = passes(&local_node, check, &HealthQuery::of(query.as_deref()));
     let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(document(&api, &local_node))).into_response()
 }
 
-fn passes(local_node: &LocalNode, check: Check, asked: &HealthQuery) -> bool {
+fn passes(local_node: &LocalNode, check: HealthCheck, asked: &HealthQuery) -> bool {
     let near = || asked.lag.is_none_or(|most| local_node.lag(asked.received).is_some_and(|lag| lag <= most));
     let replica = || local_node.is_replica() && near() && (!asked.streaming || local_node.streams());
     let acknowledges = |all: &[SyncRole]| all.contains(&local_node.waits_for(&local_node.name));
     let well = match check {
         // Which of its tags a leader has matters to nobody who writes.
-        Check::Primary => return local_node.is_primary(),
-        Check::StandbyLeader => return false,
-        Check::Liveness => return local_node.snapshot.is_live(),
-        Check::Readiness => {
+        HealthCheck::Primary => return local_node.is_primary(),
+        HealthCheck::StandbyLeader => return false,
+        HealthCheck::Liveness => return local_node.snapshot.is_live(),
+        HealthCheck::Readiness => {
             let most = asked.lag.unwrap_or(READY_LAG_MAX);
             let ready = || {
                 local_node.runs()
@@ -124,16 +124,18 @@ fn passes(local_node: &LocalNode, check: Check, asked: &HealthQuery) -> bool {
             };
             return local_node.is_primary() || ready();
         }
-        Check::Replica => replica(),
-        Check::ReadOnly => local_node.is_primary() || replica(),
-        Check::Sync => acknowledges(&[SyncRole::Always]) && replica(),
-        Check::ReadOnlySync => local_node.is_primary() || acknowledges(&[SyncRole::Always]) && replica(),
-        Check::Quorum => acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica(),
-        Check::ReadOnlyQuorum => {
+        HealthCheck::Replica => replica(),
+        HealthCheck::ReadOnly => local_node.is_primary() || replica(),
+        HealthCheck::Sync => acknowledges(&[SyncRole::Always]) && replica(),
+        HealthCheck::ReadOnlySync => {
+            local_node.is_primary() || acknowledges(&[SyncRole::Always]) && replica()
+        }
+        HealthCheck::Quorum => acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica(),
+        HealthCheck::ReadOnlyQuorum => {
             local_node.is_primary() || acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica()
         }
-        Check::Async => acknowledges(&[SyncRole::Never]) && replica(),
-        Check::Health => local_node.runs(),
+        HealthCheck::Async => acknowledges(&[SyncRole::Never]) && replica(),
+        HealthCheck::Health => local_node.runs(),
     };
     well && has_tags(local_node, &asked.tags)
 }

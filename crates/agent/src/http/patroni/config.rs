@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api::endpoints::Role;
+use api::endpoints::AccessRole;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -14,16 +14,19 @@ use cluster::{ClusterState, Durability, Settings};
 use serde_json::{Map, Value, json};
 
 use super::ApiState;
-use crate::http::reply::{Answer, bad_request, parse_body, submit};
+use crate::http::reply::{HttpResult, bad_request, parse_body, submit};
 use crate::http::v1::settings;
 
 const KNOWN: &str = "pause, synchronous_mode, synchronous_mode_strict, synchronous_node_count, and in postgresql: parameters, pg_hba, pg_ident";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(in crate::http) async fn show(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
+pub(in crate::http) async fn show(
+    State(api): State<ApiState>,
+    Extension(role): Extension<AccessRole>,
+) -> Response {
     let state = api.store.state();
-    let plain = role != Role::Admin;
-    let settings = if plain { settings::for_all(&state.settings) } else { state.settings.clone() };
+    let plain = role != AccessRole::Admin;
+    let settings = if plain { settings::redacted_settings(&state.settings) } else { state.settings.clone() };
     Json(document(&settings, state.ctl.paused)).into_response()
 }
 
@@ -49,13 +52,13 @@ fn document(settings: &Settings, paused: bool) -> Value {
 }
 
 /// Changes what it names; `null` takes a value away.
-pub(in crate::http) async fn patch(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(in crate::http) async fn patch(State(api): State<ApiState>, bytes: Bytes) -> HttpResult {
     let state = api.store.state();
     take(api, &bytes, &state, state.settings.clone()).await
 }
 
 /// The same, and all that it does not name is as usual.
-pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> HttpResult {
     let state = api.store.state();
     let now = state.settings.clone();
     // Patroni has nothing that stands for these.
@@ -66,7 +69,7 @@ pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> A
 }
 
 /// `from`: what is changed, as it was in `state`; refused if others have changed it since.
-async fn take(api: ApiState, bytes: &Bytes, state: &ClusterState, from: Settings) -> Answer {
+async fn take(api: ApiState, bytes: &Bytes, state: &ClusterState, from: Settings) -> HttpResult {
     let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
     let asked: Map<String, Value> = parse_body(bytes, &advice)?;
     let ConfigChange { mut settings, pause } =
@@ -80,7 +83,7 @@ async fn take(api: ApiState, bytes: &Bytes, state: &ClusterState, from: Settings
         Some(false) if state.ctl.paused => drop(submit(&api, Change::Resume).await?),
         _ => {}
     }
-    Ok(show(State(api), Extension(Role::Admin)).await)
+    Ok(show(State(api), Extension(AccessRole::Admin)).await)
 }
 
 /// Patroni has no catch-all, so a request written for it never means to turn that on.

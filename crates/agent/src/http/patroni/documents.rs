@@ -141,7 +141,7 @@ pub(super) async fn cluster(State(api): State<ApiState>) -> Response {
     let snapshot = api.shared.aged();
     let local_node = LocalNode { snapshot: snapshot.clone(), report: None, name: api.config.name.clone() };
     let agreed = &snapshot.state;
-    let with_data = agreed.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_seat());
+    let with_data = agreed.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_membership());
     let members: Vec<Value> = with_data.map(|(node, m)| member(&local_node, node, m)).collect();
     let mut all = json!({ "members": members, "scope": agreed.cluster });
     if agreed.ctl.paused {

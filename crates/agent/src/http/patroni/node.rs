@@ -131,7 +131,7 @@ mod tests {
                 (state.ctl.phase, state.ctl.leader) = (Phase::Open, Some(report.member.clone()));
                 snapshot.state = Arc::new(state);
                 snapshot.deadline_ms = deadline(snapshot.turned_ms);
-                report.leading = Some(cluster::report::Leading { writable: true, ..Default::default() });
+                report.leading = Some(cluster::report::LeaderReport { writable: true, ..Default::default() });
             })
         };
         assert!(leader(|now| now + 60_000).is_primary());

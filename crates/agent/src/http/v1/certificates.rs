@@ -8,34 +8,37 @@
 
 use std::collections::BTreeMap;
 
-use api::certificates::{Document, ForProxy, HostCertificate, RotateBody};
-use api::requests::Done;
+use api::certificates::{HostCertificate, MemberCertificates, ProxyCertificate, RotateCertificatesBody};
+use api::requests::CommandOutcome;
 use axum::response::Response;
 use cluster::NodeId;
-use peers::certs::Authority;
-use peers::{Authorities, Bearer};
+use peers::certs::CertificateAuthority;
+use peers::{Principal, TrustStore};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, done, parse_node};
-use crate::rpc::Call;
+use crate::http::reply::{HttpResult, Request, conflict, done, parse_node};
+use crate::rpc::PeerCall;
 use crate::security::certificates::{self, ROTATION_LIMIT};
 
 /// The answer of every member to the same call.
-async fn ask_all<T: DeserializeOwned>(api: &ApiState, call: &Call) -> BTreeMap<NodeId, Result<T, String>> {
+async fn call_all<T: DeserializeOwned>(
+    api: &ApiState,
+    call: &PeerCall,
+) -> BTreeMap<NodeId, Result<T, String>> {
     let state = api.shared.snapshot().state.clone();
     let mut all = BTreeMap::new();
-    for node in state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node) {
+    for node in state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node) {
         all.insert(node.clone(), api.dispatcher.call_member(&state, node, call).await);
     }
     all
 }
 
 /// The same of a step that everybody must do.
-async fn have_all(api: &ApiState, call: &Call) -> Answer<()> {
-    let answers = ask_all::<bool>(api, call).await;
+async fn require_all(api: &ApiState, call: &PeerCall) -> HttpResult<()> {
+    let answers = call_all::<bool>(api, call).await;
     let failed: Vec<String> =
         answers.into_iter().filter_map(|(node, said)| Some(format!("{node}: {}", said.err()?))).collect();
     if failed.is_empty() {
@@ -46,35 +49,38 @@ async fn have_all(api: &ApiState, call: &Call) -> Answer<()> {
     Err(conflict("TAN0660", &what, advice))
 }
 
-pub(crate) async fn show_certificates(api: ApiState, _: Request) -> Answer<Document> {
-    let all = ask_all::<HostCertificate>(&api, &Call::Certificate).await;
+pub(crate) async fn show_certificates(api: ApiState, _: Request) -> HttpResult<MemberCertificates> {
+    let all = call_all::<HostCertificate>(&api, &PeerCall::Certificate).await;
     Ok(all.into_iter().map(|(node, said)| (node.to_string(), said)).collect())
 }
 
-pub(crate) async fn rotate_certificates(api: ApiState, request: Request<RotateBody>) -> Answer<Done> {
+pub(crate) async fn rotate_certificates(
+    api: ApiState,
+    request: Request<RotateCertificatesBody>,
+) -> HttpResult<CommandOutcome> {
     let asked = request.body()?;
     // Nothing begins while somebody is away who would miss it.
-    have_all(&api, &Call::Here).await?;
+    require_all(&api, &PeerCall::Here).await?;
     // A task of its own, so that it ends in order also when whoever asked has gone.
-    let ended = tokio::spawn(async move { alone(&api, &asked).await }).await;
+    let ended = tokio::spawn(async move { rotate_exclusively(&api, &asked).await }).await;
     ended.unwrap_or_else(|why| Err(not_now(&why.to_string())))
 }
 
 /// Rotates while every member lets nobody else. They are asked in one order, so of two the first
 /// member refuses one before that has taken anything.
-async fn alone(api: &ApiState, asked: &RotateBody) -> Answer<Done> {
+async fn rotate_exclusively(api: &ApiState, asked: &RotateCertificatesBody) -> HttpResult<CommandOutcome> {
     static HERE: Mutex<()> = Mutex::const_new(());
     let _here = HERE.try_lock().map_err(|_| not_now("this agent is rotating them already"))?;
     let state = api.shared.snapshot().state.clone();
     let rotated = timeout(ROTATION_LIMIT / 2, async {
-        for node in state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node) {
-            let agreed = api.dispatcher.call_member::<bool>(&state, node, &Call::BeginRotation).await;
+        for node in state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node) {
+            let agreed = api.dispatcher.call_member::<bool>(&state, node, &PeerCall::BeginRotation).await;
             agreed.map_err(|why| not_now(&format!("{node}: {why}")))?;
         }
         steps(api, asked).await
     });
     let rotated = rotated.await.unwrap_or_else(|_| Err(not_now("members took too long")));
-    ask_all::<bool>(api, &Call::EndRotation).await;
+    call_all::<bool>(api, &PeerCall::EndRotation).await;
     rotated
 }
 
@@ -83,10 +89,10 @@ fn not_now(why: &str) -> Response {
     conflict("TAN0660", &what, "Nobody is shut out; look at 'tanist certs show', and ask again")
 }
 
-async fn steps(api: &ApiState, asked: &RotateBody) -> Answer<Done> {
+async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> HttpResult<CommandOutcome> {
     let state = &api.shared.snapshot().state;
     if !asked.authority && !asked.finish {
-        have_all(api, &Call::Renew { by: None }).await?;
+        require_all(api, &PeerCall::Renew { by: None }).await?;
         return Ok(done(state, "every member has a new certificate", false));
     }
     if !asked.authority && all_trust_one(api).await {
@@ -95,8 +101,8 @@ async fn steps(api: &ApiState, asked: &RotateBody) -> Answer<Done> {
         return Ok(done(state, said, false));
     }
     let (print, certificates, keys) = newest(api, !asked.authority)?;
-    have_all(api, &Call::Believe { certificates, keys }).await?;
-    let proxies = api.shared.proxies_alone();
+    require_all(api, &PeerCall::Believe { certificates, keys }).await?;
+    let proxies = api.shared.standalone_proxies();
     if !asked.finish && !proxies.is_empty() {
         let said = format!(
             "every member believes a new authority as well, and uses the old one until these proxies believe it too: {}. \
@@ -105,14 +111,14 @@ async fn steps(api: &ApiState, asked: &RotateBody) -> Answer<Done> {
         );
         return Ok(done(state, said, false));
     }
-    have_all(api, &Call::Renew { by: Some(print.clone()) }).await?;
-    have_all(api, &Call::ForgetOthers { but: print }).await?;
+    require_all(api, &PeerCall::Renew { by: Some(print.clone()) }).await?;
+    require_all(api, &PeerCall::ForgetOthers { but: print }).await?;
     Ok(done(state, "every member has a certificate of a new authority, and believes no other", false))
 }
 
 /// Whether no member is between two authorities.
 async fn all_trust_one(api: &ApiState) -> bool {
-    let told = ask_all::<HostCertificate>(api, &Call::Certificate).await;
+    let told = call_all::<HostCertificate>(api, &PeerCall::Certificate).await;
     told.values().all(|said| said.as_ref().is_ok_and(|host| host.believed.len() == 1))
 }
 
@@ -121,8 +127,8 @@ fn cannot_sign(why: impl ToString) -> Response {
 }
 
 /// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
-fn newest(api: &ApiState, finish: bool) -> Answer<(String, String, String)> {
-    let all = Authorities::load(&api.config.tls.ca).map_err(cannot_sign)?;
+fn newest(api: &ApiState, finish: bool) -> HttpResult<(String, String, String)> {
+    let all = TrustStore::load(&api.config.tls.ca).map_err(cannot_sign)?;
     let signs = all.all().filter(|(print, _)| all.signer(print).is_some());
     let youngest = signs
         .max_by_key(|(_, known)| (known.until_ms, known.name().to_string()))
@@ -133,27 +139,31 @@ fn newest(api: &ApiState, finish: bool) -> Answer<(String, String, String)> {
         let one = all.only(&youngest);
         return Ok((youngest, one.certificates(), one.keys()));
     }
-    let new = Authority::create(&api.config.cluster).map_err(cannot_sign)?;
-    let new = Authorities::parse(new.certificate(), new.key()).map_err(cannot_sign)?;
+    let new = CertificateAuthority::create(&api.config.cluster).map_err(cannot_sign)?;
+    let new = TrustStore::parse(new.certificate(), new.key()).map_err(cannot_sign)?;
     let print = new.all().next().map(|(print, _)| print.clone()).unwrap_or_default();
     Ok((print, new.certificates(), new.keys()))
 }
 
 /// What a proxy on a host of its own needs.
-pub(crate) async fn proxy_certificate(api: ApiState, name: String, _: Request) -> Answer<ForProxy> {
+pub(crate) async fn proxy_certificate(
+    api: ApiState,
+    name: String,
+    _: Request,
+) -> HttpResult<ProxyCertificate> {
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&api, true)?;
     let failed = |e: peers::PeersError| {
         conflict("TAN0641", &e.to_string(), "Nothing was changed; look at the agent's log")
     };
-    let all = Authorities::load(&api.config.tls.ca).map_err(failed)?;
+    let all = TrustStore::load(&api.config.tls.ca).map_err(failed)?;
     let signer = all.signer(&print).ok_or_else(|| cannot_sign(certificates::no_key(&api.config.name)))?;
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = api.shared.snapshot().state.clone();
-    let agents = state.members.values().filter(|m| m.has_seat()).map(|m| m.addresses.peers.clone());
+    let agents = state.members.values().filter(|m| m.has_membership()).map(|m| m.addresses.peers.clone());
     let server_tls = api.dispatcher.local.pg.config().tls.is_some();
-    tracing::info!(proxy = %Bearer::Proxy(name), "a certificate was given out");
+    tracing::info!(proxy = %Principal::Proxy(name), "a certificate was given out");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());
-    Ok(ForProxy { certificate, key, authorities, agents: agents.collect(), server_tls, rds_ca })
+    Ok(ProxyCertificate { certificate, key, authorities, agents: agents.collect(), server_tls, rds_ca })
 }

@@ -7,16 +7,16 @@
 
 use std::time::Duration;
 
-use api::checkup::{Checkup, HbaFileRule, Login, Unchecked, shell_word};
+use api::diagnostics::{Diagnostics, HbaFileRule, LoginAttempt, SkippedCheck, shell_word};
 use axum::http::StatusCode;
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
 use host_config::HostConfig;
 use os::is_loopback;
-use peers::{Authorities, Identity, identity};
+use peers::{Identity, TrustStore, identity};
 use postgres::roles::{REPLICATION, REWIND, SUPERUSER};
 use postgres::secrets::Password;
-use postgres::witness::Replication;
+use postgres::witness::ReplicationConnection;
 use postgres::{Error, Programs, RunAs, Secrets, diagnostics as server};
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use crate::base::clock;
 use crate::base::paths::{pgdata, server_dir};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, problem};
+use crate::http::reply::{HttpResult, Request, problem};
 use crate::security::server_tls;
 use crate::wal_witness::receiver::connect;
 
@@ -44,7 +44,7 @@ const INVALID_PASSWORD: &str = "28P01";
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-pub(crate) async fn checkup(api: ApiState, _: Request) -> Answer<Checkup> {
+pub(crate) async fn checkup(api: ApiState, _: Request) -> HttpResult<Diagnostics> {
     let name = api.config.name.clone();
     // A task of its own: one whose client has gone keeps its turn until it is done.
     let examined = tokio::spawn(examine(api)).await.ok().flatten();
@@ -55,10 +55,10 @@ pub(crate) async fn checkup(api: ApiState, _: Request) -> Answer<Checkup> {
 }
 
 /// `None`: it is somebody else's turn for too long.
-async fn examine(api: ApiState) -> Option<Checkup> {
+async fn examine(api: ApiState) -> Option<Diagnostics> {
     let asked_ms = clock::unix_ms();
     let turn = timeout(TURN_LIMIT, ONE_AT_A_TIME.lock()).await.ok()?;
-    let mut found = Checkup {
+    let mut found = Diagnostics {
         node: api.config.name.to_string(),
         asked_ms,
         agent: env!("CARGO_PKG_VERSION").to_string(),
@@ -66,19 +66,19 @@ async fn examine(api: ApiState) -> Option<Checkup> {
         replaces_secrets: api.secret_store().known().other.is_some(),
         plain_tokens: !api.config.api.require_tls && !listens_on_loopback(&api.config),
         file_problem: api.credentials.problem().or_else(|| server_tls::problem(&api.config)),
-        ..Checkup::default()
+        ..Diagnostics::default()
     };
     let config = || HostConfig::clone(&api.config);
-    let mut parts = vec![aside("its host", host(config()))];
+    let mut parts = vec![spawn_check("its host", host(config()))];
     if let Some(postgres) = api.config.postgres.clone() {
         let lines = api.shared.snapshot().state.settings.hba.clone();
-        parts.push(aside("its PostgreSQL", own_server(config(), postgres, lines)));
+        parts.push(spawn_check("its PostgreSQL", own_server(config(), postgres, lines)));
     }
     let state = api.shared.snapshot().state.clone();
     // Until a standby cluster is promoted, its roles have the source's passwords.
     for (member, address) in others(&state, &api.config).into_iter().filter(|_| state.standby().is_none()) {
         let what = format!("logins at {}", member.node);
-        parts.push(aside(&what, logins(config(), member, address)));
+        parts.push(spawn_check(&what, logins(config(), member, address)));
     }
     for part in parts {
         add(&mut found, part.await.unwrap_or_else(|why| unknown("a part of it", why)));
@@ -92,14 +92,17 @@ async fn examine(api: ApiState) -> Option<Checkup> {
 }
 
 fn listens_on_loopback(config: &HostConfig) -> bool {
-    host_config::each(&config.listen.api).all(|address| {
+    host_config::split_addresses(&config.listen.api).all(|address| {
         address.starts_with("localhost:")
             || address.parse().is_ok_and(|a: std::net::SocketAddr| a.ip().is_loopback())
     })
 }
 
 /// Begins a part on a thread of its own; one that takes too long is told as not known.
-fn aside(what: &str, part: impl Future<Output = Checkup> + Send + 'static) -> JoinHandle<Checkup> {
+fn spawn_check(
+    what: &str,
+    part: impl Future<Output = Diagnostics> + Send + 'static,
+) -> JoinHandle<Diagnostics> {
     let (what, runtime) = (what.to_string(), Handle::current());
     let run = tokio::task::spawn_blocking(move || runtime.block_on(timeout(PART_LIMIT, part)));
     tokio::spawn(async move {
@@ -111,13 +114,13 @@ fn aside(what: &str, part: impl Future<Output = Checkup> + Send + 'static) -> Jo
     })
 }
 
-fn unknown(what: &str, why: impl ToString) -> Checkup {
-    let unchecked = vec![Unchecked { what: what.to_string(), why: why.to_string() }];
-    Checkup { unchecked, ..Checkup::default() }
+fn unknown(what: &str, why: impl ToString) -> Diagnostics {
+    let unchecked = vec![SkippedCheck { what: what.to_string(), why: why.to_string() }];
+    Diagnostics { unchecked, ..Diagnostics::default() }
 }
 
 /// Each part fills fields of its own.
-fn add(all: &mut Checkup, part: Checkup) {
+fn add(all: &mut Diagnostics, part: Diagnostics) {
     all.certificate_ends_ms = all.certificate_ends_ms.or(part.certificate_ends_ms);
     all.authorities.extend(part.authorities);
     all.free_bytes = all.free_bytes.or(part.free_bytes);
@@ -131,14 +134,14 @@ fn add(all: &mut Checkup, part: Checkup) {
 }
 
 /// Files and disk.
-async fn host(config: HostConfig) -> Checkup {
-    let mut found = Checkup::default();
+async fn host(config: HostConfig) -> Diagnostics {
+    let mut found = Diagnostics::default();
     let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path));
     match ends {
         [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),
         [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("its certificate", why)),
     }
-    if let Ok(all) = Authorities::load(&config.tls.ca) {
+    if let Ok(all) = TrustStore::load(&config.tls.ca) {
         found.authorities =
             all.all().map(|(print, _)| (print.clone(), all.signer(print).is_some())).collect();
     }
@@ -152,7 +155,11 @@ async fn host(config: HostConfig) -> Checkup {
 }
 
 /// What our server says of itself.
-async fn own_server(config: HostConfig, postgres: host_config::Postgres, lines: Vec<String>) -> Checkup {
+async fn own_server(
+    config: HostConfig,
+    postgres: host_config::PostgresSection,
+    lines: Vec<String>,
+) -> Diagnostics {
     let asked = async {
         let dir = server_dir(&config)?;
         let programs = Programs::find(&postgres.bin_dir)?;
@@ -174,22 +181,23 @@ async fn own_server(config: HostConfig, postgres: host_config::Postgres, lines: 
         Err(why) => return unknown("its PostgreSQL", why),
     };
     let secrets = secrets.display().to_string();
-    let known = Checkup { programs: Some(programs), secrets, foreign_hba, psql, ..Checkup::default() };
+    let known =
+        Diagnostics { programs: Some(programs), secrets, foreign_hba, psql, ..Diagnostics::default() };
     let (facts, failed) = match found {
         Ok(found) => (found.facts, found.failed),
-        Err(why) => return Checkup { unchecked: unknown("its PostgreSQL", why).unchecked, ..known },
+        Err(why) => return Diagnostics { unchecked: unknown("its PostgreSQL", why).unchecked, ..known },
     };
-    let mut unchecked: Vec<Unchecked> =
-        failed.into_iter().map(|(what, why)| Unchecked { what, why }).collect();
+    let mut unchecked: Vec<SkippedCheck> =
+        failed.into_iter().map(|(what, why)| SkippedCheck { what, why }).collect();
     let server = serde_json::from_value(Value::Object(facts));
     let server = server.map_err(|why| unchecked.extend(unknown("its PostgreSQL", why).unchecked)).ok();
-    Checkup { server, unchecked, ..known }
+    Diagnostics { server, unchecked, ..known }
 }
 
 /// The other members with a server, if we would ever have to log in there.
 fn others(state: &ClusterState, config: &HostConfig) -> Vec<(MemberId, String)> {
     let present = state.members.iter().filter(|(n, m)| {
-        config.kind.keeps_wal() && **n != config.name && m.kind == Kind::Data && m.has_seat()
+        config.kind.keeps_wal() && **n != config.name && m.kind == Kind::Data && m.has_membership()
     });
     let at = |(n, m): (&cluster::NodeId, &cluster::command::Member)| {
         Some((state.member_id(n)?, m.addresses.postgres.clone()))
@@ -198,7 +206,7 @@ fn others(state: &ClusterState, config: &HostConfig) -> Vec<(MemberId, String)> 
 }
 
 /// Logs in at another member's server as each role that follows a leader needs.
-async fn logins(config: HostConfig, member: MemberId, address: String) -> Checkup {
+async fn logins(config: HostConfig, member: MemberId, address: String) -> Diagnostics {
     let (identity, secrets) = match credentials(&config) {
         Ok(own) => own,
         Err(why) => return unknown(&format!("logins at {}", member.node), why),
@@ -217,9 +225,14 @@ async fn logins(config: HostConfig, member: MemberId, address: String) -> Checku
             Error::Sql { message, .. } => message,
             other => other.to_string(),
         });
-        tried.push(Login { at: member.node.to_string(), role: role.to_string(), refused, wrong_password });
+        tried.push(LoginAttempt {
+            at: member.node.to_string(),
+            role: role.to_string(),
+            refused,
+            wrong_password,
+        });
     }
-    Checkup { logins: tried, ..Checkup::default() }
+    Diagnostics { logins: tried, ..Diagnostics::default() }
 }
 
 /// As they are on disk now, which is what the agent's next start takes.
@@ -236,5 +249,5 @@ async fn log_in(
     parameters: [(&str, &str); 4],
 ) -> Result<(), Error> {
     let line = connect(identity.clone(), member.clone(), address.to_string()).await?;
-    Replication::login_with(line, password, parameters).await?.end().await
+    ReplicationConnection::login_with(line, password, parameters).await?.end().await
 }

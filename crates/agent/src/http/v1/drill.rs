@@ -4,18 +4,18 @@
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use api::requests::{Ability, Done, Fault, FaultBody, Notice};
+use api::requests::{CommandOutcome, DrillProgress, Fault, FaultBody, FaultSupport};
 use axum::http::StatusCode;
 use guard::cgroup::throttle;
 use guard::fault::network;
-use guard::protocol::Order;
+use guard::protocol::FaultRequest;
 use host_config::HostConfig;
 use os::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::base::paths;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, done, problem};
+use crate::http::reply::{HttpResult, Request, conflict, done, problem};
 
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -24,11 +24,11 @@ const NOTICE_ADVICE: &str = "Only 'tanist drill' says this";
 
 /// Where a running drill says what it does.
 #[derive(Debug, Default)]
-pub(crate) struct DrillStatus(Mutex<Option<Pinned>>);
+pub(crate) struct DrillStatus(Mutex<Option<ActiveDrill>>);
 
 #[derive(Debug)]
-struct Pinned {
-    notice: Notice,
+struct ActiveDrill {
+    notice: DrillProgress,
     at: Instant,
     /// What the claim came with. A drill may reach one agent by two addresses, and is no rival of its own.
     claimant: Option<String>,
@@ -36,23 +36,23 @@ struct Pinned {
 
 impl DrillStatus {
     /// The running drill, if there is one.
-    pub(crate) fn read(&self) -> Option<Notice> {
+    pub(crate) fn read(&self) -> Option<DrillProgress> {
         self.lock().as_ref().map(|pinned| pinned.notice.clone())
     }
 
     /// Pins `notice` unless another drill runs; else gives that one's plan.
-    fn claim(&self, notice: Notice, claimant: String) -> Result<(), String> {
+    fn claim(&self, notice: DrillProgress, claimant: String) -> Result<(), String> {
         let (mut pinned, claimant) = (self.lock(), Some(claimant));
         if let Some(other) = pinned.as_ref().filter(|p| p.notice.verdict.is_none() && p.claimant != claimant)
         {
             return Err(other.notice.plan.clone());
         }
-        *pinned = Some(Pinned { notice, at: Instant::now(), claimant });
+        *pinned = Some(ActiveDrill { notice, at: Instant::now(), claimant });
         Ok(())
     }
 
     /// Without what is too old.
-    fn lock(&self) -> MutexGuard<'_, Option<Pinned>> {
+    fn lock(&self) -> MutexGuard<'_, Option<ActiveDrill>> {
         let mut pinned = self.0.lock();
         pinned.take_if(|pinned| pinned.at.elapsed() >= NOTICE_AGE_MAX);
         pinned
@@ -60,34 +60,40 @@ impl DrillStatus {
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(crate) async fn claim_drill(api: ApiState, request: Request<Notice>) -> Answer<Done> {
+pub(crate) async fn claim_drill(
+    api: ApiState,
+    request: Request<DrillProgress>,
+) -> HttpResult<CommandOutcome> {
     let claimant = request.head.uri.query().unwrap_or_default().to_string();
     api.drill.claim(request.required_body(NOTICE_ADVICE)?, claimant).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         conflict("TAN0728", &what, "Nothing was touched; wait until it is over")
     })?;
-    Ok(Done::default())
+    Ok(CommandOutcome::default())
 }
 
-pub(crate) async fn show_drill(api: ApiState, _: Request) -> Answer<Option<Notice>> {
+pub(crate) async fn show_drill(api: ApiState, _: Request) -> HttpResult<Option<DrillProgress>> {
     Ok(api.drill.read())
 }
 
-pub(crate) async fn report_drill(api: ApiState, request: Request<Notice>) -> Answer<Done> {
+pub(crate) async fn report_drill(
+    api: ApiState,
+    request: Request<DrillProgress>,
+) -> HttpResult<CommandOutcome> {
     let notice = request.required_body(NOTICE_ADVICE)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if api.config.allow_drills {
         let _ = api.guard.drill(notice.verdict.is_none()).await;
     }
-    *api.drill.lock() = Some(Pinned { notice, at: Instant::now(), claimant: None });
-    Ok(Done::default())
+    *api.drill.lock() = Some(ActiveDrill { notice, at: Instant::now(), claimant: None });
+    Ok(CommandOutcome::default())
 }
 
-pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> Answer<Done> {
+pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> HttpResult<CommandOutcome> {
     allowed(&api)?;
     let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
     let asked = request.required_body(advice)?;
-    if let Some(why) = found_out(&api, asked.fault).await {
+    if let Some(why) = check_fault(&api, asked.fault).await {
         let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
         let advice = &format!(
             "Nothing was touched; GET {} tells what can be made",
@@ -96,23 +102,23 @@ pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> 
         return Err(conflict("TAN0510", &what, advice));
     }
     let (fault, spared) = (asked.fault, api_port(&api.config));
-    let made = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
+    let made = api.guard.fault(FaultRequest { fault, ms: asked.ms, watched: asked.watched, spared }).await;
     made.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was touched; see the guard's log"))?;
     let said = format!("{:?} begins on {}", asked.fault, api.config.name);
     Ok(done(&api.shared.snapshot().state, said, false))
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
-pub(crate) async fn list_faults(api: ApiState, _: Request) -> Answer<Vec<Ability>> {
+pub(crate) async fn list_faults(api: ApiState, _: Request) -> HttpResult<Vec<FaultSupport>> {
     allowed(&api)?;
     let mut all = Vec::new();
     for fault in Fault::ALL {
-        all.push(Ability { fault, why_not: found_out(&api, fault).await });
+        all.push(FaultSupport { fault, why_not: check_fault(&api, fault).await });
     }
     Ok(all)
 }
 
-fn allowed(api: &ApiState) -> Answer<()> {
+fn allowed(api: &ApiState) -> HttpResult<()> {
     if api.config.allow_drills {
         return Ok(());
     }
@@ -122,7 +128,7 @@ fn allowed(api: &ApiState) -> Answer<()> {
 }
 
 /// Looks into files and asks programs, so it is done aside.
-async fn found_out(api: &ApiState, fault: Fault) -> Option<String> {
+async fn check_fault(api: &ApiState, fault: Fault) -> Option<String> {
     let config = api.config.clone();
     let looked = tokio::task::spawn_blocking(move || why_not(&config, fault)).await;
     looked.unwrap_or_else(|e| Some(e.to_string()))
@@ -153,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_drill_keeps_others_out_until_it_is_over() {
-        let (drill, notice) = (DrillStatus::default(), Notice { plan: "node".into(), ..Notice::default() });
+        let (drill, notice) =
+            (DrillStatus::default(), DrillProgress { plan: "node".into(), ..DrillProgress::default() });
         let claims = ["a", "b", "a"].map(|by| drill.claim(notice.clone(), by.into()));
         assert_eq!(claims, [Ok(()), Err("node".into()), Ok(())]);
         drill.lock().as_mut().unwrap().notice.verdict = Some("pass".into());

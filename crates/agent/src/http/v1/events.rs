@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use api::endpoints::EventStream;
 use api::proxies::ProxyStatus;
-use api::requests::Notice;
-use api::{Client, Status, Vitals, endpoints};
+use api::requests::DrillProgress;
+use api::{Client, NodeStats, Status, endpoints};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::IntoResponse;
@@ -34,10 +34,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::settings::for_all;
+use super::settings::redacted_settings;
 use super::timeline::{TimelineEntry, entries};
 use crate::base::clock;
-use crate::http::reply::{Answer, Reply, Request, problem};
+use crate::http::reply::{HttpResult, Reply, Request, problem};
 use crate::http::{ApiState, dashboard, origin};
 
 /// Most watchers of one agent.
@@ -45,12 +45,12 @@ pub const WATCHERS_MAX: usize = 32;
 /// Events that may wait for one watcher; one that leaves more unread is dropped.
 pub const QUEUE_MAX: usize = 64;
 /// Longest between two looks for something new; mostly a new snapshot comes first.
-pub const LOOK: Duration = Duration::from_millis(220);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(220);
 /// So often the members are asked for their vitals, and mere figures are told: with the first look that follows.
-const FIGURES: Duration = Duration::from_secs(1);
+const STATS_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest that a member may take to tell its vitals: more than it gives a server that hangs, and less than a
 /// second, so that one round ends before the next.
-pub const VITALS_LIMIT: Duration = Duration::from_millis(950);
+pub const STATS_TIMEOUT: Duration = Duration::from_millis(950);
 
 /// Everybody who watches, and what they were told last.
 #[derive(Debug, Default)]
@@ -63,13 +63,13 @@ struct LastSent {
     telling: bool,
     status: Option<Status>,
     settings: Option<Settings>,
-    drill: Option<Option<Notice>>,
+    drill: Option<Option<DrillProgress>>,
     /// The newest event of history that they know.
     revision: u64,
     vitals: Option<Bytes>,
 }
 
-pub(crate) async fn events(api: ApiState, request: Request) -> Answer<Reply<EventStream>> {
+pub(crate) async fn events(api: ApiState, request: Request) -> HttpResult<Reply<EventStream>> {
     if !api.shared.snapshot().is_live() {
         let what = format!("the agent of {} stands still and knows nothing new", api.config.name);
         let advice = "Ask another agent, and look at this one's log and at its host's disk";
@@ -82,7 +82,7 @@ pub(crate) async fn events(api: ApiState, request: Request) -> Answer<Reply<Even
         return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0650", &what, advice));
     };
     if first {
-        tokio::spawn(tell(api.clone()));
+        tokio::spawn(publish_loop(api.clone()));
     }
     let as_it_comes = [
         (header::CONTENT_TYPE, "text/event-stream"),
@@ -109,24 +109,24 @@ impl HttpBody for EventBody {
 }
 
 /// Runs while somebody watches.
-async fn tell(api: ApiState) {
+async fn publish_loop(api: ApiState) {
     let (mut snapshots, mut due) = (api.shared.snapshots(), Instant::now());
     loop {
         let second = Instant::now() >= due;
-        if !api.subscribers.tell_news(&api, second) {
+        if !api.subscribers.publish_changes(&api, second) {
             return;
         }
         if second {
-            due = (due + FIGURES).max(Instant::now() + VITALS_LIMIT);
+            due = (due + STATS_INTERVAL).max(Instant::now() + STATS_TIMEOUT);
             let api = api.clone();
-            tokio::spawn(async move { api.subscribers.tell_vitals(&api, &gather(&api).await) });
+            tokio::spawn(async move { api.subscribers.publish_stats(&api, &gather(&api).await) });
         }
-        let _ = timeout(LOOK, snapshots.changed()).await;
+        let _ = timeout(POLL_INTERVAL, snapshots.changed()).await;
     }
 }
 
 /// The vitals of every member that answers in time.
-async fn gather(api: &ApiState) -> BTreeMap<String, Vitals> {
+async fn gather(api: &ApiState) -> BTreeMap<String, NodeStats> {
     let state = api.shared.snapshot().state.clone();
     let mut asked = JoinSet::new();
     for (node, member) in state.members.iter().filter(|(_, m)| m.state != MemberState::Removed) {
@@ -134,17 +134,17 @@ async fn gather(api: &ApiState) -> BTreeMap<String, Vitals> {
         if *node == api.config.name {
             let stats = api.stats.clone();
             asked.spawn(async move {
-                Some((name, Vitals::clone(&*timeout(VITALS_LIMIT, stats.vitals()).await.ok()?)))
+                Some((name, NodeStats::clone(&*timeout(STATS_TIMEOUT, stats.node_stats()).await.ok()?)))
             });
             continue;
         }
         let client = Client {
             token: api.credentials.read_token(),
-            trust: api::Trust::of_host(&api.config),
+            trust: api::TlsTrust::of_host(&api.config),
             ..Client::of(format!("http://{}", member.addresses.api))
         };
         asked.spawn(async move {
-            let vitals = timeout(VITALS_LIMIT, client.call(endpoints::vitals())).await;
+            let vitals = timeout(STATS_TIMEOUT, client.call(endpoints::vitals())).await;
             vitals.ok()?.ok().map(|v| (name, v))
         });
     }
@@ -172,7 +172,7 @@ impl EventSubscribers {
     }
 
     /// Tells what changed; false when nobody is there any more.
-    fn tell_news(&self, api: &ApiState, figures: bool) -> bool {
+    fn publish_changes(&self, api: &ApiState, figures: bool) -> bool {
         let mut told = self.0.lock();
         told.watchers.retain(|w| !w.is_closed());
         if told.watchers.is_empty() {
@@ -182,25 +182,25 @@ impl EventSubscribers {
         if !api.shared.snapshot().is_live() {
             return true;
         }
-        for event in told.news(api, figures) {
-            told.say(&event);
+        for event in told.changed_events(api, figures) {
+            told.broadcast(&event);
         }
         true
     }
 
-    fn tell_vitals(&self, api: &ApiState, vitals: &BTreeMap<String, Vitals>) {
+    fn publish_stats(&self, api: &ApiState, vitals: &BTreeMap<String, NodeStats>) {
         if !api.shared.snapshot().is_live() {
             return;
         }
         let event = event("vitals", vitals);
         let mut told = self.0.lock();
-        told.say(&event);
+        told.broadcast(&event);
         told.vitals = (!told.watchers.is_empty()).then_some(event);
     }
 }
 
 impl LastSent {
-    fn say(&mut self, event: &Bytes) {
+    fn broadcast(&mut self, event: &Bytes) {
         self.watchers.retain(|w| w.try_send(event.clone()).is_ok());
     }
 
@@ -213,7 +213,7 @@ impl LastSent {
         };
         let mut all = vec![event("agent", &agent)];
         all.extend(self.status.as_ref().map(|s| event("status", s)));
-        all.extend(self.settings.as_ref().map(|s| event("settings", &for_all(s))));
+        all.extend(self.settings.as_ref().map(|s| event("settings", &redacted_settings(s))));
         all.extend(self.drill.as_ref().map(|d| event("drill", d)));
         if self.revision > 0 {
             let known: Vec<TimelineEntry> = entries(&api.shared.snapshot().state.history, 0)
@@ -226,12 +226,13 @@ impl LastSent {
     }
 
     /// What is new since the last time.
-    fn news(&mut self, api: &ApiState, figures: bool) -> Vec<Bytes> {
+    fn changed_events(&mut self, api: &ApiState, figures: bool) -> Vec<Bytes> {
         let snapshot = api.shared.snapshot();
         let mut all = Vec::new();
         let status = api.shared.status(&snapshot);
-        let is_news =
-            |old: &Status| *old != status && (figures || without_figures(old) != without_figures(&status));
+        let is_news = |old: &Status| {
+            *old != status && (figures || without_measurements(old) != without_measurements(&status))
+        };
         if self.status.as_ref().is_none_or(is_news) {
             all.push(event("status", &status));
             self.status = Some(status);
@@ -242,7 +243,7 @@ impl LastSent {
             self.revision = snapshot.state.revision;
         }
         if self.settings.as_ref() != Some(&snapshot.state.settings) {
-            all.push(event("settings", &for_all(&snapshot.state.settings)));
+            all.push(event("settings", &redacted_settings(&snapshot.state.settings)));
             self.settings = Some(snapshot.state.settings.clone());
         }
         let drill = api.drill.read();
@@ -264,7 +265,7 @@ struct AgentInfo {
 }
 
 /// Positions and lags move all the time under load: they alone are no event.
-fn without_figures(status: &Status) -> Status {
+fn without_measurements(status: &Status) -> Status {
     let mut plain = status.clone();
     (plain.outlook.away_ms, plain.outlook.at_risk_bytes) = (None, 0);
     plain.outlook.words.clear();
@@ -305,7 +306,7 @@ mod tests {
         let given = [("archive_command", "put --key s3cret %p"), ("s3.key", "s3cret"), ("work_mem", "8MB")];
         let parameters = given.map(|(name, value)| (name.to_string(), value.to_string()));
         let settings = Settings { parameters: BTreeMap::from(parameters), ..Settings::default() };
-        let said = event("settings", &for_all(&settings));
+        let said = event("settings", &redacted_settings(&settings));
         let said = std::str::from_utf8(&said).unwrap();
         assert!(
             said.contains("archive_command") && said.contains("8MB") && !said.contains("s3cret"),
@@ -320,7 +321,7 @@ mod tests {
             state: state.to_string(),
             ..Default::default()
         };
-        let status = |m| without_figures(&Status { members: vec![m], ..Status::default() });
+        let status = |m| without_measurements(&Status { members: vec![m], ..Status::default() });
         assert_eq!(status(member("0/1", "streaming")), status(member("0/2", "streaming")));
         assert_ne!(status(member("0/1", "streaming")), status(member("0/1", "stopped")));
     }
@@ -330,10 +331,10 @@ mod tests {
         let (slow, _queue) = mpsc::channel(QUEUE_MAX);
         let mut told = LastSent { watchers: vec![slow], ..LastSent::default() };
         for _ in 0..QUEUE_MAX {
-            told.say(&Bytes::from_static(b"x"));
+            told.broadcast(&Bytes::from_static(b"x"));
         }
         assert_eq!(told.watchers.len(), 1);
-        told.say(&Bytes::from_static(b"x"));
+        told.broadcast(&Bytes::from_static(b"x"));
         assert!(told.watchers.is_empty());
     }
 }

@@ -2,38 +2,42 @@
 
 use std::time::Duration;
 
-use api::hosts::{InviteBody, Invited};
+use api::hosts::{InviteBody, IssuedJoinToken};
 use axum::http::StatusCode;
 use cluster::command::{Change, Invitation, Kind, Member, MemberState, Registration, Tags};
-use peers::{Authorities, identity};
+use peers::{TrustStore, identity};
 
 use crate::base::clock;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, parse_node, problem, submit};
+use crate::http::reply::{HttpResult, Request, conflict, parse_node, problem, submit};
 use crate::membership::admit::agents;
-use crate::membership::join::{HEARD_LATELY_MS, is_heard};
-use crate::security::token::Token;
+use crate::membership::join::{REACHABLE_MS, is_reachable};
+use crate::security::token::JoinToken;
 
 /// So long after its last word nobody counts a node as heard: others speak several times in half a second.
-const ECHO: Duration = Duration::from_millis(HEARD_LATELY_MS + 500);
+const HEARTBEAT_EXPIRY: Duration = Duration::from_millis(REACHABLE_MS + 500);
 /// A token is good for an hour.
-pub const TOKEN_LIFE_MS: u64 = 3_600_000;
+pub const TOKEN_VALIDITY_MS: u64 = 3_600_000;
 /// Agents that a token names: enough for one to be there, and it stays a line.
-const ASK_MAX: usize = 4;
+const JOIN_ADDRESSES_MAX: usize = 4;
 
 /// Registers a host if it is new, and gives it a token. One that was given before is void then.
-pub(crate) async fn invite(api: ApiState, node: String, request: Request<InviteBody>) -> Answer<Invited> {
+pub(crate) async fn invite(
+    api: ApiState,
+    node: String,
+    request: Request<InviteBody>,
+) -> HttpResult<IssuedJoinToken> {
     let (name, asked) = (parse_node(&node)?, request.body()?);
     // A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
     // is waited out, so that only one that goes on speaking is refused.
-    let snapshot = api.shared.wait_for(ECHO, |snapshot| !is_heard(snapshot, &name)).await;
-    if is_heard(&snapshot, &name) {
+    let snapshot = api.shared.wait_for(HEARTBEAT_EXPIRY, |snapshot| !is_reachable(snapshot, &name)).await;
+    if is_reachable(&snapshot, &name) {
         let what =
             format!("a member named '{name}' is running and heard, so nobody else can join by that name");
         let advice = "Nothing was changed; give the new host another name, or stop that one first. Its own certificate is renewed by itself, or at once with 'tanist certs rotate'";
         return Err(conflict("TAN0618", &what, advice));
     }
-    let authority = authority(&api).map_err(|why| {
+    let authority = ca_fingerprint(&api).map_err(|why| {
         let advice = "Nothing was changed; ask another member, with --api URL";
         problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &why, advice)
     })?;
@@ -46,34 +50,34 @@ pub(crate) async fn invite(api: ApiState, node: String, request: Request<InviteB
     if known.is_some_and(|m| other_kind(m) || ![&Tags::default(), &m.tags].contains(&&asked.tags)) {
         let what = format!("{name} is a member already, of another kind or with other tags");
         let advice = "Nothing was changed; leave those flags out. 'tanist member set' changes tags, and another kind takes 'tanist member remove' first";
-        return Err(conflict(cluster::Refused::MemberExists(name).code(), &what, advice));
+        return Err(conflict(cluster::CommandRefusal::MemberExists(name).code(), &what, advice));
     }
     if known.is_none() {
         let registration = Registration { kind: asked.kind, tags: asked.tags, ..Registration::default() };
         submit(&api, Change::AddMember { node: name.clone(), registration }).await?;
     }
     let cluster = api.config.cluster.clone();
-    let token = Token { cluster, name: name.clone(), ask: ask(&api), authority, secret };
-    let until_ms = clock::unix_ms() + TOKEN_LIFE_MS;
+    let token = JoinToken { cluster, name: name.clone(), ask: join_addresses(&api), authority, secret };
+    let until_ms = clock::unix_ms() + TOKEN_VALIDITY_MS;
     let ticket = Invitation { sha256: token.sha256(), until_ms };
     submit(&api, Change::Invite { node: name.clone(), ticket }).await?;
-    Ok(Invited { name, token: token.reveal(), until_ms })
+    Ok(IssuedJoinToken { name, token: token.reveal(), until_ms })
 }
 
 /// Members that can answer: ourselves first, if we can.
-fn ask(api: &ApiState) -> Vec<String> {
+fn join_addresses(api: &ApiState) -> Vec<String> {
     let agreed = api.shared.snapshot().state.clone();
     let mut state = agreed.as_ref().clone();
     state.members.retain(|_, m| agreed.signs(m.kind));
     let own = agreed.signs(api.config.kind).then(|| api.config.addresses().peers);
-    own.into_iter().chain(agents(&state, &api.config.name)).take(ASK_MAX).collect()
+    own.into_iter().chain(agents(&state, &api.config.name)).take(JOIN_ADDRESSES_MAX).collect()
 }
 
 /// The print of the authority that vouches for us.
-fn authority(api: &ApiState) -> Result<[u8; 32], String> {
+fn ca_fingerprint(api: &ApiState) -> Result<[u8; 32], String> {
     let tls = &api.config.tls;
     let own = identity::chain(&tls.cert).map_err(|e| e.to_string())?;
-    let all = Authorities::load(&tls.ca).map_err(|e| e.to_string())?;
+    let all = TrustStore::load(&tls.ca).map_err(|e| e.to_string())?;
     let unsigned = || "the certificate of this host is not of an authority that it believes".to_string();
     let print = own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)?;
     hex::FromHex::from_hex(print).map_err(|_| unsigned())

@@ -2,27 +2,29 @@
 
 use std::time::Duration;
 
-use api::requests::{Done, MemberBody};
+use api::requests::{CommandOutcome, MemberBody};
 use axum::http::StatusCode;
 use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
 use failover::forecast;
 use host_config::check_address;
-use postgres::unlogged::Unlogged;
+use postgres::unlogged::UnloggedReport;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, done, has_seat, parse_node, problem, submit, unwise};
-use crate::rpc::{Call, StorageCall};
+use crate::http::reply::{
+    HttpResult, Request, conflict, done, forecast_refusal, parse_node, problem, require_membership, submit,
+};
+use crate::rpc::{PeerCall, StorageCall};
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> Answer<Done> {
+pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> HttpResult<CommandOutcome> {
     let node = parse_node(&node)?;
-    has_seat(&api)?;
-    let foreseen =
-        forecast::reinit(api.shared.snapshot().scene(), &api.config.name, &node).map_err(unwise)?;
+    require_membership(&api)?;
+    let foreseen = forecast::reinit(api.shared.snapshot().forecast_input(), &api.config.name, &node)
+        .map_err(forecast_refusal)?;
     check_storage(&api, &node).await?;
     let state = submit(&api, Change::Reinit { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} {foreseen}"), false))
@@ -30,19 +32,19 @@ pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> Answer<Do
 
 /// Refuses a re-clone that `node` could not store. A member that gives no answer is not refused: it
 /// repeats the check before it stops its server.
-async fn check_storage(api: &ApiState, node: &NodeId) -> Answer<()> {
+async fn check_storage(api: &ApiState, node: &NodeId) -> HttpResult<()> {
     let snapshot = api.shared.aged();
     let state = &snapshot.state;
-    let is_heard = snapshot.scene().alive(node).is_some();
+    let is_heard = snapshot.forecast_input().alive(node).is_some();
     if !is_heard || state.members.get(node).is_none_or(|member| member.kind != Kind::Data) {
         return Ok(());
     }
     let leader =
         state.ctl.leader.as_ref().filter(|_| state.standby().is_none()).and_then(|l| state.member(l));
     let primary = leader.map(|member| member.addresses.postgres.clone()).unwrap_or_default();
-    let call = Call::Storage(StorageCall::CheckCopy {
+    let call = PeerCall::Storage(StorageCall::CheckCopy {
         primary,
-        may_discard: forecast::may_discard(snapshot.scene(), node),
+        may_discard: forecast::may_discard(snapshot.forecast_input(), node),
     });
     let answer = timeout(CHECK_LIMIT, api.dispatcher.call_member::<Option<String>>(state, node, &call)).await;
     let Ok(Ok(Some(why))) = answer else { return Ok(()) };
@@ -56,8 +58,8 @@ async fn check_storage(api: &ApiState, node: &NodeId) -> Answer<()> {
 pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
     let state = api.shared.snapshot().state.clone();
     let leader = state.ctl.leader.as_ref().filter(|_| state.standby().is_none())?;
-    let call = Call::Storage(StorageCall::UnloggedTables);
-    let asked = api.dispatcher.call_member::<Unlogged>(&state, &leader.node, &call);
+    let call = PeerCall::Storage(StorageCall::UnloggedTables);
+    let asked = api.dispatcher.call_member::<UnloggedReport>(&state, &leader.node, &call);
     let tables = match timeout(CHECK_LIMIT, asked).await {
         Ok(Ok(found)) => found.describe()?,
         Ok(Err(_)) | Err(_) => format!("any unlogged tables, which {} did not list", leader.node),
@@ -65,7 +67,7 @@ pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
     Some(format!("the rows of {tables}"))
 }
 
-pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> Answer<Done> {
+pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> HttpResult<CommandOutcome> {
     let asked = request.required_body("See the handbook")?;
     check_addresses(&asked.registration.addresses)?;
     let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
@@ -79,7 +81,7 @@ pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> A
 
 /// The agent that joins says its own addresses; what is given beforehand must
 /// be one where somebody could listen.
-fn check_addresses(given: &Addresses) -> Answer<()> {
+fn check_addresses(given: &Addresses) -> HttpResult<()> {
     let known = |a: &&String| !a.is_empty();
     for address in [&given.peers, &given.api, &given.postgres].into_iter().filter(known) {
         if let Err(why) = check_address(address) {
@@ -93,12 +95,12 @@ fn check_addresses(given: &Addresses) -> Answer<()> {
 
 /// Refuses to take the vote of one without whom most of the others are not there: nothing could be
 /// agreed any more, and in async nobody led.
-pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Answer<()> {
-    has_seat(api)?;
+pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> HttpResult<()> {
+    require_membership(api)?;
     let snapshot = api.shared.aged();
     let votes = snapshot.state.members.iter().filter(|(n, m)| *n != node && m.votes());
     let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) =
-        votes.map(|(n, _)| n).partition(|n| snapshot.scene().alive(n).is_some());
+        votes.map(|(n, _)| n).partition(|n| snapshot.forecast_input().alive(n).is_some());
     if silent.is_empty() || there.len() > silent.len() {
         return Ok(());
     }
@@ -112,7 +114,7 @@ pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Answer<()>
     Err(conflict("TAN0661", &what, &advice))
 }
 
-pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> Answer<Done> {
+pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> HttpResult<CommandOutcome> {
     let node = parse_node(&node)?;
     must_leave_a_majority(&api, &node)?;
     let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;

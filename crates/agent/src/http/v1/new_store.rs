@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::requests::{Done, NewStoreBody};
+use api::requests::{CommandOutcome, NewStoreBody};
 use axum::http::StatusCode;
 use cluster::{Lsn, NodeId};
 use failover::forecast::{self, NewStoreError};
@@ -12,20 +12,20 @@ use crate::base::clock;
 use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, SEE_STATUS, conflict, done, problem};
+use crate::http::reply::{HttpResult, Request, SEE_STATUS, conflict, done, problem};
 use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> Answer<Done> {
+pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> HttpResult<CommandOutcome> {
     let asked = request.body()?;
     let snapshot = api.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
     let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());
     let voters = api.store.health().voters;
     let asked_for = forecast::NewStore { by: &api.config.name, at_ms: clock::unix_ms(), id: random_number() };
-    let foretold = forecast::founding(snapshot.scene(), &asked_for, &voters, named);
+    let foretold = forecast::forecast_new_store(snapshot.forecast_input(), &asked_for, &voters, named);
     let refused = |e: NewStoreError| {
         // The client then asks the next agent by itself.
         let newer = matches!(e, NewStoreError::Newer { .. });
@@ -36,7 +36,7 @@ pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> 
     if asked.dry_run {
         return Ok(done(&snapshot.state, format!("It would be done: {foretold}"), true));
     }
-    let founded = force_new_store::found(&api.config, &api.peers, &api.store, &foretold).await;
+    let founded = force_new_store::create_store(&api.config, &api.peers, &api.store, &foretold).await;
     founded.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))?;
     Ok(done(&foretold.state, foretold.to_string(), false))
 }

@@ -2,35 +2,39 @@
 
 use std::collections::BTreeSet;
 
-use api::operations::{MaintenanceBody, RestartBody, WhenBody};
-use api::requests::Done;
+use api::operations::{MaintenanceBody, RestartBody, ScheduleBody};
+use api::requests::CommandOutcome;
 use axum::http::StatusCode;
 use cluster::command::{Change, Command};
 use cluster::plan::Task;
-use cluster::policy::{leader_goes_first, way_of_limit};
-use cluster::{ClusterState, NodeId, Refused};
+use cluster::policy::{compare_limit, leader_goes_first};
+use cluster::{ClusterState, CommandRefusal, NodeId};
 use failover::forecast::{self, ForecastError, RestartPlan, RestartRequest};
 
 use super::members::unlogged_rows;
 use crate::base::clock;
-use crate::dispatch::fan_out::{judge, snapshot_with_missing_slots};
+use crate::dispatch::fan_out::{snapshot_with_missing_slots, validate_on_members};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, done, parse_node, problem, submit, unwise};
+use crate::http::reply::{HttpResult, Request, done, forecast_refusal, parse_node, problem, submit};
 
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
     at_ms.filter(|at| *at > clock::unix_ms())
 }
 
-/// Schedules a task and replies. `end` is the result of [`ends`], or empty.
-async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> Answer<Done> {
+/// Schedules a task and replies. `end` is the result of [`schedule_end`], or empty.
+async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> HttpResult<CommandOutcome> {
     let said = format!("it is planned: {task}");
     let (state, when) = schedule(api, at_ms, task).await?;
     Ok(done(&state, format!("{said} {when}{end}"), false))
 }
 
 /// Schedules a task, and describes its number and time.
-async fn schedule(api: &ApiState, at_ms: u64, task: Task) -> Answer<(std::sync::Arc<ClusterState>, String)> {
+async fn schedule(
+    api: &ApiState,
+    at_ms: u64,
+    task: Task,
+) -> HttpResult<(std::sync::Arc<ClusterState>, String)> {
     let state = submit(api, Change::Plan { at_ms, task }).await?;
     let id = state.plans.last().map_or(0, |p| p.id);
     let at = i64::try_from(at_ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
@@ -39,13 +43,13 @@ async fn schedule(api: &ApiState, at_ms: u64, task: Task) -> Answer<(std::sync::
 
 /// What begins for a while is given its end first: so it never lasts because an answer was lost.
 /// Returns the words that add the end to the answer.
-async fn ends(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: Task) -> Answer<String> {
+async fn schedule_end(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: Task) -> HttpResult<String> {
     let Some(for_ms) = for_ms else { return Ok(String::new()) };
     let (_, when) = schedule(api, from_ms.saturating_add(for_ms), task).await?;
     Ok(format!("; its end is planned {when}"))
 }
 
-pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> Answer<Done> {
+pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> HttpResult<CommandOutcome> {
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = request.body()?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&api, at, Task::Restart { nodes, leader_first, anyway }, "").await;
@@ -57,8 +61,9 @@ pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> Ans
     );
     let leader_first = falls || keeps_slot;
     let (snapshot, order) = (api.shared.aged(), RestartRequest { nodes, leader_first, anyway });
-    let turns = forecast::restart(snapshot.scene(), &api.config.name, &order).map_err(unwise)?;
-    let said = foretold(&snapshot.state, &turns);
+    let turns =
+        forecast::restart(snapshot.forecast_input(), &api.config.name, &order).map_err(forecast_refusal)?;
+    let said = describe_restart(&snapshot.state, &turns);
     if dry_run {
         let stops_primary = turns.order.iter().any(|node| snapshot.state.is_led_by(node));
         let lost = would_be_lost(unlogged.filter(|_| stops_primary));
@@ -75,9 +80,9 @@ async fn a_limit_falls(api: &ApiState) -> bool {
     let snapshot = api.shared.aged();
     // One that is not heard is not restarted, and would be waited for until the client gives up.
     let mut heard = snapshot.state.as_ref().clone();
-    heard.members.retain(|node, _| snapshot.scene().alive(node).is_some());
-    let waits = judge(&api.dispatcher, &heard.into(), &snapshot.state.settings).await.restart;
-    leader_goes_first(waits.iter().filter_map(|(name, (from, to))| way_of_limit(name, from, to)))
+    heard.members.retain(|node, _| snapshot.forecast_input().alive(node).is_some());
+    let waits = validate_on_members(&api.dispatcher, &heard.into(), &snapshot.state.settings).await.restart;
+    leader_goes_first(waits.iter().filter_map(|(name, (from, to))| compare_limit(name, from, to)))
 }
 
 /// Whether the leader alone is to be restarted, and has a logical slot that every other would lose.
@@ -97,7 +102,7 @@ fn would_be_lost(rows: Option<String>) -> String {
     rows.map(|rows| format!("; it would discard {rows}")).unwrap_or_default()
 }
 
-fn foretold(state: &ClusterState, turns: &RestartPlan) -> String {
+fn describe_restart(state: &ClusterState, turns: &RestartPlan) -> String {
     let names = |all: &[NodeId]| all.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
     let mut said = names(&turns.order);
     if turns.order.len() > 1 {
@@ -115,12 +120,12 @@ fn foretold(state: &ClusterState, turns: &RestartPlan) -> String {
     said
 }
 
-pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> Answer<Done> {
+pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> HttpResult<CommandOutcome> {
     let state = submit(&api, Change::CancelRestart { why: None }).await?;
     Ok(done(&state, "nobody else is restarted; one that is at it goes on", false))
 }
 
-pub(crate) async fn reload(api: ApiState, request: Request<WhenBody>) -> Answer<Done> {
+pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> HttpResult<CommandOutcome> {
     let when = request.body()?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Reload, "").await;
@@ -129,14 +134,15 @@ pub(crate) async fn reload(api: ApiState, request: Request<WhenBody>) -> Answer<
     Ok(done(&state, "every server reads its configuration again", false))
 }
 
-pub(crate) async fn pause(api: ApiState, request: Request<WhenBody>) -> Answer<Done> {
+pub(crate) async fn pause(api: ApiState, request: Request<ScheduleBody>) -> HttpResult<CommandOutcome> {
     let when = request.body()?;
     if later(when.at_ms).is_none() {
         // What is refused must not leave its end behind.
         let pause = Command { at_ms: 0, by: api.config.name.clone(), change: Change::Pause };
-        api.shared.snapshot().state.apply(&pause).map_err(|why| unwise(why.into()))?;
+        api.shared.snapshot().state.apply(&pause).map_err(|why| forecast_refusal(why.into()))?;
     }
-    let end = ends(&api, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume).await?;
+    let end = schedule_end(&api, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume)
+        .await?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Pause, &end).await;
     }
@@ -144,7 +150,7 @@ pub(crate) async fn pause(api: ApiState, request: Request<WhenBody>) -> Answer<D
     Ok(done(&state, format!("automatic failover is paused{end}"), false))
 }
 
-pub(crate) async fn resume(api: ApiState, request: Request<WhenBody>) -> Answer<Done> {
+pub(crate) async fn resume(api: ApiState, request: Request<ScheduleBody>) -> HttpResult<CommandOutcome> {
     let when = request.body()?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Resume, "").await;
@@ -157,14 +163,14 @@ pub(crate) async fn maintenance(
     api: ApiState,
     node: String,
     request: Request<MaintenanceBody>,
-) -> Answer<Done> {
+) -> HttpResult<CommandOutcome> {
     let (node, asked) = (parse_node(&node)?, request.body()?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
-        let end = ends(&api, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
+        let end = schedule_end(&api, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
         return plan(&api, at, task(asked.on), &end).await;
     }
-    let leads = foresee(&api, &node, asked.on).await.map_err(unwise)?;
+    let leads = needs_switchover(&api, &node, asked.on).await.map_err(forecast_refusal)?;
     if asked.dry_run {
         let first = if leads { "another would take over, and then " } else { "" };
         let word =
@@ -173,7 +179,7 @@ pub(crate) async fn maintenance(
         let said = format!("{first}maintenance of {node} would {word}{lost}");
         return Ok(done(&api.shared.snapshot().state, said, true));
     }
-    let end = ends(&api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
+    let end = schedule_end(&api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
     if leads {
         let state = submit(&api, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
         let said = format!("another takes over from {node}, and then its maintenance begins{end}");
@@ -185,12 +191,12 @@ pub(crate) async fn maintenance(
 }
 
 /// Whether another has to take over first.
-async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, ForecastError> {
+async fn needs_switchover(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, ForecastError> {
     let snapshot = api.shared.aged();
     let me = &api.config.name;
-    if on && forecast::maintenance(snapshot.scene(), node)? {
+    if on && forecast::maintenance(snapshot.forecast_input(), node)? {
         let snapshot = snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
-        forecast::switchover(snapshot.scene(), me, None)?;
+        forecast::switchover(snapshot.forecast_input(), me, None)?;
         return Ok(true);
     }
     let change = Change::Maintain { node: node.clone(), on };
@@ -198,9 +204,9 @@ async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, Foreca
     Ok(false)
 }
 
-pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> Answer<Done> {
+pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> HttpResult<CommandOutcome> {
     let known = id.parse().map_err(|_| {
-        let (code, what) = (Refused::NoSuchPlan(0).code(), format!("'{id}' is no number of a plan"));
+        let (code, what) = (CommandRefusal::NoSuchPlan(0).code(), format!("'{id}' is no number of a plan"));
         problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists them")
     })?;
     let state = submit(&api, Change::Unplan { id: known, outcome: None }).await?;

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use api::endpoints::Endpoint;
-use api::requests::{Done, FailoverBody};
+use api::requests::{CommandOutcome, FailoverBody};
 use axum::extract::{self, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::command::Change;
 use cluster::rds::Observers;
-use cluster::rds::step::Step;
+use cluster::rds::step::FleetChange;
 use cluster::state::Phase;
-use cluster::{ClusterState, Refused, Term};
+use cluster::{ClusterState, CommandRefusal, Term};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, done, submit};
+use crate::http::reply::{HttpResult, Request, conflict, done, submit};
 
 /// Of one verb, while other steps come between.
 const TRIES_MAX: u32 = 4;
@@ -30,20 +30,24 @@ pub(crate) async fn refuse_others(
     if applies || api.store.state().rds.is_none() {
         next.run(request).await
     } else {
-        refused(&Refused::OverRds)
+        refused(&CommandRefusal::OverRds)
     }
 }
 
-pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: FailoverBody) -> Answer<Done> {
+pub(crate) async fn fail_over(
+    api: &ApiState,
+    panel: &Observers<'_>,
+    asked: FailoverBody,
+) -> HttpResult<CommandOutcome> {
     let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
-        return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
+        return Err(refused(&CommandRefusal::WrongTerm { asked: term, current: ctl.term }));
     }
     if ctl.phase == Phase::Revoking && panel.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
         if !asked.dry_run {
-            take(api, panel.state, Step::Reinstate).await?;
+            take(api, panel.state, FleetChange::Reinstate).await?;
         }
-        return Ok(done(panel.state, Step::Reinstate.to_string(), asked.dry_run));
+        return Ok(done(panel.state, FleetChange::Reinstate.to_string(), asked.dry_run));
     }
     let any_loss = !asked.accept_loss.is_empty();
     let forecast = match &panel.fleet.candidate {
@@ -77,19 +81,22 @@ pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: Fail
         );
         return Ok(done(panel.state, said, true));
     }
-    let state = take(api, panel.state, Step::Ask { to: asked.to, any_loss }).await?;
+    let state = take(api, panel.state, FleetChange::Ask { to: asked.to, any_loss }).await?;
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(crate) async fn set_rds_policy(api: ApiState, request: Request<cluster::rds::Policy>) -> Answer<Done> {
-    let step = Step::Set(request.body()?);
+pub(crate) async fn set_rds_policy(
+    api: ApiState,
+    request: Request<cluster::rds::Policy>,
+) -> HttpResult<CommandOutcome> {
+    let step = FleetChange::Set(request.body()?);
     let said = step.to_string();
     let state = take(&api, &api.store.state(), step).await?;
     Ok(done(&state, said, false))
 }
 
 /// Takes `step` in the term and phase of `seen`; a survey that comes between is no reason to refuse an operator.
-async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Answer<Arc<ClusterState>> {
+async fn take(api: &ApiState, seen: &ClusterState, step: FleetChange) -> HttpResult<Arc<ClusterState>> {
     let (mut revision, mut tries) = (seen.revision, 1);
     loop {
         let taken = submit(api, Change::Rds { revision, step: Box::new(step.clone()) }).await;
@@ -101,6 +108,6 @@ async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Answer<Arc<Clu
     }
 }
 
-fn refused(why: &Refused) -> Response {
+fn refused(why: &CommandRefusal) -> Response {
     conflict(why.code(), &why.to_string(), "Nothing was changed")
 }

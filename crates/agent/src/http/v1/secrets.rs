@@ -5,38 +5,41 @@
 
 use std::time::Duration;
 
-use api::certificates::{HALF_WAY, SecretsBody};
-use api::requests::Done;
+use api::certificates::{ROTATION_INCOMPLETE, RotateSecretsBody};
+use api::requests::CommandOutcome;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
 use itertools::Itertools;
-use postgres::Superuser;
+use postgres::SuperuserStatus;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, done, refuse};
-use crate::rpc::{Call, SecretsCall};
+use crate::http::reply::{HttpResult, Request, conflict, done, refuse};
+use crate::rpc::{PeerCall, SecretsCall};
 use crate::secret_rotation::state::{SecretSet, SecretsState};
-use crate::secret_rotation::steps::{self, MemberStates, Step};
+use crate::secret_rotation::steps::{self, MemberStates, RotationStep};
 
 /// Longest that it is tried again, a little less than clients wait for an answer.
 const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) async fn rotate_secrets(api: ApiState, request: Request<SecretsBody>) -> Answer<Done> {
+pub(crate) async fn rotate_secrets(
+    api: ApiState,
+    request: Request<RotateSecretsBody>,
+) -> HttpResult<CommandOutcome> {
     let asked = request.body()?;
     // A task of its own: a client that goes away breaks no step off.
     let replaced = tokio::spawn(async move { replace(&api, &asked).await }).await;
-    replaced.unwrap_or_else(|why| Err(half_way(&why.to_string())))
+    replaced.unwrap_or_else(|why| Err(incomplete(&why.to_string())))
 }
 
-async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer<Done> {
-    let (all, away) = standings(api).await;
-    if steps::next(&all) == Step::Make {
+async fn replace(api: &ApiState, asked: &RotateSecretsBody) -> HttpResult<CommandOutcome> {
+    let (all, away) = member_states(api).await;
+    if steps::next(&all) == RotationStep::Make {
         // Who is away now would know no password afterwards that is good.
         if let Some(why) = away {
             let what = format!("not every member can be given new passwords ({why})");
@@ -49,16 +52,18 @@ async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer<Done> {
         let known = api.secret_store().known();
         superuser |= known.replaces_superuser();
         match round(api).await {
-            Ok(true) => return Ok(done(&api.shared.snapshot().state, said(api, superuser), false)),
+            Ok(true) => {
+                return Ok(done(&api.shared.snapshot().state, success_message(api, superuser), false));
+            }
             Ok(false) => {}
-            Err(why) if began.elapsed() > LIMIT => return Err(half_way(&why)),
+            Err(why) if began.elapsed() > LIMIT => return Err(incomplete(&why)),
             // A leader that changes, say.
-            Err(_) => sleep(AGAIN).await,
+            Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }
 }
 
-fn said(api: &ApiState, superuser: bool) -> String {
+fn success_message(api: &ApiState, superuser: bool) -> String {
     let token = api.config.token_file.display();
     let whose = if superuser { "Tanist's own roles and the superuser" } else { "Tanist's own roles" };
     format!(
@@ -66,16 +71,16 @@ fn said(api: &ApiState, superuser: bool) -> String {
     )
 }
 
-fn half_way(why: &str) -> Response {
+fn incomplete(why: &str) -> Response {
     let what = format!("not every member uses the new passwords yet ({why})");
     let advice = "Nobody is shut out: old and new ones are good. Bring back or take out whom this names; the same command goes on from here";
-    conflict(HALF_WAY, &what, advice)
+    conflict(ROTATION_INCOMPLETE, &what, advice)
 }
 
 /// What those know who answer, and who does not.
-async fn standings(api: &ApiState) -> (MemberStates, Option<String>) {
+async fn member_states(api: &ApiState) -> (MemberStates, Option<String>) {
     let (mut all, mut away) = (MemberStates::new(), Vec::new());
-    for (node, said) in ask_each::<SecretsState>(api, everybody(api, &SecretsCall::Standing)).await {
+    for (node, said) in call_each::<SecretsState>(api, to_all_members(api, &SecretsCall::Standing)).await {
         match said {
             Ok(standing) => drop(all.insert(node, standing)),
             Err(why) => away.push(format!("{node}: {why}")),
@@ -87,30 +92,30 @@ async fn standings(api: &ApiState) -> (MemberStates, Option<String>) {
 /// One step by everybody who has not gone it; true when none is left.
 async fn round(api: &ApiState) -> Result<bool, String> {
     let state = api.shared.snapshot().state.clone();
-    let (all, away) = standings(api).await;
+    let (all, away) = member_states(api).await;
     if let Some(why) = away {
         return Err(why);
     }
     match steps::next(&all) {
-        Step::Make => return Ok(true),
-        Step::Offer { print, holder, to } => {
+        RotationStep::Make => return Ok(true),
+        RotationStep::Offer { print, holder, to } => {
             let hand = |(to, seen)| (holder.clone(), SecretsCall::Hand { print: print.clone(), to, seen });
-            tell_each(api, to.into_iter().map(hand).collect()).await?;
+            require_each(api, to.into_iter().map(hand).collect()).await?;
         }
-        Step::Use { print, by } => {
+        RotationStep::Use { print, by } => {
             // The leader first, as its roles say what is good.
             let (first, rest) = by.into_iter().partition(|node| Some(node) == leader(&state));
             for some in [first, rest] {
-                tell_each(api, to_all(some, &SecretsCall::Use(print.clone()))).await?;
+                require_each(api, to_all(some, &SecretsCall::Use(print.clone()))).await?;
             }
         }
-        Step::Forget { print, by } => {
+        RotationStep::Forget { print, by } => {
             let leader = leader(&state).ok_or("nobody leads")?;
-            tell_each(api, to_all(vec![leader.clone()], &SecretsCall::Settle(print.clone()))).await?;
+            require_each(api, to_all(vec![leader.clone()], &SecretsCall::Settle(print.clone()))).await?;
             // This one last: who asked with the old token can ask here again.
             let (last, rest) = by.into_iter().partition(|node| *node == api.config.name);
             for some in [rest, last] {
-                tell_each(api, to_all(some, &SecretsCall::Forget(print.clone()))).await?;
+                require_each(api, to_all(some, &SecretsCall::Forget(print.clone()))).await?;
             }
         }
     }
@@ -118,13 +123,13 @@ async fn round(api: &ApiState) -> Result<bool, String> {
 }
 
 /// Has each do its part; the first that does not says why.
-async fn tell_each(api: &ApiState, asked: Vec<(NodeId, SecretsCall)>) -> Result<(), String> {
-    let told = ask_each::<bool>(api, asked).await;
+async fn require_each(api: &ApiState, asked: Vec<(NodeId, SecretsCall)>) -> Result<(), String> {
+    let told = call_each::<bool>(api, asked).await;
     told.into_iter().try_for_each(|(node, said)| said.map(drop).map_err(|why| format!("{node}: {why}")))
 }
 
 /// At once, as some may be far away.
-async fn ask_each<T: DeserializeOwned + Send + 'static>(
+async fn call_each<T: DeserializeOwned + Send + 'static>(
     api: &ApiState,
     asked: Vec<(NodeId, SecretsCall)>,
 ) -> Vec<(NodeId, Result<T, String>)> {
@@ -132,7 +137,7 @@ async fn ask_each<T: DeserializeOwned + Send + 'static>(
     for (node, asked) in asked {
         let (dispatcher, state) = (api.dispatcher.clone(), state.clone());
         all.spawn(async move {
-            let said = dispatcher.call_member(&state, &node, &Call::Secrets(asked)).await;
+            let said = dispatcher.call_member(&state, &node, &PeerCall::Secrets(asked)).await;
             (node, said)
         });
     }
@@ -143,9 +148,9 @@ fn to_all(nodes: Vec<NodeId>, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)>
     nodes.into_iter().map(|node| (node, asked.clone())).collect()
 }
 
-fn everybody(api: &ApiState, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
+fn to_all_members(api: &ApiState, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
     let state = api.shared.snapshot().state.clone();
-    let all = state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node.clone());
+    let all = state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node.clone());
     to_all(all.collect(), asked)
 }
 
@@ -158,10 +163,13 @@ fn not_now(what: &str, advice: &str) -> Response {
 }
 
 /// Makes a new set, known to this member alone, if nothing speaks against it.
-async fn begin(api: &ApiState, asked: &SecretsBody) -> Answer<()> {
+async fn begin(api: &ApiState, asked: &RotateSecretsBody) -> HttpResult<()> {
     let snapshot = api.shared.aged();
-    let believed =
-        api.dispatcher.certificates.tell().map_err(|why| not_now(&why, "Look at the agent's log"))?;
+    let believed = api
+        .dispatcher
+        .certificates
+        .host_certificate()
+        .map_err(|why| not_now(&why, "Look at the agent's log"))?;
     if believed.believed.len() > 1 {
         let what = "the old authority is believed still, so who has its key could read the new passwords";
         return Err(not_now(what, "Finish that first: 'tanist certs rotate --finish'"));
@@ -177,13 +185,13 @@ async fn begin(api: &ApiState, asked: &SecretsBody) -> Answer<()> {
     let failed = |why: String| not_now(&why, "Look at the agent's log");
     let known = api.secret_store().known();
     let set = SecretSet::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
-    let offer = SecretsCall::Offer { set, seen: known.standing() };
-    tell_each(api, vec![(api.config.name.clone(), offer)]).await.map_err(failed)
+    let offer = SecretsCall::Offer { set, seen: known.to_state() };
+    require_each(api, vec![(api.config.name.clone(), offer)]).await.map_err(failed)
 }
 
 /// Whether the superuser's password is one that Tanist made and no client uses.
-async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> Answer<bool> {
-    let all = ask_each::<Option<Superuser>>(api, everybody(api, &SecretsCall::Superuser)).await;
+async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> HttpResult<bool> {
+    let all = call_each::<Option<SuperuserStatus>>(api, to_all_members(api, &SecretsCall::Superuser)).await;
     let (mut ours, mut clients) = (false, Vec::new());
     for (node, said) in all {
         let unknown = |why: String| {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api::endpoints::{Credentials, Session};
-use api::requests::Done;
+use api::endpoints::{DashboardSession, LoginBody};
+use api::requests::CommandOutcome;
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::AppendHeaders;
@@ -11,19 +11,22 @@ use serde::Serialize;
 
 use crate::base::clock;
 use crate::http::access::is_token;
-use crate::http::listener::Connection;
-use crate::http::reply::{Answer, Reply, Request, bad_request, problem};
+use crate::http::listener::ConnectionInfo;
+use crate::http::reply::{HttpResult, Reply, Request, bad_request, problem};
 use crate::http::{ApiState, cookie, origin};
 
 /// The token is asked for again after so long.
 pub const SESSION: Duration = Duration::from_secs(12 * 3600);
 
-pub(crate) async fn show_session(api: ApiState, request: Request) -> Answer<Session> {
-    Ok(Session { until_ms: cookie::until(&api.secret_store().tokens(), &request.head.headers) })
+pub(crate) async fn show_session(api: ApiState, request: Request) -> HttpResult<DashboardSession> {
+    Ok(DashboardSession { until_ms: cookie::until(&api.secret_store().tokens(), &request.head.headers) })
 }
 
-pub(crate) async fn log_in(api: ApiState, request: Request<Credentials>) -> Answer<Reply<Session>> {
-    origin::must_be_ours(&request.head.headers)?;
+pub(crate) async fn log_in(
+    api: ApiState,
+    request: Request<LoginBody>,
+) -> HttpResult<Reply<DashboardSession>> {
+    origin::require_same_origin(&request.head.headers)?;
     let asked = request.required_body("").map_err(|_| {
         // What can't be read may hold the token: it is not repeated.
         bad_request("the request can't be read", "Say {\"token\": \"…\"}")
@@ -36,17 +39,17 @@ pub(crate) async fn log_in(api: ApiState, request: Request<Credentials>) -> Answ
     let until = clock::unix_ms() + u64::try_from(SESSION.as_millis()).unwrap_or(0);
     // The token in use.
     let key = api.secret_store().tokens().first().copied().unwrap_or_default();
-    let is_tls = request.head.extensions.get().is_some_and(|c: &Connection| c.is_tls);
+    let is_tls = request.head.extensions.get().is_some_and(|c: &ConnectionInfo| c.is_tls);
     let cookie = cookie::issue(&key, until, SESSION, is_tls);
-    Ok(with_cookies([cookie], Session { until_ms: Some(until) }))
+    Ok(with_cookies([cookie], DashboardSession { until_ms: Some(until) }))
 }
 
-pub(crate) async fn log_out(api: ApiState, request: Request) -> Answer<Reply<Done>> {
-    origin::must_be_ours(&request.head.headers)?;
+pub(crate) async fn log_out(api: ApiState, request: Request) -> HttpResult<Reply<CommandOutcome>> {
+    origin::require_same_origin(&request.head.headers)?;
     // While there are two tokens, a cookie of either may be there.
     let cookies =
         api.secret_store().tokens().into_iter().map(|key| cookie::issue(&key, 0, Duration::ZERO, false));
-    Ok(with_cookies(cookies, Done { said: "read-only again".into(), ..Done::default() }))
+    Ok(with_cookies(cookies, CommandOutcome { said: "read-only again".into(), ..CommandOutcome::default() }))
 }
 
 fn with_cookies<T: Serialize>(cookies: impl IntoIterator<Item = String>, body: T) -> Reply<T> {

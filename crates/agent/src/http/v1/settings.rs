@@ -3,33 +3,35 @@
 
 use std::collections::BTreeMap;
 
-use api::endpoints::Role;
+use api::endpoints::AccessRole;
 use api::proxies::ProxyStatus;
-use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
+use api::settings::{
+    HIDDEN, RestartParameter, SettingsBody, SettingsDocument, SettingsOutcome, proxy, remarks,
+};
 use axum::http::StatusCode;
 use cluster::command::{Change, Command};
 use cluster::policy::is_proxy_sql;
 use cluster::{ClusterState, NodeId, Settings, redact};
 use itertools::Itertools;
-use peers::Bearer;
+use peers::Principal;
 
 use crate::base::clock;
-use crate::dispatch::fan_out::{SettingsVerdict, judge};
+use crate::dispatch::fan_out::{SettingsValidation, validate_on_members};
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, problem, submit};
+use crate::http::reply::{HttpResult, Request, conflict, problem, submit};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(crate) async fn show_settings(api: ApiState, request: Request) -> Answer<Document> {
+pub(crate) async fn show_settings(api: ApiState, request: Request) -> HttpResult<SettingsDocument> {
     let snapshot = api.shared.snapshot();
     let state = &snapshot.state;
     let waiting = snapshot.reports.iter().filter_map(|(node, (report, _))| {
         let names = &report.server.as_ref()?.pending_restart;
         (!names.is_empty()).then(|| (node.to_string(), names.clone()))
     });
-    let mut document = Document {
+    let mut document = SettingsDocument {
         settings: state.settings.clone(),
         since: state.settings_since,
         old: state.old_settings.iter().cloned().collect(),
@@ -37,9 +39,9 @@ pub(crate) async fn show_settings(api: ApiState, request: Request) -> Answer<Doc
         proxies_pending: proxies_pending(&api, &state.settings),
         level: state.level,
     };
-    if request.head.extensions.get::<Role>() != Some(&Role::Admin) {
-        document.settings = for_all(&document.settings);
-        document.old.iter_mut().for_each(|old| old.settings = for_all(&old.settings));
+    if request.head.extensions.get::<AccessRole>() != Some(&AccessRole::Admin) {
+        document.settings = redacted_settings(&document.settings);
+        document.old.iter_mut().for_each(|old| old.settings = redacted_settings(&old.settings));
     }
     Ok(document)
 }
@@ -51,11 +53,15 @@ fn proxies_pending(api: &ApiState, settings: &Settings) -> BTreeMap<String, Stri
         let why = if is_outdated { Some(OUTDATED.to_string()) } else { proxy.settings_pending };
         Some((proxy.name, why?))
     };
-    api.shared.presences_of(|who| matches!(who, Bearer::Node(_))).into_iter().filter_map(pending).collect()
+    api.shared
+        .proxy_statuses_of(|who| matches!(who, Principal::Node(_)))
+        .into_iter()
+        .filter_map(pending)
+        .collect()
 }
 
 /// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
-pub(crate) fn for_all(settings: &Settings) -> Settings {
+pub(crate) fn redacted_settings(settings: &Settings) -> Settings {
     let mut plain = settings.clone();
     for (_, value) in plain.parameters.iter_mut().filter(|(name, _)| redact::is_secret_parameter(name)) {
         *value = HIDDEN.to_string();
@@ -69,7 +75,10 @@ pub(crate) fn for_all(settings: &Settings) -> Settings {
     plain
 }
 
-pub(crate) async fn set_settings(api: ApiState, request: Request<Body>) -> Answer<Taken> {
+pub(crate) async fn set_settings(
+    api: ApiState,
+    request: Request<SettingsBody>,
+) -> HttpResult<SettingsOutcome> {
     let asked = request.required_body(UNCHANGED)?;
     let mut settings = asked.settings;
     settings.parameters =
@@ -88,7 +97,7 @@ pub(crate) async fn change(
     mut settings: Settings,
     from: Option<u64>,
     dry_run: bool,
-) -> Answer<Taken> {
+) -> HttpResult<SettingsOutcome> {
     let mut values = settings.parameters.values().chain(&settings.hba).chain(settings.proxy.values());
     if values.any(|value| value.trim_matches('"') == HIDDEN) {
         let what = "these settings were read without the token, so some values are missing";
@@ -103,15 +112,15 @@ pub(crate) async fn change(
     before
         .apply(&command)
         .map_err(|why| conflict(why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED))?;
-    let judged = judge(&api.dispatcher, &before, &settings).await;
+    let judged = validate_on_members(&api.dispatcher, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
     accepted(&judged, &settings, were_in_force)?;
     let after = if dry_run { before.clone() } else { submit(api, change).await? };
-    let mut taken = Taken { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
+    let mut taken = SettingsOutcome { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
     if before.settings.proxy != settings.proxy {
         let outdated = proxies_pending(api, &settings).into_iter().filter(|(_, why)| why == OUTDATED);
         taken.remarks.extend(outdated.map(|(node, why)| format!("Proxy of {node}: {why} (TAN0631).")));
-        if api.shared.presences_of(|who| matches!(who, Bearer::Node(_))).is_empty() {
+        if api.shared.proxy_statuses_of(|who| matches!(who, Principal::Node(_))).is_empty() {
             taken
                 .remarks
                 .push("No member runs a proxy now. A standalone proxy reads only its own file.".into());
@@ -133,7 +142,7 @@ fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec
 
 /// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
 /// is open also then: it may be the newer ones that keep every server from answering.
-fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) -> Answer<()> {
+fn accepted(judged: &SettingsValidation, settings: &Settings, were_in_force: bool) -> HttpResult<()> {
     if judged.answered == 0 && !were_in_force {
         let why = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).join("; ");
         let what = scrubbed(format!("no PostgreSQL could be asked whether it takes them ({why})"), settings);
@@ -163,15 +172,15 @@ fn taken(
     before: &ClusterState,
     after: &ClusterState,
     settings: &Settings,
-    judged: SettingsVerdict,
+    judged: SettingsValidation,
     dry_run: bool,
-) -> Taken {
+) -> SettingsOutcome {
     let restart = judged
         .restart
         .iter()
         .map(|(name, (from, to))| match redact::is_secret_parameter(name) {
-            true => Restart::new(name, HIDDEN, HIDDEN),
-            false => Restart::new(name, from, to),
+            true => RestartParameter::new(name, HIDDEN, HIDDEN),
+            false => RestartParameter::new(name, from, to),
         })
         .collect();
     let said = if dry_run {
@@ -179,7 +188,7 @@ fn taken(
     } else {
         format!("the settings of revision {} are in force", after.settings_since)
     };
-    Taken {
+    SettingsOutcome {
         said,
         changes: before.settings.differences(settings).iter().map(|l| redact::difference(l)).collect(),
         restart,

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::requests::Done;
-use api::standby::{FollowBody, LOSES, Link, LinkBody, PromoteBody};
+use api::requests::CommandOutcome;
+use api::standby::{FollowBody, LOSS_NOT_ACCEPTED, LinkBody, PromoteBody, StandbyLink};
 use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::command::{Change, Command, Kind, StandbyChange};
@@ -24,15 +24,15 @@ use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, conflict, done, refuse, submit};
-use crate::rpc::{Call, StandbyCall};
+use crate::http::reply::{HttpResult, Request, conflict, done, refuse, submit};
+use crate::rpc::{PeerCall, StandbyCall};
 use crate::security::server_tls;
 use crate::standby_cluster;
 
 /// Longest that a member may take to answer: before whoever asked us gives up.
 const ANSWER_LIMIT: Duration = Duration::from_secs(4);
 
-fn objected(why: StandbyError) -> Response {
+fn standby_refusal(why: StandbyError) -> Response {
     refuse(why.code, &why.what, why.advice)
 }
 
@@ -40,7 +40,7 @@ fn no_link(why: impl std::fmt::Display) -> Response {
     conflict("TAN0691", &format!("no link was made: {why}"), "See 'tanist site link --help'")
 }
 
-pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Answer<Link> {
+pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> HttpResult<StandbyLink> {
     let asked = request.body()?;
     let state = api.shared.snapshot().state.clone();
     if api.config.kind != Kind::Data {
@@ -71,7 +71,7 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Answ
         let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
         let leader = &leader.ok_or_else(|| no_link("nobody leads"))?.node;
         let make =
-            Call::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
+            PeerCall::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
         if !api.dispatcher.call_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
             return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
         }
@@ -85,8 +85,8 @@ fn describe(
     mut proxies: Vec<String>,
     role: String,
     password: &Password,
-) -> Result<Link, String> {
-    let data = state.members.values().filter(|m| m.kind == Kind::Data && m.has_seat());
+) -> Result<StandbyLink, String> {
+    let data = state.members.values().filter(|m| m.kind == Kind::Data && m.has_membership());
     let servers: Vec<String> = data.map(|m| m.addresses.postgres.clone()).collect();
     if let Some(ours) = api.config.proxy.as_ref().filter(|p| p.enabled && proxies.is_empty()) {
         let hosts = servers.iter().filter_map(|address| split_address(address).ok());
@@ -109,11 +109,11 @@ fn describe(
     parameters.retain(|name, _| !name.starts_with("archive_"));
     let settings = Settings { parameters, hba, ident, proxy, ..Settings::default() };
     let major = local.site().programs.version.major();
-    let link = Link { source, password: password.reveal().to_string(), major, settings };
+    let link = StandbyLink { source, password: password.reveal().to_string(), major, settings };
     standby_cluster::check(&link).map(|()| link)
 }
 
-pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> Answer<Done> {
+pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> HttpResult<CommandOutcome> {
     let FollowBody { link, rewind, force, dry_run } = request.body()?;
     let snapshot = api.shared.aged();
     let (state, source) = (&snapshot.state, &link.source);
@@ -129,11 +129,12 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     if source.cluster == state.cluster {
         return Err(unfit("it leads to this cluster itself".into()));
     }
-    let calls_off = forecast::calls_off(state, force).map_err(objected)?;
-    let look = look(&api, state, source, &link.password).await?;
+    let calls_off = forecast::calls_off(state, force).map_err(standby_refusal)?;
+    let look = probe_source(&api, state, source, &link.password).await?;
     let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
     let cost = match look {
-        Ok(sight) => forecast::follow(snapshot.scene(), source, &sight, rewind, force).map_err(objected)?,
+        Ok(sight) => forecast::follow(snapshot.forecast_input(), source, &sight, rewind, force)
+            .map_err(standby_refusal)?,
         Err(_) if force => "whether their histories agree is not known".to_string(),
         Err(why) => {
             let what = format!("'{}' can't be asked: {why}", source.cluster);
@@ -146,29 +147,30 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     if dry_run {
         return Ok(done(state, format!("It would be done: {said}"), true));
     }
-    if ask_all::<bool>(&api, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
+    if call_all::<bool>(&api, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
         return Err(refuse("TAN0695", "no member could keep the link's password", "Look at their disks"));
     }
     Ok(done(&*submit(&api, change).await?, said, false))
 }
 
-pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> Answer<Done> {
+pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> HttpResult<CommandOutcome> {
     let asked = request.body()?;
     let state = api.shared.snapshot().state.clone();
     let look = match state.standby() {
         Some(follows) => {
             let password = standby_cluster::password(&api.dispatcher.local, &follows.source);
             let password = password.map_err(|why| refuse("TAN0695", &why, "Ask another member"))?;
-            look(&api, &state, &follows.source, password.reveal()).await?
+            probe_source(&api, &state, &follows.source, password.reveal()).await?
         }
         None => Err(String::new()),
     };
-    let (order, loss) = forecast::promote(api.shared.aged().scene(), &look, asked.force).map_err(objected)?;
+    let (order, loss) =
+        forecast::promote(api.shared.aged().forecast_input(), &look, asked.force).map_err(standby_refusal)?;
     if asked.dry_run {
         return Ok(done(&state, format!("It would be promoted: {loss}"), true));
     }
     if forecast::needs_consent(&state, order) && !asked.accept_loss {
-        return Err(refuse(LOSES, &loss, "--yes accepts that"));
+        return Err(refuse(LOSS_NOT_ACCEPTED, &loss, "--yes accepts that"));
     }
     let term = state.ctl.term;
     let state =
@@ -182,13 +184,13 @@ pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -
     Ok(done(&state, format!("it is being promoted: {loss}"), false))
 }
 
-async fn look(
+async fn probe_source(
     api: &ApiState,
     state: &Arc<ClusterState>,
     source: &Source,
     password: &str,
-) -> Answer<SourceProbe> {
-    let looks = ask_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
+) -> HttpResult<SourceProbe> {
+    let looks = call_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
         let what = "no member could look at the other cluster";
         return Err(refuse("TAN0695", what, "'tanist status' shows how they are"));
@@ -197,16 +199,17 @@ async fn look(
 }
 
 /// The answers of those members with a database that give one in time.
-async fn ask_all<T: DeserializeOwned + Send + 'static>(
+async fn call_all<T: DeserializeOwned + Send + 'static>(
     api: &ApiState,
     state: &Arc<ClusterState>,
     asked: StandbyCall,
 ) -> Vec<T> {
     let (mut all, snapshot) = (JoinSet::new(), api.shared.aged());
     let heard = snapshot.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);
-    for id in heard.filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_seat())) {
+    for id in heard.filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_membership()))
+    {
         let (dispatcher, state, node, call) =
-            (api.dispatcher.clone(), state.clone(), id.node.clone(), Call::Standby(asked.clone()));
+            (api.dispatcher.clone(), state.clone(), id.node.clone(), PeerCall::Standby(asked.clone()));
         all.spawn(async move {
             timeout(ANSWER_LIMIT, dispatcher.call_member(&state, &node, &call)).await.ok()?.ok()
         });

@@ -1,25 +1,25 @@
 //! This member's statistics as JSON, and the Prometheus metrics.
 
-use api::Vitals;
-use api::exposition::Form;
+use api::NodeStats;
+use api::exposition::MetricsFormat;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request};
+use crate::http::reply::{HttpResult, Request};
 use crate::telemetry::metrics::{MetricsInput, page};
 
-pub(crate) async fn vitals(api: ApiState, _: Request) -> Answer<Vitals> {
-    Ok(Vitals::clone(&*api.stats.vitals().await))
+pub(crate) async fn vitals(api: ApiState, _: Request) -> HttpResult<NodeStats> {
+    Ok(NodeStats::clone(&*api.stats.node_stats().await))
 }
 
 pub(crate) async fn metrics(State(api): State<ApiState>, headers: HeaderMap) -> Response {
-    let vitals = api.stats.vitals().await;
-    let form = Form::wanted(headers.get(ACCEPT).and_then(|v| v.to_str().ok()));
+    let vitals = api.stats.node_stats().await;
+    let form = MetricsFormat::wanted(headers.get(ACCEPT).and_then(|v| v.to_str().ok()));
     let snapshot = api.shared.aged();
-    let proxies = api.shared.presences();
+    let proxies = api.shared.proxy_statuses();
     let scene = MetricsInput {
         cluster: &api.config.cluster,
         snapshot: &snapshot,

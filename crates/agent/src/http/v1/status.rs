@@ -3,36 +3,36 @@
 use std::sync::LazyLock;
 
 use api::Status;
-use api::history::Entry;
+use api::history::HistoryEntry;
 use axum::extract::Query;
 use axum::http::header;
 use serde::Deserialize;
 
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Reply, Request, bad_request};
+use crate::http::reply::{HttpResult, Reply, Request, bad_request};
 
 /// Most history entries in one answer.
 pub const HISTORY_MAX: usize = 1000;
 
-pub(crate) async fn status(api: ApiState, _: Request) -> Answer<Status> {
+pub(crate) async fn status(api: ApiState, _: Request) -> HttpResult<Status> {
     Ok(api.shared.status(&api.shared.aged()))
 }
 
-pub(crate) async fn openapi(_: ApiState, _: Request) -> Answer<Reply<serde_json::Value>> {
+pub(crate) async fn openapi(_: ApiState, _: Request) -> HttpResult<Reply<serde_json::Value>> {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| api::endpoints::openapi::document().to_string());
     Ok(Reply::unchecked(([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str())))
 }
 
 #[derive(Deserialize)]
-struct Since {
+struct HistoryQuery {
     since: Option<u64>,
 }
 
-pub(crate) async fn history(api: ApiState, request: Request) -> Answer<Vec<Entry>> {
-    let Query(Since { since }) = Query::try_from_uri(&request.head.uri)
+pub(crate) async fn history(api: ApiState, request: Request) -> HttpResult<Vec<HistoryEntry>> {
+    let Query(HistoryQuery { since }) = Query::try_from_uri(&request.head.uri)
         .map_err(|_| bad_request("'since' is not a number", "Give a revision"))?;
     let snapshot = api.shared.snapshot();
     let since = since.unwrap_or(0);
     let entries = snapshot.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
-    Ok(entries.map(Entry::from).collect())
+    Ok(entries.map(HistoryEntry::from).collect())
 }

@@ -1,6 +1,6 @@
 //! Changes of the leader on request: switchover and manual failover.
 
-use api::requests::{Done, FailoverBody, SwitchoverBody};
+use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
 use cluster::Term;
 use cluster::command::{Change, Command};
 use cluster::rds::Observers;
@@ -10,12 +10,17 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out;
 use crate::http::ApiState;
-use crate::http::reply::{Answer, Request, SEE_STATUS, conflict, done, has_seat, submit, unwise};
+use crate::http::reply::{
+    HttpResult, Request, SEE_STATUS, conflict, done, forecast_refusal, require_membership, submit,
+};
 
-pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> Answer<Done> {
-    has_seat(&api)?;
+pub(crate) async fn switchover(
+    api: ApiState,
+    request: Request<SwitchoverBody>,
+) -> HttpResult<CommandOutcome> {
+    require_membership(&api)?;
     let asked = request.body()?;
-    let whom = foresee_switchover(&api, &asked).await?;
+    let whom = forecast_switchover(&api, &asked).await?;
     if asked.dry_run {
         let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
         let said = format!("It would go to {whom}: nothing acknowledged would be lost{except}");
@@ -30,7 +35,7 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
 /// Refuses at once what would only be called off later, and says to whom it
 /// would go. One that is for later is judged by what is agreed alone: who is
 /// healthy then, the leader sees then.
-async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Answer<String> {
+async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResult<String> {
     let snapshot = api.shared.snapshot();
     let me = &api.config.name;
     let judged = if asked.at_ms.is_some_and(|at| at > clock::unix_ms()) {
@@ -39,20 +44,20 @@ async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Answer<St
         judged.map(|_| asked.to.as_ref().map_or("the best standby then".to_string(), ToString::to_string))
     } else {
         let snapshot = fan_out::snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
-        forecast::switchover(snapshot.scene(), me, asked.to.as_ref()).map(|n| n.to_string())
+        forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref()).map(|n| n.to_string())
     };
     judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
 }
 
-pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> Answer<Done> {
+pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> HttpResult<CommandOutcome> {
     let state = submit(&api, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
     Ok(done(&state, "the switchover was called off", false))
 }
 
 /// The request may name the term that it is meant to end, so that a repetition
 /// of it finds another term and ends nothing.
-pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> Answer<Done> {
-    has_seat(&api)?;
+pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> HttpResult<CommandOutcome> {
+    require_membership(&api)?;
     let asked = request.body()?;
     let snapshot = api.shared.snapshot();
     if let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) {
@@ -64,7 +69,7 @@ pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> A
         to: asked.to,
         accept_loss: asked.accept_loss.into_iter().collect(),
     };
-    let forecast = forecast::failover(snapshot.scene(), &asked_for).map_err(unwise)?;
+    let forecast = forecast::failover(snapshot.forecast_input(), &asked_for).map_err(forecast_refusal)?;
     if asked.dry_run {
         return Ok(done(&snapshot.state, format!("It would be done: {forecast}"), true));
     }

@@ -3,11 +3,11 @@
 
 use std::collections::VecDeque;
 
-use api::history::Entry;
+use api::history::HistoryEntry;
 use cluster::command::Trigger;
-use cluster::incident::{Incident, Subject};
-use cluster::rds::step::Step;
-use cluster::state::Event;
+use cluster::incident::{Incident, IncidentSubject};
+use cluster::rds::step::FleetChange;
+use cluster::state::HistoryEvent;
 use cluster::{NodeId, Reason};
 use serde::Serialize;
 
@@ -17,7 +17,7 @@ pub const ENTRIES_MAX: usize = 400;
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct TimelineEntry {
     #[serde(flatten)]
-    pub entry: Entry,
+    pub entry: HistoryEntry,
     /// In one word.
     pub mark: &'static str,
     /// Whom it concerns.
@@ -33,12 +33,15 @@ fn is_zero(ms: &u64) -> bool {
 }
 
 /// The newest entries after `revision`, oldest first.
-pub(crate) fn entries(history: &VecDeque<Event>, revision: u64) -> impl Iterator<Item = TimelineEntry> {
+pub(crate) fn entries(
+    history: &VecDeque<HistoryEvent>,
+    revision: u64,
+) -> impl Iterator<Item = TimelineEntry> {
     let new = history.iter().filter(move |e| e.revision > revision);
     let left_out = new.clone().count().saturating_sub(ENTRIES_MAX);
     new.skip(left_out).map(|e| {
         let (mark, node) = mark(&e.reason);
-        TimelineEntry { entry: Entry::from(e), mark, node, silent_ms: silent_ms(&e.reason) }
+        TimelineEntry { entry: HistoryEntry::from(e), mark, node, silent_ms: silent_ms(&e.reason) }
     })
 }
 
@@ -47,7 +50,7 @@ fn silent_ms(reason: &Reason) -> u64 {
         return *silent_ms;
     }
     if let Reason::Rds(step) = reason
-        && let Step::Revoke { silent_ms, .. } = **step
+        && let FleetChange::Revoke { silent_ms, .. } = **step
     {
         return silent_ms;
     }
@@ -80,7 +83,7 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::RestartAsked { .. } | R::RestartCancelled { .. } => ("restart", None),
         R::Restarted(n) => ("restart", Some(n)),
         R::Planned(_) | R::Unplanned { .. } => ("plan", None),
-        R::Incident(Incident { subject: Subject::Standby(n), .. }) => ("member", Some(n)),
+        R::Incident(Incident { subject: IncidentSubject::Standby(n), .. }) => ("member", Some(n)),
         R::Incident(_) => ("outage", None),
         R::Raised { .. } => ("level", None),
         R::MayBeLost { leader, .. } => ("loss", Some(leader)),
@@ -89,14 +92,16 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
     (mark, node.map(ToString::to_string))
 }
 
-fn over_rds(step: &Step) -> (&'static str, Option<&NodeId>) {
+fn over_rds(step: &FleetChange) -> (&'static str, Option<&NodeId>) {
     match step {
-        Step::Revoke { .. } | Step::Abandon(_) => ("failure", None),
-        Step::Ask { .. } | Step::Reinstate => ("forced", None),
-        Step::Elect { candidate, .. } => ("elected", Some(candidate)),
-        Step::Open(primary) => ("opened", Some(primary)),
-        Step::Set(_) => ("settings", None),
-        Step::Try | Step::Depose | Step::Survey(_) | Step::Ordered(_) => ("member", None),
+        FleetChange::Revoke { .. } | FleetChange::Abandon(_) => ("failure", None),
+        FleetChange::Ask { .. } | FleetChange::Reinstate => ("forced", None),
+        FleetChange::Elect { candidate, .. } => ("elected", Some(candidate)),
+        FleetChange::Open(primary) => ("opened", Some(primary)),
+        FleetChange::Set(_) => ("settings", None),
+        FleetChange::Try | FleetChange::Depose | FleetChange::Survey(_) | FleetChange::Ordered(_) => {
+            ("member", None)
+        }
     }
 }
 

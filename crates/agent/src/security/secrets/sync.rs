@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::SecretManager;
 use crate::base::periodic::ROUND;
-use crate::rpc::{Call, SecretsCall, call_agent};
+use crate::rpc::{PeerCall, SecretsCall, call_agent};
 use crate::secret_rotation::state::{PendingFetch, SecretsState};
 
 /// After a look at the start that told nothing.
@@ -48,10 +48,10 @@ impl SecretManager {
         }
         let Some(member) = state.members.get(&leader) else { return Ok(false) };
         let address = &member.addresses.peers;
-        let ours = self.secret_store.known().standing();
+        let ours = self.secret_store.known().to_state();
         let theirs: SecretsState =
-            call_agent(&self.peers, address, &Call::Secrets(SecretsCall::Standing)).await?;
-        if ours != self.secret_store.known().standing() {
+            call_agent(&self.peers, address, &PeerCall::Secrets(SecretsCall::Standing)).await?;
+        if ours != self.secret_store.known().to_state() {
             return Ok(false); // The answer may be older than what we have.
         }
         if ours.has_missed(&theirs) || (first && ours.takes_forgotten(&theirs)) {
@@ -66,7 +66,7 @@ impl SecretManager {
     /// The others went on without us: the leader's agent sends us what is good now.
     async fn fetch(&self, leader: NodeId, address: &str, seen: SecretsState) -> Result<(), String> {
         *self.turn.lock().await = Some(PendingFetch { of: leader.clone(), seen });
-        call_agent::<bool>(&self.peers, address, &Call::Secrets(SecretsCall::Lack)).await?;
+        call_agent::<bool>(&self.peers, address, &PeerCall::Secrets(SecretsCall::Lack)).await?;
         tracing::warn!(%leader, "the cluster's passwords were replaced while this host was away; it has the new ones");
         Ok(())
     }

@@ -21,10 +21,10 @@ use postgres::{NodeDir, Programs, RunAs};
 use wal::control_file::ControlFile;
 
 use super::join::join_beside;
-use super::{HostError, HostLayout, found};
-use crate::security::token::Token;
+use super::{HostError, HostLayout, create_cluster};
+use crate::security::token::JoinToken;
 
-pub use running::{Running, find};
+pub use running::{RunningServer, find};
 
 /// Longest that the server may take to stop, in seconds: it writes a checkpoint, and its standbys get the rest.
 const STOP_SECONDS: u32 = 300;
@@ -84,7 +84,7 @@ pub(super) fn can_move(pgdata: &Path, to: &Path) -> Result<(), String> {
     moved
 }
 
-impl Running {
+impl RunningServer {
     /// Refuses what could only be found out once the server has been stopped.
     ///
     /// # Errors
@@ -190,7 +190,7 @@ impl Running {
 /// # Errors
 /// In one sentence; `HalfTaken` where it was begun.
 pub fn adopt(
-    running: &Running,
+    running: &RunningServer,
     place: &HostLayout,
     cluster: &str,
     name: &NodeId,
@@ -202,7 +202,8 @@ pub fn adopt(
     }
     running.check(place)?;
     let first = serde_json::to_vec(first).unwrap_or_default();
-    let path = found(&running.place(place), cluster, (name, Kind::Data), &first, Some(running.port))?;
+    let path =
+        create_cluster(&running.place(place), cluster, (name, Kind::Data), &first, Some(running.port))?;
     running.take(&place.data_dir)?;
     Ok(path)
 }
@@ -212,9 +213,9 @@ pub fn adopt(
 /// # Errors
 /// In one sentence; `HalfTaken` where it was begun.
 pub async fn join(
-    running: &Running,
+    running: &RunningServer,
     place: &HostLayout,
-    token: &Token,
+    token: &JoinToken,
 ) -> Result<(HostConfig, PathBuf), HostError> {
     if !running.standby {
         return Err(no(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use host_config::store::{Kind, Store};
+use host_config::store::{StoreKind, StoreSection};
 
 use super::HostError;
 use crate::membership::open_store::access;
@@ -14,13 +14,13 @@ const LOOK_LIMIT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// `Refused`.
-pub(crate) fn must_have_room(store: Option<&Store>, cluster: &str) -> Result<(), HostError> {
-    let Some(store) = store.filter(|s| s.kind == Kind::Etcd) else { return Ok(()) };
+pub(crate) fn must_have_room(store: Option<&StoreSection>, cluster: &str) -> Result<(), HostError> {
+    let Some(store) = store.filter(|s| s.kind == StoreKind::Etcd) else { return Ok(()) };
     store.check().map_err(|why| HostError::Refused(format!("TAN0002: this store can't be used: {why}")))?;
     let access = access(store);
     let look = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok::<_, std::io::Error>(runtime.block_on(store::etcd::look(&access, cluster, LOOK_LIMIT)))
+        Ok::<_, std::io::Error>(runtime.block_on(store::etcd::find_cluster(&access, cluster, LOOK_LIMIT)))
     };
     // On a thread of its own: whoever calls may have a runtime, which must not be blocked by another.
     let looked = std::thread::scope(|scope| scope.spawn(look).join());

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use cluster::NodeId;
 use cluster::command::{Addresses, Kind};
 use host_config::HostConfig;
-use peers::{Authorities, PeersError, certs, welcome};
+use peers::{PeersError, TrustStore, certs, enrollment};
 use postgres::Secrets;
 use wal::control_file::ControlFile;
 
 use super::{CONFIG, HostError, HostLayout, SharedFiles, bind_free_ports, bind_ports, settle};
 use crate::base::paths;
-use crate::membership::admit::{AdmitRequest, Answer, Welcome};
+use crate::membership::admit::{AdmitGrant, AdmitRequest, AdmitResponse};
 use crate::membership::bootstrap;
-use crate::security::token::Token;
+use crate::security::token::JoinToken;
 
 /// Joins the cluster that gave `token`; the configuration, and where it was written.
 ///
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
-pub async fn join(place: &HostLayout, token: &Token) -> Result<(HostConfig, PathBuf), HostError> {
+pub async fn join(place: &HostLayout, token: &JoinToken) -> Result<(HostConfig, PathBuf), HostError> {
     join_beside(place, token, None).await
 }
 
@@ -27,7 +27,7 @@ pub async fn join(place: &HostLayout, token: &Token) -> Result<(HostConfig, Path
 /// its system identifier.
 pub(super) async fn join_beside(
     place: &HostLayout,
-    token: &Token,
+    token: &JoinToken,
     brings: Option<(u16, u64)>,
 ) -> Result<(HostConfig, PathBuf), HostError> {
     place.must_be_free()?;
@@ -49,7 +49,7 @@ pub(super) async fn join_beside(
     config.join = welcome.agents.clone();
     config.store = welcome.etcd.as_ref().map(|e| e.configured(&place.dir));
     let secrets = Secrets::revealed(&welcome.passwords)?;
-    let authorities = Authorities::parse(&welcome.authorities, &welcome.keys)?;
+    let authorities = TrustStore::parse(&welcome.authorities, &welcome.keys)?;
     let common = SharedFiles { authorities, secrets, api_token: welcome.api_token, etcd: welcome.etcd };
     let path = settle(&config, &place.dir, &common, (&welcome.certificate, &key), b"")?;
     Ok((config, path))
@@ -59,7 +59,7 @@ pub(super) async fn join_beside(
 ///
 /// # Errors
 /// In one sentence; nothing has changed then.
-pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
+pub async fn renew(dir: &Path, token: &JoinToken) -> Result<NodeId, HostError> {
     let config = HostConfig::load(&dir.join(CONFIG))?;
     if (&config.cluster, &config.name) != (&token.cluster, &token.name) {
         return Err(HostError::OtherHost(format!(
@@ -84,30 +84,30 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
     let open = bind_free_ports(&config);
     let welcome = ask(token, asked).await?;
     drop(open);
-    Authorities::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
+    TrustStore::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
     certs::save_pair(&config.tls.cert, &config.tls.key, &welcome.certificate, &key)?;
     Ok(config.name)
 }
 
-fn application(token: &Token, request: String, addresses: Addresses, brings: u64) -> AdmitRequest {
+fn application(token: &JoinToken, request: String, addresses: Addresses, brings: u64) -> AdmitRequest {
     let (cluster, name, secret) = (token.cluster.clone(), token.name.clone(), token.secret.to_vec());
     AdmitRequest { cluster, name, secret, request, addresses, renews: false, brings, zone: String::new() }
 }
 
 /// Asks those whom the token names, one after the other, until one says yes or no.
-async fn ask(token: &Token, asked: AdmitRequest) -> Result<Welcome, HostError> {
+async fn ask(token: &JoinToken, asked: AdmitRequest) -> Result<AdmitGrant, HostError> {
     let question = serde_json::to_vec(&asked).unwrap_or_default();
     let authority = hex::encode(token.authority);
     let mut silent = Vec::new();
     for address in &token.ask {
-        let answer = match welcome::ask(address, &authority, &question).await {
+        let answer = match enrollment::ask(address, &authority, &question).await {
             Ok(answer) => answer,
             Err(why) => {
                 silent.push(told(&why));
                 continue;
             }
         };
-        match serde_json::from_slice::<Answer>(&answer) {
+        match serde_json::from_slice::<AdmitResponse>(&answer) {
             Ok(Ok(welcome)) => return Ok(welcome),
             // That one can't sign; another can.
             Ok(Err(why)) if why.starts_with("TAN0641") => silent.push(why),

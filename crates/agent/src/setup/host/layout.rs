@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
-use host_config::store::Store;
-use host_config::{Hooks, HostConfig, Listen, Postgres, ProxyPorts, Tls, host_port};
+use host_config::store::StoreSection;
+use host_config::{Hooks, HostConfig, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles, host_port};
 
 use super::{CONFIG, HostError};
 
@@ -53,7 +53,7 @@ pub struct HostLayout {
     /// Where it stands, for rules that name zones.
     pub zone: String,
     /// The etcd that is to keep the state of a cluster that begins here; who joins is told.
-    pub store: Option<Store>,
+    pub store: Option<StoreSection>,
 }
 
 /// On every address of the host.
@@ -116,7 +116,7 @@ impl HostLayout {
         let tls = |file: &str| self.dir.join(file);
         let data = kind == Kind::Data;
         let bin_dir = self.pg_bin.clone();
-        let server = |bin_dir| Postgres {
+        let server = |bin_dir| PostgresSection {
             bin_dir,
             port: self.ports.postgres,
             listen: near.iter().map(|h| if is_everywhere(h) { "*".to_string() } else { h.clone() }).collect(),
@@ -144,15 +144,15 @@ impl HostLayout {
             allow_drills: false,
             traces: None,
             hooks: Hooks::default(),
-            replica: host_config::replica::Replica::default(),
+            replica: host_config::replica::ReplicaSection::default(),
             virtual_ip: None,
             zone: self.zone.clone(),
             priority: 0,
             wal_max_mb: host_config::wal_max_mb(),
-            listen: Listen { api: at(&near, self.ports.api), peers: at(&hosts, self.ports.peers) },
+            listen: ListenAddresses { api: at(&near, self.ports.api), peers: at(&hosts, self.ports.peers) },
             api: host_config::ApiAccess::default(),
             postgres_tls: None,
-            tls: Tls { ca: tls("ca.crt"), cert: tls("node.crt"), key: tls("node.key") },
+            tls: TlsFiles { ca: tls("ca.crt"), cert: tls("node.crt"), key: tls("node.key") },
             store: None,
             postgres: if data { Some(server(bin_dir.ok_or(HostError::NoPostgres)?)) } else { None },
             proxy: (data && self.proxy).then_some(proxy),
@@ -165,7 +165,7 @@ impl HostLayout {
 pub(super) fn listened_on(config: &HostConfig) -> Vec<String> {
     let agent = [&config.listen.peers, &config.listen.api];
     let mut all: Vec<String> =
-        agent.into_iter().flat_map(|l| host_config::each(l)).map(ToString::to_string).collect();
+        agent.into_iter().flat_map(|l| host_config::split_addresses(l)).map(ToString::to_string).collect();
     let server = config.postgres.iter().flat_map(|p| p.listen.iter().map(|h| (h, p.port)));
     let proxy =
         config.proxy.iter().flat_map(|p| p.listen.iter().flat_map(|h| [(h, p.write_port), (h, p.read_port)]));

@@ -22,15 +22,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::HostError;
 use super::unit::{self, UNIT, systemctl};
 
-pub use plain::Plain;
+pub use plain::UnmanagedServer;
 
 /// Longest that a guard may take to end: it drains the proxy and waits for the shutdown checkpoint.
 const END_LIMIT: Duration = Duration::from_secs(900);
 
 /// A host that is about to leave.
-pub struct Release {
+pub struct HostRelease {
     /// What its server becomes; a witness has none.
-    pub server: Option<Plain>,
+    pub server: Option<UnmanagedServer>,
     config: PathBuf,
     lock: PathBuf,
     guard: Pid,
@@ -38,12 +38,16 @@ pub struct Release {
     under_systemd: bool,
 }
 
-impl Release {
+impl HostRelease {
     /// Finds out all that is needed, and changes nothing. `config` is the file that `host` is from.
     ///
     /// # Errors
     /// `NotToRelease`.
-    pub async fn look(host: &HostConfig, config: &Path, to: Option<&Path>) -> Result<Release, HostError> {
+    pub async fn inspect(
+        host: &HostConfig,
+        config: &Path,
+        to: Option<&Path>,
+    ) -> Result<HostRelease, HostError> {
         let lock = host.data_dir.join(LOCK_FILE);
         let pid = fs::read_to_string(&lock).unwrap_or_default();
         let guard = pid.trim().parse().ok().and_then(Pid::from_raw).filter(|_| is_held(&lock));
@@ -51,10 +55,10 @@ impl Release {
         let main = || systemctl(&["show", "--value", "-p", "MainPID", UNIT]);
         let under_systemd = unit::is_booted() && main().is_ok_and(|main| main == pid.trim());
         let server = match &host.postgres {
-            Some(server) => Some(Plain::look(host, server, to, under_systemd).await?),
+            Some(server) => Some(UnmanagedServer::inspect(host, server, to, under_systemd).await?),
             None => None,
         };
-        Ok(Release { server, config: config.to_owned(), lock, guard, under_systemd })
+        Ok(HostRelease { server, config: config.to_owned(), lock, guard, under_systemd })
     }
 
     /// Ends Tanist here. Its configuration goes first, so that no supervisor brings it back.
@@ -78,7 +82,7 @@ impl Release {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.server.as_ref().map_or(Ok(()), Plain::is_as_seen)
+        self.server.as_ref().map_or(Ok(()), UnmanagedServer::is_as_seen)
     }
 
     /// After `stop`: the host stays a member, because of `why`.

@@ -21,7 +21,7 @@ pub const STEER: &str = include_str!("../../../../../packaging/systemd/tanist-st
 /// The drop-in for a unit in which PostgreSQL stays.
 pub const POSTGRES: &str = include_str!("../../../../../packaging/systemd/postgres.conf");
 /// Folders in which an operator's or a package's unit may be, the first is ours to write to.
-const FOLDERS: [&str; 3] =
+const DIRECTORIES: [&str; 3] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
 
 /// Whether systemd runs here; see `sd_booted(3)`.
@@ -39,10 +39,10 @@ pub fn install(config: &Path) -> bool {
         return false;
     }
     let file = |folder: &str| Path::new(folder).join(format!("{UNIT}.service"));
-    if FOLDERS.iter().any(|f| file(f).exists()) {
+    if DIRECTORIES.iter().any(|f| file(f).exists()) {
         return true;
     }
-    text(MEMBER, Some(config)).is_ok_and(|text| std::fs::write(file(FOLDERS[0]), text).is_ok())
+    text(MEMBER, Some(config)).is_ok_and(|text| std::fs::write(file(DIRECTORIES[0]), text).is_ok())
 }
 
 /// One of the texts above, for this program, and for `config` where that is not at its usual place.

@@ -1,14 +1,14 @@
 //! The cluster as this agent sees it: who leads, whether writes are taken, what the next
 //! failure would cost, and who is heard.
 
-use api::exposition::Page;
+use api::exposition::MetricsPage;
 use api::proxies::ProxyStatus;
 use api::status::{MemberStatus, Status};
 
 use super::{MetricsInput, seconds, states};
 use crate::base::snapshot::Snapshot;
 
-pub(super) fn write(page: &mut Page, scene: &MetricsInput<'_>) {
+pub(super) fn write(page: &mut MetricsPage, scene: &MetricsInput<'_>) {
     let snapshot = scene.snapshot;
     let status = snapshot.status();
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
@@ -22,7 +22,7 @@ pub(super) fn write(page: &mut Page, scene: &MetricsInput<'_>) {
     proxies(page, scene.proxies);
 }
 
-fn proxies(page: &mut Page, all: &[ProxyStatus]) {
+fn proxies(page: &mut MetricsPage, all: &[ProxyStatus]) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&ProxyStatus) -> Vec<(&'static str, f64)>| {
         page.family(name, "gauge", help);
         for p in all {
@@ -47,7 +47,7 @@ fn proxies(page: &mut Page, all: &[ProxyStatus]) {
     });
 }
 
-fn control(page: &mut Page, s: &Status, me: &str) {
+fn control(page: &mut MetricsPage, s: &Status, me: &str) {
     let role = s.members.iter().find(|m| m.name == me).map_or("", |m| m.role.as_str());
     let roles = ["leader", "standby", "witness", "wal-witness"];
     states(page, "role", "1 for what this node is.", &roles, role);
@@ -70,7 +70,7 @@ fn control(page: &mut Page, s: &Status, me: &str) {
     page.one("degraded", "gauge", degraded, u8::from(s.degraded));
 }
 
-fn outlook(page: &mut Page, s: &Status) {
+fn outlook(page: &mut MetricsPage, s: &Status) {
     let may_fail = "Hosts that may fail at once, whichever they are, and writes go on.";
     page.one("failures_survivable", "gauge", may_fail, s.outlook.may_fail);
     page.family("promotion_seconds", "gauge", "How long writes would be away if the leader were lost now.");
@@ -79,7 +79,7 @@ fn outlook(page: &mut Page, s: &Status) {
     page.one("at_risk_bytes", "gauge", at_risk, s.outlook.at_risk_bytes);
 }
 
-fn members(page: &mut Page, s: &Status, snapshot: &Snapshot, me: &str) {
+fn members(page: &mut MetricsPage, s: &Status, snapshot: &Snapshot, me: &str) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&MemberStatus) -> f64| {
         page.family(name, "gauge", help);
         // Instances of RDS have no agent.

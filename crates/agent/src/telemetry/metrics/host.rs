@@ -2,13 +2,13 @@
 
 use std::fmt::Display;
 
-use api::Vitals;
-use api::exposition::Page;
-use api::vitals::{Disk, Process, Server, Store, Stream};
+use api::NodeStats;
+use api::exposition::MetricsPage;
+use api::node_stats::{DiskStats, ProcessStats, ReplicationStats, ServerStats, StoreStats};
 
 use super::seconds;
 
-pub(super) fn write(page: &mut Page, v: &Vitals, has_server: bool) {
+pub(super) fn write(page: &mut MetricsPage, v: &NodeStats, has_server: bool) {
     if has_server {
         let up = "1 while this node's PostgreSQL answers.";
         gauge(page, "postgres_up", up, u8::from(v.server.is_some()));
@@ -26,15 +26,15 @@ pub(super) fn write(page: &mut Page, v: &Vitals, has_server: bool) {
     store(page, &v.store);
 }
 
-fn gauge(page: &mut Page, name: &str, help: &str, value: impl Display) {
+fn gauge(page: &mut MetricsPage, name: &str, help: &str, value: impl Display) {
     page.one(name, "gauge", help, value);
 }
 
-fn counter(page: &mut Page, name: &str, help: &str, value: impl Display) {
+fn counter(page: &mut MetricsPage, name: &str, help: &str, value: impl Display) {
     page.one(name, "counter", help, value);
 }
 
-fn server(page: &mut Page, s: &Server) {
+fn server(page: &mut MetricsPage, s: &ServerStats) {
     gauge(page, "postgres_version", "Its version: 150018 is 15.18.", s.version);
     gauge(page, "postgres_start_time_seconds", "When it started, Unix seconds.", seconds(s.started_ms));
     gauge(page, "postgres_in_recovery", "1 while it is a standby.", u8::from(s.in_recovery));
@@ -52,7 +52,7 @@ fn server(page: &mut Page, s: &Server) {
     }
 }
 
-fn sessions(page: &mut Page, s: &Server) {
+fn sessions(page: &mut MetricsPage, s: &ServerStats) {
     gauge(page, "sessions", "Sessions of clients.", s.sessions);
     gauge(page, "sessions_max", "Its max_connections.", s.sessions_max);
     gauge(page, "sessions_active", "Sessions that run a statement.", s.active);
@@ -62,9 +62,9 @@ fn sessions(page: &mut Page, s: &Server) {
     gauge(page, "oldest_transaction_seconds", oldest, seconds(s.oldest_transaction_ms));
 }
 
-fn streams(page: &mut Page, s: &Server) {
+fn streams(page: &mut MetricsPage, s: &ServerStats) {
     // Members have names of their own; of others that share one, the farthest behind stands for all.
-    let mut all: Vec<&Stream> = s.streams.iter().collect();
+    let mut all: Vec<&ReplicationStats> = s.streams.iter().collect();
     all.sort_by_key(|one| (&one.name, std::cmp::Reverse(one.flush_lag_bytes)));
     all.dedup_by_key(|one| &one.name);
     page.family("stream_state", "gauge", "1 for each standby that streams from here, with its state.");
@@ -100,7 +100,7 @@ fn streams(page: &mut Page, s: &Server) {
     }
 }
 
-fn slots(page: &mut Page, s: &Server) {
+fn slots(page: &mut MetricsPage, s: &ServerStats) {
     page.family("slot_active", "gauge", "1 while somebody uses the replication slot.");
     s.slots.iter().for_each(|one| page.value("slot_active", &[("slot", &one.name)], u8::from(one.active)));
     page.family("slot_retained_bytes", "gauge", "WAL that is kept for the replication slot.");
@@ -113,13 +113,13 @@ fn slots(page: &mut Page, s: &Server) {
     }
 }
 
-fn disk(page: &mut Page, d: &Disk) {
+fn disk(page: &mut MetricsPage, d: &DiskStats) {
     gauge(page, "disk_free_bytes", "Room where the node's data is.", d.free_bytes);
     gauge(page, "disk_size_bytes", "Size of that file system.", d.total_bytes);
     gauge(page, "wal_files_bytes", "What the files of the WAL take.", d.wal_bytes);
 }
 
-fn agent(page: &mut Page, a: &Process) {
+fn agent(page: &mut MetricsPage, a: &ProcessStats) {
     gauge(page, "agent_resident_bytes", "Memory of the agent.", a.resident_bytes);
     counter(page, "agent_cpu_seconds_total", "Processor time of the agent.", a.cpu_seconds);
     gauge(page, "agent_start_time_seconds", "When the agent started, Unix seconds.", seconds(a.started_ms));
@@ -127,7 +127,7 @@ fn agent(page: &mut Page, a: &Process) {
     counter(page, "agent_late_turns_total", late, a.late_turns);
 }
 
-fn store(page: &mut Page, s: &Store) {
+fn store(page: &mut MetricsPage, s: &StoreStats) {
     let leader = "1 while this node's part of the store knows a leader: without one nothing is agreed.";
     gauge(page, "store_has_leader", leader, u8::from(s.leader.is_some()));
     gauge(page, "store_voters", "Members that vote in the store.", s.voters.len());

@@ -3,9 +3,9 @@
 //! Read from the agreed history, so every agent says the same, whenever it began. That
 //! history forgets after a thousand events: what is counted in it is no counter.
 
-use api::exposition::Page;
+use api::exposition::MetricsPage;
 use cluster::command::Trigger;
-use cluster::state::Event;
+use cluster::state::HistoryEvent;
 use cluster::{ClusterState, NodeId, Reason, Term};
 
 use super::seconds;
@@ -24,7 +24,7 @@ fn reason(trigger: &Trigger) -> &'static str {
 }
 
 /// One change of leaders that ended well; moments in Unix milliseconds.
-struct Change<'a> {
+struct CompletedLeaderChange<'a> {
     trigger: &'a Trigger,
     from: String,
     to: String,
@@ -35,7 +35,7 @@ struct Change<'a> {
     opened: u64,
 }
 
-pub(super) fn write(page: &mut Page, state: &ClusterState) {
+pub(super) fn write(page: &mut MetricsPage, state: &ClusterState) {
     let elections = state.elections.len();
     page.one("elections_total", "counter", "Elections since the cluster was made.", elections);
     let triggers: Vec<&str> = state.history.iter().filter_map(began).map(|(t, _)| reason(t)).collect();
@@ -59,7 +59,7 @@ pub(super) fn write(page: &mut Page, state: &ClusterState) {
 }
 
 /// Where clocks of two hosts are apart, a part may seem to take no time.
-fn phases(c: &Change<'_>) -> [(&'static str, u64); 4] {
+fn phases(c: &CompletedLeaderChange<'_>) -> [(&'static str, u64); 4] {
     let silence = if let Trigger::Missed { silent_ms, .. } = c.trigger { *silent_ms } else { 0 };
     let handover = c.asked.filter(|_| matches!(c.trigger, Trigger::HandedOver { .. }));
     [
@@ -70,29 +70,29 @@ fn phases(c: &Change<'_>) -> [(&'static str, u64); 4] {
     ]
 }
 
-fn began(e: &Event) -> Option<(&Trigger, Option<&NodeId>)> {
+fn began(e: &HistoryEvent) -> Option<(&Trigger, Option<&NodeId>)> {
     let Reason::TermBegan { trigger, old_leader } = &e.reason else { return None };
     Some((trigger, old_leader.as_ref()))
 }
 
 /// When a switchover that was asked for was to begin.
-fn asked(e: &Event) -> Option<u64> {
+fn asked(e: &HistoryEvent) -> Option<u64> {
     let Reason::SwitchoverAsked { at_ms, .. } = &e.reason else { return None };
     Some(at_ms.unwrap_or(0).max(e.at_ms))
 }
 
 /// The newest change whose term took writes.
-fn last(state: &ClusterState) -> Option<Change<'_>> {
+fn last(state: &ClusterState) -> Option<CompletedLeaderChange<'_>> {
     let opened = state.history.iter().rfind(|e| matches!(e.reason, Reason::Opened { .. }))?;
     let of = |term: Term| state.history.iter().filter(move |e| e.term == term);
     let elected = of(opened.term).find(|e| matches!(e.reason, Reason::Elected { .. }))?;
     let Reason::Elected { leader, .. } = &elected.reason else { return None };
     let (first, (trigger, old)) = of(opened.term).find_map(|e| began(e).map(|b| (e, b)))?;
     // Asked for once, and again when the leader chose whom it goes to: what was called off is over.
-    let called_off = |e: &Event| matches!(e.reason, Reason::SwitchoverCancelled(_));
+    let called_off = |e: &HistoryEvent| matches!(e.reason, Reason::SwitchoverCancelled(_));
     let before = state.history.iter().rev().filter(|e| e.revision < first.revision);
     let before = before.take_while(|e| e.term.next() == opened.term && !called_off(e));
-    Some(Change {
+    Some(CompletedLeaderChange {
         trigger,
         from: old.map(ToString::to_string).unwrap_or_default(),
         to: leader.to_string(),
@@ -112,7 +112,7 @@ mod tests {
     fn told(events: Vec<(u64, Reason)>) -> Vec<(&'static str, u64)> {
         let event = |(i, (term, reason)): (usize, (u64, Reason))| {
             let (by, i) = (NodeId::new("n1").unwrap(), i as u64 + 1);
-            Event { at_ms: 1_000 * i, revision: i, term: Term(term), by, reason }
+            HistoryEvent { at_ms: 1_000 * i, revision: i, term: Term(term), by, reason }
         };
         let history = events.into_iter().enumerate().map(event).collect();
         let state = ClusterState { history, ..ClusterState::default() };

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::vitals::{Disk, Server, Slot, Stream};
+use api::node_stats::{DiskStats, ReplicationStats, ServerStats, SlotStats};
 use cluster::command::{Kind, Member, MemberState, Trigger};
-use cluster::report::{Leading, Report, StandbyProgress};
-use cluster::state::{Event, Phase};
+use cluster::report::{LeaderReport, Report, StandbyProgress};
+use cluster::state::{HistoryEvent, Phase};
 use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, SyncRule, Term, Timeline};
 
 use super::*;
@@ -45,7 +45,7 @@ fn state() -> ClusterState {
     state.rules.push(ActiveRule { term: Term(2), leader: id("n2"), sub: 1, rule, mode });
     let event = |(i, reason): (usize, Reason)| {
         let by = NodeId::new("n3").unwrap();
-        Event { at_ms: 1_000 + 50 * i as u64, revision: i as u64 + 1, term: Term(2), by, reason }
+        HistoryEvent { at_ms: 1_000 + 50 * i as u64, revision: i as u64 + 1, term: Term(2), by, reason }
     };
     let missed = Trigger::Missed { by: BTreeSet::from([id("n2").node, id("n3").node]), silent_ms: 520 };
     state.history = leader_change(missed).into_iter().enumerate().map(event).collect();
@@ -64,26 +64,32 @@ fn snapshot() -> Snapshot {
         replay_lag_ms: 0,
     };
     let standbys = vec![row(id("n3"))];
-    let leading = Leading { writable: true, end: Lsn(100), standbys, ..Leading::default() };
+    let leading = LeaderReport { writable: true, end: Lsn(100), standbys, ..LeaderReport::default() };
     let own = Report { leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
     let reports = [(own, 0), (Report::first(id("n3")), 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
     Snapshot { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Snapshot::default() }
 }
 
-fn vitals() -> Vitals {
-    let stream = |name: &str, flush_lag_bytes| Stream {
+fn vitals() -> NodeStats {
+    let stream = |name: &str, flush_lag_bytes| ReplicationStats {
         name: name.to_string(),
         state: "streaming".to_string(),
         flush_lag_bytes,
-        ..Stream::default()
+        ..ReplicationStats::default()
     };
     let streams = vec![stream("n3", 0), stream("backup", 7), stream("backup", 9)];
-    let slot = Slot { name: "tanist_n3_1".into(), wal_status: "reserved".into(), ..Slot::default() };
-    let server = Server { streams, slots: vec![slot], database_bytes: 7, ..Server::default() };
-    Vitals { node: "n2".into(), server: Some(server), disk: Some(Disk::default()), ..Vitals::default() }
+    let slot =
+        SlotStats { name: "tanist_n3_1".into(), wal_status: "reserved".into(), ..SlotStats::default() };
+    let server = ServerStats { streams, slots: vec![slot], database_bytes: 7, ..ServerStats::default() };
+    NodeStats {
+        node: "n2".into(),
+        server: Some(server),
+        disk: Some(DiskStats::default()),
+        ..NodeStats::default()
+    }
 }
 
-fn whole(form: Form) -> String {
+fn whole(form: MetricsFormat) -> String {
     let proxy =
         ProxyStatus { name: "app1".into(), clients: 40, held: 12, wait_ms: 300, ..Default::default() };
     let scene = MetricsInput { cluster: "shop", snapshot: &snapshot(), vitals: &vitals(), proxies: &[proxy] };
@@ -94,9 +100,11 @@ fn whole(form: Form) -> String {
 fn a_witness_misses_no_server() {
     let mut snapshot = snapshot();
     let up = |snapshot: &Snapshot| {
-        let vitals = Vitals { node: "n3".to_string(), ..Vitals::default() };
-        let text =
-            page(&MetricsInput { cluster: "shop", snapshot, vitals: &vitals, proxies: &[] }, Form::Text);
+        let vitals = NodeStats { node: "n3".to_string(), ..NodeStats::default() };
+        let text = page(
+            &MetricsInput { cluster: "shop", snapshot, vitals: &vitals, proxies: &[] },
+            MetricsFormat::Text,
+        );
         text.lines().find_map(|l| l.strip_prefix("tanist_postgres_up")).map(|l| l.ends_with(" 1"))
     };
     assert_eq!(up(&snapshot), Some(false));
@@ -119,12 +127,12 @@ fn every_figure_is_explained_and_every_explained_one_is_there() {
         Some((name.to_string(), rest.split_once(" |")?.0.to_string()))
     };
     let explained: BTreeSet<_> = text.lines().filter_map(row).collect();
-    assert_eq!(families(&whole(Form::Text)), explained);
+    assert_eq!(families(&whole(MetricsFormat::Text)), explained);
 }
 
 #[test]
 fn no_series_is_there_twice() {
-    for form in [Form::Text, Form::OpenMetrics] {
+    for form in [MetricsFormat::Text, MetricsFormat::OpenMetrics] {
         let text = whole(form);
         let mut seen = BTreeSet::new();
         for line in text.lines().filter(|l| !l.starts_with('#')) {
@@ -138,7 +146,7 @@ fn no_series_is_there_twice() {
 
 #[test]
 fn a_failover_is_told_with_its_parts() {
-    let text = whole(Form::Text);
+    let text = whole(MetricsFormat::Text);
     for said in [
         "role=\"leader\"} 1",
         "tanist_writable{cluster=\"shop\",node=\"n2\"} 1",

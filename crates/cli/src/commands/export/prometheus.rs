@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use api::{Client, Status};
+use integrations::text::{one_line, yaml};
 use itertools::Itertools;
-use neighbours::text::{one_line, yaml};
 use serde::Serialize;
 
 /// The rules, so that the program alone is enough to have them.
@@ -40,7 +40,7 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
 
 /// Targets that share their labels, as `file_sd_configs` reads them.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Group {
+struct TargetGroup {
     targets: Vec<String>,
     labels: Labels,
 }
@@ -51,14 +51,15 @@ struct Labels {
     cluster: String,
 }
 
-fn groups(status: &Status, proxies: &[String]) -> Vec<Group> {
+fn groups(status: &Status, proxies: &[String]) -> Vec<TargetGroup> {
     let agents = status.members.iter().map(|m| m.api.clone()).filter(|api| !api.is_empty()).collect();
     let jobs = [("tanist", agents), ("tanist-proxy", proxies.to_vec())];
-    let group = |(job, targets)| Group { targets, labels: Labels { job, cluster: status.cluster.clone() } };
+    let group =
+        |(job, targets)| TargetGroup { targets, labels: Labels { job, cluster: status.cluster.clone() } };
     jobs.into_iter().map(group).filter(|g| !g.targets.is_empty()).collect()
 }
 
-fn scrape(status: &Status, groups: &[Group]) -> String {
+fn scrape(status: &Status, groups: &[TargetGroup]) -> String {
     let mut out = vec![
         format!(
             "# Figures of the cluster {}. For prometheus.yml, or a file that scrape_config_files names.",

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, anyhow, bail};
 use api::{Client, Status};
-use neighbours::haproxy::{Check, Listeners};
-use neighbours::libpq::{Want, strings};
-use neighbours::{Address, Server};
+use integrations::haproxy::{HealthCheck, Listeners};
+use integrations::libpq::{SessionTarget, strings};
+use integrations::{Address, Server};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -90,16 +90,16 @@ fn servers(status: &Status) -> Result<Vec<Server>> {
 pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<String> {
     let status = client.current_status().await?;
     let servers = servers(&status)?;
-    let check = args.login.clone().map_or(Check::Http, Check::Login);
+    let check = args.login.clone().map_or(HealthCheck::Http, HealthCheck::Login);
     let deaf: Vec<&str> = servers.iter().filter(|s| s.api.is_none()).map(|s| s.name.as_str()).collect();
-    if check == Check::Http && !deaf.is_empty() {
+    if check == HealthCheck::Http && !deaf.is_empty() {
         bail!(
             "TAN0815: the agents of {} answer on their own hosts only, so HAProxy can't ask them. Set 'listen.api' in their configurations to an address that it reaches, or give --login ROLE",
             deaf.join(", ")
         );
     }
     let doors = Listeners { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
-    let text = neighbours::haproxy::config(&status.cluster, &servers, &check, &doors)
+    let text = integrations::haproxy::config(&status.cluster, &servers, &check, &doors)
         .map_err(|why| unwritable(&why))?;
     Ok(if json { serde_json::to_string(&text)? } else { text })
 }
@@ -112,13 +112,13 @@ pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
             "TAN0816: nobody leads now, so there is no server to name. Ask again when 'tanist status' names a leader"
         );
     };
-    let text = neighbours::pgbouncer::ini(&status.cluster, &leader.postgres, None);
+    let text = integrations::pgbouncer::ini(&status.cluster, &leader.postgres, None);
     Ok(if json { serde_json::to_string(&text)? } else { text })
 }
 
 pub async fn libpq(client: &Client, args: &LibpqArgs, json: bool) -> Result<String> {
     let status = client.current_status().await?;
-    let want = if args.read { Want::Read } else { Want::Write };
+    let want = if args.read { SessionTarget::Read } else { SessionTarget::Write };
     let all = strings(&servers(&status)?, want, &args.user, &args.database);
     let chosen: Vec<_> = all.iter().filter(|s| args.driver.as_ref().is_none_or(|d| d == s.driver)).collect();
     if chosen.iter().any(|s| s.text.contains(char::is_control)) {

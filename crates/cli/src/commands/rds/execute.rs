@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use cluster::rds::observation::NOT_FOUND;
 use cluster::rds::step::{RdsAction, RdsRequest};
-use failover::rds::events::Stage;
+use failover::rds::events::RecoveryEvent;
 use failover::rds::status::is_settled;
 use rds::{Aws, Error};
 use serde_json::json;
@@ -28,7 +28,7 @@ const ABANDONED: &str = "failover-abandoned";
 const RECOVERED: &str = "recovered-without-failover";
 
 /// One change.
-pub struct Plan {
+pub struct RdsPlan {
     pub order: RdsRequest,
     /// What it costs in time.
     pub time: String,
@@ -55,7 +55,12 @@ pub struct ExecuteArgs {
     timeout: Option<Duration>,
 }
 
-pub async fn execute(aws: &Aws, plan: &Plan, options: &ExecuteArgs, globals: &Globals) -> Result<ExitCode> {
+pub async fn execute(
+    aws: &Aws,
+    plan: &RdsPlan,
+    options: &ExecuteArgs,
+    globals: &Globals,
+) -> Result<ExitCode> {
     let what = plan.order.to_string();
     let description = match plan.is_begun {
         true => {
@@ -107,7 +112,12 @@ fn expected(deed: &RdsAction) -> (&'static str, &'static str, u64) {
     }
 }
 
-async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<String>) -> Result<String> {
+async fn wait(
+    aws: &Aws,
+    plan: &RdsPlan,
+    limit: Option<Duration>,
+    states: &mut Vec<String>,
+) -> Result<String> {
     let (name, sign, minutes) = expected(&plan.order.deed);
     let (began, limit) = (Instant::now(), limit.unwrap_or(Duration::from_secs(60 * minutes)));
     let watching = async {
@@ -156,7 +166,7 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
 }
 
 /// RDS's state, and what to say if it is done.
-async fn poll(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error> {
+async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Error> {
     let (id, deed) = (&plan.order.id, &plan.order.deed);
     if let RdsAction::FailOverCluster(to) = deed {
         let now = aws.cluster(id).await?;
@@ -194,14 +204,16 @@ async fn poll(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
         RdsAction::FailOver => {
             let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
             let has = |stage| {
-                events.iter().any(|e| e.at_ms > plan.after_ms && Stage::of(&e.message) == Some(stage))
+                events.iter().any(|e| e.at_ms > plan.after_ms && RecoveryEvent::of(&e.message) == Some(stage))
             };
-            let is_over = has(Stage::Completed);
-            if !is_over && !plan.is_begun && has(Stage::Refused) {
+            let is_over = has(RecoveryEvent::Completed);
+            if !is_over && !plan.is_begun && has(RecoveryEvent::Refused) {
                 return Ok((ABANDONED.into(), None));
             }
-            let has_recovered = Stage::current(&events, |event| &event.message)
-                .is_some_and(|(stage, event)| stage == Stage::Recovered && event.at_ms > plan.after_ms);
+            let has_recovered =
+                RecoveryEvent::current(&events, |event| &event.message).is_some_and(|(stage, event)| {
+                    stage == RecoveryEvent::Recovered && event.at_ms > plan.after_ms
+                });
             if !is_over && plan.is_begun && has_recovered {
                 return Ok((RECOVERED.into(), None));
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster::rds::InstanceId;
-use rds::{Aws, Error, Point};
+use rds::{Aws, Error, MetricPoint};
 use serde_json::json;
 
 use crate::output::{self, lasted, now_ms, sparkline};
@@ -15,16 +15,16 @@ const MINUTE: Duration = Duration::from_secs(60);
 const COLUMNS: u64 = 30;
 const LAG: &str = "ReplicaLag";
 /// Longest wait for what a command can do without.
-const SOON: Duration = Duration::from_secs(5);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An answer from a region that may be down, or why there is none.
-pub async fn soon<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-    rds::answer_within(SOON, call).await
+pub async fn with_short_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    rds::answer_within(SHORT_TIMEOUT, call).await
 }
 
 /// By CloudWatch, if it has a value of the last minutes. RDS says -1 while it does not know.
 pub async fn lag_seconds(aws: &Aws, id: &InstanceId) -> Option<f64> {
-    let newest = soon(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
+    let newest = with_short_timeout(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
     Some(newest.value).filter(|seconds| *seconds >= 0.0)
 }
 
@@ -49,7 +49,10 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
         let asked = aws.series(of, metric, last, Duration::from_secs(period_s));
         let points = match of.region == id.region {
             true => asked.await?,
-            false => soon(asked).await.inspect_err(|why| eprintln!("{of}: {why}")).unwrap_or_default(),
+            false => with_short_timeout(asked)
+                .await
+                .inspect_err(|why| eprintln!("{of}: {why}"))
+                .unwrap_or_default(),
         };
         let title = if of == id { metric.to_string() } else { format!("{metric} {}", of.name) };
         rows.push(
@@ -63,7 +66,7 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
 }
 
 /// A period without a point stays empty: that is when the instance was down.
-fn plotted(metric: &str, points: &[Point], columns: u64, period_s: u64) -> Vec<String> {
+fn plotted(metric: &str, points: &[MetricPoint], columns: u64, period_s: u64) -> Vec<String> {
     let (Some(last), now) = (points.last(), now_ms()) else { return vec!["no data".into()] };
     let known = || points.iter().filter(|point| point.value >= 0.0);
     let column = |ago| {

@@ -8,7 +8,7 @@ use api::{Client, endpoints};
 use cluster::rds::{Fleet, InstanceId, Policy};
 use itertools::Itertools;
 use rds::Aws;
-use rds::probe::Login;
+use rds::probe::ProbeLogin;
 
 use super::plan::unfit;
 use crate::args::duration_ms;
@@ -105,7 +105,12 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
     }
     let name = &args.host.name;
     let tried = async {
-        Login::prepare(aws, &policy, &primary.instance, name.as_str()).await?.connect().await?.ask().await
+        ProbeLogin::prepare(aws, &policy, &primary.instance, name.as_str())
+            .await?
+            .connect()
+            .await?
+            .query_status()
+            .await
     };
     tried.await.map_err(|why| {
         unfit(format!("{} can't commit at {} from here: {why}", policy.user, primary.instance.address))

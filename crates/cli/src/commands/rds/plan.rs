@@ -3,17 +3,17 @@
 //! Nothing is remembered between two runs: that an operation is under way, or done, is read from RDS.
 
 use anyhow::{Result, anyhow};
-use cluster::rds::observation::Description;
+use cluster::rds::observation::InstanceDescription;
 use cluster::rds::step::{RdsAction, RdsRequest};
-use cluster::rds::{InstanceId, Shape};
-use failover::rds::events::Stage;
+use cluster::rds::{InstanceId, InstanceSpec};
+use failover::rds::events::RecoveryEvent;
 use failover::rds::replica::{creation, exclusion, undescribed};
-use failover::rds::status::{Condition, condition};
+use failover::rds::status::{InstanceCondition, condition};
 use rds::Aws;
 use tokio::task::JoinSet;
 
-use super::execute::{ExecuteArgs, Plan, RECENT};
-use super::metrics::{lag_seconds, soon};
+use super::execute::{ExecuteArgs, RECENT, RdsPlan};
+use super::metrics::{lag_seconds, with_short_timeout};
 
 #[derive(clap::Args)]
 pub struct CreateArgs {
@@ -52,8 +52,8 @@ pub fn unfit(why: String) -> anyhow::Error {
     anyhow!("TAN0905: {why}. Nothing was changed")
 }
 
-fn plan(id: &InstanceId, deed: RdsAction, is_begun: bool, time: &str, data: &str) -> Plan {
-    Plan {
+fn plan(id: &InstanceId, deed: RdsAction, is_begun: bool, time: &str, data: &str) -> RdsPlan {
+    RdsPlan {
         order: RdsRequest { id: id.clone(), deed },
         time: time.into(),
         data: data.into(),
@@ -63,9 +63,9 @@ fn plan(id: &InstanceId, deed: RdsAction, is_begun: bool, time: &str, data: &str
     }
 }
 
-impl Plan {
+impl RdsPlan {
     /// RDS has the last word on what a state allows; a dry run should not promise more than it will.
-    fn needing(mut self, instance: &Description) -> Plan {
+    fn needing(mut self, instance: &InstanceDescription) -> RdsPlan {
         if instance.status != "available" && !self.is_begun {
             self.time +=
                 &format!(" RDS may refuse: {} is '{}' now.", instance.instance.id.name, instance.status);
@@ -74,7 +74,7 @@ impl Plan {
     }
 }
 
-pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<Plan> {
+pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsPlan> {
     let source = super::identify(
         aws,
         &args.source_db_instance_identifier,
@@ -108,7 +108,7 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<Plan
     };
     let (like, is_near) = (described.instance.shape.clone(), source.region == id.region);
     let inherits = is_near && args.vpc_security_group_ids.is_empty() && args.db_subnet_group_name.is_none();
-    let shape = Shape {
+    let shape = InstanceSpec {
         class: args.db_instance_class.clone().or(like.class),
         zone: args.availability_zone.clone(),
         multi_az: false,
@@ -128,7 +128,7 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<Plan
     Ok(plan(&id, creation(&described, &id, shape), is_begun, &time, &data).needing(&described))
 }
 
-pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
+pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let replica = aws.instance(id).await?;
     let time = "some minutes, with a reboot that ends its sessions.";
     let Some(source) = &replica.source else {
@@ -140,7 +140,7 @@ pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
         )));
     };
     // The source's region may be what has failed.
-    let (described, lag) = tokio::join!(soon(aws.instance(source)), lag_seconds(aws, id));
+    let (described, lag) = tokio::join!(with_short_timeout(aws.instance(source)), lag_seconds(aws, id));
     let described = described.unwrap_or_else(|_| undescribed(source));
     let days = described.instance.shape.backup_days.max(replica.instance.shape.backup_days).max(1);
     let warning = exclusion(&replica, &described)
@@ -163,7 +163,7 @@ async fn was_promoted(aws: &Aws, id: &InstanceId) -> bool {
     messages.take_while(|message| !message.contains("deleted")).any(|message| message.contains("promot"))
 }
 
-pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<Plan> {
+pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let replica = aws.instance(id).await?;
     let is_begun = replica.status == "deleting";
     if !is_begun && (replica.source.is_none() || was_promoted(aws, id).await) {
@@ -182,10 +182,10 @@ pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<Plan> {
     Ok(plan(id, RdsAction::Delete, is_begun, "some minutes; its sessions end at once.", &data))
 }
 
-pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<Plan> {
+pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<RdsPlan> {
     let now = aws.instance(id).await?;
     // While the instance is operational, a pending change is waiting for the maintenance window.
-    let is_busy = condition(&now.status) == Condition::Busy;
+    let is_busy = condition(&now.status) == InstanceCondition::Busy;
     let is_begun = now.pending_multi_az.map_or(now.instance.shape.multi_az == on, |to| to == on && is_busy);
     let (time, data) = match on {
         true => (
@@ -204,7 +204,7 @@ pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<Plan> {
     Ok(plan(id, RdsAction::MultiAz(on), is_begun, &format!("{time}{others}"), data).needing(&now))
 }
 
-pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan> {
+pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<RdsPlan> {
     let now = match aws.instance(id).await {
         Err(why) if why.is_not_found() => {
             let is_unknown = |e: &anyhow::Error| e.downcast_ref().is_some_and(rds::Error::is_not_found);
@@ -239,10 +239,10 @@ pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Pl
 }
 
 /// The names of the read replicas of `source` that are not known to be excluded from failover.
-async fn candidates(aws: &Aws, source: &Description) -> Vec<String> {
+async fn candidates(aws: &Aws, source: &InstanceDescription) -> Vec<String> {
     let describe = |id: &InstanceId| {
         let (aws, id) = (aws.clone(), id.clone());
-        async move { soon(aws.instance(&id)).await.unwrap_or_else(|_| undescribed(&id)) }
+        async move { with_short_timeout(aws.instance(&id)).await.unwrap_or_else(|_| undescribed(&id)) }
     };
     let replicas = source.replicas.iter().map(describe).collect::<JoinSet<_>>().join_all().await;
     let fit = replicas.into_iter().filter(|replica| exclusion(replica, source).is_none());
@@ -251,21 +251,21 @@ async fn candidates(aws: &Aws, source: &Description) -> Vec<String> {
     names
 }
 
-async fn of_multi_az(aws: &Aws, now: &Description) -> Result<Plan> {
+async fn of_multi_az(aws: &Aws, now: &InstanceDescription) -> Result<RdsPlan> {
     let id = &now.instance.id;
     let events = aws.events(&id.region, Some(&id.name), RECENT).await;
-    let last = events.iter().flatten().rfind(|event| Stage::of(&event.message).is_some());
-    let current = Stage::current(events.as_deref().unwrap_or_default(), |event| &event.message);
+    let last = events.iter().flatten().rfind(|event| RecoveryEvent::of(&event.message).is_some());
+    let current = RecoveryEvent::current(events.as_deref().unwrap_or_default(), |event| &event.message);
     let is_begun = now.status == "rebooting" || current.is_some_and(|(stage, _)| stage.is_in_progress());
     let time = "no connection for 60 to 120 s as a rule, says Amazon.";
     let plan = plan(id, RdsAction::FailOver, is_begun, time, "no commit is lost; open transactions are.")
         .needing(now);
     // Without the events before, none that comes later is known to be new.
     let after_ms = if events.is_ok() { last.map_or(0, |event| event.at_ms) } else { u64::MAX };
-    Ok(Plan { from: now.instance.shape.zone.clone(), after_ms, ..plan })
+    Ok(RdsPlan { from: now.instance.shape.zone.clone(), after_ms, ..plan })
 }
 
-async fn of_cluster(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan> {
+async fn of_cluster(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<RdsPlan> {
     let (now, to) = (aws.cluster(id).await?, to.map(|to| InstanceId::parse(to, "").name));
     let is_begun = now.status == "failing-over" || to.is_some() && to == now.writer;
     if let Some(to) = to.as_ref().filter(|to| !is_begun && !now.readers.contains(to)) {
@@ -274,5 +274,5 @@ async fn of_cluster(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan
     let time = "no writes for under 35 s as a rule, says Amazon.";
     let plan =
         plan(id, RdsAction::FailOverCluster(to), is_begun, time, "no commit is lost; open transactions are.");
-    Ok(Plan { from: now.writer, ..plan })
+    Ok(RdsPlan { from: now.writer, ..plan })
 }

@@ -6,29 +6,30 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster::rds::InstanceId;
-use cluster::rds::observation::Description;
+use cluster::rds::observation::InstanceDescription;
 use failover::rds::replica::exclusion;
 use rds::{Aws, Error};
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::metrics::{lag_seconds, soon};
+use super::metrics::{lag_seconds, with_short_timeout};
 use crate::output::{self, Clock};
 
 /// Of sources and replicas that are followed from one instance: RDS cascades three deep.
 const HOPS_MAX: usize = 6;
 
 #[derive(Serialize)]
-struct Row {
+struct InstanceRow {
     #[serde(flatten)]
-    described: Description,
+    described: InstanceDescription,
     lag_seconds: Option<f64>,
 }
 
 pub async fn list(aws: &Aws, json: bool) -> Result<ExitCode> {
     let all = aws.instances(aws.region()?).await?;
-    let rows: Vec<Row> = all.into_iter().map(|described| Row { described, lag_seconds: None }).collect();
+    let rows: Vec<InstanceRow> =
+        all.into_iter().map(|described| InstanceRow { described, lag_seconds: None }).collect();
     print(&rows, &[], &format!("There is no instance in {}.", aws.region()?), json)
 }
 
@@ -37,7 +38,7 @@ pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<Exi
     let place =
         id.map_or_else(|| aws.region().unwrap_or_default().to_string(), |id| format!("DB cluster {id}"));
     problems.extend(rows.iter().flat_map(|row| problems_of(&row.described)));
-    for Row { described: replica, .. } in &rows {
+    for InstanceRow { described: replica, .. } in &rows {
         let source = rows.iter().find(|row| replica.source.as_ref() == Some(&row.described.instance.id));
         problems.extend(source.into_iter().flat_map(|source| differences(replica, &source.described)));
     }
@@ -51,7 +52,7 @@ pub async fn replicas(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<E
 }
 
 /// An instance, the members of a DB cluster, or all of the region.
-async fn named(aws: &Aws, id: Option<&InstanceId>) -> Result<Vec<Description>, Error> {
+async fn named(aws: &Aws, id: Option<&InstanceId>) -> Result<Vec<InstanceDescription>, Error> {
     let Some(id) = id else { return aws.instances(aws.region()?).await };
     match aws.instance(id).await {
         Err(why) if why.is_not_found() => {
@@ -64,7 +65,7 @@ async fn named(aws: &Aws, id: Option<&InstanceId>) -> Result<Vec<Description>, E
 }
 
 /// Those that are `named` with their sources and replicas, each replica below its source; and who could not be asked.
-async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<Row>, Vec<String>)> {
+async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<InstanceRow>, Vec<String>)> {
     let mut all: BTreeMap<_, _> =
         named(aws, id).await?.into_iter().map(|d| (d.instance.id.clone(), Ok(d))).collect();
     for _ in 0..HOPS_MAX {
@@ -72,7 +73,7 @@ async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<Row>, Vec<St
             all.values().flatten().flat_map(|d| d.source.iter().chain(&d.replicas)).cloned().collect();
         for id in kin {
             if !all.contains_key(&id) {
-                all.insert(id.clone(), soon(aws.instance(&id)).await);
+                all.insert(id.clone(), with_short_timeout(aws.instance(&id)).await);
             }
         }
     }
@@ -80,20 +81,20 @@ async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<Row>, Vec<St
         .iter()
         .filter_map(|(id, found)| Some(format!("{id} is left out: {}", found.as_ref().err()?)))
         .collect();
-    let row = |described: Description, aws: Aws| async move {
+    let row = |described: InstanceDescription, aws: Aws| async move {
         let lag_seconds =
             if described.source.is_some() { lag_seconds(&aws, &described.instance.id).await } else { None };
-        Row { described, lag_seconds }
+        InstanceRow { described, lag_seconds }
     };
-    let asked: JoinSet<Row> = all.into_values().flatten().map(|d| row(d, aws.clone())).collect();
+    let asked: JoinSet<InstanceRow> = all.into_values().flatten().map(|d| row(d, aws.clone())).collect();
     let mut rows = asked.join_all().await;
-    rows.sort_by_key(|Row { described: d, .. }| {
+    rows.sort_by_key(|InstanceRow { described: d, .. }| {
         d.source.iter().chain([&d.instance.id]).cloned().collect::<Vec<_>>()
     });
     Ok((rows, problems))
 }
 
-fn problems_of(one: &Description) -> Vec<String> {
+fn problems_of(one: &InstanceDescription) -> Vec<String> {
     let (name, shape) = (&one.instance.id.name, &one.instance.shape);
     let is_primary = one.source.is_none() && one.cluster.is_none();
     let all = [
@@ -111,7 +112,7 @@ fn problems_of(one: &Description) -> Vec<String> {
 }
 
 /// What would be different if `replica` took the place of `source`.
-fn differences(replica: &Description, source: &Description) -> Vec<String> {
+fn differences(replica: &InstanceDescription, source: &InstanceDescription) -> Vec<String> {
     let (name, own, other) = (&replica.instance.id.name, &replica.instance.shape, &source.instance.shape);
     if let Some(why) = exclusion(replica, source) {
         return vec![format!("{name} {why}, so observers do not use it")];
@@ -132,7 +133,7 @@ fn differences(replica: &Description, source: &Description) -> Vec<String> {
     all.into_iter().flatten().collect()
 }
 
-fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> Result<ExitCode> {
+fn print(rows: &[InstanceRow], problems: &[String], none: &str, json: bool) -> Result<ExitCode> {
     let head = ["instance", "role", "status", "zone", "Multi-AZ", "class", "engine", "endpoint"]
         .map(String::from)
         .to_vec();
@@ -142,7 +143,7 @@ fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> Result<Ex
     output::finish(json, &json!({ "instances": rows, "problems": problems }), &text)
 }
 
-fn cells(Row { described: one, lag_seconds }: &Row) -> Vec<String> {
+fn cells(InstanceRow { described: one, lag_seconds }: &InstanceRow) -> Vec<String> {
     let (id, shape) = (&one.instance.id, &one.instance.shape);
     let lag = lag_seconds.map_or(String::new(), |s| format!(", lag {s:.0} s"));
     let role = match (&one.source, &one.cluster) {
@@ -172,7 +173,7 @@ pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: boo
         named(aws, id.as_ref()).await?;
     }
     let clock = Clock::local();
-    let line = |e: &rds::Event| {
+    let line = |e: &rds::RdsEvent| {
         vec![
             format!("{} {}", clock.moment(e.at_ms), clock.zone(e.at_ms)),
             e.source.clone(),

@@ -54,7 +54,7 @@ fn near_miss(prefix: &str, rest: &str) -> Option<String> {
 
 fn is_proxy_key(key: &str) -> bool {
     // A value of the wrong type shows that the key exists.
-    let mut lines = proxy::Lines::new();
+    let mut lines = proxy::ProxySettings::new();
     proxy::set(&mut lines, key, "[[]]").is_ok()
         && check_types(&lines).is_err_and(|why| why.starts_with("invalid type") || why.starts_with("wanted"))
 }
@@ -79,7 +79,7 @@ fn assign_to_proxy(wanted: &mut Settings, name: &str, text: &str) -> Result<(), 
         duration,
     ];
     let fits = |reading: &String| {
-        let mut alone = proxy::Lines::new();
+        let mut alone = proxy::ProxySettings::new();
         !reading.is_empty() && proxy::set(&mut alone, key, reading).is_ok() && check_types(&alone).is_ok()
     };
     proxy::set(&mut wanted.proxy, key, &readings.into_iter().flatten().find(fits).unwrap_or(typed))

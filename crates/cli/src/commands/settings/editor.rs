@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail};
 use api::ClientError;
-use api::settings::{Document, from_text_over, is_blank, revision_of, to_text};
+use api::settings::{SettingsDocument, from_text_over, is_blank, revision_of, to_text};
 use cluster::Settings;
 
 /// Settings from a text.
@@ -24,7 +24,7 @@ pub struct EditedSettings {
 
 /// The text of `file`, or what an editor makes of the settings in force; `None`: it left them.
 /// A blank text is refused unless `yes` is set.
-pub fn edited(now: &Document, file: Option<&str>, yes: bool) -> Result<Option<EditedSettings>> {
+pub fn edited(now: &SettingsDocument, file: Option<&str>, yes: bool) -> Result<Option<EditedSettings>> {
     if let Some(file) = file {
         let text = load(file)?;
         refuse_blank(&text, yes)?;
@@ -63,7 +63,7 @@ pub fn edited(now: &Document, file: Option<&str>, yes: bool) -> Result<Option<Ed
 }
 
 /// The settings that a file says.
-pub fn read(file: &str, now: &Document) -> Result<Settings> {
+pub fn read(file: &str, now: &SettingsDocument) -> Result<Settings> {
     parsed(&load(file)?, file, now)
 }
 
@@ -80,7 +80,7 @@ fn load(file: &str) -> Result<String> {
     text_file::read(file.as_ref()).with_context(|| format!("TAN0030: '{file}' can't be read"))
 }
 
-fn parsed(text: &str, file: &str, now: &Document) -> Result<Settings> {
+fn parsed(text: &str, file: &str, now: &SettingsDocument) -> Result<Settings> {
     from_text_over(text, &now.settings).map_err(|why| {
         anyhow!("TAN0030: '{file}' is not a settings file: {why}. 'tanist settings show' prints the format")
     })

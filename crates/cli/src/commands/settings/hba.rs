@@ -33,7 +33,7 @@ pub async fn warn(client: &Client) {
 
 /// A warning if one of the `earlier` rules matches every client of the new `line`.
 pub fn shadowed(earlier: &[String], line: &str) -> Option<String> {
-    let covers = |text: &&String| hba::Rule::parse(text).is_some_and(|rule| rule.covers(line));
+    let covers = |text: &&String| hba::ServerHbaRule::parse(text).is_some_and(|rule| rule.covers(line));
     let found = earlier.iter().find(covers)?;
     let name = match cluster::redact::is_secret_rule(found) {
         true => "an earlier rule".to_string(),

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use agent::standby::UNCONFIRMED;
 use anyhow::{Result, anyhow, bail};
-use api::requests::Done;
-use api::standby::{FollowBody, LOSES, LinkBody, NOT_YET, PromoteBody, SourceStatus};
+use api::requests::CommandOutcome;
+use api::standby::{FollowBody, LOSS_NOT_ACCEPTED, LinkBody, NOT_YET, PromoteBody, SourceStatus};
 use api::{Client, ClientError, Status, endpoints};
 
 use super::POLL_INTERVAL;
@@ -95,7 +95,7 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
         args.name,
         status.cluster
     );
-    print_done(&Done { said, term: status.term, dry_run: false }, json)
+    print_done(&CommandOutcome { said, term: status.term, dry_run: false }, json)
 }
 
 pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -> Result<ExitCode> {
@@ -116,7 +116,7 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
     };
     let now =
         wait_until(client, "demotion", |s| s.term >= done.term && s.source.is_some() && answers(s)).await?;
-    print_done(&Done { term: now.term, ..done }, json)
+    print_done(&CommandOutcome { term: now.term, ..done }, json)
 }
 
 pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool) -> Result<ExitCode> {
@@ -130,7 +130,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Err(ClientError::Refused(p)) if p.code == LOSES && !body.accept_loss => {
+            Err(ClientError::Refused(p)) if p.code == LOSS_NOT_ACCEPTED && !body.accept_loss => {
                 if !yes {
                     confirm(&format!("If it is promoted now, {}", p.what))
                         .map_err(|_| ClientError::Refused(p))?;
@@ -152,7 +152,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
     }
     let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
     let said = format!("{leader} leads and takes writes; {loss}");
-    print_done(&Done { said, term: now.term, ..done }, json)
+    print_done(&CommandOutcome { said, term: now.term, ..done }, json)
 }
 
 async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {

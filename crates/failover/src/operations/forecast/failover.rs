@@ -5,15 +5,15 @@ use alloc::vec::Vec;
 
 use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
 use cluster::recruited::is_valid;
-use cluster::{ClusterState, MemberId, NodeId, Position, Refused, Term, Timeline};
+use cluster::{ClusterState, CommandRefusal, MemberId, NodeId, Position, Term, Timeline};
 use derive_more::Display;
 
 use super::evidence::{expected_evidence, required_position};
 use super::loss::{self, Loss};
-use super::refusal::{Absent, ForecastError};
+use super::refusal::{AbsentMember, ForecastError};
 use crate::election::ballot::{best, fit, opening_rule};
 use crate::election::fast_forward::short;
-use crate::state::{ALIVE_MS, ClusterSnapshot, HEARD_MS};
+use crate::state::{ALIVE_MS, ClusterSnapshot, REACHABLE_MS};
 
 /// A failover, as asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl FailoverRequest {
 /// What a failover would come to.
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
 #[display("{leader} leads term {term} from {}; {loss}", position.lsn)]
-pub struct Forecast {
+pub struct FailoverForecast {
     /// The term that would begin.
     pub term: Term,
     /// Who would most likely lead it.
@@ -55,12 +55,15 @@ pub struct Forecast {
 ///
 /// # Errors
 /// Why it must not, or could not, be done.
-pub fn failover(scene: ClusterSnapshot<'_>, asked: &FailoverRequest) -> Result<Forecast, ForecastError> {
+pub fn failover(
+    scene: ClusterSnapshot<'_>,
+    asked: &FailoverRequest,
+) -> Result<FailoverForecast, ForecastError> {
     let command = |change| Command { at_ms: 0, by: asked.by.clone(), change };
     let after = scene.state.apply(&command(asked.change()))?;
     refuse_minority(scene)?;
     refuse_living(scene, asked)?;
-    let heard = scene.reports.values().map(|(r, _)| r).filter(|r| scene.is_heard(&r.member));
+    let heard = scene.reports.values().map(|(r, _)| r).filter(|r| scene.is_reachable(&r.member));
     let answers = heard.filter(|r| !after.ctl.written_off.contains(&r.member));
     let evidence: Vec<Evidence> = answers.map(|r| expected_evidence(scene, r, asked.term)).collect();
     let needed = required_position(scene, &after, &evidence);
@@ -78,7 +81,7 @@ pub fn failover(scene: ClusterSnapshot<'_>, asked: &FailoverRequest) -> Result<F
         evidence: evidence.clone(),
     };
     after.apply(&command(Change::Elect(ballot)))?;
-    Ok(Forecast { term: asked.term, leader: leader.node, position: base, loss })
+    Ok(FailoverForecast { term: asked.term, leader: leader.node, position: base, loss })
 }
 
 /// Where only one who can't lead has all that is needed, the others fetch it first.
@@ -89,7 +92,7 @@ pub(super) fn fast_forwarded(
     needed: Position,
 ) -> Vec<Evidence> {
     let term = after.ctl.term;
-    let heard = |m: &MemberId| scene.is_heard(m);
+    let heard = |m: &MemberId| scene.is_reachable(m);
     let Some((holder, behind)) = short(after, term, &evidence, needed, heard, heard) else {
         return evidence;
     };
@@ -104,9 +107,9 @@ pub(super) fn fast_forwarded(
 /// Asked of a minority, the command would wait in a log, and could be agreed on
 /// when those it declares dead are back: the loss would then be for nothing.
 fn refuse_minority(scene: ClusterSnapshot<'_>) -> Result<(), ForecastError> {
-    let seats = scene.state.members.iter().filter(|(_, m)| m.has_seat());
+    let seats = scene.state.members.iter().filter(|(_, m)| m.has_membership());
     let seats: Vec<&NodeId> = seats.map(|(n, _)| n).collect();
-    let heard = seats.iter().filter(|n| scene.age(n).is_some_and(|age| age < HEARD_MS)).count();
+    let heard = seats.iter().filter(|n| scene.age(n).is_some_and(|age| age < REACHABLE_MS)).count();
     if heard * 2 > seats.len() {
         Ok(())
     } else {
@@ -139,11 +142,15 @@ fn lives_on(state: &ClusterState, node: &NodeId) -> bool {
 }
 
 /// Who is needed and can't be counted on.
-pub(super) fn absent(scene: ClusterSnapshot<'_>, after: &ClusterState, evidence: &[Evidence]) -> Vec<Absent> {
+pub(super) fn absent(
+    scene: ClusterSnapshot<'_>,
+    after: &ClusterState,
+    evidence: &[Evidence],
+) -> Vec<AbsentMember> {
     let counts = |m: &MemberId| evidence.iter().any(|e| e.member == *m && is_valid(after, after.ctl.term, e));
     let gone = after.needed().filter(|m| !after.ctl.written_off.contains(*m) && !counts(m));
     let nodes: BTreeSet<NodeId> = gone.map(|m| m.node.clone()).collect();
-    nodes.into_iter().map(|node| Absent { heard_ms: scene.age(&node), node }).collect()
+    nodes.into_iter().map(|node| AbsentMember { heard_ms: scene.age(&node), node }).collect()
 }
 
 /// Who would be elected.
@@ -153,7 +160,7 @@ pub(super) fn chosen<'a>(
     evidence: &'a [Evidence],
     needed: Position,
 ) -> Result<&'a Evidence, ForecastError> {
-    let fits = fit(after, after.ctl.term, evidence, needed, |m| scene.is_heard(m));
+    let fits = fit(after, after.ctl.term, evidence, needed, |m| scene.is_reachable(m));
     if let Some(node) = after.ctl.preferred.as_ref().filter(|n| !fits.iter().any(|e| e.member.node == **n)) {
         let its = evidence.iter().find(|e| e.member.node == *node);
         let why = match its {
@@ -161,8 +168,8 @@ pub(super) fn chosen<'a>(
             Some(e) if !is_valid(after, after.ctl.term, e) => "its copy can't be believed now",
             Some(_) => "it lacks WAL that others have",
         };
-        return Err(Refused::CandidateUnfit { node: node.clone(), why: why.into() }.into());
+        return Err(CommandRefusal::CandidateUnfit { node: node.clone(), why: why.into() }.into());
     }
     let why = "nobody who is heard may lead and has everything";
-    best(after, after.ctl.leader.as_ref(), &fits, true).ok_or(Refused::NoCandidate(why.into()).into())
+    best(after, after.ctl.leader.as_ref(), &fits, true).ok_or(CommandRefusal::NoCandidate(why.into()).into())
 }

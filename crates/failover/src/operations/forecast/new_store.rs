@@ -7,12 +7,12 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use cluster::command::{Evidence, Kind, Member};
-use cluster::{ClusterState, Lsn, NodeId, Refused, StoreId, Term};
+use cluster::{ClusterState, CommandRefusal, Lsn, NodeId, StoreId, Term};
 
 use super::evidence::{expected_evidence, required_position};
-use super::failover::{Forecast, absent, chosen, fast_forwarded};
+use super::failover::{FailoverForecast, absent, chosen, fast_forwarded};
 use super::loss;
-use super::refusal::{Absent, ForecastError};
+use super::refusal::{AbsentMember, ForecastError};
 use crate::state::{ALIVE_MS, ClusterSnapshot};
 use crate::verdict::list;
 
@@ -31,14 +31,14 @@ pub struct NewStoreForecast {
     /// Survivors that lose tags, or their maintenance, so that somebody leads and acknowledges.
     pub freed: Vec<NodeId>,
     /// Who would lead, from where, and what could be lost; `None` in a standby cluster.
-    pub forecast: Option<Forecast>,
+    pub forecast: Option<FailoverForecast>,
 }
 
 /// One that is declared dead, and what is known of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadMember {
     /// Who, and when it was last heard.
-    pub who: Absent,
+    pub who: AbsentMember,
     /// Where its WAL ended then.
     pub end: Option<Lsn>,
 }
@@ -67,7 +67,7 @@ pub enum NewStoreError {
     /// Those to be declared dead are others than those that were named.
     Unnamed(BTreeSet<NodeId>),
     /// No leader could come of it.
-    #[from(ForecastError, Refused)]
+    #[from(ForecastError, CommandRefusal)]
     Unwise(ForecastError),
 }
 
@@ -173,7 +173,7 @@ pub struct NewStore<'a> {
 ///
 /// # Errors
 /// Why it must not be done.
-pub fn founding(
+pub fn forecast_new_store(
     scene: ClusterSnapshot<'_>,
     asked: &NewStore<'_>,
     voters: &[u64],
@@ -186,17 +186,19 @@ pub fn founding(
     }
     refuse_majority(state, voters, there)?;
     refuse_older(scene, me, there)?;
-    let seated = || state.members.iter().filter(|(_, m)| m.has_seat()).map(|(n, _)| n.clone());
+    let seated = || state.members.iter().filter(|(_, m)| m.has_membership()).map(|(n, _)| n.clone());
     let (survivors, dead): (BTreeSet<NodeId>, BTreeSet<NodeId>) = seated().partition(there);
     if named.is_some_and(|named| *named != dead) {
         return Err(NewStoreError::Unnamed(dead));
     }
-    let after = state.refounded(me, &dead, asked.at_ms, asked.id)?;
+    let after = state.with_new_store(me, &dead, asked.at_ms, asked.id)?;
     let forecast =
         after.standby().is_none().then(|| elected(scene, &after, &survivors, &dead)).transpose()?;
     let end = |n: &NodeId| scene.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
-    let gone =
-        |n: &NodeId| DeadMember { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
+    let gone = |n: &NodeId| DeadMember {
+        end: end(n),
+        who: AbsentMember { node: n.clone(), heard_ms: scene.age(n) },
+    };
     let may = |s: &ClusterState, n: &NodeId| s.members.get(n).map(|m| (m.leads(), m.acknowledges()));
     let freed = survivors.iter().filter(|n| may(state, n) != may(&after, n)).cloned().collect();
     Ok(NewStoreForecast { state: after, survivors, freed, dead: dead.iter().map(gone).collect(), forecast })
@@ -238,7 +240,7 @@ fn elected(
     after: &ClusterState,
     survivors: &BTreeSet<NodeId>,
     dead: &BTreeSet<NodeId>,
-) -> Result<Forecast, ForecastError> {
+) -> Result<FailoverForecast, ForecastError> {
     let term = after.ctl.term;
     let heard = scene.reports.values().map(|(r, _)| r).filter(|r| survivors.contains(&r.member.node));
     let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
@@ -249,5 +251,10 @@ fn elected(
     let evidence = fast_forwarded(scene, after, evidence, needed);
     let best = chosen(scene, after, &evidence, needed)?;
     let loss = loss::of(scene, after, &evidence, best, dead);
-    Ok(Forecast { term, leader: best.member.node.clone(), position: best.position.unwrap_or_default(), loss })
+    Ok(FailoverForecast {
+        term,
+        leader: best.member.node.clone(),
+        position: best.position.unwrap_or_default(),
+        loss,
+    })
 }

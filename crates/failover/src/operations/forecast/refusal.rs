@@ -4,18 +4,18 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-use cluster::{NodeId, Refused, SyncRule};
+use cluster::{CommandRefusal, NodeId, SyncRule};
 use derive_more::{Display, From};
 
 use crate::standby_cluster::forecast::StandbyError;
-use crate::state::HEARD_MS;
+use crate::state::REACHABLE_MS;
 
 /// Why it is not done.
 #[derive(Clone, Debug, PartialEq, Eq, Display, From)]
 pub enum ForecastError {
     /// `ClusterState::apply` would refuse it.
     #[from]
-    Refused(Refused),
+    Refused(CommandRefusal),
     /// A node that is declared dead and is not.
     #[display("{node} is alive: its agent was heard {heard_ms} ms ago, so it can't be declared dead")]
     Alive {
@@ -26,7 +26,7 @@ pub enum ForecastError {
     },
     /// Somebody who is needed is not there.
     #[display("a failover now could lose acknowledged commits{}", held_by(_0))]
-    WouldLose(Vec<Absent>),
+    WouldLose(Vec<AbsentMember>),
     /// Too few agents are heard to agree on anything.
     #[display("{heard} of {seats} agents are heard, too few to agree on a failover")]
     NoMajority {
@@ -102,7 +102,7 @@ impl ForecastError {
     }
 }
 
-fn held_by(absent: &[Absent]) -> String {
+fn held_by(absent: &[AbsentMember]) -> String {
     if absent.is_empty() {
         return ", or could not be completed".into();
     }
@@ -112,18 +112,18 @@ fn held_by(absent: &[Absent]) -> String {
 
 /// A node that is needed and can't be counted on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Absent {
+pub struct AbsentMember {
     /// Which.
     pub node: NodeId,
     /// When it was last heard; `None`: never, by this agent.
     pub heard_ms: Option<u64>,
 }
 
-impl fmt::Display for Absent {
+impl fmt::Display for AbsentMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.heard_ms {
             None => write!(f, "{} (never heard by this agent)", self.node),
-            Some(ms) if ms >= HEARD_MS => {
+            Some(ms) if ms >= REACHABLE_MS => {
                 write!(f, "{} (last heard {}.{} s ago)", self.node, ms / 1000, ms % 1000 / 100)
             }
             Some(_) => write!(f, "{} (heard, but its copy can't be believed now)", self.node),

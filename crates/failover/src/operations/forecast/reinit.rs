@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use cluster::command::{Change, Command, Member};
-use cluster::report::Leading;
+use cluster::report::LeaderReport;
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, NodeId, Term};
 use derive_more::Display;
@@ -54,7 +54,7 @@ pub fn reinit(scene: ClusterSnapshot<'_>, by: &NodeId, node: &NodeId) -> Result<
         return Ok(ReinitImpact::Free);
     }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
-    let leader = state.ctl.leader.as_ref().filter(|l| scene.is_heard(l));
+    let leader = state.ctl.leader.as_ref().filter(|l| scene.is_reachable(l));
     let leading = leader.and_then(|l| scene.reports.get(&l.node)).and_then(|(r, _)| r.leading.as_ref());
     let (Some(id), Some(newest), Some(leader)) = (state.member_id(node), newest, leader) else {
         return Ok(ReinitImpact::Later);
@@ -110,11 +110,11 @@ pub fn may_discard(scene: ClusterSnapshot<'_>, node: &NodeId) -> bool {
 
 /// Keeps WAL, and is here to stay.
 fn stays(member: &Member) -> bool {
-    member.kind.keeps_wal() && member.has_seat() && !member.leaving
+    member.kind.keeps_wal() && member.has_membership() && !member.leaving
 }
 
 /// Whether the leader's server has heard it within the limit, as the leader says.
-fn replies(scene: ClusterSnapshot<'_>, leading: &Leading, member: &MemberId) -> bool {
+fn replies(scene: ClusterSnapshot<'_>, leading: &LeaderReport, member: &MemberId) -> bool {
     leading.hears(member, scene.state.settings.timing.shrink_ms)
 }
 

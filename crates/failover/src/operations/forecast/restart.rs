@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use cluster::command::{Change, Command, Kind, Member};
 use cluster::state::Phase;
-use cluster::{Durability, NodeId, Refused};
+use cluster::{CommandRefusal, Durability, NodeId};
 
 use super::refusal::ForecastError;
 use crate::operations::restart::{AckShortfall, missing};
@@ -44,17 +44,18 @@ pub fn restart(
 ) -> Result<RestartPlan, ForecastError> {
     let state = scene.state;
     if state.ctl.phase != Phase::Open && state.standby().is_none() {
-        return Err(Refused::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
+        return Err(CommandRefusal::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
     }
-    let is_member = |n: &NodeId| state.members.get(n).is_some_and(Member::has_seat);
+    let is_member = |n: &NodeId| state.members.get(n).is_some_and(Member::has_membership);
     if let Some(unknown) = order.nodes.iter().find(|n| !is_member(n)) {
-        return Err(Refused::NoSuchNode(unknown.clone()).into());
+        return Err(CommandRefusal::NoSuchNode(unknown.clone()).into());
     }
     let named = |n: &NodeId| order.nodes.is_empty() || order.nodes.contains(n);
-    let servers = state.members.iter().filter(|(n, m)| m.kind == Kind::Data && m.has_seat() && named(n));
+    let servers =
+        state.members.iter().filter(|(n, m)| m.kind == Kind::Data && m.has_membership() && named(n));
     let (up, down): (Vec<&NodeId>, Vec<&NodeId>) = servers.map(|(n, _)| n).partition(|n| pid(scene, n) != 0);
     if up.is_empty() {
-        return Err(Refused::NothingToDo("none of these servers runs".into()).into());
+        return Err(CommandRefusal::NothingToDo("none of these servers runs".into()).into());
     }
     if !order.anyway {
         up.iter().try_for_each(|n| must_not_be_awaited(scene, n))?;
@@ -77,7 +78,7 @@ fn must_not_be_awaited(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), 
     }
     let leader = state.ctl.leader.as_ref().and_then(|l| scene.reports.get(&l.node));
     let leading = leader.and_then(|(r, _)| r.leading.as_ref());
-    let id = state.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
+    let id = state.member_id(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))?;
     match missing(state, leading, state.settings.timing.shrink_ms, &id) {
         None => Ok(()),
         Some(AckShortfall { there, needed }) => {
@@ -104,7 +105,7 @@ pub fn maintenance(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<bool, Fo
     // One of those left leads then.
     let (left, acks) = (state.left_without(node).saturating_sub(1), state.settings.acks);
     if state.settings.durability == Durability::Quorum && left < acks as usize {
-        return Err(Refused::RuleBroken { node: node.clone(), left, acks }.into());
+        return Err(CommandRefusal::RuleBroken { node: node.clone(), left, acks }.into());
     }
     Ok(true)
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use cluster::command::{Change, Command, Member};
 use cluster::report::ServerReport;
 use cluster::state::Phase;
-use cluster::{MemberId, NodeId, Refused};
+use cluster::{CommandRefusal, MemberId, NodeId};
 
 use crate::election::switchover::Successors;
 use crate::state::ClusterSnapshot;
@@ -21,17 +21,21 @@ pub(crate) const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// # Errors
 /// Why it can't be done: as `ClusterState::apply` says, or that nobody who
 /// could take over is healthy.
-pub fn switchover(scene: ClusterSnapshot<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<NodeId, Refused> {
+pub fn switchover(
+    scene: ClusterSnapshot<'_>,
+    by: &NodeId,
+    to: Option<&NodeId>,
+) -> Result<NodeId, CommandRefusal> {
     let change = Change::Switchover { to: to.cloned(), at_ms: None };
     scene.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     let leader = scene.state.ctl.leader.as_ref().filter(|_| scene.state.ctl.phase == Phase::Open);
-    let said = leader.filter(|l| scene.is_heard(l)).and_then(|l| scene.reports.get(&l.node));
+    let said = leader.filter(|l| scene.is_reachable(l)).and_then(|l| scene.reports.get(&l.node));
     let Some(leading) = said.and_then(|(r, _)| r.leading.as_ref()) else {
         let why = match said.and_then(|(r, _)| r.server.as_ref()?.trouble.as_ref()) {
             Some(trouble) => alloc::format!("the primary cannot be queried ({trouble})"),
             None => "the leader is not heard by this agent, so nobody can hand over".into(),
         };
-        return Err(Refused::NoCandidate(why.into()));
+        return Err(CommandRefusal::NoCandidate(why.into()));
     };
     let field = Successors { state: scene.state, leading: Some(leading) };
     let others = scene.state.members.keys().filter_map(|n| scene.state.member_id(n));
@@ -45,13 +49,13 @@ pub fn switchover(scene: ClusterSnapshot<'_>, by: &NodeId, to: Option<&NodeId>) 
         None => field.choose(ready.cloned()),
     };
     let why = if why_not.is_empty() { "no other data node may lead".into() } else { why_not.join(", ") };
-    best.map(|m| m.node).ok_or(Refused::NoCandidate(why.into()))
+    best.map(|m| m.node).ok_or(CommandRefusal::NoCandidate(why.into()))
 }
 
 /// Why `member` could not take over soon.
 fn unready(scene: ClusterSnapshot<'_>, field: &Successors<'_>, member: &MemberId) -> Option<String> {
     let node = &member.node;
-    if !scene.is_heard(member) {
+    if !scene.is_reachable(member) {
         return Some(alloc::format!("{node}'s agent is not heard"));
     }
     let server = scene.reports.get(node).and_then(|(report, _)| report.server.as_ref());

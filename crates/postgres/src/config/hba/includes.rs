@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use text_file::hba::{Word, split_comment};
+use text_file::hba::{HbaToken, split_comment};
 
 use super::{is_file, is_include, quoted, split};
 
@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 10;
 
 /// The content of a file, in a form that refers to no other file.
 #[derive(Default)]
-pub struct Expanded {
+pub struct ExpandedFile {
     /// Each line that is not a comment, after its place: `FILE, line N`.
     pub lines: Vec<(String, String)>,
     /// The files that were read, the main one first.
@@ -28,13 +28,13 @@ pub struct Expanded {
 ///
 /// # Errors
 /// The file and line that cannot be read, and why. The line itself is not quoted.
-pub fn read_expanded(path: &Path) -> Result<Expanded, String> {
-    let mut expanded = Expanded::default();
+pub fn read_expanded(path: &Path) -> Result<ExpandedFile, String> {
+    let mut expanded = ExpandedFile::default();
     expanded.include(path, 0)?;
     Ok(expanded)
 }
 
-impl Expanded {
+impl ExpandedFile {
     fn include(&mut self, path: &Path, depth: usize) -> Result<(), String> {
         for (place, line) in self.read(path, depth)? {
             let fields = split(&line);
@@ -60,7 +60,7 @@ impl Expanded {
     }
 
     /// The words of a list in the file `path`, with the words of each `@file` in its place.
-    fn names(&mut self, list: Vec<Word>, path: &Path, depth: usize) -> Result<Vec<Word>, String> {
+    fn names(&mut self, list: Vec<HbaToken>, path: &Path, depth: usize) -> Result<Vec<HbaToken>, String> {
         let mut words = Vec::new();
         for word in list {
             if !is_file(&word) {

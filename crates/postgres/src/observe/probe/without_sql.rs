@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::Error;
-use crate::observe::probe::{Probe, Prober};
+use crate::observe::probe::{ProbeResult, Prober};
 use crate::sql::SSL_REQUEST;
 
 /// Longest that a postmaster may take to answer a request that needs no login.
@@ -25,7 +25,7 @@ const PING_LIMIT: Duration = Duration::from_secs(1);
 
 impl Prober {
     /// The probe of postmaster `pid`, which could not be queried because of `why`.
-    pub(super) async fn probe_without_sql(&self, pid: i32, why: &Error) -> Probe {
+    pub(super) async fn probe_without_sql(&self, pid: i32, why: &Error) -> ProbeResult {
         let postmaster_pid = pid.unsigned_abs();
         let last = self.parts.last_seen.report();
         let last = Some(last).filter(|last| last.postmaster_pid == postmaster_pid);
@@ -33,7 +33,7 @@ impl Prober {
         let has_run = (last.is_some() || self.pg.pid_file_says_ready()) && state != Some('Z');
         let no_socket = matches!(why, Error::Unreachable(_)) && !has_run;
         if state != Some('T') && (matches!(why, Error::NotReady(_)) || no_socket) {
-            return Probe { server: self.starting(postmaster_pid), ..Probe::default() };
+            return ProbeResult { server: self.starting(postmaster_pid), ..ProbeResult::default() };
         }
         let last = last.unwrap_or_default();
         let differences = self.pg.differences();
@@ -53,7 +53,7 @@ impl Prober {
         server.postmaster_pid = postmaster_pid;
         server.trouble = Some(why.to_string());
         let hung = state == Some('T') || (matches!(why, Error::Hung { .. }) && self.is_unresponsive().await);
-        Probe { server, hung, ..Probe::default() }
+        ProbeResult { server, hung, ..ProbeResult::default() }
     }
 
     /// The other members need the history of an elected server to start their own recovery

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use cluster::Lsn;
 use postgres::RunAs;
 
-use crate::real::{Server, bin15, run, run_ok, scratch, wait_until};
+use crate::real::{TestServer, bin15, run, run_ok, scratch, wait_until};
 use session::Session;
 
 /// How long something is watched that must not happen: many times what it takes where it does.
@@ -41,7 +41,7 @@ fn template() -> Arc<Template> {
     let mut known = TEMPLATE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     known.upgrade().unwrap_or_else(|| {
         let dir = scratch();
-        let server = Server::initdb(&bin(), dir.path(), "template", 1);
+        let server = TestServer::initdb(&bin(), dir.path(), "template", 1);
         forget_templates(&server);
         let made = Arc::new(Template { dir });
         *known = Arc::downgrade(&made);
@@ -50,7 +50,7 @@ fn template() -> Arc<Template> {
 }
 
 /// Two of three databases, which nobody here asks: a third of the files remains to be copied.
-fn forget_templates(server: &Server) {
+fn forget_templates(server: &TestServer) {
     let mut single = Command::new(server.bin.join("postgres"));
     single.arg("--single").arg("-D").arg(&server.pgdata).arg("postgres");
     RunAs::for_server().unwrap().apply(&mut single);
@@ -75,8 +75,8 @@ impl Harness {
     }
 
     /// A copy of the template that does not run, with settings of its own.
-    pub fn server(&self, name: &str, settings: &str) -> Server {
-        let server = Server::at(&bin(), self.dir.path(), name);
+    pub fn server(&self, name: &str, settings: &str) -> TestServer {
+        let server = TestServer::at(&bin(), self.dir.path(), name);
         let made = self.template.dir.path().join("template/pgdata");
         run_ok(Command::new("cp").args(["-a", "--reflink=auto"]).arg(made).arg(&server.dir));
         server.configure();
@@ -86,7 +86,7 @@ impl Harness {
     }
 
     /// A server that runs read-write, with a table `t(v text)`.
-    pub fn primary(&self, name: &str, settings: &str) -> Server {
+    pub fn primary(&self, name: &str, settings: &str) -> TestServer {
         let mut server = self.server(name, settings);
         server.start();
         Session::open(&server).sql("set synchronous_commit = local; create table t(v text)");
@@ -94,7 +94,7 @@ impl Harness {
     }
 
     /// One that streams from `upstream` under its own name.
-    pub fn standby(&self, name: &str, upstream: &Server, settings: &str) -> Server {
+    pub fn standby(&self, name: &str, upstream: &TestServer, settings: &str) -> TestServer {
         let mut server = self.server(name, settings);
         server.start_standby(Some(&conninfo(upstream, name)));
         wait_until_streams(upstream, name);
@@ -102,8 +102,8 @@ impl Harness {
     }
 
     /// A copy of a server that is down, under another name.
-    pub fn copy(&self, of: &Server, name: &str) -> Server {
-        let server = Server::at(&of.bin, self.dir.path(), name);
+    pub fn copy(&self, of: &TestServer, name: &str) -> TestServer {
+        let server = TestServer::at(&of.bin, self.dir.path(), name);
         run_ok(Command::new("cp").args(["-a", "--reflink=auto"]).arg(&of.pgdata).arg(&server.dir));
         let conf = fs::read_to_string(server.pgdata.join("postgresql.conf")).unwrap();
         let (theirs, ours) = (of.dir.to_str().unwrap(), server.dir.to_str().unwrap());
@@ -112,7 +112,7 @@ impl Harness {
     }
 
     /// An empty folder that servers may use.
-    pub fn folder(&self, name: &str) -> PathBuf {
+    pub fn directory(&self, name: &str) -> PathBuf {
         let dir = self.dir.path().join(name);
         fs::create_dir(&dir).unwrap();
         RunAs::for_server().unwrap().own(&dir).unwrap();
@@ -121,17 +121,17 @@ impl Harness {
 }
 
 /// Takes effect at the next start, or reload.
-pub fn add_settings(server: &Server, settings: &str) {
+pub fn add_settings(server: &TestServer, settings: &str) {
     let conf = fs::OpenOptions::new().append(true).open(server.pgdata.join("postgresql.conf"));
     writeln!(conf.unwrap(), "{settings}").unwrap();
 }
 
 /// How `name` reaches `upstream`.
-pub fn conninfo(upstream: &Server, name: &str) -> String {
+pub fn conninfo(upstream: &TestServer, name: &str) -> String {
     format!("{} application_name={name}", upstream.conninfo())
 }
 
-pub fn wait_until_streams(upstream: &Server, name: &str) {
+pub fn wait_until_streams(upstream: &TestServer, name: &str) {
     let eye = Session::open(upstream);
     let asked = format!(
         "select count(*) from pg_stat_replication where application_name = '{name}' and state = 'streaming'"
@@ -140,7 +140,7 @@ pub fn wait_until_streams(upstream: &Server, name: &str) {
 }
 
 /// Changes a setting, and returns when every process has been told: C-7.
-pub fn set(server: &Server, name: &str, value: &str) {
+pub fn set(server: &TestServer, name: &str, value: &str) {
     let session = Session::open(server);
     session.sql(&format!("alter system set {name} = '{value}'"));
     session.sql("select pg_reload_conf()");
@@ -160,12 +160,12 @@ pub fn wait_until_sure(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// What `server` has on disk for good.
-pub fn flushed(server: &Server) -> Lsn {
+pub fn flushed(server: &TestServer) -> Lsn {
     Session::open(server).sql("select pg_current_wal_flush_lsn()").parse().unwrap()
 }
 
 /// `standby` has replayed all that `primary` has flushed by now.
-pub fn wait_until_caught_up(primary: &Server, standby: &Server) {
+pub fn wait_until_caught_up(primary: &TestServer, standby: &TestServer) {
     let goal = flushed(primary);
     let eye = Session::open(standby);
     wait_until("a standby to catch up", || {
@@ -174,7 +174,7 @@ pub fn wait_until_caught_up(primary: &Server, standby: &Server) {
 }
 
 /// Runs a server that is expected to refuse, and gives what it says.
-pub fn refusal(server: &Server) -> String {
+pub fn refusal(server: &TestServer) -> String {
     let (ok, _, said) = run(Command::new(server.bin.join("postgres")).arg("-D").arg(&server.pgdata));
     assert!(!ok, "it was expected to refuse: {said}");
     said

@@ -6,7 +6,7 @@ use std::path::Path;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::real::{Server, wait_until};
+use crate::real::{TestServer, wait_until};
 
 /// Every process that works in `pgdata`.
 pub fn all(pgdata: &Path) -> Vec<i32> {
@@ -15,7 +15,7 @@ pub fn all(pgdata: &Path) -> Vec<i32> {
 }
 
 /// The one that calls itself so: `walreceiver`, `checkpointer`, `startup`, `walwriter`.
-pub fn find(server: &Server, title: &str) -> Option<i32> {
+pub fn find(server: &TestServer, title: &str) -> Option<i32> {
     let begins = format!("postgres: {title}");
     let is_it = |pid: &i32| {
         fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(&begins))
@@ -32,19 +32,19 @@ pub fn wait_until_gone(pid: i32) {
 }
 
 /// A process that stands still until this is dropped.
-pub struct Frozen {
+pub struct FrozenProcess {
     pid: i32,
 }
 
-impl Frozen {
-    pub fn new(pid: i32) -> Frozen {
+impl FrozenProcess {
+    pub fn new(pid: i32) -> FrozenProcess {
         send(pid, Signal::SIGSTOP);
         wait_until("a process to stop", || state(pid) == Some('T'));
-        Frozen { pid }
+        FrozenProcess { pid }
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenProcess {
     fn drop(&mut self) {
         let _ = kill(Pid::from_raw(self.pid), Signal::SIGCONT);
     }

@@ -8,32 +8,32 @@ use bytes::BytesMut;
 use cluster::Lsn;
 use postgres_protocol::message::frontend;
 
-use crate::real::{LIMIT, Server};
+use crate::real::{LIMIT, TestServer};
 
 /// One replication connection.
-pub struct Receiver {
+pub struct TestReceiver {
     stream: UnixStream,
     /// All before it has come.
     pub received: Lsn,
 }
 
-impl Receiver {
+impl TestReceiver {
     /// Streams timeline 1 from `from` on, as `name`.
-    pub fn attach(server: &Server, name: &str, from: Lsn) -> Receiver {
-        Receiver::try_attach(server, name, None, from).unwrap()
+    pub fn attach(server: &TestServer, name: &str, from: Lsn) -> TestReceiver {
+        TestReceiver::try_attach(server, name, None, from).unwrap()
     }
 
     /// As `attach`, through a slot. The server's words if it refuses.
     pub fn try_attach(
-        server: &Server,
+        server: &TestServer,
         name: &str,
         slot: Option<&str>,
         from: Lsn,
-    ) -> Result<Receiver, String> {
+    ) -> Result<TestReceiver, String> {
         let path = server.dir.join(format!(".s.PGSQL.{}", server.port));
         let stream = UnixStream::connect(path).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
-        let mut receiver = Receiver { stream, received: from };
+        let mut receiver = TestReceiver { stream, received: from };
         let mut bytes = BytesMut::new();
         let about = [("user", "postgres"), ("replication", "true"), ("application_name", name)];
         frontend::startup_message(about, &mut bytes).unwrap();

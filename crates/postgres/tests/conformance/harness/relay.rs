@@ -12,16 +12,16 @@ use std::thread;
 
 use cluster::Lsn;
 
-use crate::real::Server;
+use crate::real::TestServer;
 
 /// Its threads end with the test's process.
 pub struct Relay {
     dir: PathBuf,
-    seen: Arc<Seen>,
+    seen: Arc<RelayState>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct RelayState {
     flushed: AtomicU64,
     /// Standbys' ends that have not been read to their end.
     open: AtomicUsize,
@@ -33,12 +33,12 @@ struct Seen {
 
 impl Relay {
     /// Listens in `dir`, on behalf of `upstream`.
-    pub fn new(dir: &Path, upstream: &Server) -> Relay {
+    pub fn new(dir: &Path, upstream: &TestServer) -> Relay {
         let path = dir.join(".s.PGSQL.5432");
         let listener = UnixListener::bind(&path).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
         let to = upstream.dir.join(format!(".s.PGSQL.{}", upstream.port));
-        let seen = Arc::new(Seen::default());
+        let seen = Arc::new(RelayState::default());
         let shared = seen.clone();
         thread::spawn(move || {
             for standby in listener.incoming() {
@@ -91,7 +91,7 @@ impl Relay {
     }
 }
 
-impl Seen {
+impl RelayState {
     /// What a server says.
     fn bring(&self, mut from: &UnixStream, mut to: &UnixStream) -> io::Result<()> {
         loop {

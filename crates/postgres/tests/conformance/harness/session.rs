@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio_postgres::error::DbError;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, SimpleQueryMessage};
 
-use crate::real::{LIMIT, Server, wait_until};
+use crate::real::{LIMIT, TestServer, wait_until};
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
@@ -25,16 +25,16 @@ pub struct Session {
 }
 
 /// A statement on its way.
-pub struct Underway {
+pub struct RunningStatement {
     task: JoinHandle<Result<String, Error>>,
 }
 
 impl Session {
-    pub fn open(server: &Server) -> Session {
+    pub fn open(server: &TestServer) -> Session {
         Session::try_open(server).unwrap()
     }
 
-    pub fn try_open(server: &Server) -> Result<Session, Error> {
+    pub fn try_open(server: &TestServer) -> Result<Session, Error> {
         let mut config = Config::new();
         config.host_path(&server.dir).port(server.port).user("postgres").dbname("postgres");
         let notices = Arc::new(Mutex::new(Vec::new()));
@@ -65,15 +65,15 @@ impl Session {
     }
 
     /// Sends it and does not wait.
-    pub fn begin(&self, query: &str) -> Underway {
+    pub fn begin(&self, query: &str) -> RunningStatement {
         let (client, query) = (self.client.clone(), query.to_string());
-        Underway {
+        RunningStatement {
             task: RUNTIME.spawn(async move { client.simple_query(&query).await.map(|m| printed(&m)) }),
         }
     }
 
     /// A commit of one row that waits for standbys, as `eye` sees it.
-    pub fn begin_waiting(&self, query: &str, eye: &Session) -> Underway {
+    pub fn begin_waiting(&self, query: &str, eye: &Session) -> RunningStatement {
         let underway = self.begin(query);
         wait_until("a commit that waits", || eye.waits(self.pid));
         underway
@@ -90,7 +90,7 @@ impl Session {
     }
 }
 
-impl Underway {
+impl RunningStatement {
     /// Whether the client has its answer, or has lost its server.
     pub fn is_over(&self) -> bool {
         self.task.is_finished()

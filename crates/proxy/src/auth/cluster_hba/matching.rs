@@ -5,22 +5,22 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use api::hba::{Condition, Rule, Word};
+use api::hba::{HbaCondition, HbaRule, HbaToken};
 use nix::sys::socket::SockaddrStorage;
 
-use crate::net::cidr::Network;
+use crate::net::cidr::Cidr;
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug)]
-pub struct Endpoint {
+pub struct ClientEndpoint {
     pub address: IpAddr,
     pub is_tls: bool,
 }
 
 /// A client, with the names that the server will see.
-pub struct Client<'a> {
+pub struct HbaClient<'a> {
     /// A rule has to match one of them.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<ClientEndpoint>,
     pub database: &'a str,
     pub user: &'a str,
     pub is_physical: bool,
@@ -28,49 +28,49 @@ pub struct Client<'a> {
 
 /// What has been looked up for a client.
 #[derive(Default)]
-pub struct Facts {
+pub struct ClientLookups {
     /// Those of `conditions` that hold.
-    pub conditions: Option<BTreeSet<Condition>>,
+    pub conditions: Option<BTreeSet<HbaCondition>>,
     /// The host name of each endpoint.
     pub host_names: Option<Vec<Option<String>>>,
 }
 
 /// Why it is not known whether a rule matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Undecided {
-    /// `Facts::conditions` is needed.
+pub enum UndecidedReason {
+    /// `ClientLookups::conditions` is needed.
     Conditions,
-    /// `Facts::host_names` is needed.
+    /// `ClientLookups::host_names` is needed.
     HostNames,
     /// The rule with this line number is not understood.
     Unsupported(usize),
 }
 
-type Match = Result<bool, Undecided>;
+type MatchResult = Result<bool, UndecidedReason>;
 
 /// The result of comparing one word of the database or user field.
-enum Name {
+enum NameMatch {
     Matches(bool),
-    MatchesIf(Condition),
+    MatchesIf(HbaCondition),
 }
 
 /// The rule that decides, if any matches.
 pub fn first_match<'a>(
-    rules: &'a [Rule],
-    client: &Client<'_>,
-    facts: &Facts,
-) -> Result<Option<&'a Rule>, Undecided> {
+    rules: &'a [HbaRule],
+    client: &HbaClient<'_>,
+    facts: &ClientLookups,
+) -> Result<Option<&'a HbaRule>, UndecidedReason> {
     let holds = |name| match name {
-        Name::Matches(matches) => Ok(matches),
-        Name::MatchesIf(c) => {
-            facts.conditions.as_ref().map(|all| all.contains(&c)).ok_or(Undecided::Conditions)
+        NameMatch::Matches(matches) => Ok(matches),
+        NameMatch::MatchesIf(c) => {
+            facts.conditions.as_ref().map(|all| all.contains(&c)).ok_or(UndecidedReason::Conditions)
         }
     };
     for rule in rules {
         if rule.kind.is_empty() {
-            return Err(Undecided::Unsupported(rule.line));
+            return Err(UndecidedReason::Unsupported(rule.line));
         }
-        let endpoint = |(nth, endpoint): (usize, &Endpoint)| {
+        let endpoint = |(nth, endpoint): (usize, &ClientEndpoint)| {
             let name = facts.host_names.as_ref().map(|names| names[nth].as_deref());
             all([kind(rule, endpoint.is_tls), address(rule, endpoint.address, name)])
         };
@@ -87,18 +87,18 @@ pub fn first_match<'a>(
 }
 
 /// Every condition that the rules can depend on for this client.
-pub fn conditions(rules: &[Rule], client: &Client<'_>) -> BTreeSet<Condition> {
+pub fn conditions(rules: &[HbaRule], client: &HbaClient<'_>) -> BTreeSet<HbaCondition> {
     let databases = rules.iter().flat_map(|rule| &rule.databases).map(|word| database(word, client));
     let users = rules.iter().flat_map(|rule| &rule.users).map(|word| user(word, client));
     let condition = |name| match name {
-        Name::MatchesIf(condition) => Some(condition),
-        Name::Matches(_) => None,
+        NameMatch::MatchesIf(condition) => Some(condition),
+        NameMatch::Matches(_) => None,
     };
     databases.chain(users).filter_map(condition).collect()
 }
 
 /// Three-valued OR.
-fn any(parts: impl Iterator<Item = Match>) -> Match {
+fn any(parts: impl Iterator<Item = MatchResult>) -> MatchResult {
     let mut result = Ok(false);
     for part in parts {
         if part == Ok(true) {
@@ -110,73 +110,74 @@ fn any(parts: impl Iterator<Item = Match>) -> Match {
 }
 
 /// Three-valued AND.
-fn all<const N: usize>(parts: [Match; N]) -> Match {
+fn all<const N: usize>(parts: [MatchResult; N]) -> MatchResult {
     any(parts.into_iter().map(|part| part.map(|holds| !holds))).map(|fails| !fails)
 }
 
-fn kind(rule: &Rule, is_tls: bool) -> Match {
+fn kind(rule: &HbaRule, is_tls: bool) -> MatchResult {
     match rule.kind.as_str() {
         // The proxy never offers GSSAPI encryption.
         "host" | "hostnogssenc" => Ok(true),
         "hostgssenc" => Ok(false),
         "hostssl" => Ok(is_tls),
         "hostnossl" => Ok(!is_tls),
-        _ => Err(Undecided::Unsupported(rule.line)),
+        _ => Err(UndecidedReason::Unsupported(rule.line)),
     }
 }
 
-fn keyword(word: &Word) -> &str {
+fn keyword(word: &HbaToken) -> &str {
     if word.quoted { "" } else { &word.text }
 }
 
-fn database(word: &Word, client: &Client<'_>) -> Name {
+fn database(word: &HbaToken, client: &HbaClient<'_>) -> NameMatch {
     match keyword(word) {
-        "replication" => Name::Matches(client.is_physical),
-        _ if client.is_physical => Name::Matches(false),
-        "all" => Name::Matches(true),
-        "sameuser" => Name::Matches(client.database == client.user),
+        "replication" => NameMatch::Matches(client.is_physical),
+        _ if client.is_physical => NameMatch::Matches(false),
+        "all" => NameMatch::Matches(true),
+        "sameuser" => NameMatch::Matches(client.database == client.user),
         "samerole" | "samegroup" => member(client.user, client.database),
         _ => literal_or_pattern(word, client.database),
     }
 }
 
-fn user(word: &Word, client: &Client<'_>) -> Name {
+fn user(word: &HbaToken, client: &HbaClient<'_>) -> NameMatch {
     match keyword(word).strip_prefix('+') {
         Some(role) => member(client.user, role),
-        None if keyword(word) == "all" => Name::Matches(true),
+        None if keyword(word) == "all" => NameMatch::Matches(true),
         None => literal_or_pattern(word, client.user),
     }
 }
 
-fn member(user: &str, role: &str) -> Name {
-    Name::MatchesIf(Condition::Member { user: user.to_string(), role: role.to_string() })
+fn member(user: &str, role: &str) -> NameMatch {
+    NameMatch::MatchesIf(HbaCondition::Member { user: user.to_string(), role: role.to_string() })
 }
 
-fn literal_or_pattern(word: &Word, name: &str) -> Name {
+fn literal_or_pattern(word: &HbaToken, name: &str) -> NameMatch {
     match word.text.strip_prefix('/') {
-        Some(pattern) => Name::MatchesIf(Condition::Pattern { name: name.into(), pattern: pattern.into() }),
-        None => Name::Matches(word.text == name),
+        Some(pattern) => {
+            NameMatch::MatchesIf(HbaCondition::Pattern { name: name.into(), pattern: pattern.into() })
+        }
+        None => NameMatch::Matches(word.text == name),
     }
 }
 
 /// `host_name` is `None` if it has not been looked up, and `Some(None)` if the address has none.
-fn address(rule: &Rule, address: IpAddr, host_name: Option<Option<&str>>) -> Match {
-    let (text, unsupported) = (rule.address.text.as_str(), Undecided::Unsupported(rule.line));
+fn address(rule: &HbaRule, address: IpAddr, host_name: Option<Option<&str>>) -> MatchResult {
+    let (text, unsupported) = (rule.address.text.as_str(), UndecidedReason::Unsupported(rule.line));
     let network = match (keyword(&rule.address), &rule.mask) {
         ("all", _) => return Ok(true),
         ("samehost", _) => return Ok(interfaces().ok_or(unsupported)?.any(|(own, _)| own == address)),
         ("samenet", _) => {
-            let network =
-                |(own, mask): (IpAddr, IpAddr)| Network::masked(&own.to_string(), &mask.to_string());
+            let network = |(own, mask): (IpAddr, IpAddr)| Cidr::masked(&own.to_string(), &mask.to_string());
             return Ok(interfaces()
                 .ok_or(unsupported)?
                 .map(network)
                 .any(|n| n.is_ok_and(|n| n.has(address))));
         }
-        (_, Some(mask)) => Network::masked(text, mask),
-        _ if text.contains('/') => Network::parse(text),
+        (_, Some(mask)) => Cidr::masked(text, mask),
+        _ if text.contains('/') => Cidr::parse(text),
         _ => {
-            let Some(name) = host_name.ok_or(Undecided::HostNames)? else { return Ok(false) };
+            let Some(name) = host_name.ok_or(UndecidedReason::HostNames)? else { return Ok(false) };
             let (name, text) = (name.to_ascii_lowercase(), text.to_ascii_lowercase());
             return Ok(if text.starts_with('.') { name.ends_with(&text) } else { name == text });
         }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use api::hba::Condition;
+use api::hba::HbaCondition;
 
 use super::*;
 
@@ -11,11 +11,11 @@ fn from(address: &str) -> Origin {
 }
 
 /// The outcome for user `bob` in database `shop`, at a proxy on 10.0.0.1 that uses TLS to the servers.
-fn outcome(lines: &str, origin: &Origin, facts: &Facts) -> String {
+fn outcome(lines: &str, origin: &Origin, facts: &ClientLookups) -> String {
     let lines: Vec<String> = lines.split(';').map(String::from).collect();
-    let rules = Rules::new(1, &lines, &["tills till-1 bob".to_string(), "tills /.* bob".to_string()]);
-    let endpoints = endpoints(origin, Endpoint { address: "10.0.0.1".parse().unwrap(), is_tls: true });
-    let client = Client { endpoints, database: "shop", user: "bob", is_physical: origin.is_physical };
+    let rules = HbaRules::new(1, &lines, &["tills till-1 bob".to_string(), "tills /.* bob".to_string()]);
+    let endpoints = endpoints(origin, ClientEndpoint { address: "10.0.0.1".parse().unwrap(), is_tls: true });
+    let client = HbaClient { endpoints, database: "shop", user: "bob", is_physical: origin.is_physical };
     match first_match(&rules.hba, &client, facts) {
         Ok(rule) => {
             verdict(rule, &rules, origin, &client).map_or_else(|(_, why)| why, |()| "admitted".into())
@@ -65,17 +65,17 @@ fn the_first_matching_rule_decides() {
         ("host all +staff 10.9.0.0/16 reject;host other all .example.com reject", &plain, "admitted"),
         ("host all all .example.com reject", &plain, "HostNames"),
     ] {
-        let found = outcome(lines, origin, &Facts::default());
+        let found = outcome(lines, origin, &ClientLookups::default());
         assert!(found.contains(expected), "{lines}: {found}");
     }
 }
 
 #[test]
 fn roles_patterns_and_host_names_match_once_they_are_looked_up() {
-    let member = |role: &str| Condition::Member { user: "bob".into(), role: role.into() };
-    let pattern = Condition::Pattern { name: "shop".into(), pattern: "^sh".into() };
+    let member = |role: &str| HbaCondition::Member { user: "bob".into(), role: role.into() };
+    let pattern = HbaCondition::Pattern { name: "shop".into(), pattern: "^sh".into() };
     let conditions = Some([member("staff"), member("shop"), pattern].into());
-    let facts = Facts { conditions, host_names: Some(vec![Some("App.Example.com".into())]) };
+    let facts = ClientLookups { conditions, host_names: Some(vec![Some("App.Example.com".into())]) };
     for (fields, matches) in [
         ("all +staff all", true),
         ("all \"+staff\",+other all", false),
@@ -100,7 +100,7 @@ fn long_names_are_truncated_as_by_the_server() {
 #[tokio::test]
 async fn a_client_cannot_skip_a_hostssl_rule_by_connecting_without_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let authority = peers::certs::Authority::create("test").unwrap();
+    let authority = peers::certs::CertificateAuthority::create("test").unwrap();
     authority.save(dir.path()).unwrap();
     authority.issue_to_proxy(&"p1".parse().unwrap()).unwrap().save(dir.path()).unwrap();
     let [ca, certificate, key] = ["ca.crt", "node.crt", "node.key"].map(|name| dir.path().join(name));
@@ -111,8 +111,8 @@ async fn a_client_cannot_skip_a_hostssl_rule_by_connecting_without_tls() {
         ("hostssl all bob all scram-sha-256", true),
         ("hostssl all alice all reject", true),
     ] {
-        let rules = Rules::new(1, &[line.to_string()], &[]);
-        let own = Endpoint { address: "10.0.0.1".parse().unwrap(), is_tls: true };
+        let rules = HbaRules::new(1, &[line.to_string()], &[]);
+        let own = ClientEndpoint { address: "10.0.0.1".parse().unwrap(), is_tls: true };
         let outcome = apply(&source, Instant::now(), &rules, own, &from("10.0.0.4"), ("shop", "bob")).await;
         assert_eq!(outcome.is_ok(), is_admitted, "{line}: {outcome:?}");
     }

@@ -3,28 +3,28 @@
 //! A certificate or a process has a name of its own. Without a map it must be
 //! the user's; with one, the pair must stand there.
 
-use super::read::{Word, for_each_line};
+use super::read::{HbaToken, for_each_line};
 use crate::config::settings::IdentEntry;
 
 /// All maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Maps(Vec<IdentEntry>);
+pub struct IdentMaps(Vec<IdentEntry>);
 
-impl Maps {
+impl IdentMaps {
     /// Of these entries.
     #[must_use]
-    pub fn of(entries: &[IdentEntry]) -> Maps {
-        Maps(entries.to_vec())
+    pub fn of(entries: &[IdentEntry]) -> IdentMaps {
+        IdentMaps(entries.to_vec())
     }
 
     /// Reads a file.
     ///
     /// # Errors
     /// The line, and what is wrong with it.
-    pub fn read(text: &str) -> Result<Maps, String> {
+    pub fn read(text: &str) -> Result<IdentMaps, String> {
         let mut entries = Vec::new();
         for_each_line(text, |fields| entry(fields).map(|entry| entries.push(entry)))?;
-        Ok(Maps(entries))
+        Ok(IdentMaps(entries))
     }
 
     /// Whether there is a map of that name.
@@ -46,11 +46,11 @@ impl Maps {
     }
 }
 
-fn entry(all: &[Vec<Word>]) -> Result<IdentEntry, String> {
+fn entry(all: &[Vec<HbaToken>]) -> Result<IdentEntry, String> {
     let [map, system, user] = all else {
         return Err("it must have three words: a map, a name outside, a user".to_string());
     };
-    let one = |words: &[Word]| match words {
+    let one = |words: &[HbaToken]| match words {
         [word] if !word.quoted && word.text.starts_with(['/', '+', '@']) => {
             Err(format!("{}: patterns, roles and files are not understood here", word.text))
         }
@@ -68,7 +68,7 @@ mod tests {
     fn maps_say_who_stands_for_whom() {
         let text =
             "# a comment\nweb  web.acme.org  app\nweb\tweb.acme.org \"other app\" # more\n\nops root all\n";
-        let maps = Maps::read(text).expect("it is right");
+        let maps = IdentMaps::read(text).expect("it is right");
         for (map, system, user, allows) in [
             (None, "app", "app", true),
             (None, "web.acme.org", "app", false),
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn what_is_none_is_named_with_its_line() {
         for bad in ["a b", "a b c d", "a /^x b", "a b,c d", "a \"b c d"] {
-            let said = Maps::read(&format!("\n{bad}\n")).expect_err(bad);
+            let said = IdentMaps::read(&format!("\n{bad}\n")).expect_err(bad);
             assert!(said.starts_with("line 2: "), "{bad}: {said}");
         }
     }

@@ -6,14 +6,14 @@
 //! with its line: a rule that is passed over would leave the one behind it to
 //! decide.
 
-use api::hba::Commas;
+use api::hba::CommaStyle;
 
-use super::{Addresses, Kind, Name, Rule};
+use super::{AddressPattern, ConnectionType, HbaRule, NamePattern};
 use crate::config::settings::RuleEntry;
-use crate::config::types::Method;
-use crate::net::cidr::Network;
+use crate::config::types::AuthMethod;
+use crate::net::cidr::Cidr;
 
-pub use api::hba::Word;
+pub use api::hba::HbaToken;
 
 /// Rules that a file may have.
 pub const RULES_MAX: usize = 10_000;
@@ -22,15 +22,15 @@ pub const RULES_MAX: usize = 10_000;
 ///
 /// # Errors
 /// A quote that does not end.
-pub fn fields(line: &str) -> Result<Vec<Vec<Word>>, String> {
-    api::hba::fields(line, Commas::PgBouncer)
+pub fn fields(line: &str) -> Result<Vec<Vec<HbaToken>>, String> {
+    api::hba::fields(line, CommaStyle::PgBouncer)
 }
 
 /// Reads a file.
 ///
 /// # Errors
 /// The line, and what is wrong with it.
-pub fn rules(text: &str) -> Result<Vec<Rule>, String> {
+pub fn rules(text: &str) -> Result<Vec<HbaRule>, String> {
     let mut rules = Vec::new();
     for_each_line(text, |fields| {
         rules.push(rule(fields)?);
@@ -42,7 +42,7 @@ pub fn rules(text: &str) -> Result<Vec<Rule>, String> {
 /// Passes on the fields of each line that has any, and adds the line number to an error.
 pub(super) fn for_each_line(
     text: &str,
-    mut take: impl FnMut(&[Vec<Word>]) -> Result<(), String>,
+    mut take: impl FnMut(&[Vec<HbaToken>]) -> Result<(), String>,
 ) -> Result<(), String> {
     (1..).zip(text.lines()).try_for_each(|(number, line)| {
         let taken = fields(line).and_then(|fields| if fields.is_empty() { Ok(()) } else { take(&fields) });
@@ -54,39 +54,39 @@ pub(super) fn for_each_line(
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn rule_of(line: &RuleEntry) -> Result<Rule, String> {
+pub fn rule_of(line: &RuleEntry) -> Result<HbaRule, String> {
     let kind = kind(&line.kind)?;
     let names = |text: &str| match fields(text)?.as_slice() {
         [list] => Ok(list.clone()),
         _ => Err(format!("\"{text}\" is no list of names")),
     };
     let addresses = match (kind, line.address.as_deref()) {
-        (Kind::Local, None) => Addresses::All,
-        (Kind::Local, Some(_)) => return Err("a unix socket has no address".to_string()),
+        (ConnectionType::Local, None) => AddressPattern::All,
+        (ConnectionType::Local, Some(_)) => return Err("a unix socket has no address".to_string()),
         (_, None) => return Err("it has no address: say address = \"all\" or a network".to_string()),
         (_, Some(text)) => addresses(text)?,
     };
     let (databases, users) = (databases(&names(&line.database)?)?, users(&names(&line.user)?)?);
-    fitting(Rule { kind, databases, users, addresses, method: line.method, map: line.map.clone() })
+    fitting(HbaRule { kind, databases, users, addresses, method: line.method, map: line.map.clone() })
 }
 
-fn rule(fields: &[Vec<Word>]) -> Result<Rule, String> {
+fn rule(fields: &[Vec<HbaToken>]) -> Result<HbaRule, String> {
     let mut rest = fields.iter();
     let mut next = |what: &str| rest.next().ok_or_else(|| format!("it ends before {what}"));
     let kind = kind(&single(next("the type")?)?)?;
     let databases = databases(next("the databases")?)?;
     let users = users(next("the users")?)?;
-    let mut addresses = Addresses::All;
-    let mut word = single(next(if kind == Kind::Local { "the method" } else { "the address" })?)?;
-    if kind != Kind::Local {
+    let mut addresses = AddressPattern::All;
+    let mut word = single(next(if kind == ConnectionType::Local { "the method" } else { "the address" })?)?;
+    if kind != ConnectionType::Local {
         let behind = single(next("the method")?)?;
         let is_mask = behind.parse::<std::net::IpAddr>().is_ok();
         (addresses, word) = match is_mask {
-            true => (Addresses::In(Network::masked(&word, &behind)?), single(next("the method")?)?),
+            true => (AddressPattern::In(Cidr::masked(&word, &behind)?), single(next("the method")?)?),
             false => (self::addresses(&word)?, behind),
         };
     }
-    let method = word.parse::<Method>().map_err(|_| {
+    let method = word.parse::<AuthMethod>().map_err(|_| {
         format!("the method \"{word}\" is not known here: trust, reject, scram-sha-256, md5, password, cert and peer are")
     })?;
     let mut map = None;
@@ -94,76 +94,79 @@ fn rule(fields: &[Vec<Word>]) -> Result<Rule, String> {
         match single(option)?.split_once('=') {
             Some(("map", name)) => map = Some(name.to_string()),
             // What `cert` does anyway.
-            Some(("clientcert", "verify-full")) if method == Method::Cert => {}
+            Some(("clientcert", "verify-full")) if method == AuthMethod::Cert => {}
             _ => return Err(format!("the option \"{}\" is not known here: map is", option[0].text)),
         }
     }
-    fitting(Rule { kind, databases, users, addresses, method, map })
+    fitting(HbaRule { kind, databases, users, addresses, method, map })
 }
 
 /// Whether method and kind of connection go together.
-fn fitting(rule: Rule) -> Result<Rule, String> {
+fn fitting(rule: HbaRule) -> Result<HbaRule, String> {
     match (rule.method, rule.kind) {
-        (Method::Peer, Kind::Host | Kind::HostSsl | Kind::HostNoSsl) => {
+        (AuthMethod::Peer, ConnectionType::Host | ConnectionType::HostSsl | ConnectionType::HostNoSsl) => {
             Err("peer is for unix sockets: say local".to_string())
         }
-        (Method::Cert, Kind::Local | Kind::HostNoSsl) => {
+        (AuthMethod::Cert, ConnectionType::Local | ConnectionType::HostNoSsl) => {
             Err("cert is for connections with TLS: say hostssl".to_string())
         }
-        (Method::Trust | Method::Reject | Method::Scram | Method::Md5 | Method::Password, _)
-            if rule.map.is_some() =>
-        {
-            Err("a map is for cert and peer".to_string())
-        }
+        (
+            AuthMethod::Trust
+            | AuthMethod::Reject
+            | AuthMethod::Scram
+            | AuthMethod::Md5
+            | AuthMethod::Password,
+            _,
+        ) if rule.map.is_some() => Err("a map is for cert and peer".to_string()),
         _ => Ok(rule),
     }
 }
 
-fn single(words: &[Word]) -> Result<String, String> {
+fn single(words: &[HbaToken]) -> Result<String, String> {
     match words {
         [word] => Ok(word.text.clone()),
         _ => Err("there is a list where one word belongs".to_string()),
     }
 }
 
-fn kind(word: &str) -> Result<Kind, String> {
+fn kind(word: &str) -> Result<ConnectionType, String> {
     word.parse()
         .map_err(|_| format!("the type \"{word}\" is not known here: local, host, hostssl and hostnossl are"))
 }
 
-fn databases(words: &[Word]) -> Result<Vec<Name>, String> {
+fn databases(words: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
     names(words, |word| match word {
-        "sameuser" => Some(Ok(Name::SameUser)),
-        "replication" => Some(Ok(Name::Replication)),
+        "sameuser" => Some(Ok(NamePattern::SameUser)),
+        "replication" => Some(Ok(NamePattern::Replication)),
         "samerole" | "samegroup" => Some(Err(format!("{word}: roles of roles are not known here"))),
         _ => None,
     })
 }
 
-fn users(words: &[Word]) -> Result<Vec<Name>, String> {
+fn users(words: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
     names(words, |_| None)
 }
 
 fn names(
-    words: &[Word],
-    special: impl Fn(&str) -> Option<Result<Name, String>>,
-) -> Result<Vec<Name>, String> {
-    let name = |word: &Word| match word.text.as_str() {
-        text if word.quoted => Ok(Name::Is(text.to_string())),
-        "all" => Ok(Name::All),
+    words: &[HbaToken],
+    special: impl Fn(&str) -> Option<Result<NamePattern, String>>,
+) -> Result<Vec<NamePattern>, String> {
+    let name = |word: &HbaToken| match word.text.as_str() {
+        text if word.quoted => Ok(NamePattern::Is(text.to_string())),
+        "all" => Ok(NamePattern::All),
         text if text.starts_with(['/', '+', '@']) => {
             Err(format!("{text}: patterns, roles and files are not understood here"))
         }
-        text => special(text).unwrap_or_else(|| Ok(Name::Is(text.to_string()))),
+        text => special(text).unwrap_or_else(|| Ok(NamePattern::Is(text.to_string()))),
     };
     words.iter().map(name).collect()
 }
 
-fn addresses(word: &str) -> Result<Addresses, String> {
+fn addresses(word: &str) -> Result<AddressPattern, String> {
     match word {
-        "all" => Ok(Addresses::All),
-        "samehost" => Ok(Addresses::SameHost),
+        "all" => Ok(AddressPattern::All),
+        "samehost" => Ok(AddressPattern::SameHost),
         "samenet" => Err("samenet: write the network".to_string()),
-        network => Network::parse(network).map(Addresses::In),
+        network => Cidr::parse(network).map(AddressPattern::In),
     }
 }

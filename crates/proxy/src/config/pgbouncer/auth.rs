@@ -1,14 +1,14 @@
 //! How PgBouncer's clients prove themselves.
 
-use super::ini::{Entry, File, connection};
-use super::listen::Get;
-use super::{Draft, invalid};
+use super::ini::{IniEntry, IniFile, connection};
+use super::listen::SettingLookup;
+use super::{ImportBuilder, invalid};
 
 /// PgBouncer's own query, where its file names none.
 const QUERY_THEIRS: &str = "SELECT rolname, CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END FROM pg_authid WHERE rolname=$1 AND rolcanlogin";
 
 /// Translates `auth_type` and what belongs to it.
-pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
+pub fn translate(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuilder) {
     let kind = get("auth_type").unwrap_or("md5");
     let method = match kind {
         "trust" | "md5" | "cert" | "scram-sha-256" | "hba" => kind,
@@ -40,7 +40,7 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
         draft.set("auth", "file", file);
     }
     draft.set("auth", "known_users_only", true);
-    if get("auth_file").is_none() && !asks_a_server(file, get) && matches!(kind, "trust" | "cert" | "hba") {
+    if get("auth_file").is_none() && !uses_auth_query(file, get) && matches!(kind, "trust" | "cert" | "hba") {
         draft.warn("auth_file is not set: only the users in [users] can log in");
     }
     if method != "hba" {
@@ -53,7 +53,7 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
         "hba" => get("auth_file").is_some(),
         _ => true,
     };
-    match asks_a_server(file, get) {
+    match uses_auth_query(file, get) {
         true => {
             draft.set("auth", "kind", "query");
             check_lookup(file, get, draft);
@@ -78,7 +78,7 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
 }
 
 /// Admits every user name. As in PgBouncer, each database must then name the user that logs in at the server.
-fn any(file: &File, get: &Get<'_>, draft: &mut Draft) {
+fn any(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuilder) {
     for entry in file.of("databases").filter(|entry| connection(&entry.value).is_ok() && !has(entry, "user"))
     {
         draft.fail(format!("{}: auth_type = any requires user= for every database", entry.place));
@@ -89,7 +89,7 @@ fn any(file: &File, get: &Get<'_>, draft: &mut Draft) {
     }
 }
 
-fn check_lookup(file: &File, get: &Get<'_>, draft: &mut Draft) {
+fn check_lookup(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuilder) {
     if get("auth_query").is_some_and(|query| !query.contains("$1")) {
         draft.fail_at("auth_query", "auth_query must contain $1, the user name");
     }
@@ -99,16 +99,16 @@ fn check_lookup(file: &File, get: &Get<'_>, draft: &mut Draft) {
 }
 
 /// Whether users that are not in the file are looked up.
-fn asks_a_server(file: &File, get: &Get<'_>) -> bool {
+fn uses_auth_query(file: &IniFile, get: &SettingLookup<'_>) -> bool {
     get("auth_user").is_some() || file.of("databases").any(|entry| has(entry, "auth_user"))
 }
 
-fn has(database: &Entry, key: &str) -> bool {
+fn has(database: &IniEntry, key: &str) -> bool {
     connection(&database.value).is_ok_and(|pairs| pairs.iter().any(|(other, _)| other == key))
 }
 
 /// Whether the file's databases may have their own way of looking users up.
-pub fn looks_up(draft: &Draft) -> bool {
+pub fn looks_up(draft: &ImportBuilder) -> bool {
     let kind = draft.table.get("auth").and_then(|auth| auth.get("kind"));
     kind.and_then(toml::Value::as_str) == Some("query")
 }

@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use host_config::host_port;
 use toml::{Table, Value};
 
-use super::ini::{Entry, File, connection, shown};
+use super::ini::{IniEntry, IniFile, connection, shown};
 use super::value::{convert, insert, leading_integer, size};
-use super::{Draft, auth, invalid, listen};
+use super::{ImportBuilder, auth, invalid, listen};
 use crate::config::is_console;
 use crate::config::settings::schema::value::Kind;
 use crate::config::settings::schema::{self, Setting};
@@ -26,7 +26,7 @@ const IDLE: [(&str, &str); 3] = [
 ];
 
 /// Translates both sections.
-pub fn translate(file: &File, draft: &mut Draft) {
+pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
     if file.of("databases").next().is_none() {
         draft.fail("[databases] has no database");
     }
@@ -60,7 +60,11 @@ pub fn translate(file: &File, draft: &mut Draft) {
 }
 
 /// A `[[database]]` and the address of its server. Without a host, that is the socket in `socket_dir`.
-fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table, String), String> {
+fn database(
+    entry: &IniEntry,
+    socket_dir: &str,
+    draft: &mut ImportBuilder,
+) -> Result<(Table, String), String> {
     let name = entry.key.as_str();
     if is_console(name.as_bytes()) {
         return Err(format!("the database name {name} is reserved for the console: remove the line"));
@@ -118,7 +122,12 @@ fn import(settings: &[Setting], table: &mut Table, key: &str, text: &str) -> Res
     Ok(true)
 }
 
-fn left_out(entry: &Entry, before: &[(String, String)], key: &str, draft: &mut Draft) -> Result<(), String> {
+fn left_out(
+    entry: &IniEntry,
+    before: &[(String, String)],
+    key: &str,
+    draft: &mut ImportBuilder,
+) -> Result<(), String> {
     if let Some((_, why)) = IDLE.iter().find(|(k, _)| *k == key) {
         draft.warn(format!("{}: {key}: {why}", entry.place));
         return Ok(());
@@ -147,7 +156,7 @@ pub(super) fn address(host: &str, port: &str) -> Result<String, String> {
     Ok(address)
 }
 
-fn user(entry: &Entry, draft: &mut Draft) -> Result<Table, String> {
+fn user(entry: &IniEntry, draft: &mut ImportBuilder) -> Result<Table, String> {
     let mut own = Table::from_iter([("name".to_string(), Value::from(entry.key.as_str()))]);
     // A password is a common mistake here, so no word of a malformed line is quoted.
     let pairs =

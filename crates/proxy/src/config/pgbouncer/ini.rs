@@ -19,7 +19,7 @@ const SECTIONS: [&str; 4] = ["pgbouncer", "databases", "users", "peers"];
 
 /// One `key = value`, and its section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct IniEntry {
     /// The section that it stands in.
     pub section: &'static str,
     /// Its key, unquoted.
@@ -34,15 +34,15 @@ pub struct Entry {
 
 /// What stands in a file, and in those that it includes.
 #[derive(Clone, Debug, Default)]
-pub struct File {
-    entries: Vec<Entry>,
+pub struct IniFile {
+    entries: Vec<IniEntry>,
     /// The number of `[pgbouncer]` headers.
     headers: usize,
 }
 
-impl File {
+impl IniFile {
     /// The entries of a section, in their order. Of a key that is there twice the last counts.
-    pub fn of<'a>(&'a self, section: &'a str) -> impl Iterator<Item = &'a Entry> {
+    pub fn of<'a>(&'a self, section: &'a str) -> impl Iterator<Item = &'a IniEntry> {
         let mut seen = BTreeSet::new();
         let ours =
             self.entries.iter().rev().filter(move |e| e.section == section && seen.insert(e.key.as_str()));
@@ -50,7 +50,7 @@ impl File {
     }
 
     /// The settings that PgBouncer would reset to their defaults, because `[pgbouncer]` begins again after them.
-    pub fn before_last_header(&self) -> impl Iterator<Item = &Entry> {
+    pub fn before_last_header(&self) -> impl Iterator<Item = &IniEntry> {
         self.of("pgbouncer").filter(|entry| entry.headers < self.headers)
     }
 }
@@ -59,22 +59,22 @@ impl File {
 ///
 /// # Errors
 /// `Unreadable`, or `Wrong` with the number of the line.
-pub fn read(path: &Path) -> Result<File, FileError> {
+pub fn read(path: &Path) -> Result<IniFile, FileError> {
     let bytes = text_file::read_bytes(path, BYTES_MAX).map_err(|e| FileError::unreadable(path, &e))?;
-    let mut reader = Reader { files: 1, bytes: bytes.len() as u64, ..Reader::default() };
+    let mut reader = IniReader { files: 1, bytes: bytes.len() as u64, ..IniReader::default() };
     reader.read(&bytes, "", 0).map_err(|why| FileError::wrong(path, why))?;
     Ok(reader.file)
 }
 
 #[derive(Default)]
-struct Reader {
-    file: File,
+struct IniReader {
+    file: IniFile,
     section: Option<&'static str>,
     files: usize,
     bytes: u64,
 }
 
-impl Reader {
+impl IniReader {
     /// `of` follows the line number in messages.
     fn read(&mut self, bytes: &[u8], of: &str, depth: usize) -> Result<(), String> {
         for (nth, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
@@ -143,7 +143,7 @@ impl Reader {
         if self.file.entries.len() >= ENTRIES_MAX {
             return Err(format!("there are more than {ENTRIES_MAX} settings"));
         }
-        self.file.entries.push(Entry { section, key, value, place, headers: self.file.headers });
+        self.file.entries.push(IniEntry { section, key, value, place, headers: self.file.headers });
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use host_config::{check_address, host_port};
 
 use super::value::integer;
-use super::{Draft, invalid};
+use super::{ImportBuilder, invalid};
 
 /// Where PgBouncer's Unix sockets are unless `unix_socket_dir` is set.
 pub const SOCKET_DIR: &str = "/tmp";
@@ -12,10 +12,10 @@ pub const SOCKET_DIR: &str = "/tmp";
 const ADDRESSES_MAX: usize = 1000;
 
 /// What a key of [pgbouncer] says.
-pub type Get<'a> = dyn Fn(&str) -> Option<&'a str> + 'a;
+pub type SettingLookup<'a> = dyn Fn(&str) -> Option<&'a str> + 'a;
 
 /// TCP and Unix sockets. `default_socket`: the file does not mention `unix_socket_dir`.
-pub fn listen(get: &Get<'_>, default_socket: bool, draft: &mut Draft) {
+pub fn listen(get: &SettingLookup<'_>, default_socket: bool, draft: &mut ImportBuilder) {
     let text = get("listen_port").unwrap_or("6432");
     let Some(port) = integer(text).and_then(|port| u16::try_from(port).ok()) else {
         return draft.fail_at("listen_port", invalid("listen_port", text, "is not a port number"));
@@ -64,7 +64,7 @@ pub fn absolute(dir: &str) -> String {
     path.map_or(dir.to_string(), |path| path.to_string_lossy().into_owned())
 }
 
-fn unix_socket(get: &Get<'_>, dir: &str, port: u16, draft: &mut Draft) {
+fn unix_socket(get: &SettingLookup<'_>, dir: &str, port: u16, draft: &mut ImportBuilder) {
     if dir.starts_with('@') {
         let why = "unix_socket_dir: abstract sockets, without a file, are not supported; name a directory";
         return draft.fail_at("unix_socket_dir", why);
@@ -86,7 +86,7 @@ fn unix_socket(get: &Get<'_>, dir: &str, port: u16, draft: &mut Draft) {
 }
 
 /// TLS towards clients. Returns whether it is enabled.
-pub fn client_tls(get: &Get<'_>, draft: &mut Draft) -> bool {
+pub fn client_tls(get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> bool {
     const KEY: &str = "client_tls_sslmode";
     let mode = get(KEY).unwrap_or("disable");
     let (required, verify) = match mode {

@@ -2,12 +2,12 @@
 
 use toml::{Table, Value};
 
-use super::Draft;
+use super::ImportBuilder;
 use super::database::address;
-use super::ini::{File, connection};
+use super::ini::{IniFile, connection};
 use crate::net::cancel_key::PEER_MAX;
 
-pub fn translate(file: &File, draft: &mut Draft) {
+pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
     let own = draft.table.get("peer_id").and_then(Value::as_integer).unwrap_or(0);
     let none = own == 0;
     for entry in file.of("peers") {

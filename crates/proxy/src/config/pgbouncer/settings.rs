@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::ini::{File, shown};
-use super::{Draft, auth, invalid, listen, tls, value};
+use super::ini::{IniFile, shown};
+use super::{ImportBuilder, auth, invalid, listen, tls, value};
 use crate::config::settings::schema::value::{Kind, LONGEST};
-use crate::config::settings::schema::{self, Setting, Zero, order};
+use crate::config::settings::schema::{self, Setting, ZeroMeaning, order};
 use crate::config::types::SslMode;
 
 /// Keys whose values PgBouncer compares without regard to case.
@@ -63,7 +63,7 @@ const IDLE: [(&str, &str, &str); 40] = [
 const IDLE_FAMILIES: [(&str, &str); 2] =
     [("dns_", "the system's resolver is asked"), ("tcp_", "sockets are kept alive in a way of their own")];
 
-pub fn translate(file: &File, draft: &mut Draft) {
+pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
     let mut values = BTreeMap::new();
     for entry in file.of("pgbouncer") {
         let (key, value) = (entry.key.as_str(), &entry.value);
@@ -105,7 +105,7 @@ pub fn translate(file: &File, draft: &mut Draft) {
 }
 
 /// Imports a setting that has the same meaning under another name.
-fn import(setting: &Setting, get: &listen::Get<'_>, draft: &mut Draft) {
+fn import(setting: &Setting, get: &listen::SettingLookup<'_>, draft: &mut ImportBuilder) {
     let given = setting.pgbouncer.iter().find_map(|key| Some((*key, get(key)?)));
     let Some((key, text)) = given.or(setting.pgbouncer.first().copied().zip(setting.pgbouncer_default))
     else {
@@ -113,7 +113,7 @@ fn import(setting: &Setting, get: &listen::Get<'_>, draft: &mut Draft) {
     };
     let value = match setting.kind {
         Kind::Integer => match (number(key, text), setting.zero) {
-            (Ok(0), Zero::Ignored(why)) => return draft.warn(format!("{key} = 0: {why}")),
+            (Ok(0), ZeroMeaning::Ignored(why)) => return draft.warn(format!("{key} = 0: {why}")),
             (number, zero) => number.map(|n| value::size(zero, n).into()),
         },
         Kind::Seconds { may_be_zero: false } if value::time(key, text) == Ok(0.0) => {
@@ -167,7 +167,7 @@ fn without_effect(key: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// Reports a key that is not in the table of settings: it has no effect here, or is unknown.
-fn other(key: &str, value: &str, draft: &mut Draft) {
+fn other(key: &str, value: &str, draft: &mut ImportBuilder) {
     if is_known(key) {
         return;
     }
@@ -178,7 +178,7 @@ fn other(key: &str, value: &str, draft: &mut Draft) {
     }
 }
 
-fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
+fn server_tls(get: &listen::SettingLookup<'_>, draft: &mut ImportBuilder) {
     const KEY: &str = "server_tls_sslmode";
     let name = get(KEY).unwrap_or("prefer");
     let Ok(mode) = name.parse::<SslMode>() else {

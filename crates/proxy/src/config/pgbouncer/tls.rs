@@ -2,8 +2,8 @@
 
 use toml::{Table, Value};
 
-use super::Draft;
-use super::listen::Get;
+use super::ImportBuilder;
+use super::listen::SettingLookup;
 
 /// The TLS 1.2 cipher suites of this proxy: key type, cipher as OpenSSL names it, cipher as IANA names it.
 const TLS12: [(&str, &str, &str); 6] = [
@@ -19,7 +19,7 @@ const TLS13: [&str; 3] = ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "T
 const PRESETS: [&str; 8] = ["default", "secure", "fast", "normal", "compat", "legacy", "insecure", "all"];
 
 /// The policy for `side`, which is `client` or `server`; `None` if nothing is restricted.
-pub fn policy(side: &str, get: &Get<'_>, draft: &mut Draft) -> Option<Table> {
+pub fn policy(side: &str, get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> Option<Table> {
     let key = |name: &str| format!("{side}_{name}");
     let (protocols_key, ciphers_key) = (key("tls_protocols"), key("tls_ciphers"));
     let (mut tls12, mut tls13) =
@@ -66,14 +66,14 @@ pub fn policy(side: &str, get: &Get<'_>, draft: &mut Draft) -> Option<Table> {
 
 fn read<T>(
     key: &str,
-    get: &Get<'_>,
-    draft: &mut Draft,
+    get: &SettingLookup<'_>,
+    draft: &mut ImportBuilder,
     parse: fn(&str) -> Result<T, &'static str>,
 ) -> Option<T> {
     parse(get(key)?).map_err(|why| draft.fail_at(key, format!("{key} {why}"))).ok()
 }
 
-fn groups(side: &str, get: &Get<'_>, draft: &mut Draft) -> Option<Table> {
+fn groups(side: &str, get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> Option<Table> {
     let group = read(&format!("{side}_tls_ecdhcurve"), get, draft, |curve| {
         match curve.to_ascii_lowercase().as_str() {
             "auto" | "none" => Ok(None),

@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 use super::invalid;
-use crate::config::settings::schema::Zero;
+use crate::config::settings::schema::ZeroMeaning;
 use crate::config::settings::schema::value::Kind;
 
 /// An integer of `[pgbouncer]`, as C reads it: `0x` begins a hexadecimal one and `0` an octal one.
@@ -25,9 +25,9 @@ pub fn leading_integer(key: &str, text: &str) -> Result<i64, String> {
 }
 
 /// A size or a limit. A pool size of 0 is unlimited in PgBouncer, so it becomes the most that PostgreSQL allows.
-pub fn size(zero: Zero, number: i64) -> i64 {
+pub fn size(zero: ZeroMeaning, number: i64) -> i64 {
     const BACKENDS_MAX: i64 = 262_143;
-    if number == 0 && zero == Zero::Unlimited { BACKENDS_MAX } else { number }
+    if number == 0 && zero == ZeroMeaning::Unlimited { BACKENDS_MAX } else { number }
 }
 
 /// A time in seconds.

@@ -2,7 +2,7 @@
 
 use super::schema::value::Value;
 use super::{Config, DEFAULT_AUTH_QUERY};
-use crate::config::types::{AuthKind, Method, Verify};
+use crate::config::types::{AuthKind, AuthMethod, ClientCertMode};
 use crate::net::stream::split_address;
 
 pub fn listen_addr(config: &Config) -> String {
@@ -21,7 +21,7 @@ pub fn auth_type(config: &Config) -> String {
     match (config.auth.kind, config.auth.method()) {
         _ if config.auth.hba_file.is_some() || !config.hba.is_empty() => "hba".into(),
         (AuthKind::Cluster, _) => "cluster".into(),
-        (_, Method::Password) => "plain".into(),
+        (_, AuthMethod::Password) => "plain".into(),
         (_, method) => method.show(""),
     }
 }
@@ -32,7 +32,7 @@ pub fn auth_query(config: &Config) -> String {
 
 pub fn client_tls_sslmode(config: &Config) -> String {
     match &config.tls {
-        Some(tls) if tls.verify == Verify::Required => "verify-full".into(),
+        Some(tls) if tls.verify == ClientCertMode::Required => "verify-full".into(),
         Some(tls) if tls.required => "require".into(),
         Some(_) => "allow".into(),
         None => "disable".into(),

@@ -11,7 +11,7 @@ use self::value::{Kind, Value};
 use super::Config;
 
 /// Computes a value of SHOW CONFIG.
-pub type Derive = fn(&Config) -> String;
+pub type DeriveFn = fn(&Config) -> String;
 
 /// One row of the table.
 #[derive(Clone, Debug)]
@@ -30,11 +30,11 @@ pub struct Setting {
     pub is_translated: bool,
     /// What the import assumes if the file does not set it.
     pub pgbouncer_default: Option<&'static str>,
-    pub zero: Zero,
+    pub zero: ZeroMeaning,
     /// Whether SHOW CONFIG lists it under its `console_name`.
     pub is_shown: bool,
     /// Further rows of SHOW CONFIG.
-    pub derived: Vec<(&'static str, Derive)>,
+    pub derived: Vec<(&'static str, DeriveFn)>,
     pub is_settable: bool,
     /// A reload keeps the old value if this holds for the old or the new configuration.
     pub restart: Option<fn(&Config) -> bool>,
@@ -42,7 +42,7 @@ pub struct Setting {
 
 /// How SET and the import treat the integer 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Zero {
+pub enum ZeroMeaning {
     /// Like any other number.
     Plain,
     /// It means "unlimited" in PgBouncer. The import makes it the most that PostgreSQL allows, and SET refuses it.
@@ -78,7 +78,7 @@ impl Setting {
     }
 
     /// Gives 0 a special meaning.
-    pub(super) fn zero(self, zero: Zero) -> Setting {
+    pub(super) fn zero(self, zero: ZeroMeaning) -> Setting {
         Setting { zero, ..self }
     }
 
@@ -88,7 +88,7 @@ impl Setting {
     }
 
     /// Lists a computed value in SHOW CONFIG.
-    pub(super) fn show_as(mut self, name: &'static str, derive: Derive) -> Setting {
+    pub(super) fn show_as(mut self, name: &'static str, derive: DeriveFn) -> Setting {
         self.derived.push((name, derive));
         self
     }
@@ -123,7 +123,7 @@ impl Setting {
             pgbouncer: Vec::new(),
             is_translated: false,
             pgbouncer_default: None,
-            zero: Zero::Plain,
+            zero: ZeroMeaning::Plain,
             is_shown: false,
             derived: Vec::new(),
             is_settable: false,

@@ -14,7 +14,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore};
 
-use super::version1::{self, Usage};
+use super::version1::{self, CertificateUsage};
 use super::{host, in_file, read_chain};
 
 /// The certificates of a CA file.
@@ -69,7 +69,13 @@ impl ServerCertVerifier for ServerVerifier {
             // rustls would only report that a CA certificate is used as a server's.
             return Err(CertificateError::UnknownIssuer.into());
         } else if let Some(leaf) = version1::parse_if_version1(leaf) {
-            version1::verify_chain(&leaf, intermediates, &roots.certificates, (Usage::Server, now), all)?;
+            version1::verify_chain(
+                &leaf,
+                intermediates,
+                &roots.certificates,
+                (CertificateUsage::Server, now),
+                all,
+            )?;
         } else {
             let leaf = ParsedCertificate::try_from(leaf)?;
             verify_server_cert_signed_by_trust_anchor(&leaf, &roots.store, intermediates, now, all)?;
@@ -135,7 +141,13 @@ impl ClientCertVerifier for ClientVerifier {
             return self.version3.verify_client_cert(leaf, intermediates, now);
         };
         let roots = &self.roots.certificates;
-        version1::verify_chain(&leaf, intermediates, roots, (Usage::Client, now), self.algorithms.all)?;
+        version1::verify_chain(
+            &leaf,
+            intermediates,
+            roots,
+            (CertificateUsage::Client, now),
+            self.algorithms.all,
+        )?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -17,7 +17,7 @@ type Algorithms<'a> = &'a [&'static dyn SignatureVerificationAlgorithm];
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, Debug)]
-pub enum Usage {
+pub enum CertificateUsage {
     Server,
     Client,
 }
@@ -40,7 +40,7 @@ pub fn verify_chain(
     leaf: &X509Certificate<'_>,
     intermediates: &[CertificateDer<'_>],
     roots: &[CertificateDer<'_>],
-    (usage, now): (Usage, UnixTime),
+    (usage, now): (CertificateUsage, UnixTime),
     algorithms: Algorithms<'_>,
 ) -> Result<(), CertificateError> {
     check_validity(leaf, now)?;
@@ -103,15 +103,15 @@ fn is_signed_by(
 }
 
 /// Whether an issuer's extension allows a chain with `depth` intermediate certificates below that issuer.
-fn permits(extension: &X509Extension<'_>, usage: Usage, depth: usize) -> bool {
+fn permits(extension: &X509Extension<'_>, usage: CertificateUsage, depth: usize) -> bool {
     match extension.parsed_extension() {
         ParsedExtension::BasicConstraints(basic) => {
             basic.path_len_constraint.is_none_or(|most| depth as u64 <= u64::from(most))
         }
         ParsedExtension::KeyUsage(key_usage) => key_usage.key_cert_sign(),
         ParsedExtension::ExtendedKeyUsage(extended) => match usage {
-            Usage::Server => extended.server_auth,
-            Usage::Client => extended.client_auth,
+            CertificateUsage::Server => extended.server_auth,
+            CertificateUsage::Client => extended.client_auth,
         },
         ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. } => false,
         _ => !extension.critical,

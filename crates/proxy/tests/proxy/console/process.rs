@@ -13,7 +13,7 @@ use crate::harness::{connect, free_port, run_proxy_of, table, wait_until_some};
 
 /// Names the configuration file in the child process.
 const CONFIG_VARIABLE: &str = "TANIST_TEST_PROXY_CONFIG";
-/// The users that `Process::ini` lists in its `auth_file`.
+/// The users that `ProxyProcess::ini` lists in its `auth_file`.
 const USERS: &str = "\"postgres\" \"\"\n\"boss\" \"\"\n";
 
 /// The entry point of the child process, which is this test binary started again.
@@ -24,40 +24,40 @@ fn child_main() {
     }
 }
 
-pub struct Process {
+pub struct ProxyProcess {
     pub port: u16,
     file: PathBuf,
     header: String,
     child: std::cell::RefCell<Child>,
 }
 
-impl Process {
+impl ProxyProcess {
     /// Starts from a pgbouncer.ini. `lines` continue its section `[pgbouncer]`, and `DIR` stands for `dir`.
-    pub async fn ini(dir: &Path, lines: &str) -> Process {
+    pub async fn ini(dir: &Path, lines: &str) -> ProxyProcess {
         let port = free_port();
         fs::write(dir.join("users"), USERS).unwrap();
         let header = format!(
             "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nauth_type = trust\n\
              auth_file = DIR/users\nadmin_users = boss\npool_mode = transaction\n"
         );
-        Process::start(port, dir.join(format!("{port}.ini")), header, lines).await
+        ProxyProcess::start(port, dir.join(format!("{port}.ini")), header, lines).await
     }
 
     /// Starts from a TOML file.
-    pub async fn toml(dir: &Path, lines: &str) -> Process {
+    pub async fn toml(dir: &Path, lines: &str) -> ProxyProcess {
         let port = free_port();
         let header = format!(
             "listen = [\"127.0.0.1:{port}\"]\nthreads = 3\nauth.kind = \"trust\"\nadmin.users = [\"boss\"]\n"
         );
-        Process::start(port, dir.join(format!("{port}.toml")), header, lines).await
+        ProxyProcess::start(port, dir.join(format!("{port}.toml")), header, lines).await
     }
 
-    async fn start(port: u16, file: PathBuf, header: String, lines: &str) -> Process {
+    async fn start(port: u16, file: PathBuf, header: String, lines: &str) -> ProxyProcess {
         write(&file, &header, lines);
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "console::process::child_main", "--nocapture"]);
         let child = command.env(CONFIG_VARIABLE, &file).stdout(Stdio::null()).spawn().unwrap();
-        let process = Process { port, file, header, child: child.into() };
+        let process = ProxyProcess { port, file, header, child: child.into() };
         wait_until_some("the proxy does not listen", async || {
             assert!(process.is_running(), "the proxy did not start");
             TcpStream::connect(("127.0.0.1", port)).await.ok()
@@ -99,7 +99,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ProxyProcess {
     fn drop(&mut self) {
         let _ = self.child.get_mut().kill();
         let _ = self.child.get_mut().wait();

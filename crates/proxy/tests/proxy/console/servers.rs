@@ -1,7 +1,7 @@
 //! Databases on several servers.
 
-use super::process::{Process, value};
-use crate::harness::{Postgres, connect, said, table, told, wait_until_closed};
+use super::process::{ProxyProcess, value};
+use crate::harness::{Postgres, code_and_message, connect, run_test, table, wait_until_closed};
 
 const PORT: &str = "show port";
 
@@ -15,7 +15,7 @@ async fn two_servers() -> [Postgres; 2] {
 
 #[test]
 fn each_database_stays_on_its_server_across_reloads() {
-    told(async {
+    run_test(async {
         let servers = two_servers().await;
         let [one, two] = [0, 1].map(|i| servers[i].port.to_string());
         let lines = |entries: &[(&str, &str)]| {
@@ -24,7 +24,8 @@ fn each_database_stays_on_its_server_across_reloads() {
             };
             format!("[databases]\n{}", entries.iter().map(line).collect::<String>())
         };
-        let proxy = Process::ini(servers[0].dir.path(), &lines(&[("a", &one), ("postgres", &two)])).await;
+        let proxy =
+            ProxyProcess::ini(servers[0].dir.path(), &lines(&[("a", &one), ("postgres", &two)])).await;
         let (a, b, console) =
             (proxy.client("a").await, proxy.client("postgres").await, proxy.console().await);
         assert_eq!((value(&a, PORT).await, value(&b, PORT).await), (one.clone(), two.clone()));
@@ -51,14 +52,17 @@ fn each_database_stays_on_its_server_across_reloads() {
         // Clients of a removed database must not reach the database of the same name on the remaining server.
         proxy.reload(&lines(&[("a", &two)])).await.unwrap();
         wait_until_closed(&b).await;
-        assert_eq!(said(&connect(proxy.port, "postgres", "postgres").await.unwrap_err()).0, "3D000");
+        assert_eq!(
+            code_and_message(&connect(proxy.port, "postgres", "postgres").await.unwrap_err()).0,
+            "3D000"
+        );
         assert_eq!(value(&a, PORT).await, two);
     });
 }
 
 #[test]
 fn a_database_with_its_own_server_ignores_the_common_ones() {
-    told(async {
+    run_test(async {
         let [common, own] = two_servers().await;
         let lines = format!(
             "server = [{{ address = \"{0}\" }}, {{ address = \"{0}\", replica = true }}]\n\
@@ -66,7 +70,7 @@ fn a_database_with_its_own_server_ignores_the_common_ones() {
             common.address(),
             own.address()
         );
-        let proxy = Process::toml(own.dir.path(), &lines).await;
+        let proxy = ProxyProcess::toml(own.dir.path(), &lines).await;
         for (database, server) in [("own", &own), ("own@ro", &own), ("postgres", &common)] {
             assert_eq!(value(&proxy.client(database).await, PORT).await, server.port.to_string());
         }
@@ -77,7 +81,7 @@ fn a_database_with_its_own_server_ignores_the_common_ones() {
 
 #[test]
 fn each_database_entry_has_its_own_time_zone_date_style_and_encoding() {
-    told(async {
+    run_test(async {
         let postgres = Postgres::start();
         postgres.wait_until_client().await;
         let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
@@ -85,7 +89,7 @@ fn each_database_entry_has_its_own_time_zone_date_style_and_encoding() {
             "[databases]\ntokyo = {server} timezone=Asia/Tokyo datestyle='ISO, DMY' client_encoding=UNICODE \
              connect_query='SET work_mem = 77'\nlima = {server} timezone=America/Lima datestyle=German"
         );
-        let proxy = Process::ini(postgres.dir.path(), &lines).await;
+        let proxy = ProxyProcess::ini(postgres.dir.path(), &lines).await;
         let state = "select current_setting('TimeZone') || ' ' || current_setting('DateStyle')";
         let (tokyo, lima) = (proxy.client("tokyo").await, proxy.client("lima").await);
         assert_eq!(value(&lima, state).await, "America/Lima German, DMY");

@@ -3,24 +3,24 @@
 use nix::sys::signal::Signal::{SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use tokio_postgres::{Client, NoTls};
 
-use super::process::{Process, value};
-use crate::harness::{Postgres, refused, said, told, wait_until, wait_until_closed};
+use super::process::{ProxyProcess, value};
+use crate::harness::{Postgres, code_and_message, refused, run_test, wait_until, wait_until_closed};
 
-async fn ini(postgres: &Postgres) -> Process {
+async fn ini(postgres: &Postgres) -> ProxyProcess {
     let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
     let lines = format!("[databases]\nshop = {server}\nsessions = {server} pool_mode=session");
-    Process::ini(postgres.dir.path(), &lines).await
+    ProxyProcess::ini(postgres.dir.path(), &lines).await
 }
 
-async fn toml(postgres: &Postgres) -> Process {
+async fn toml(postgres: &Postgres) -> ProxyProcess {
     let lines = format!(
         "server = [{{ address = \"{}\" }}]\ndatabase = [{{ name = \"shop\", dbname = \"postgres\" }}]",
         postgres.address()
     );
-    Process::toml(postgres.dir.path(), &lines).await
+    ProxyProcess::toml(postgres.dir.path(), &lines).await
 }
 
-async fn in_transaction(proxy: &Process) -> Client {
+async fn in_transaction(proxy: &ProxyProcess) -> Client {
     let client = proxy.client("shop").await;
     client.batch_execute("begin; insert into t values (1)").await.unwrap();
     client
@@ -28,7 +28,7 @@ async fn in_transaction(proxy: &Process) -> Client {
 
 /// Runs a test with a server that has the table `t`, and checks how many rows were committed.
 fn check(committed: &str, test: impl AsyncFnOnce(&Postgres)) {
-    told(async {
+    run_test(async {
         let postgres = Postgres::start();
         let direct = postgres.wait_until_client().await;
         direct.batch_execute("create table t (x int)").await.unwrap();
@@ -71,10 +71,12 @@ fn during_a_shutdown_queued_clients_are_disconnected_and_the_local_console_answe
     check("1", async |postgres| {
         let dir = postgres.dir.path();
         let server = format!("host=127.0.0.1 port={} dbname=postgres pool_size=1", postgres.port);
-        let proxy = Process::ini(dir, &format!("unix_socket_dir = DIR\n[databases]\nshop = {server}")).await;
+        let proxy =
+            ProxyProcess::ini(dir, &format!("unix_socket_dir = DIR\n[databases]\nshop = {server}")).await;
         let open = async |host: &str, user: &str, database: &str| {
             let how = format!("host={host} port={} user={user} dbname={database}", proxy.port);
-            let (client, connection) = tokio_postgres::connect(&how, NoTls).await.map_err(|e| said(&e).0)?;
+            let (client, connection) =
+                tokio_postgres::connect(&how, NoTls).await.map_err(|e| code_and_message(&e).0)?;
             tokio::spawn(connection);
             Ok::<Client, String>(client)
         };

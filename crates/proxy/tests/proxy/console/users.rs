@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use super::process::Process;
-use crate::harness::{Postgres, connect, said, table, told};
+use super::process::ProxyProcess;
+use crate::harness::{Postgres, code_and_message, connect, run_test, table};
 
 /// Checks which of four users, who all exist on the server, may log in.
-async fn check(proxy: &Process, admitted: [bool; 4]) {
+async fn check(proxy: &ProxyProcess, admitted: [bool; 4]) {
     for (user, is_admitted) in ["postgres", "configured", "found", "hidden"].into_iter().zip(admitted) {
-        let refusal = connect(proxy.port, user, "postgres").await.err().map(|error| said(&error));
+        let refusal = connect(proxy.port, user, "postgres").await.err().map(|error| code_and_message(&error));
         let expected = ("28000".to_string(), format!("\"trust\" authentication failed for user \"{user}\" "));
         assert_eq!(refusal, (!is_admitted).then_some(expected), "{user}");
     }
@@ -16,7 +16,7 @@ async fn check(proxy: &Process, admitted: [bool; 4]) {
 
 #[test]
 fn trust_admits_only_known_users() {
-    told(async {
+    run_test(async {
         let postgres = Postgres::start();
         let roles = "create user configured; create user found; create user hidden";
         postgres.wait_until_client().await.batch_execute(roles).await.unwrap();
@@ -25,7 +25,7 @@ fn trust_admits_only_known_users() {
             "[users]\nconfigured = pool_size=1\n[databases]\n* = host=127.0.0.1 port={}",
             postgres.port
         );
-        let proxy = Process::ini(dir, &sections).await;
+        let proxy = ProxyProcess::ini(dir, &sections).await;
         check(&proxy, [true, false, false, false]).await;
         fs::write(dir.join("hba"), "host all all 127.0.0.1/32 trust\n").unwrap();
         proxy.reload(&format!("auth_type = hba\nauth_hba_file = DIR/hba\n{sections}")).await.unwrap();
@@ -36,7 +36,7 @@ fn trust_admits_only_known_users() {
         check(&proxy, [true, true, true, false]).await;
 
         let server = format!("server = [{{ address = \"{}\" }}]", postgres.address());
-        let proxy = Process::toml(dir, &server).await;
+        let proxy = ProxyProcess::toml(dir, &server).await;
         check(&proxy, [true; 4]).await;
         proxy.reload(&format!("auth.file = \"DIR/users\"\n{server}")).await.unwrap();
         check(&proxy, [true; 4]).await;
@@ -50,9 +50,9 @@ fn trust_admits_only_known_users() {
 
 #[test]
 fn the_console_lists_itself_and_its_clients() {
-    told(async {
+    run_test(async {
         let dir = tempfile::tempdir().unwrap();
-        let proxy = Process::ini(dir.path(), "[databases]\nshop = host=127.0.0.1 user=app").await;
+        let proxy = ProxyProcess::ini(dir.path(), "[databases]\nshop = host=127.0.0.1 user=app").await;
         let (console, _second) = (proxy.console().await, proxy.console().await);
         let databases = table(&console, "show databases").await;
         let own = |column| databases.find("name", "pgbouncer", column).unwrap_or_default();

@@ -7,27 +7,27 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_postgres::{Client, NoTls};
 
 use super::certificates::{issue, self_signed};
-use crate::console::process::{Process, value};
+use crate::console::process::{ProxyProcess, value};
 use crate::harness::{
-    Postgres, connect, free_port, refused, run_proxy, said, told, wait_until, wait_until_some,
+    Postgres, code_and_message, connect, free_port, refused, run_proxy, run_test, wait_until, wait_until_some,
 };
 
 const USES_TLS: &str = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
 
 /// A server, a proxy with a pgbouncer.ini, and a CA named `ca`.
-struct Setup {
-    proxy: Process,
+struct TlsFixture {
+    proxy: ProxyProcess,
     direct: Client,
     postgres: Postgres,
 }
 
-impl Setup {
-    async fn new() -> Setup {
+impl TlsFixture {
+    async fn new() -> TlsFixture {
         let postgres = Postgres::start();
         let direct = postgres.wait_until_client().await;
         self_signed(postgres.dir.path(), "ca", "ca");
-        let proxy = Process::ini(postgres.dir.path(), "[databases]\n* = host=127.0.0.1").await;
-        Setup { proxy, direct, postgres }
+        let proxy = ProxyProcess::ini(postgres.dir.path(), "[databases]\n* = host=127.0.0.1").await;
+        TlsFixture { proxy, direct, postgres }
     }
 
     /// Changes the server's pg_hba.conf and settings, and waits until it has reloaded them.
@@ -66,7 +66,7 @@ impl Setup {
         match outcome.await {
             Ok(uses_tls) => assert_eq!(uses_tls, expected, "{host} {mode} {more}"),
             Err(error) => {
-                let (_, words) = said(&error);
+                let (_, words) = code_and_message(&error);
                 assert!(expected.len() > 1 && words.contains(expected), "{host} {mode} {more}: {words}");
             }
         }
@@ -79,8 +79,8 @@ const CA_FILE: &str = "server_tls_ca_file = DIR/ca.crt";
 
 #[test]
 fn each_mode_chooses_tls_as_libpq_does() {
-    told(async {
-        let setup = Setup::new().await;
+    run_test(async {
+        let setup = TlsFixture::new().await;
         issue(setup.postgres.dir.path(), "server", "db", "ca", "subjectAltName=IP:127.0.0.1");
         let modes = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
         let (no_tls, no_entry) = ("TAN0820", "no pg_hba.conf entry");
@@ -108,15 +108,15 @@ fn each_mode_chooses_tls_as_libpq_does() {
         assert_eq!(value(&client, USES_TLS).await, "f");
         let missing =
             "server_tls_sslmode = verify-ca\nserver_tls_ca_file = DIR/none\n[databases]\n* = host=127.0.0.1";
-        assert_eq!(said(&setup.proxy.reload(missing).await.unwrap_err()).0, "F0000");
+        assert_eq!(code_and_message(&setup.proxy.reload(missing).await.unwrap_err()).0, "F0000");
         assert_eq!(value(&client, USES_TLS).await, "f");
     });
 }
 
 #[test]
 fn certificates_are_verified_as_far_as_the_mode_says() {
-    told(async {
-        let setup = Setup::new().await;
+    run_test(async {
+        let setup = TlsFixture::new().await;
         let dir = setup.postgres.dir.path();
         self_signed(dir, "other", "other");
         self_signed(dir, "own", "localhost");
@@ -167,7 +167,7 @@ async fn forward_only(listener: TcpListener, server: String, tls: bool) {
         tokio::spawn(async move {
             let mut first = [0; 8];
             client.read_exact(&mut first).await?;
-            let requests_tls = first == wire::start::ask::SSL_REQUEST_PACKET;
+            let requests_tls = first == wire::start::request::SSL_REQUEST_PACKET;
             if requests_tls == tls {
                 let mut server = TcpStream::connect(server).await?;
                 server.write_all(&first).await?;
@@ -182,8 +182,8 @@ async fn forward_only(listener: TcpListener, server: String, tls: bool) {
 
 #[test]
 fn cancel_requests_use_tls() {
-    told(async {
-        let setup = Setup::new().await;
+    run_test(async {
+        let setup = TlsFixture::new().await;
         let dir = setup.postgres.dir.path();
         issue(dir, "server", "db", "ca", "subjectAltName=IP:127.0.0.1");
         setup.serve(TLS_ONLY, "server", "").await;
@@ -193,7 +193,7 @@ fn cancel_requests_use_tls() {
             listener.local_addr().unwrap()
         );
         tokio::spawn(forward_only(listener, setup.postgres.address(), true));
-        let proxy = Process::toml(dir, &lines).await;
+        let proxy = ProxyProcess::toml(dir, &lines).await;
         let client = proxy.client("postgres").await;
         let ((code, _), ()) = tokio::join!(refused(&client, "select pg_sleep(60)"), async {
             let sleepers = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
@@ -208,8 +208,8 @@ fn cancel_requests_use_tls() {
 
 #[test]
 fn prefer_connects_without_tls_if_the_server_drops_the_handshake() {
-    told(async {
-        let setup = Setup::new().await;
+    run_test(async {
+        let setup = TlsFixture::new().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(forward_only(listener, setup.postgres.address(), false));
@@ -220,8 +220,8 @@ fn prefer_connects_without_tls_if_the_server_drops_the_handshake() {
 
 #[test]
 fn a_tls_failure_spares_clients_that_another_connection_can_serve() {
-    told(async {
-        let setup = Setup::new().await;
+    run_test(async {
+        let setup = TlsFixture::new().await;
         let dir = setup.postgres.dir.path();
         let replica = Postgres::start();
         replica.wait_until_client().await;

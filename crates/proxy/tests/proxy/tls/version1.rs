@@ -12,12 +12,12 @@ use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier as _;
 
 use super::certificates::{CA, issue, read, self_signed};
-use crate::console::process::Process;
-use crate::harness::{BIN, Postgres, told};
+use crate::console::process::ProxyProcess;
+use crate::harness::{BIN, Postgres, run_test};
 
 #[test]
 fn the_proxy_serves_with_one_and_accepts_one_from_a_client() {
-    told(async {
+    run_test(async {
         let postgres = Postgres::start();
         postgres.wait_until_client().await;
         let dir = postgres.dir.path();
@@ -32,7 +32,7 @@ fn the_proxy_serves_with_one_and_accepts_one_from_a_client() {
              [databases]\n* = host=127.0.0.1 port={}",
             postgres.port
         );
-        let proxy = Process::ini(dir, &lines).await;
+        let proxy = ProxyProcess::ini(dir, &lines).await;
         for (version, protocols, is_allowed) in [
             ("TLSv1.2", "secure", true),
             ("TLSv1.3", "secure", true),
@@ -41,7 +41,9 @@ fn the_proxy_serves_with_one_and_accepts_one_from_a_client() {
         ] {
             let restricted = match protocols {
                 "secure" => None,
-                _ => Some(Process::ini(dir, &format!("client_tls_protocols = {protocols}\n{lines}")).await),
+                _ => Some(
+                    ProxyProcess::ini(dir, &format!("client_tls_protocols = {protocols}\n{lines}")).await,
+                ),
             };
             let proxy = restricted.as_ref().unwrap_or(&proxy);
             for (name, is_admitted) in [("client", is_allowed), ("forged", false)] {

@@ -13,7 +13,7 @@
 use alloc::vec::Vec;
 use core::mem::take;
 
-use wire::back::{self, Transaction};
+use wire::back::{self, TransactionStatus};
 use wire::frame::int32;
 use wire::front::{self, BindNames, Parse};
 
@@ -22,9 +22,9 @@ use super::pipeline::Pipeline;
 use super::replay::split_messages;
 use super::statements::Statements;
 use crate::backend::Backend;
-use crate::expect::{Ends, Expect, Owed, Requester};
-use crate::plan::Out;
-use crate::sql::{self, Traits, Verb};
+use crate::expect::{ExpectedReply, ReplyQueue, Requester, TransactionEnd};
+use crate::plan::SendPlans;
+use crate::sql::{self, StatementKind, StatementTraits};
 
 /// `txid_current_if_assigned()` (`pg_proc.dat`): on every PostgreSQL from 10 on under this number.
 pub const XID_FUNCTION: u32 = 3348;
@@ -39,7 +39,7 @@ const PROOFS_MAX: u32 = 5;
 
 /// Whether the open transaction has taken its snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Snapshot {
+enum SnapshotState {
     /// No statement that takes one has completed, so nothing was written either.
     #[default]
     None,
@@ -49,27 +49,29 @@ enum Snapshot {
     Unknown,
 }
 
-impl Snapshot {
+impl SnapshotState {
     /// The state after a statement with this tag (`PlannedStmtRequiresSnapshot` in tcop/pquery.c).
-    fn after(self, tag: &[u8]) -> Snapshot {
+    fn after(self, tag: &[u8]) -> SnapshotState {
         match tag {
-            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != Snapshot::None => Snapshot::Unknown,
+            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != SnapshotState::None => {
+                SnapshotState::Unknown
+            }
             b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" | b"BEGIN" | b"START TRANSACTION" => self,
             b"SAVEPOINT" | b"RELEASE" | b"LOCK TABLE" | b"SET" | b"RESET" | b"SET CONSTRAINTS" | b"SHOW" => {
                 self
             }
             b"LISTEN" | b"UNLISTEN" | b"NOTIFY" | b"CHECKPOINT" => self,
             _ if tag.starts_with(b"FETCH") || tag.starts_with(b"MOVE") => self,
-            _ => Snapshot::Taken,
+            _ => SnapshotState::Taken,
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Commit {
+pub struct CommitState {
     /// The transaction's ID once the server has answered; `Some(None)` if it has written nothing and so has none.
     xid: Option<Option<u64>>,
-    snapshot: Snapshot,
+    snapshot: SnapshotState,
     /// Judging by its statements, the open transaction has written.
     wrote: bool,
     /// The server is a standby.
@@ -94,7 +96,7 @@ pub struct Commit {
     proofs: u32,
 }
 
-impl Commit {
+impl CommitState {
     pub fn xid(&self) -> Option<Option<u64>> {
         self.xid
     }
@@ -148,7 +150,7 @@ impl Commit {
     }
 
     pub fn has_snapshot(&self) -> bool {
-        self.snapshot == Snapshot::Taken
+        self.snapshot == SnapshotState::Taken
     }
 
     pub fn attach(&mut self, backend: &Backend) {
@@ -167,26 +169,31 @@ impl Commit {
         &mut self,
         enabled: bool,
         in_batch: bool,
-        transaction: Transaction,
+        transaction: TransactionStatus,
         pipeline: &Pipeline,
-        owed: &mut Owed,
-        out: &mut Out,
+        owed: &mut ReplyQueue,
+        out: &mut SendPlans,
     ) {
         // Asked already, and nothing of the client's came after the question.
-        let asked = owed.len() == 1 && matches!(owed.front(), Some(Expect::Query(Requester::Xid)));
-        if self.has_xid() || asked && transaction == Transaction::Open {
+        let asked = owed.len() == 1 && matches!(owed.front(), Some(ExpectedReply::Query(Requester::Xid)));
+        if self.has_xid() || asked && transaction == TransactionStatus::Open {
             return;
         }
         // One that had none may have one by now.
         self.xid = None;
         let first = pipeline.requests() == 0 && !pipeline.may_end() && !self.is_wrapped();
-        let open = transaction == Transaction::Open && first;
-        if !enabled || transaction == Transaction::Failed || in_batch && !open {
+        let open = transaction == TransactionStatus::Open && first;
+        if !enabled || transaction == TransactionStatus::Failed || in_batch && !open {
             return;
         }
         // In a DEFERRABLE transaction, taking the snapshot would make the COMMIT wait.
-        let runs = |e: &Expect| matches!(e, Expect::Query(Requester::Client(_)) | Expect::Execute { .. });
-        if transaction == Transaction::Open && self.snapshot == Snapshot::None && !owed.iter().any(runs) {
+        let runs = |e: &ExpectedReply| {
+            matches!(e, ExpectedReply::Query(Requester::Client(_)) | ExpectedReply::Execute { .. })
+        };
+        if transaction == TransactionStatus::Open
+            && self.snapshot == SnapshotState::None
+            && !owed.iter().any(runs)
+        {
             self.xid = Some(None);
             return;
         }
@@ -194,7 +201,7 @@ impl Commit {
     }
 
     /// Asks for the ID of a block that may have written. Call it only in an open block with nothing owed.
-    pub fn request_xid_early(&mut self, owed: &mut Owed, out: &mut Out) {
+    pub fn request_xid_early(&mut self, owed: &mut ReplyQueue, out: &mut SendPlans) {
         if !self.wrapped && self.wrote && !self.has_xid() && self.has_snapshot() {
             self.wrote = false;
             self.xid = None;
@@ -203,13 +210,13 @@ impl Commit {
     }
 
     /// Reads the FunctionCallResponse to the request for the ID, which is the first entry of `owed`.
-    pub fn record_xid(&mut self, body: &[u8], owed: &Owed) {
+    pub fn record_xid(&mut self, body: &[u8], owed: &ReplyQueue) {
         let text = int32(body)
             .filter(|(length, _)| *length >= 0)
             .and_then(|(_, text)| core::str::from_utf8(text).ok());
         let xid: Option<u64> = text.and_then(|text| text.parse().ok());
         // 'None' counts for what came before the question: if it is asked again, that answer counts.
-        let again = owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Requester::Xid)));
+        let again = owed.iter().skip(1).any(|e| matches!(e, ExpectedReply::Query(Requester::Xid)));
         if xid.is_some() || !again {
             self.xid = Some(xid);
         }
@@ -225,11 +232,11 @@ impl Commit {
     }
 
     pub fn note_snapshot(&mut self) {
-        self.snapshot = Snapshot::Taken;
+        self.snapshot = SnapshotState::Taken;
     }
 
     pub fn release_snapshot(&mut self) {
-        self.snapshot = Snapshot::None;
+        self.snapshot = SnapshotState::None;
     }
 
     /// A statement has completed with this command tag.
@@ -243,7 +250,7 @@ impl Commit {
         self.wrote &= pipelined;
     }
 
-    pub fn may_wrap_query(&self, traits: &Traits) -> bool {
+    pub fn may_wrap_query(&self, traits: &StatementTraits) -> bool {
         is_write(traits) && !self.wrapped
     }
 
@@ -262,7 +269,7 @@ impl Commit {
                     let Some(names) = BindNames::read(body) else { return false };
                     let here = parsed.filter(|parse| parse.name == names.statement);
                     writes = match here {
-                        Some(parse) => is_write(&sql::look(parse.text)),
+                        Some(parse) => is_write(&sql::classify(parse.text)),
                         None => statements.get(names.statement).is_some_and(|s| is_write(&s.traits)),
                     };
                     binds += 1;
@@ -275,25 +282,25 @@ impl Commit {
         false
     }
 
-    pub fn begin_wrap(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
+    pub fn begin_wrap(&mut self, owed: &mut ReplyQueue, backend: &mut Backend, out: &mut SendPlans) {
         self.wrapped = true;
         self.wrapping = true;
         backend.unnamed = 0;
         out.to_server.make(|to| front::query(to, b"BEGIN"));
-        owed.push_back(Expect::Query(Requester::Begin));
+        owed.push_back(ExpectedReply::Query(Requester::Begin));
     }
 
-    pub fn end_wrap(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
+    pub fn end_wrap(&mut self, owed: &mut ReplyQueue, backend: &mut Backend, out: &mut SendPlans) {
         self.wrapping = false;
         // A simple query destroys it.
         backend.unnamed = 0;
         self.deferred = true;
         send_xid_request(owed, out);
-        owed.push_back(Expect::Query(Requester::Commit));
+        owed.push_back(ExpectedReply::Query(Requester::Commit));
     }
 
     /// The ID is known, or there is none: sends the deferred COMMIT.
-    pub fn send_deferred(&mut self, out: &mut Out) {
+    pub fn send_deferred(&mut self, out: &mut SendPlans) {
         if take(&mut self.deferred) {
             out.to_server.make(|to| front::query(to, b"COMMIT"));
         }
@@ -316,7 +323,7 @@ impl Commit {
     }
 
     /// Sends the stored error in place of the 25P02 error `body` that it caused, and returns whether it did.
-    pub fn report_error(&mut self, body: &[u8], pipeline: &mut Pipeline, out: &mut Out) -> bool {
+    pub fn report_error(&mut self, body: &[u8], pipeline: &mut Pipeline, out: &mut SendPlans) -> bool {
         let replaces = self.has_error() && back::field(body, b'C') == Some(b"25P02");
         if replaces {
             pipeline.note_forwarded(back::ERROR);
@@ -329,15 +336,15 @@ impl Commit {
     /// that it answers the proxy's COMMIT of a request that has not failed so far.
     pub fn rolled_back(
         &mut self,
-        ends: Ends,
+        ends: TransactionEnd,
         unreported: bool,
         held: &mut HeldAnswers,
-        out: &mut Out,
+        out: &mut SendPlans,
     ) -> bool {
         if unreported && !held.has_error() {
             held.replace_with_error(&take(&mut self.error));
         }
-        let replaces = ends == Ends::Commit && self.has_error();
+        let replaces = ends == TransactionEnd::Commit && self.has_error();
         if replaces {
             out.to_client.make(|to| to.extend_from_slice(&take(&mut self.error)));
         }
@@ -365,7 +372,12 @@ impl Commit {
     }
 
     /// Returns whether the proof has succeeded, or `None` if it was cut short and has been sent again.
-    pub fn end_proof(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) -> Option<bool> {
+    pub fn end_proof(
+        &mut self,
+        owed: &mut ReplyQueue,
+        backend: &mut Backend,
+        out: &mut SendPlans,
+    ) -> Option<bool> {
         let cut_short = take(&mut self.in_doubt);
         if cut_short && self.proofs < PROOFS_MAX {
             self.send_proof(owed, backend, out);
@@ -376,28 +388,32 @@ impl Commit {
         Some(backend.clean && !cut_short)
     }
 
-    pub fn send_proof(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
+    pub fn send_proof(&mut self, owed: &mut ReplyQueue, backend: &mut Backend, out: &mut SendPlans) {
         self.proving = true;
         self.proofs += 1;
         backend.unnamed = 0;
         // One that was cancelled has left its transaction behind.
         let first = if self.proofs > 1 { "ROLLBACK; " } else { "" };
         out.to_server.make(|to| front::query(to, [first, BARRIER].concat().as_bytes()));
-        owed.push_back(Expect::Query(Requester::Prove));
+        owed.push_back(ExpectedReply::Query(Requester::Prove));
     }
 
     /// Forgets the transaction after its server was lost.
     pub fn reset(&mut self) {
         self.error.clear();
-        *self = Commit { on_standby: self.on_standby, error: take(&mut self.error), ..Commit::default() };
+        *self = CommitState {
+            on_standby: self.on_standby,
+            error: take(&mut self.error),
+            ..CommitState::default()
+        };
     }
 }
 
-fn send_xid_request(owed: &mut Owed, out: &mut Out) {
+fn send_xid_request(owed: &mut ReplyQueue, out: &mut SendPlans) {
     out.to_server.make(|to| front::call(to, XID_FUNCTION));
-    owed.push_back(Expect::Query(Requester::Xid));
+    owed.push_back(ExpectedReply::Query(Requester::Xid));
 }
 
-fn is_write(traits: &Traits) -> bool {
-    traits.verb == Verb::Write && !traits.many
+fn is_write(traits: &StatementTraits) -> bool {
+    traits.verb == StatementKind::Write && !traits.many
 }

@@ -1,6 +1,6 @@
 //! What the statements of the current transaction may leave in the session, judging by their text.
 
-use crate::sql::{self, Traits};
+use crate::sql::{self, StatementTraits};
 
 /// Forgotten once no transaction is open and nothing is owed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,12 +38,12 @@ impl Effects {
         self.unread
     }
 
-    pub fn note_traits(&mut self, traits: &Traits) {
+    pub fn note_traits(&mut self, traits: &StatementTraits) {
         self.changes_input |= traits.block;
     }
 
     /// Notes a statement that sets, resets or discards settings.
-    pub fn note_assignment(&mut self, text: &[u8], traits: &Traits) {
+    pub fn note_assignment(&mut self, text: &[u8], traits: &StatementTraits) {
         self.changes_input |= sql::may_change_input(text);
         self.sets |= traits.sets;
     }

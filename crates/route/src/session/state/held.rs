@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use wire::back::{self, Diagnostic};
 
 use super::replay::split_messages;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 
 #[derive(Debug, Default)]
 pub struct HeldAnswers {
@@ -64,7 +64,7 @@ impl HeldAnswers {
 
     /// Sends the answers to the client.
     #[inline]
-    pub fn release(&mut self, out: &mut Out) {
+    pub fn release(&mut self, out: &mut SendPlans) {
         if !self.bytes.is_empty() {
             let held = self.take();
             out.to_client.make(|to| to.extend_from_slice(&held));

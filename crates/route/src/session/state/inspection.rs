@@ -13,10 +13,10 @@ use wire::back;
 
 use super::settings::TrackedSettings;
 use crate::backend::Backend;
-use crate::expect::{Expect, Owed, Requester};
+use crate::expect::{ExpectedReply, ReplyQueue, Requester};
 use crate::pin::{Pin, Pins};
 use crate::settings::{NO_ROLE, OWN_TRANSACTION, ROLE};
-use crate::sql::Traits;
+use crate::sql::StatementTraits;
 
 const PROBE: &str = "SELECT pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), \
     pg_catalog.pg_my_temp_schema() <> 0";
@@ -61,7 +61,7 @@ impl Inspection {
     }
 
     /// Adds the pins and checks that a statement needs. Only a server that is `shared` between clients is probed.
-    pub fn note_statement(&mut self, traits: &Traits, shared: bool, pins: &mut Pins) {
+    pub fn note_statement(&mut self, traits: &StatementTraits, shared: bool, pins: &mut Pins) {
         let reasons = [
             (traits.temporary, Pin::Temporary),
             (traits.holds, Pin::HeldCursor),
@@ -110,10 +110,10 @@ impl Inspection {
 
     /// DISCARD ALL has completed. The pins stay if more was sent behind it. The pin for temporary objects always
     /// waits for the pin check, because a later error in the same batch can roll their removal back.
-    pub fn discarded(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, owed: &Owed) {
+    pub fn discarded(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, owed: &ReplyQueue) {
         self.recheck_all(*pins);
         let temporary = pins.has(Pin::Temporary);
-        let behind = owed.iter().skip(1).any(|expect| !matches!(expect, Expect::Sync { .. }));
+        let behind = owed.iter().skip(1).any(|expect| !matches!(expect, ExpectedReply::Sync { .. }));
         if !behind {
             pins.discard();
             settings.forget_custom();

@@ -2,8 +2,8 @@
 
 use wire::{back, front};
 
-use crate::expect::{Ends, Expect, Owed};
-use crate::plan::Out;
+use crate::expect::{ExpectedReply, ReplyQueue, TransactionEnd};
+use crate::plan::SendPlans;
 
 /// The progress of a DEALLOCATE or DISCARD in the open batch. The rest of the batch waits for its outcome, which
 /// decides what the names of prepared statements mean.
@@ -104,8 +104,8 @@ impl Pipeline {
         self.flushed = true;
     }
 
-    pub fn note_execute(&mut self, ends: Ends, deallocates: bool) {
-        self.may_end |= ends != Ends::No;
+    pub fn note_execute(&mut self, ends: TransactionEnd, deallocates: bool) {
+        self.may_end |= ends != TransactionEnd::No;
         if deallocates {
             self.deallocation = Deallocation::Sent;
         }
@@ -148,16 +148,16 @@ impl Pipeline {
     }
 
     /// The first request has started COPY FROM STDIN.
-    pub fn begin_copy(&mut self, owed: &mut Owed) {
+    pub fn begin_copy(&mut self, owed: &mut ReplyQueue) {
         // Syncs that were sent ahead are read over while data is awaited. Anything else ends the COPY.
         let mut read_over = false;
-        while let Some(Expect::Sync { .. }) = owed.get(1) {
+        while let Some(ExpectedReply::Sync { .. }) = owed.get(1) {
             owed.remove(1);
             self.complete(1);
-            read_over = matches!(owed.front(), Some(Expect::Execute { .. }));
+            read_over = matches!(owed.front(), Some(ExpectedReply::Execute { .. }));
         }
         // Then the one that ends its batch is still to come.
-        if read_over && !owed.iter().any(Expect::ends_ready) {
+        if read_over && !owed.iter().any(ExpectedReply::ends_ready) {
             self.open = true;
         }
         self.copying = owed.len() == 1;
@@ -188,8 +188,8 @@ impl Pipeline {
 
     /// Whether the next message of the batch has to wait for the outcome of its `Deallocation`.
     #[cold]
-    pub fn awaits_deallocation(&mut self, owed: &Owed, out: &mut Out) -> bool {
-        let waits = owed.iter().any(|expect| matches!(expect, Expect::Execute { .. }));
+    pub fn awaits_deallocation(&mut self, owed: &ReplyQueue, out: &mut SendPlans) -> bool {
+        let waits = owed.iter().any(|expect| matches!(expect, ExpectedReply::Execute { .. }));
         if waits && self.deallocation == Deallocation::Sent {
             out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
         }
@@ -198,7 +198,7 @@ impl Pipeline {
     }
 
     /// Lifts the barrier if nothing is owed, and returns whether it still blocks the next request.
-    pub fn check_barrier(&mut self, owed: &Owed) -> bool {
+    pub fn check_barrier(&mut self, owed: &ReplyQueue) -> bool {
         self.barrier &= !owed.is_empty();
         self.barrier && !self.open
     }

@@ -1,25 +1,25 @@
 //! What the server has answered to the first request, before its ReadyForQuery.
 
-use crate::expect::Ends;
+use crate::expect::TransactionEnd;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub struct RequestProgress {
     /// It has failed, and the client was told.
     failed: bool,
     /// How its completed statements have ended the transaction.
-    ended: Ends,
+    ended: TransactionEnd,
     /// A statement ran after that end, and commits with the Sync.
     ran_after_end: bool,
     /// It has begun a transaction block.
     begun: bool,
 }
 
-impl Progress {
+impl RequestProgress {
     pub fn has_failed(&self) -> bool {
         self.failed
     }
 
-    pub fn ended(&self) -> Ends {
+    pub fn ended(&self) -> TransactionEnd {
         self.ended
     }
 
@@ -33,7 +33,7 @@ impl Progress {
 
     /// A statement has stopped running; `simple` if it is part of a simple query.
     pub fn note_statement(&mut self, simple: bool) {
-        self.ran_after_end |= self.ended != Ends::No && !simple;
+        self.ran_after_end |= self.ended != TransactionEnd::No && !simple;
     }
 
     pub fn fail(&mut self) {
@@ -41,8 +41,8 @@ impl Progress {
     }
 
     /// A statement has completed with this command tag.
-    pub fn note_completion(&mut self, tag: &[u8], ends: Ends) {
-        if ends != Ends::No {
+    pub fn note_completion(&mut self, tag: &[u8], ends: TransactionEnd) {
+        if ends != TransactionEnd::No {
             self.ended = self.ended.then(ends);
         }
         self.begun |= matches!(tag, b"BEGIN\0" | b"START TRANSACTION\0");

@@ -8,9 +8,9 @@ use wire::front::{self, BindNames, Object, Parse};
 
 use super::retry::RetryBuffer;
 use super::statements::Statements;
-use crate::expect::{Expect, Owed};
+use crate::expect::{ExpectedReply, ReplyQueue};
 use crate::prepared::Statement;
-use crate::sql::{self, Verb};
+use crate::sql::{self, StatementKind};
 
 /// The buffered requests, with the prepared statements that they refer to.
 pub struct Replay<'a> {
@@ -24,26 +24,27 @@ impl Replay<'_> {
     pub fn only_reads(&self) -> bool {
         let mut begun = false;
         self.every_run(0..self.retry.first().len(), |text, runs| {
-            let traits = sql::look(text);
-            let begins = traits.verb == Verb::Begin && !traits.ends;
+            let traits = sql::classify(text);
+            let begins = traits.verb == StatementKind::Begin && !traits.ends;
             begun |= begins && runs;
             // What it runs by name may be a COMMIT.
             let in_block = begun && !traits.ends && sql::prepared_name(text).is_none();
-            let empty = traits.verb == Verb::Empty;
+            let empty = traits.verb == StatementKind::Empty;
             in_block || begins && !traits.many || empty || sql::only_reads(text)
         })
     }
 
     /// Whether nothing of the first request is left for a server to do: it runs nothing, and what it prepares was
     /// answered.
-    pub fn needs_no_server(&self, owed: &Owed) -> bool {
+    pub fn needs_no_server(&self, owed: &ReplyQueue) -> bool {
         let first = self.retry.first();
         let runs_nothing = |(tag, body): (u8, &[u8])| match tag {
             front::CLOSE => matches!(Object::read(body), Some(Object::Statement(_))),
             tag => matches!(tag, front::SYNC | front::FLUSH | front::PARSE | front::DESCRIBE),
         };
         let mut left = owed.iter().take_while(|expect| !expect.ends_ready());
-        let ours = left.all(|expect| matches!(expect, Expect::Said { .. } | Expect::Shape(_)));
+        let ours =
+            left.all(|expect| matches!(expect, ExpectedReply::LocalReply { .. } | ExpectedReply::Shape(_)));
         ours && !first.is_empty() && split_messages(first).all(runs_nothing)
     }
 
@@ -54,21 +55,21 @@ impl Replay<'_> {
 
     /// Whether nothing in that part of what is kept can leave anything behind.
     pub fn all_only_read(&self, part: Range<usize>) -> bool {
-        let reads = |text: &[u8]| sql::look(text).verb == Verb::Empty || sql::only_reads(text);
+        let reads = |text: &[u8]| sql::classify(text).verb == StatementKind::Empty || sql::only_reads(text);
         self.every_text(part, reads)
     }
 
     /// Whether all that is kept of the first request is done as a whole or not at all.
     pub fn is_all_or_nothing(&self) -> bool {
         self.every_text(0..self.retry.first().len(), |text| {
-            let traits = sql::look(text);
+            let traits = sql::classify(text);
             !traits.loose && !traits.ends
         })
     }
 
     /// Whether nothing of the first request commits by itself.
     pub fn none_is_loose(&self) -> bool {
-        self.every_text(0..self.retry.first().len(), |text| !sql::look(text).loose)
+        self.every_text(0..self.retry.first().len(), |text| !sql::classify(text).loose)
     }
 
     /// Whether `holds` for the text of everything in a part of what is kept that runs.
@@ -92,12 +93,12 @@ impl Replay<'_> {
                     BindNames::read(body).is_some_and(|names| {
                         let runs = is_executed(names.portal, behind);
                         match text_of(names.statement, before) {
-                            Bound::Here(text) => holds(text, runs),
-                            Bound::Before => {
+                            BindSource::Here(text) => holds(text, runs),
+                            BindSource::Before => {
                                 let original = self.original(names.statement, buffered);
                                 original.is_some_and(|s| holds(s.text(), runs))
                             }
-                            Bound::Changes => false,
+                            BindSource::Changes => false,
                         }
                     })
                 }
@@ -132,7 +133,7 @@ fn is_executed(portal: &[u8], behind: &[u8]) -> bool {
 }
 
 /// Where a Bind has its statement from.
-enum Bound<'a> {
+enum BindSource<'a> {
     /// From a Parse of the same request.
     Here(&'a [u8]),
     /// From a request before it.
@@ -141,13 +142,13 @@ enum Bound<'a> {
     Changes,
 }
 
-fn text_of<'a>(name: &[u8], before: &'a [u8]) -> Bound<'a> {
+fn text_of<'a>(name: &[u8], before: &'a [u8]) -> BindSource<'a> {
     match parsed(name, request_of(before)).last() {
-        _ if closed(name, before) => Bound::Changes,
-        Some(parse) => Bound::Here(parse.text),
+        _ if closed(name, before) => BindSource::Changes,
+        Some(parse) => BindSource::Here(parse.text),
         // It may have been refused.
-        None if parsed(name, before).next().is_some() => Bound::Changes,
-        None => Bound::Before,
+        None if parsed(name, before).next().is_some() => BindSource::Changes,
+        None => BindSource::Before,
     }
 }
 

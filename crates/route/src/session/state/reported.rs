@@ -7,7 +7,7 @@ use alloc::sync::Arc;
 use wire::back;
 
 use crate::backend::Backend;
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::{prepared, settings};
 
 type Parameters = Arc<BTreeMap<String, String>>;
@@ -60,7 +60,7 @@ impl ReportedParameters {
     }
 
     /// Tells the client that a parameter has its login value again.
-    pub fn restore(&mut self, name: &str, out: &mut Out) {
+    pub fn restore(&mut self, name: &str, out: &mut SendPlans) {
         if let Some(value) = self.at_login.get(name).filter(|value| self.current.get(name) != Some(value)) {
             out.to_client.make(|to| back::parameter_status(to, name.as_bytes(), value.as_bytes()));
             Arc::make_mut(&mut self.current).insert(name.into(), value.clone());
@@ -68,7 +68,7 @@ impl ReportedParameters {
     }
 
     /// Tells the client what its server reports otherwise than it knows.
-    pub fn sync(&mut self, backend: &mut Backend, out: &mut Out) {
+    pub fn sync(&mut self, backend: &mut Backend, out: &mut SendPlans) {
         if settings::share(&mut self.current, &mut backend.reported) {
             return;
         }

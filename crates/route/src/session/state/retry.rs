@@ -18,11 +18,11 @@ use crate::prepared::Statement;
 pub const RETRY_BYTES_MAX: usize = 16 << 10;
 
 /// What a name of the client's stood for.
-type Renamed = (Box<[u8]>, Option<Arc<Statement>>);
+type NameChange = (Box<[u8]>, Option<Arc<Statement>>);
 
 /// Where in what is kept a request ends, counted from the first byte that ever was kept.
 #[derive(Clone, Copy, Debug, Default)]
-struct End {
+struct RequestEnd {
     bytes: usize,
     renamed: usize,
 }
@@ -34,11 +34,11 @@ pub struct RetryBuffer {
     enabled: bool,
     bytes: Vec<u8>,
     /// What names of the client's stood for before them, the newest change last.
-    renamed: Vec<Renamed>,
+    renamed: Vec<NameChange>,
     /// Ends of all but the last.
-    ends: VecDeque<End>,
+    ends: VecDeque<RequestEnd>,
     /// What has gone from the front.
-    dropped: End,
+    dropped: RequestEnd,
     /// How many bytes at the front of the client's input were handed back by `take` and not read yet.
     returned: usize,
     /// How many bytes at the front of `bytes` are being run for the second time.
@@ -48,7 +48,7 @@ pub struct RetryBuffer {
 impl RetryBuffer {
     /// Nothing is owed; whether the requests that come now may be kept.
     pub fn begin(&mut self, enabled: bool) {
-        self.settle();
+        self.clear_requests();
         self.enabled = enabled;
         self.clear();
     }
@@ -56,7 +56,7 @@ impl RetryBuffer {
     /// A request begins while others are owed.
     pub fn begin_next(&mut self) {
         let bytes = self.dropped.bytes + self.bytes.len();
-        self.ends.push_back(End { bytes, renamed: self.dropped.renamed + self.renamed.len() });
+        self.ends.push_back(RequestEnd { bytes, renamed: self.dropped.renamed + self.renamed.len() });
     }
 
     /// A message of the last request, at offset `at` of the client's input: `None` if it can't be said a
@@ -109,10 +109,10 @@ impl RetryBuffer {
     }
 
     /// Where the first request ends in what there is.
-    fn first_end(&self) -> End {
-        let all = End { bytes: self.bytes.len(), renamed: self.renamed.len() };
+    fn first_end(&self) -> RequestEnd {
+        let all = RequestEnd { bytes: self.bytes.len(), renamed: self.renamed.len() };
         // Where nothing is kept any more the ends say nothing.
-        self.ends.front().map_or(all, |end| End {
+        self.ends.front().map_or(all, |end| RequestEnd {
             bytes: end.bytes.saturating_sub(self.dropped.bytes).min(all.bytes),
             renamed: end.renamed.saturating_sub(self.dropped.renamed).min(all.renamed),
         })
@@ -140,10 +140,10 @@ impl RetryBuffer {
     }
 
     /// Nothing is owed any more; the bytes may still be taken.
-    pub fn settle(&mut self) {
+    pub fn clear_requests(&mut self) {
         self.renamed.clear();
         self.ends.clear();
-        self.dropped = End::default();
+        self.dropped = RequestEnd::default();
     }
 
     /// All that is kept.
@@ -162,7 +162,7 @@ impl RetryBuffer {
     }
 
     /// The newest change of a name, which is forgotten.
-    pub fn pop_rename(&mut self) -> Option<Renamed> {
+    pub fn pop_rename(&mut self) -> Option<NameChange> {
         self.renamed.pop()
     }
 

@@ -11,11 +11,11 @@ use super::effects::Effects;
 use super::reported::ReportedParameters;
 use crate::backend::Backend;
 use crate::pin::{Pin, Pins};
-use crate::plan::Out;
+use crate::plan::SendPlans;
 use crate::prepared;
 use crate::read_after::{self, READ_AFTER};
 use crate::settings::{self, NO_ROLE, ROLE, SETTINGS_MAX, Settings};
-use crate::sql::{self, Traits};
+use crate::sql::{self, StatementTraits};
 
 /// Servers that are replaced one after the other because they can't be set up.
 const UNFIT_MAX: u8 = 50;
@@ -144,8 +144,8 @@ impl TrackedSettings {
 
     /// Records the custom settings that a text sets, and returns whether all its changes can be tracked.
     pub fn track(&mut self, text: &[u8]) -> bool {
-        let mut followed = sql::can_follow(text);
-        for name in sql::own_settings(text) {
+        let mut followed = sql::can_track(text);
+        for name in sql::custom_settings(text) {
             let fits = name.is_ascii() && (self.custom.len() < SETTINGS_MAX || self.custom.contains(&name));
             followed &= fits;
             self.custom.extend(fits.then_some(name));
@@ -159,7 +159,7 @@ impl TrackedSettings {
 
     /// Notes whether a text sets the role, and which startup values it resets. The server's own defaults are not
     /// those of this client.
-    pub fn note_assignments(&mut self, text: &[u8], traits: &Traits, effects: &mut Effects) {
+    pub fn note_assignments(&mut self, text: &[u8], traits: &StatementTraits, effects: &mut Effects) {
         // Part of a text that ends the transaction may be rolled back. `end_refresh` corrects it afterwards.
         let restores = !self.startup.is_empty() && !traits.ends;
         for assignment in sql::assignments(text) {
@@ -196,7 +196,7 @@ impl TrackedSettings {
         in_block: bool,
         may_query: bool,
         reported: &mut ReportedParameters,
-        out: &mut Out,
+        out: &mut SendPlans,
     ) -> Vec<u8> {
         let mut query = Vec::new();
         for (name, local) in core::mem::take(&mut self.restores) {
@@ -223,7 +223,7 @@ impl TrackedSettings {
         let chose_none =
             effects.sets_role().unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
         let lists_no_role = backend.default_role.is_some() || inherits && chose_none;
-        settings::question(self.custom.iter().chain(theirs), lists_no_role)
+        settings::read_query(self.custom.iter().chain(theirs), lists_no_role)
     }
 
     /// One row of the answer; `None` if it is too long.
@@ -302,7 +302,7 @@ impl TrackedSettings {
         &mut self,
         replaceable: bool,
         backend: &mut Backend,
-        out: &mut Out,
+        out: &mut SendPlans,
     ) -> Result<(), ApplyError> {
         self.applying = false;
         if !self.apply_error.is_empty() {

@@ -10,9 +10,9 @@ use wire::front;
 
 use super::pipeline::Pipeline;
 use super::retry::RetryBuffer;
-use crate::expect::{Describing, Ends, Expect, Owed, Requester, Undo};
-use crate::prepared::{NAMES_MAX, Shape, Statement};
-use crate::sql::{Traits, Verb};
+use crate::expect::{ExpectedReply, PendingDescribe, ReplyQueue, Requester, TransactionEnd, UndoAction};
+use crate::prepared::{NAMES_MAX, Statement, StatementShape};
+use crate::sql::{StatementKind, StatementTraits};
 
 /// Most portals that are bound to a DEALLOCATE and not executed; of more the first are forgotten.
 const DEALLOCATING_MAX: usize = 16;
@@ -70,7 +70,7 @@ pub struct Statements {
     unnamed_changed: Option<u32>,
     pending: VecDeque<PendingChange>,
     /// What was last bound to the unnamed portal.
-    portal: Traits,
+    portal: StatementTraits,
     /// A named portal was bound to something that may end the transaction.
     named_ends: bool,
     deallocating: Vec<DeallocatingPortal>,
@@ -141,17 +141,22 @@ impl Statements {
 
     /// The unnamed statement is what it was before the batch that is given up; a later batch may have
     /// replaced it, and falls back on that.
-    pub fn restore_unnamed(&mut self, old: Option<Arc<Statement>>, pipeline: &Pipeline, owed: &mut Owed) {
+    pub fn restore_unnamed(
+        &mut self,
+        old: Option<Arc<Statement>>,
+        pipeline: &Pipeline,
+        owed: &mut ReplyQueue,
+    ) {
         if self.unnamed_changed.is_none_or(|batch| batch == pipeline.completed()) {
             self.unnamed = old;
             return;
         }
         // A query takes it away, whatever it was.
         let mut until_query =
-            owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Requester::Client(_))));
+            owed.iter_mut().take_while(|e| !matches!(e, ExpectedReply::Query(Requester::Client(_))));
         let later = until_query.find_map(|expect| match expect {
-            Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
-            Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),
+            ExpectedReply::Parse { undo, .. } => undo.iter_mut().find_map(UndoAction::of_unnamed),
+            ExpectedReply::LocalReply { undo: Some(undo), .. } => undo.of_unnamed(),
             _ => None,
         });
         if let Some(later) = later {
@@ -178,7 +183,7 @@ impl Statements {
         self.long_unnamed
     }
 
-    pub fn portal(&self) -> &Traits {
+    pub fn portal(&self) -> &StatementTraits {
         &self.portal
     }
 
@@ -208,7 +213,7 @@ impl Statements {
         self.pending.iter().any(|change| change.batch != pipeline.number() && same(change))
     }
 
-    pub fn bind(&mut self, portal: &[u8], traits: Traits) {
+    pub fn bind(&mut self, portal: &[u8], traits: StatementTraits) {
         if portal.is_empty() {
             self.portal = traits;
         } else {
@@ -217,17 +222,18 @@ impl Statements {
     }
 
     /// What executing the unnamed portal, or a named one, does to the transaction.
-    pub fn portal_ends(&self, unnamed: bool) -> Ends {
+    pub fn portal_ends(&self, unnamed: bool) -> TransactionEnd {
         match unnamed {
-            true => Ends::of(&self.portal),
-            false if self.named_ends => Ends::Maybe,
-            false => Ends::No,
+            true => TransactionEnd::of(&self.portal),
+            false if self.named_ends => TransactionEnd::Maybe,
+            false => TransactionEnd::No,
         }
     }
 
     /// Whether executing the unnamed portal may remove named statements.
     pub fn portal_deallocates(&self) -> bool {
-        matches!(self.portal.verb, Verb::Deallocate | Verb::Discard) && !self.names.is_empty()
+        matches!(self.portal.verb, StatementKind::Deallocate | StatementKind::Discard)
+            && !self.names.is_empty()
     }
 
     /// A portal was bound to a DEALLOCATE.
@@ -278,7 +284,7 @@ impl Statements {
     }
 
     /// Records the shape of a new statement, or verifies that of one that was prepared again.
-    pub fn described(&mut self, describing: &Describing, shape: Shape) {
+    pub fn described(&mut self, describing: &PendingDescribe, shape: StatementShape) {
         let statement = &describing.statement;
         if let Some(before) = &statement.shape {
             self.verifying = false;

@@ -1,18 +1,18 @@
 //! The position in the byte stream from the client or from the server.
 
-use crate::plan::Plan;
+use crate::plan::SendPlan;
 
 /// Tracks a message of which only the beginning has arrived.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Stream {
+pub struct StreamPosition {
     remaining: u64,
     forwarded: bool,
 }
 
-impl Stream {
+impl StreamPosition {
     /// Starts a message with `remaining` bytes still to come, which are either forwarded or dropped.
     pub fn begin(&mut self, remaining: u64, forwarded: bool) {
-        *self = Stream { remaining, forwarded };
+        *self = StreamPosition { remaining, forwarded };
     }
 
     pub fn is_mid_message(&self) -> bool {
@@ -30,7 +30,7 @@ impl Stream {
     }
 
     /// Consumes the bytes of the current message from `buf[at..]`, and returns their number.
-    pub fn advance(&mut self, buf: &[u8], at: usize, plan: &mut Plan) -> usize {
+    pub fn advance(&mut self, buf: &[u8], at: usize, plan: &mut SendPlan) -> usize {
         let n = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(buf.len() - at);
         self.remaining -= n as u64;
         if self.forwarded {

@@ -4,17 +4,17 @@ use std::collections::VecDeque;
 
 use wire::back;
 
-use super::{Block, Copy, Failure, Server, fail};
-use crate::words::literals;
+use super::{BlockState, CopyState, FakeServer, SqlError, fail};
+use crate::messages::literals;
 
-impl Server {
+impl FakeServer {
     /// Runs one statement and says its tag.
-    pub(super) fn run(&mut self, text: &str, simple: bool) -> Result<(), Failure> {
+    pub(super) fn run(&mut self, text: &str, simple: bool) -> Result<(), SqlError> {
         self.check(text)?;
         let words: Vec<&str> = text.split_whitespace().collect();
         let tag = match words.as_slice() {
             ["BEGIN"] => {
-                self.block = Block::Open;
+                self.block = BlockState::Open;
                 "BEGIN".into()
             }
             ["COMMIT"] | ["COMMIT", "AND", "CHAIN"] => self.ends(true, words.len() > 1)?,
@@ -53,7 +53,7 @@ impl Server {
                 let text = self.statement(name.as_bytes())?;
                 return self.run(&text, simple);
             }
-            ["DISCARD", "ALL"] if self.block == Block::Open => {
+            ["DISCARD", "ALL"] if self.block == BlockState::Open => {
                 return fail("25001", "DISCARD ALL cannot run inside a transaction block");
             }
             ["DEALLOCATE" | "DISCARD", "ALL"] => {
@@ -80,7 +80,7 @@ impl Server {
         Ok(())
     }
 
-    fn temporary(&mut self, words: &[&str]) -> Option<Result<&'static str, Failure>> {
+    fn temporary(&mut self, words: &[&str]) -> Option<Result<&'static str, SqlError>> {
         Some(match words {
             ["CREATE", "TEMP", "TABLE", name, ends @ ..] => {
                 if !self.temps.insert((*name).into()) {
@@ -101,13 +101,13 @@ impl Server {
         })
     }
 
-    fn ends(&mut self, commits: bool, chains: bool) -> Result<String, Failure> {
-        let failed = self.block == Block::Failed;
+    fn ends(&mut self, commits: bool, chains: bool) -> Result<String, SqlError> {
+        let failed = self.block == BlockState::Failed;
         if commits && !failed && self.rows.contains(&666) {
-            self.block = Block::Implicit;
+            self.block = BlockState::Implicit;
             return fail("23505", "deferred");
         }
-        if chains && self.block == Block::Implicit {
+        if chains && self.block == BlockState::Implicit {
             return fail("25P01", "COMMIT AND CHAIN can only be used in transaction blocks");
         }
         let portals = std::mem::take(&mut self.portals);
@@ -119,7 +119,7 @@ impl Server {
         drop(portals);
         if chains {
             self.start();
-            self.block = Block::Open;
+            self.block = BlockState::Open;
         }
         Ok(if commits && !failed { "COMMIT" } else { "ROLLBACK" }.into())
     }
@@ -136,11 +136,11 @@ impl Server {
         format!("SELECT {}", rows.len())
     }
 
-    fn copy(&mut self, from: bool, simple: bool) -> Result<(), Failure> {
+    fn copy(&mut self, from: bool, simple: bool) -> Result<(), SqlError> {
         let tag = if from { back::COPY_IN } else { back::COPY_OUT };
         wire::put::message(&mut self.output, tag, |to| to.extend([0, 0, 0]));
         if from {
-            self.copies = Some(Copy { extended: !simple, rows: Vec::new(), rest: VecDeque::new() });
+            self.copies = Some(CopyState { extended: !simple, rows: Vec::new(), rest: VecDeque::new() });
             self.flushed = self.output.len();
         } else {
             wire::put::message(&mut self.output, back::COPY_DATA, |to| to.extend(b"1\n"));
@@ -151,7 +151,7 @@ impl Server {
     }
 
     /// SELECTs of functions and catalogs.
-    fn select(&mut self, text: &str, simple: bool) -> Result<String, Failure> {
+    fn select(&mut self, text: &str, simple: bool) -> Result<String, SqlError> {
         if text.contains("pg_logical_emit_message") {
             self.writes(0);
             self.rows.clear();

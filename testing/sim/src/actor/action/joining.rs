@@ -1,19 +1,26 @@
 //! Coming to a leader: follow, rewind, clone.
 
-use cluster::election_state::Rebuild;
+use cluster::election_state::RebuildMethod;
 use cluster::report::ServerState;
 use cluster::{MemberId, Term};
 
-use super::{Next, done, failed};
+use super::{StepResult, done, failed};
 use crate::base::clock::ms;
-use crate::base::network::At;
-use crate::base::server::{Names, Process};
-use crate::state::history::Moment;
+use crate::base::network::HostIndex;
+use crate::base::server::{Process, SyncStandbyNames};
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
     /// Attaching is itself a promise: to that term, and to having attached (O-8).
-    pub(super) fn follow(&mut self, at: At, step: u8, term: Term, leader: &MemberId, afresh: bool) -> Next {
+    pub(super) fn follow(
+        &mut self,
+        at: HostIndex,
+        step: u8,
+        term: Term,
+        leader: &MemberId,
+        afresh: bool,
+    ) -> StepResult {
         match step {
             0 => {
                 if afresh {
@@ -27,7 +34,7 @@ impl World {
                 if self.hosts[at].vows.promise > term {
                     return failed("a later term is promised", false);
                 }
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             1 => {
                 let v = &mut self.hosts[at].vows;
@@ -36,7 +43,7 @@ impl World {
                 }
                 v.promise = v.promise.max(term);
                 v.attached = v.attached.max(term);
-                Next::Step(self.span(ms(1), ms(6)))
+                StepResult::Step(self.span(ms(1), ms(6)))
             }
             2 => {
                 let Some(up) = self.places.get(&leader.node).copied() else {
@@ -53,14 +60,20 @@ impl World {
                     self.replay(at);
                     return done();
                 }
-                Next::Step(0)
+                StepResult::Step(0)
             }
             _ => self.start(at, step > 3),
         }
     }
 
     /// The mark stands on disk before the first byte is changed.
-    pub(super) fn rebuild(&mut self, at: At, step: u8, leader: &MemberId, how: Rebuild) -> Next {
+    pub(super) fn rebuild(
+        &mut self,
+        at: HostIndex,
+        step: u8,
+        leader: &MemberId,
+        how: RebuildMethod,
+    ) -> StepResult {
         let Some(up) = self.places.get(&leader.node).copied().filter(|up| *up != at) else {
             return failed("its leader has no address", false);
         };
@@ -73,28 +86,28 @@ impl World {
         let begun = step > 1;
         if !there {
             // A rewind that has begun leaves what can't be trusted.
-            return failed("the source is gone", begun && how == Rebuild::Rewind);
+            return failed("the source is gone", begun && how == RebuildMethod::Rewind);
         }
         if self.hosts[at].disk.full {
             return failed("no room", false);
         }
         match step {
-            0 => Next::Step(self.fsync(at)),
+            0 => StepResult::Step(self.fsync(at)),
             1 => {
                 self.hosts[at].vows.rebuilding = Some(how);
                 let life = self.hosts[at].agent.life;
                 self.tell_vows(at, life);
-                Next::Step(0)
+                StepResult::Step(0)
             }
             2 => {
                 self.kill_server(at);
                 let (low, high) =
-                    if how == Rebuild::Clone { (ms(500), ms(2500)) } else { (ms(200), ms(900)) };
-                Next::Step(self.span(low, high) + self.hosts[at].server.backlog.copy)
+                    if how == RebuildMethod::Clone { (ms(500), ms(2500)) } else { (ms(200), ms(900)) };
+                StepResult::Step(self.span(low, high) + self.hosts[at].server.backlog.copy)
             }
             3 => {
                 self.copy(at, up, how);
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             _ => {
                 self.hosts[at].vows.rebuilding = None;
@@ -104,13 +117,13 @@ impl World {
         }
     }
 
-    fn copy(&mut self, at: At, up: At, how: Rebuild) {
+    fn copy(&mut self, at: HostIndex, up: HostIndex, how: RebuildMethod) {
         let source = &self.hosts[up].server;
         let (wal, sysid, checkpointed) = (source.wal.clone(), source.sysid, source.checkpointed);
         let s = &mut self.hosts[at].server;
         // `pg_rewind` believes the source's control file: before a checkpoint it
         // still names the older timeline, and no rewind seems to be required (C-11).
-        let blind = how == Rebuild::Rewind && checkpointed == s.wal.lineage.timeline;
+        let blind = how == RebuildMethod::Rewind && checkpointed == s.wal.lineage.timeline;
         if !blind {
             s.wal.records = wal.records;
             s.wal.records.truncate(wal.flushed);
@@ -122,14 +135,20 @@ impl World {
         (s.sysid, s.backlog.copy, s.backlog.redo) = (sysid, 0, 0);
         s.checkpointed = checkpointed;
         s.state = ServerState::Down;
-        (s.names, s.upstream, s.credential) = (Names::Placeholder, None, None);
+        (s.names, s.upstream, s.credential) = (SyncStandbyNames::Placeholder, None, None);
         s.signal_file = true;
         self.hosts[at].ghost.acked = None;
-        self.check_invariants(&Moment::Rebuilt { at, from: up });
+        self.check_invariants(&ObservedEvent::Rebuilt { at, from: up });
     }
 
     /// The rest of the holder's log, if ours is its beginning; then where that ends.
-    pub(super) fn fast_forward(&mut self, at: At, step: u8, term: Term, holder: &MemberId) -> Next {
+    pub(super) fn fast_forward(
+        &mut self,
+        at: HostIndex,
+        step: u8,
+        term: Term,
+        holder: &MemberId,
+    ) -> StepResult {
         let Some(from) = self.places.get(&holder.node).copied() else {
             return failed("the holder has no address", false);
         };
@@ -137,7 +156,7 @@ impl World {
             return failed("the holder can't be reached", false);
         }
         if step == 0 {
-            return Next::Step(self.span(ms(20), ms(300)) + self.fsync(at));
+            return StepResult::Step(self.span(ms(20), ms(300)) + self.fsync(at));
         }
         let theirs = self.hosts[from].server.wal.clone();
         let host = &mut self.hosts[at];
@@ -150,6 +169,6 @@ impl World {
         (wal.torn, wal.half_streamed) = (false, None);
         wal.sync();
         self.replay(at);
-        Next::Done(Ok(failover::Outcome::Recruited(self.hosts[at].position(term))))
+        StepResult::Done(Ok(failover::ActionOutcome::Recruited(self.hosts[at].position(term))))
     }
 }

@@ -7,83 +7,84 @@
 mod joining;
 mod opening;
 
-use cluster::election_state::Rebuild;
+use cluster::election_state::RebuildMethod;
 use cluster::report::ServerState;
 use cluster::{Action, Position, Term};
-use failover::{ActionError, Event, Outcome};
+use failover::{ActionError, ActionOutcome, ControllerEvent};
 
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::server::Process;
-use crate::state::action::{Found, RunningAction};
+use crate::state::action::{ActionFindings, RunningAction};
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
-use crate::world::point::Point;
+use crate::world::point::InjectionPoint;
 
 /// `stream::CUT_LIMIT`, `executor::BARRIER_LIMIT`, `executor::HAND_OVER_LIMIT`,
 /// `life::SENT_LIMIT`, `rule::LAGGING_LIMIT`, `rule::CHANGE_LIMIT`, `opening::RELOAD_LIMIT`.
-const CUT_LIMIT: Us = ms(5000);
-const BARRIER_LIMIT: Us = ms(5000);
-const HAND_OVER_LIMIT: Us = ms(3000);
-const SENT_LIMIT: Us = ms(500);
+const CUT_LIMIT: Micros = ms(5000);
+const BARRIER_LIMIT: Micros = ms(5000);
+const HAND_OVER_LIMIT: Micros = ms(3000);
+const SENT_LIMIT: Micros = ms(500);
 /// `postgres::lifecycle::start_stop::GUARD_KILLS`.
-const GUARD_KILLS: Us = ms(1000);
-const LAGGING_LIMIT: Us = ms(2000);
-const CHANGE_LIMIT: Us = ms(15_000);
-const RELOAD_LIMIT: Us = ms(5000);
+const GUARD_KILLS: Micros = ms(1000);
+const LAGGING_LIMIT: Micros = ms(2000);
+const CHANGE_LIMIT: Micros = ms(15_000);
+const RELOAD_LIMIT: Micros = ms(5000);
 /// Between two looks of an action that waits.
-const LOOK: Us = ms(5);
+const LOOK: Micros = ms(5);
 
 /// What is opened, and when it is due.
 #[derive(Clone, Copy)]
-struct Order {
+struct OpenOrder {
     term: Term,
     timeline: cluster::Timeline,
     sub: u64,
 }
 
 /// What a step says.
-enum Next {
+enum StepResult {
     /// The next step, after so long.
-    Step(Us),
+    Step(Micros),
     /// This step again, after so long.
-    Again(Us),
+    Again(Micros),
     /// It is over.
-    Done(Result<Outcome, ActionError>),
+    Done(Result<ActionOutcome, ActionError>),
 }
 
-fn done() -> Next {
-    Next::Done(Ok(Outcome::Done))
+fn done() -> StepResult {
+    StepResult::Done(Ok(ActionOutcome::Done))
 }
 
-fn failed(why: &str, of_the_data: bool) -> Next {
-    Next::Done(Err(ActionError { why: why.to_string(), of_the_data }))
+fn failed(why: &str, of_the_data: bool) -> StepResult {
+    StepResult::Done(Err(ActionError { why: why.to_string(), of_the_data }))
 }
 
 impl World {
     /// Begins an action, breaking off the one that runs.
-    pub(crate) fn begin(&mut self, at: At, action: Action) {
+    pub(crate) fn begin(&mut self, at: HostIndex, action: Action) {
         self.note(Some(at), || format!("begins {action:?}"));
         self.forget_hand_over(at);
         self.next_action += 1;
         let number = self.next_action;
-        let running = RunningAction { action, number, step: 0, since: self.now, found: Found::default() };
+        let running =
+            RunningAction { action, number, step: 0, since: self.now, found: ActionFindings::default() };
         self.hosts[at].agent.running = Some(running);
         let life = self.hosts[at].agent.life;
         self.after(300, SimEvent::ActionStep(at, life, number));
     }
 
     /// An action goes on.
-    pub(crate) fn step_action(&mut self, at: At, life: u32, number: u32) {
+    pub(crate) fn step_action(&mut self, at: HostIndex, life: u32, number: u32) {
         let host = &self.hosts[at];
         if host.agent.life != life || !host.is_awake() {
             return;
         }
         let Some(mut running) = host.agent.running.clone().filter(|d| d.number == number) else { return };
         let kind = failover::retry::kind_of(&running.action);
-        self.reach(Point { what: kind, step: running.step }, at);
+        self.reach(InjectionPoint { what: kind, step: running.step }, at);
         let host = &self.hosts[at];
         // The fault may have been its own end.
         if !host.is_awake() || host.agent.life != life {
@@ -91,22 +92,28 @@ impl World {
         }
         let next = self.step_of(at, &mut running);
         match next {
-            Next::Step(delay) => {
+            StepResult::Step(delay) => {
                 running.step += 1;
                 running.since = self.now + delay;
                 self.hosts[at].agent.running = Some(running);
                 self.after(delay, SimEvent::ActionStep(at, life, number));
             }
-            Next::Again(delay) => {
+            StepResult::Again(delay) => {
                 self.hosts[at].agent.running = Some(running);
                 self.after(delay, SimEvent::ActionStep(at, life, number));
             }
-            Next::Done(outcome) => self.end_action(at, life, running.action, outcome),
+            StepResult::Done(outcome) => self.end_action(at, life, running.action, outcome),
         }
     }
 
     /// As `tell_end`: promises, a fresh look, and the end itself.
-    fn end_action(&mut self, at: At, life: u32, action: Action, outcome: Result<Outcome, ActionError>) {
+    fn end_action(
+        &mut self,
+        at: HostIndex,
+        life: u32,
+        action: Action,
+        outcome: Result<ActionOutcome, ActionError>,
+    ) {
         self.note(Some(at), || match &outcome {
             Ok(o) => format!("done {} {o:?}", failover::retry::kind_of(&action)),
             Err(e) => format!("failed {} {}", failover::retry::kind_of(&action), e.why),
@@ -114,30 +121,30 @@ impl World {
         let ok = if outcome.is_ok() { "done" } else { "failed" };
         self.mark(&format!("deed: {} {ok}", failover::retry::kind_of(&action)));
         self.hosts[at].agent.running = None;
-        if let Ok(Outcome::Recruited(answer)) = &outcome {
-            self.check_invariants(&Moment::Recruited { at, answer: answer.clone() });
+        if let Ok(ActionOutcome::Recruited(answer)) = &outcome {
+            self.check_invariants(&ObservedEvent::Recruited { at, answer: answer.clone() });
             self.hosts[at].ghost.reported = self.hosts[at].ghost.reported.max(answer.term);
         }
-        let recruited = matches!(outcome, Ok(Outcome::Recruited(_)));
+        let recruited = matches!(outcome, Ok(ActionOutcome::Recruited(_)));
         self.tell_vows(at, life);
         let seen = self.seen(at);
         self.tell(at, life, seen);
-        self.tell(at, life, Event::Done(Box::new(action), outcome));
+        self.tell(at, life, ControllerEvent::Done(Box::new(action), outcome));
         if recruited {
-            self.reach(Point { what: "recruited", step: 0 }, at);
+            self.reach(InjectionPoint { what: "recruited", step: 0 }, at);
         }
     }
 
-    fn tell_vows(&mut self, at: At, life: u32) {
+    fn tell_vows(&mut self, at: HostIndex, life: u32) {
         let vows = Box::new(self.hosts[at].vows.clone());
-        self.tell(at, life, Event::Vows(vows));
+        self.tell(at, life, ControllerEvent::Vows(vows));
     }
 
-    fn fsync(&mut self, at: At) -> Us {
+    fn fsync(&mut self, at: HostIndex) -> Micros {
         self.hosts[at].disk.fsync(self.now, &mut self.rng) - self.now
     }
 
-    fn step_of(&mut self, at: At, running: &mut RunningAction) -> Next {
+    fn step_of(&mut self, at: HostIndex, running: &mut RunningAction) -> StepResult {
         let waited = self.now.saturating_sub(running.since);
         match running.action.clone() {
             Action::Initdb => self.initdb(at, running.step),
@@ -149,7 +156,7 @@ impl World {
             Action::Checkpoint { .. } => self.checkpoint_steps(at, running.step, 1),
             Action::FastForward { term, holder, .. } => self.fast_forward(at, running.step, term, &holder),
             Action::Promote { term, timeline, rule, sub } => {
-                self.promote(at, running, waited, Order { term, timeline, sub }, &rule)
+                self.promote(at, running, waited, OpenOrder { term, timeline, sub }, &rule)
             }
             Action::Barrier { rule, .. } => self.barrier(at, running, waited, &rule),
             Action::ChangeRule { term, from, to, sub } => {
@@ -166,8 +173,8 @@ impl World {
                 }
                 self.follow(at, running.step, term, &leader, false)
             }
-            Action::Rewind { leader, .. } => self.rebuild(at, running.step, &leader, Rebuild::Rewind),
-            Action::Clone { leader, .. } => self.rebuild(at, running.step, &leader, Rebuild::Clone),
+            Action::Rewind { leader, .. } => self.rebuild(at, running.step, &leader, RebuildMethod::Rewind),
+            Action::Clone { leader, .. } => self.rebuild(at, running.step, &leader, RebuildMethod::Clone),
             Action::Track { .. } => unreachable!("no simulated cluster follows another"),
             Action::Stop => {
                 self.kill_server(at);
@@ -176,9 +183,9 @@ impl World {
         }
     }
 
-    fn initdb(&mut self, at: At, step: u8) -> Next {
+    fn initdb(&mut self, at: HostIndex, step: u8) -> StepResult {
         if step == 0 {
-            return Next::Step(self.span(ms(300), ms(700)));
+            return StepResult::Step(self.span(ms(300), ms(700)));
         }
         self.next_record += 1;
         let id = self.next_record;
@@ -187,22 +194,22 @@ impl World {
     }
 
     /// Starts the server as a standby, unless it runs; the step is repeated until it is up.
-    fn start(&mut self, at: At, begun: bool) -> Next {
+    fn start(&mut self, at: HostIndex, begun: bool) -> StepResult {
         let host = &self.hosts[at];
         match host.server.state {
             ServerState::Down if begun => failed("it did not start", !host.disk.full),
-            ServerState::Down if host.guard.stopped => Next::Again(ms(50)),
+            ServerState::Down if host.guard.stopped => StepResult::Again(ms(50)),
             ServerState::Down => {
                 self.start_server(at);
-                Next::Step(ms(15))
+                StepResult::Step(ms(15))
             }
-            ServerState::Starting => Next::Again(ms(15)),
+            ServerState::Starting => StepResult::Again(ms(15)),
             ServerState::Empty => failed("there is no data directory", true),
             ServerState::Standby | ServerState::Promoting | ServerState::Primary => done(),
         }
     }
 
-    fn start_cut(&mut self, at: At, step: u8) -> Next {
+    fn start_cut(&mut self, at: HostIndex, step: u8) -> StepResult {
         if step == 0 {
             let s = &mut self.hosts[at].server;
             (s.credential, s.upstream) = (None, None);
@@ -211,7 +218,7 @@ impl World {
     }
 
     /// C-4: the tree is dead, and that is on disk, before anybody hears of it.
-    fn fence(&mut self, at: At, step: u8, term: Term, waited: Us) -> Next {
+    fn fence(&mut self, at: HostIndex, step: u8, term: Term, waited: Micros) -> StepResult {
         let early = self.is(Env::FencedBeforeKilled);
         let vow = |w: &mut World| {
             let v = &mut w.hosts[at].vows;
@@ -223,12 +230,12 @@ impl World {
                 vow(self);
                 done()
             }
-            0 => Next::Step(self.span(ms(3), ms(20))),
-            1 if self.hosts[at].guard.stopped && waited < GUARD_KILLS => Next::Again(ms(50)),
+            0 => StepResult::Step(self.span(ms(3), ms(20))),
+            1 if self.hosts[at].guard.stopped && waited < GUARD_KILLS => StepResult::Again(ms(50)),
             1 => {
                 self.kill_server(at);
                 self.hosts[at].server.signal_file = true;
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             _ => {
                 vow(self);
@@ -238,7 +245,13 @@ impl World {
     }
 
     /// C2 a to c: promise and cut may overlap; the position is read after both.
-    fn recruit(&mut self, at: At, running: &mut RunningAction, term: Term, waited: Us) -> Next {
+    fn recruit(
+        &mut self,
+        at: HostIndex,
+        running: &mut RunningAction,
+        term: Term,
+        waited: Micros,
+    ) -> StepResult {
         match running.step {
             0 => {
                 if self.is(Env::ReportBeforeCut) {
@@ -248,7 +261,7 @@ impl World {
                     (s.credential, s.upstream) = (None, None);
                     self.sighup(at);
                 }
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             1 => {
                 if !self.is(Env::PromiseNotDurable) {
@@ -256,16 +269,16 @@ impl World {
                     v.promise = v.promise.max(term);
                 }
                 match running.found.recruited.clone() {
-                    Some(early) => Next::Done(Ok(Outcome::Recruited(early))),
-                    None => Next::Step(0),
+                    Some(early) => StepResult::Done(Ok(ActionOutcome::Recruited(early))),
+                    None => StepResult::Step(0),
                 }
             }
             2 => self.cut(at, waited),
             // Twice in a row nobody is there.
-            3 if self.hosts[at].server.receiver.is_some() => Next::Again(0),
-            3 => Next::Step(LOOK),
+            3 if self.hosts[at].server.receiver.is_some() => StepResult::Again(0),
+            3 => StepResult::Step(LOOK),
             4 if self.hosts[at].server.receiver.is_some() => self.cut(at, waited),
-            4 => Next::Step(self.fsync(at)),
+            4 => StepResult::Step(self.fsync(at)),
             _ => {
                 self.hosts[at].server.wal.sync();
                 if self.is(Env::PromiseNotDurable) {
@@ -273,18 +286,18 @@ impl World {
                     let mut vows = self.hosts[at].vows.clone();
                     vows.promise = vows.promise.max(term);
                     let life = self.hosts[at].agent.life;
-                    self.tell(at, life, Event::Vows(Box::new(vows)));
+                    self.tell(at, life, ControllerEvent::Vows(Box::new(vows)));
                 }
-                Next::Done(Ok(Outcome::Recruited(self.hosts[at].position(term))))
+                StepResult::Done(Ok(ActionOutcome::Recruited(self.hosts[at].position(term))))
             }
         }
     }
 
     /// SIGTERM for every walreceiver until none is left.
-    fn cut(&mut self, at: At, waited: Us) -> Next {
+    fn cut(&mut self, at: HostIndex, waited: Micros) -> StepResult {
         let host = &self.hosts[at];
         if host.server.receiver.is_none() {
-            return Next::Step(0);
+            return StepResult::Step(0);
         }
         if waited > CUT_LIMIT {
             return failed("a walreceiver stays", false);
@@ -292,7 +305,7 @@ impl World {
         if host.server.works(Process::Walreceiver) && self.rng_chance(600) {
             self.end_receiver(at);
         }
-        Next::Again(LOOK)
+        StepResult::Again(LOOK)
     }
 
     fn rng_chance(&mut self, per_mille: u64) -> bool {
@@ -300,7 +313,13 @@ impl World {
     }
 
     /// P1 and P2's first half.
-    fn hand_over(&mut self, at: At, running: &mut RunningAction, term: Term, waited: Us) -> Next {
+    fn hand_over(
+        &mut self,
+        at: HostIndex,
+        running: &mut RunningAction,
+        term: Term,
+        waited: Micros,
+    ) -> StepResult {
         let end = self.hosts[at].server.wal.end();
         match running.step {
             0 => {
@@ -308,28 +327,28 @@ impl World {
                     return failed("it is no primary", false);
                 }
                 if self.waits_for_proxies(at, term, waited) {
-                    return Next::Again(LOOK);
+                    return StepResult::Again(LOOK);
                 }
                 self.hosts[at].server.shutting_down = true;
                 let life = self.hosts[at].server.life;
                 self.after(ms(150), SimEvent::ShutDown(at, life));
                 self.close_sessions(at);
-                Next::Step(self.span(ms(10), ms(40)))
+                StepResult::Step(self.span(ms(10), ms(40)))
             }
             1 => {
                 // The shutdown checkpoint, which needs the disk and the checkpointer.
                 let host = &self.hosts[at];
                 if !host.server.is_primary() {
-                    return Next::Step(0);
+                    return StepResult::Step(0);
                 }
                 if host.server.stopped.contains(&Process::Checkpointer) && waited < HAND_OVER_LIMIT {
-                    return Next::Again(LOOK);
+                    return StepResult::Again(LOOK);
                 }
                 running.found.clean = !host.server.stopped.contains(&Process::Checkpointer);
                 if running.found.clean {
                     self.emit(at);
                 }
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             2 => {
                 let s = &self.hosts[at].server;
@@ -337,15 +356,15 @@ impl World {
                 let behind = |id: &u64| self.streams.get(id).is_some_and(|x| x.flush < count);
                 let flushed = s.wal.flushed >= count || !s.is_primary();
                 let sent = flushed && !s.senders.values().any(behind);
-                if !sent && waited < SENT_LIMIT { Next::Again(LOOK) } else { Next::Step(0) }
+                if !sent && waited < SENT_LIMIT { StepResult::Again(LOOK) } else { StepResult::Step(0) }
             }
-            3 if self.hosts[at].guard.stopped && waited < GUARD_KILLS => Next::Again(ms(50)),
+            3 if self.hosts[at].guard.stopped && waited < GUARD_KILLS => StepResult::Again(ms(50)),
             3 => {
                 running.found.clean &=
                     self.hosts[at].server.is_primary() && self.hosts[at].server.shutting_down;
                 self.kill_server(at);
                 self.hosts[at].server.signal_file = true;
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             _ => {
                 let (clean, lineage) = (running.found.clean, self.hosts[at].server.wal.lineage.clone());
@@ -359,17 +378,17 @@ impl World {
         }
     }
 
-    fn checkpoint_steps(&mut self, at: At, step: u8, count: u8) -> Next {
+    fn checkpoint_steps(&mut self, at: HostIndex, step: u8, count: u8) -> StepResult {
         let host = &self.hosts[at];
         if !host.server.is_primary() {
             return failed("it is no primary", false);
         }
         if host.server.stopped.contains(&Process::Checkpointer) || host.paused {
-            return Next::Again(ms(100));
+            return StepResult::Again(ms(100));
         }
         if step < count {
             let dirty = std::mem::take(&mut self.hosts[at].server.backlog.checkpoint);
-            return Next::Step(self.span(ms(15), ms(60)) + self.fsync(at) + dirty);
+            return StepResult::Step(self.span(ms(15), ms(60)) + self.fsync(at) + dirty);
         }
         let s = &mut self.hosts[at].server;
         s.backlog.redo = 0;

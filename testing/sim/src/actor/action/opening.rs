@@ -1,31 +1,33 @@
 //! Opening and leading: promotion, barriers, rule changes (C5, C6, M2).
 
-use cluster::election_state::Promoting;
+use cluster::election_state::PendingPromotion;
 use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{MemberId, SyncRule, Term};
-use failover::Outcome;
+use failover::ActionOutcome;
 
-use super::{BARRIER_LIMIT, CHANGE_LIMIT, LAGGING_LIMIT, LOOK, Next, Order, RELOAD_LIMIT, done, failed};
-use crate::base::clock::{Us, ms};
+use super::{
+    BARRIER_LIMIT, CHANGE_LIMIT, LAGGING_LIMIT, LOOK, OpenOrder, RELOAD_LIMIT, StepResult, done, failed,
+};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
-use crate::base::server::{Names, Process};
+use crate::base::network::HostIndex;
+use crate::base::server::{Process, SyncStandbyNames};
 use crate::base::wal::Wal;
 use crate::state::action::RunningAction;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
     /// C5.
     pub(super) fn promote(
         &mut self,
-        at: At,
+        at: HostIndex,
         running: &mut RunningAction,
-        waited: Us,
-        order: Order,
+        waited: Micros,
+        order: OpenOrder,
         rule: &SyncRule,
-    ) -> Next {
+    ) -> StepResult {
         let standby = self.hosts[at].server.state == ServerState::Standby;
         if running.step < 7 && !standby {
             return failed("it is not in recovery", false);
@@ -39,20 +41,20 @@ impl World {
     /// Replay everything, and put the rule in force.
     fn prepare_promotion(
         &mut self,
-        at: At,
+        at: HostIndex,
         running: &mut RunningAction,
-        waited: Us,
-        order: Order,
+        waited: Micros,
+        order: OpenOrder,
         rule: &SyncRule,
-    ) -> Next {
-        let Order { term, timeline, sub } = order;
+    ) -> StepResult {
+        let OpenOrder { term, timeline, sub } = order;
         match running.step {
             0 => {
                 let again = self.hosts[at].vows.promoting.is_some_and(|p| p.term >= term);
                 if again {
                     return failed("it was asked to promote in this term before", false);
                 }
-                Next::Step(self.fsync(at))
+                StepResult::Step(self.fsync(at))
             }
             1 => {
                 let v = &mut self.hosts[at].vows;
@@ -61,7 +63,7 @@ impl World {
                 if self.is(Env::XidBeforeReplay) {
                     running.found.next_xid = self.hosts[at].xid_replayed();
                 }
-                Next::Step(0)
+                StepResult::Step(0)
             }
             2 => {
                 let s = &mut self.hosts[at].server;
@@ -70,44 +72,44 @@ impl World {
                 let s = &self.hosts[at].server;
                 let stopped = s.replayed < s.wal.records.len() && s.stopped.contains(&Process::Startup);
                 if stopped || s.replays(self.now) {
-                    return Next::Again(ms(20));
+                    return StepResult::Again(ms(20));
                 }
                 self.hosts[at].server.replayed = self.hosts[at].server.wal.records.len();
                 if running.found.next_xid == 0 {
                     running.found.next_xid = self.hosts[at].server.wal.next_xid();
                 }
-                Next::Step(self.span(ms(2), ms(15)))
+                StepResult::Step(self.span(ms(2), ms(15)))
             }
             3 => {
                 self.hosts[at].server.reserved = Some((timeline, term));
-                self.hosts[at].server.names = Names::Set(rule.clone());
+                self.hosts[at].server.names = SyncStandbyNames::Set(rule.clone());
                 self.sighup(at);
-                Next::Step(ms(1))
+                StepResult::Step(ms(1))
             }
             _ => self.shown(at, waited),
         }
     }
 
     /// The vow, the store once more, the guard's deadline, and then it is asked to promote.
-    fn go_primary(&mut self, at: At, running: &mut RunningAction, order: Order) -> Next {
-        let Order { term, timeline, .. } = order;
+    fn go_primary(&mut self, at: HostIndex, running: &mut RunningAction, order: OpenOrder) -> StepResult {
+        let OpenOrder { term, timeline, .. } = order;
         match running.step {
             5 => {
                 // "promoting" is on disk, then the store is read once more.
                 let next_xid = running.found.next_xid;
                 let v = &mut self.hosts[at].vows;
-                v.promoting = Some(Promoting { term, next_xid });
+                v.promoting = Some(PendingPromotion { term, next_xid });
                 running.found.read_at = self.now;
                 let fsync = self.fsync(at);
                 let way = self.span(ms(2), ms(8));
-                Next::Step(fsync + way)
+                StepResult::Step(fsync + way)
             }
             6 => {
                 let mine = self.truth.is_led_by(&self.hosts[at].name);
                 let valid = self.truth.ctl.term == term && self.truth.ctl.phase == Phase::Elected && mine;
                 let reached = self.reaches_store(at);
                 if !(valid && reached) {
-                    self.hosts[at].server.names = Names::Placeholder;
+                    self.hosts[at].server.names = SyncStandbyNames::Placeholder;
                     self.hosts[at].server.reserved = None;
                     return failed(
                         if reached { "another term has begun" } else { "the store can't be read" },
@@ -115,7 +117,7 @@ impl World {
                     );
                 }
                 if self.hosts[at].guard.stopped {
-                    return Next::Again(ms(50));
+                    return StepResult::Again(ms(50));
                 }
                 // C-25: armed first, from the moment at which the read began.
                 if !self.is(Env::GuardUnarmed) {
@@ -125,7 +127,7 @@ impl World {
                     (host.guard.deadline, host.agent.until) = (Some(until), Some(until));
                 }
                 self.hosts[at].server.state = ServerState::Promoting;
-                Next::Step(self.span(ms(15), ms(60)) + self.fsync(at))
+                StepResult::Step(self.span(ms(15), ms(60)) + self.fsync(at))
             }
             _ => {
                 if self.hosts[at].server.state != ServerState::Promoting {
@@ -137,7 +139,7 @@ impl World {
         }
     }
 
-    fn open_primary(&mut self, at: At, term: Term, timeline: cluster::Timeline) {
+    fn open_primary(&mut self, at: HostIndex, term: Term, timeline: cluster::Timeline) {
         let taken = if self.is(Env::TimelineNotReserved) {
             cluster::Timeline(self.hosts[at].server.wal.lineage.timeline.0 + 1)
         } else {
@@ -149,7 +151,7 @@ impl World {
         self.hosts[at].server.promote(taken, id);
         self.hosts[at].server.signal_file = !self.is(Env::NoStandbySignal);
         self.note(Some(at), || format!("is primary of term {term} on timeline {taken}"));
-        self.check_invariants(&Moment::Promoted { at, term });
+        self.check_invariants(&ObservedEvent::Promoted { at, term });
         self.hosts[at].ghost.promoted.push(term);
         self.hosts[at].ghost.leads = term;
         self.pump_all(at);
@@ -157,41 +159,41 @@ impl World {
 
     /// C-7: a first connection shows the new value; a second, fresh one was forked
     /// after every child had been signalled.
-    fn shown(&mut self, at: At, waited: Us) -> Next {
+    fn shown(&mut self, at: HostIndex, waited: Micros) -> StepResult {
         let s = &self.hosts[at].server;
         let shows = s.names_live == s.names && s.works(Process::Postmaster);
         if waited > RELOAD_LIMIT {
             return failed("its setting is overridden", false);
         }
         let second = !s.signalling || self.is(Env::FirstConnectionWillDo);
-        if shows && second { Next::Step(ms(1)) } else { Next::Again(LOOK) }
+        if shows && second { StepResult::Step(ms(1)) } else { StepResult::Again(LOOK) }
     }
 
     /// C6: k members of the rule have flushed a record of ours.
     pub(super) fn barrier(
         &mut self,
-        at: At,
+        at: HostIndex,
         running: &mut RunningAction,
-        waited: Us,
+        waited: Micros,
         rule: &SyncRule,
-    ) -> Next {
+    ) -> StepResult {
         if !self.hosts[at].server.is_primary() {
             return failed("it is no primary", false);
         }
         match running.step {
             0 => {
                 running.found.count = self.emit(at);
-                Next::Step(LOOK)
+                StepResult::Step(LOOK)
             }
             _ if self.has_flushed(at, rule, running.found.count) || self.is(Env::NoDataBarrier) => {
-                Next::Done(Ok(Outcome::Proven(Wal::lsn(running.found.count))))
+                StepResult::Done(Ok(ActionOutcome::Proven(Wal::lsn(running.found.count))))
             }
             _ if waited > BARRIER_LIMIT => failed("its standbys did not acknowledge in time", false),
-            _ => Next::Again(LOOK),
+            _ => StepResult::Again(LOOK),
         }
     }
 
-    fn has_flushed(&self, at: At, rule: &SyncRule, count: usize) -> bool {
+    fn has_flushed(&self, at: HostIndex, rule: &SyncRule, count: usize) -> bool {
         let server = &self.hosts[at].server;
         let flushed =
             server.senders.iter().filter(|(_, id)| self.streams.get(id).is_some_and(|s| s.flush >= count));
@@ -201,44 +203,44 @@ impl World {
     /// M2: the new rule in force at every walsender, and proven.
     pub(super) fn change_rule(
         &mut self,
-        at: At,
+        at: HostIndex,
         running: &mut RunningAction,
-        waited: Us,
+        waited: Micros,
         from: &SyncRule,
         to: &SyncRule,
-    ) -> Next {
+    ) -> StepResult {
         if !self.hosts[at].server.is_primary() {
             return failed("it is no primary", false);
         }
         match running.step {
             0 => {
-                self.hosts[at].server.names = Names::Set(to.clone());
+                self.hosts[at].server.names = SyncStandbyNames::Set(to.clone());
                 self.sighup(at);
-                Next::Step(ms(1))
+                StepResult::Step(ms(1))
             }
             1 => self.shown(at, waited),
             2 if from.is_leader_only() && !to.is_leader_only() && !self.is(Env::NoCheckpointerProof) => {
                 // C-9: the flag that backends look at is the checkpointer's.
                 let s = &self.hosts[at].server;
                 let proven = s.defined && !s.stopped.contains(&Process::Checkpointer);
-                if proven { Next::Step(self.span(ms(15), ms(40))) } else { Next::Again(ms(20)) }
+                if proven { StepResult::Step(self.span(ms(15), ms(40))) } else { StepResult::Again(ms(20)) }
             }
-            2 => Next::Step(0),
+            2 => StepResult::Step(0),
             3 => {
                 running.found.count = self.emit(at);
-                Next::Step(LOOK)
+                StepResult::Step(LOOK)
             }
             4 => self.await_config(at, running, waited, from, to),
             5 => {
                 // Only now is everything older, and what follows, released by the new rule.
                 running.found.count = self.emit(at);
-                Next::Step(LOOK)
+                StepResult::Step(LOOK)
             }
             _ if self.has_flushed(at, to, running.found.count) => {
-                Next::Done(Ok(Outcome::Proven(Wal::lsn(running.found.count))))
+                StepResult::Done(Ok(ActionOutcome::Proven(Wal::lsn(running.found.count))))
             }
             _ if waited > CHANGE_LIMIT => failed("the new commit rule could not be put in force", false),
-            _ => Next::Again(LOOK),
+            _ => StepResult::Again(LOOK),
         }
     }
 
@@ -246,12 +248,12 @@ impl World {
     /// written after all were signalled.
     fn await_config(
         &mut self,
-        at: At,
+        at: HostIndex,
         running: &mut RunningAction,
-        waited: Us,
+        waited: Micros,
         from: &SyncRule,
         to: &SyncRule,
-    ) -> Next {
+    ) -> StepResult {
         let count = running.found.count;
         let named = |m: &MemberId| from.names(m) || to.names(m);
         let server = &self.hosts[at].server;
@@ -263,12 +265,12 @@ impl World {
             .map(|(_, id)| *id);
         match behind {
             _ if self.is(Env::NoConfigBarrier) => {
-                return Next::Done(Ok(Outcome::Proven(Wal::lsn(count))));
+                return StepResult::Done(Ok(ActionOutcome::Proven(Wal::lsn(count))));
             }
             None if self.is(Env::EarlyDataBarrier) && self.has_flushed(at, to, count) => {
-                return Next::Done(Ok(Outcome::Proven(Wal::lsn(count))));
+                return StepResult::Done(Ok(ActionOutcome::Proven(Wal::lsn(count))));
             }
-            None if !self.is(Env::EarlyDataBarrier) => return Next::Step(0),
+            None if !self.is(Env::EarlyDataBarrier) => return StepResult::Step(0),
             // A stopped one hears SIGTERM when it runs again.
             Some(id) if waited > LAGGING_LIMIT && server.works(Process::Walsender) => self.end_sender(id),
             None | Some(_) => {}
@@ -276,6 +278,6 @@ impl World {
         if waited > CHANGE_LIMIT {
             return failed("the new commit rule could not be put in force", false);
         }
-        Next::Again(LOOK)
+        StepResult::Again(LOOK)
     }
 }

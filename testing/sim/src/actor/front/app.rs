@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use cluster::Durability;
 use route::Session;
-use wire::back::{Diagnostic, Transaction};
+use wire::back::{Diagnostic, TransactionStatus};
 use wire::frame::{HEADER_BYTES, Header};
 use wire::{back, front};
 
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::app::App;
-use crate::state::front::op::{Kind, Loss, Op, OpResult};
+use crate::state::front::op::{InDoubtCause, Op, OpKind, OpResult};
 use crate::state::front::proxy::Borrower;
 use crate::world::World;
 
 impl World {
     /// So many applications, shared out among the proxies, with pauses of up to `pause`.
-    pub(crate) fn start_apps(&mut self, count: usize, pause: Us) {
+    pub(crate) fn start_apps(&mut self, count: usize, pause: Micros) {
         self.load = true;
         for i in 0..count {
             let app = self.add_app(i % self.front.proxies.len(), Some(pause));
@@ -28,13 +28,13 @@ impl World {
     }
 
     /// One more application.
-    pub(crate) fn add_app(&mut self, proxy: usize, pause: Option<Us>) -> usize {
+    pub(crate) fn add_app(&mut self, proxy: usize, pause: Option<Micros>) -> usize {
         let app = self.new_app(proxy, pause);
         self.front.apps.push(app);
         self.front.apps.len() - 1
     }
 
-    fn new_app(&self, proxy: usize, pause: Option<Us>) -> App {
+    fn new_app(&self, proxy: usize, pause: Option<Micros>) -> App {
         let reported = [("in_hot_standby", "off"), ("server_version", "18")];
         let reported = Arc::new(reported.map(|(n, v)| (n.to_string(), v.to_string())).into());
         App {
@@ -47,9 +47,9 @@ impl World {
             settling: None,
             closed: false,
             heard: Vec::new(),
-            loss: Loss::default(),
+            loss: InDoubtCause::default(),
             op: None,
-            kind: Kind::Read,
+            kind: OpKind::Read,
             step: 0,
             owed: 0,
             failed: None,
@@ -73,18 +73,18 @@ impl World {
             return;
         }
         let kind = match self.front.rng.below(20) {
-            0..6 => Kind::Single,
-            6..10 => Kind::Prepared,
-            10..15 => Kind::Block,
-            15 => Kind::AtOnce,
-            16 | 17 => Kind::Undone,
-            _ => Kind::Read,
+            0..6 => OpKind::Single,
+            6..10 => OpKind::Prepared,
+            10..15 => OpKind::Block,
+            15 => OpKind::AtOnce,
+            16 | 17 => OpKind::Undone,
+            _ => OpKind::Read,
         };
         self.app_begins(app, kind);
     }
 
     /// Begins an operation. Gives its number.
-    pub(crate) fn app_begins(&mut self, app: usize, kind: Kind) -> usize {
+    pub(crate) fn app_begins(&mut self, app: usize, kind: OpKind) -> usize {
         self.counts.operations += 1;
         let op = self.front.ops.len();
         let settings = &self.truth.settings;
@@ -92,7 +92,7 @@ impl World {
         self.front.ops.push(Op::new(app, kind, self.now, asynchronous));
         let a = &mut self.front.apps[app];
         (a.op, a.kind, a.step, a.failed) = (Some(op), kind, 0, None);
-        a.loss = Loss::default();
+        a.loss = InDoubtCause::default();
         if self.front_chance(60) {
             let when = self.front.rng.below(ms(60));
             let number = self.front.apps[app].number + 1;
@@ -110,14 +110,14 @@ impl World {
         let insert = format!("INSERT INTO t VALUES ({op})");
         match (a.kind, a.step) {
             _ if a.failed.is_some() => front::query(to, b"ROLLBACK"),
-            (Kind::Single, _) => front::query(to, insert.as_bytes()),
-            (Kind::Prepared, _) => prepared(to, op, !a.prepared),
-            (Kind::Read, _) => front::query(to, b"SELECT 1"),
-            (Kind::Block | Kind::Undone, 0) => front::query(to, b"BEGIN"),
-            (Kind::Block | Kind::Undone, 1) => front::query(to, insert.as_bytes()),
-            (Kind::Block, _) => front::query(to, b"COMMIT"),
-            (Kind::Undone, _) => front::query(to, b"ROLLBACK"),
-            (Kind::AtOnce, _) => at_once(to, &["BEGIN", &insert, "COMMIT"]),
+            (OpKind::Single, _) => front::query(to, insert.as_bytes()),
+            (OpKind::Prepared, _) => prepared(to, op, !a.prepared),
+            (OpKind::Read, _) => front::query(to, b"SELECT 1"),
+            (OpKind::Block | OpKind::Undone, 0) => front::query(to, b"BEGIN"),
+            (OpKind::Block | OpKind::Undone, 1) => front::query(to, insert.as_bytes()),
+            (OpKind::Block, _) => front::query(to, b"COMMIT"),
+            (OpKind::Undone, _) => front::query(to, b"ROLLBACK"),
+            (OpKind::AtOnce, _) => at_once(to, &["BEGIN", &insert, "COMMIT"]),
         }
         a.owed = 1;
         self.app_turn(app);
@@ -130,7 +130,7 @@ impl World {
         }
         while let Some(answer) = take_answer(&mut self.front.apps[app].heard) {
             let a = &mut self.front.apps[app];
-            a.prepared |= answer.parsed && a.kind == Kind::Prepared;
+            a.prepared |= answer.parsed && a.kind == OpKind::Prepared;
             a.owed = a.owed.saturating_sub(1);
             if a.failed.is_none() {
                 a.failed.clone_from(&answer.code);
@@ -139,14 +139,14 @@ impl World {
         }
     }
 
-    fn app_judges(&mut self, app: usize, answer: &Answer) {
+    fn app_judges(&mut self, app: usize, answer: &AppResponse) {
         let a = &mut self.front.apps[app];
         let last = match a.kind {
-            Kind::Single | Kind::Prepared | Kind::AtOnce | Kind::Read => true,
-            Kind::Block | Kind::Undone => a.step >= 2,
+            OpKind::Single | OpKind::Prepared | OpKind::AtOnce | OpKind::Read => true,
+            OpKind::Block | OpKind::Undone => a.step >= 2,
         };
         a.step += 1;
-        let open = answer.state != Transaction::Idle;
+        let open = answer.state != TransactionStatus::Idle;
         match a.failed.clone() {
             // It ends its block, and takes it for failed, whatever that says.
             Some(_) if open => self.app_soon(app),
@@ -250,15 +250,16 @@ fn at_once(to: &mut Vec<u8>, texts: &[&str]) {
 }
 
 /// What it was told of one request.
-struct Answer {
+struct AppResponse {
     code: Option<String>,
     rolled_back: bool,
     parsed: bool,
-    state: Transaction,
+    state: TransactionStatus,
 }
 
-fn take_answer(heard: &mut Vec<u8>) -> Option<Answer> {
-    let mut answer = Answer { code: None, rolled_back: false, parsed: false, state: Transaction::Idle };
+fn take_answer(heard: &mut Vec<u8>) -> Option<AppResponse> {
+    let mut answer =
+        AppResponse { code: None, rolled_back: false, parsed: false, state: TransactionStatus::Idle };
     let mut at = 0;
     loop {
         let header = Header::read(&heard[at..]).ok().flatten()?;
@@ -270,7 +271,7 @@ fn take_answer(heard: &mut Vec<u8>) -> Option<Answer> {
             }
             back::PARSE_COMPLETE => answer.parsed = true,
             back::COMMAND_COMPLETE => answer.rolled_back = body.starts_with(b"ROLLBACK"),
-            back::READY => answer.state = Transaction::read(body).unwrap_or_default(),
+            back::READY => answer.state = TransactionStatus::read(body).unwrap_or_default(),
             _ => {}
         }
         at += HEADER_BYTES + body.len();

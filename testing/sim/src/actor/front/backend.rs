@@ -13,15 +13,15 @@ use wire::{back, front};
 use super::sql::{Done, argument, split};
 use crate::base::clock::ms;
 use crate::base::mutation::Env;
-use crate::base::network::At;
-use crate::base::server::{Process, Waiter};
-use crate::base::wal::Step;
+use crate::base::network::HostIndex;
+use crate::base::server::{CommitWaiter, Process};
+use crate::base::wal::WritePhase;
 use crate::state::client::WriteOutcome;
 use crate::state::event::{FrontEvent, SimEvent};
-use crate::state::front::backend::{Backend, Block, Commits, Failure};
-use crate::state::front::conn::Down;
+use crate::state::front::backend::{Backend, BlockState, CommitContinuation, SqlError};
+use crate::state::front::conn::DownstreamPacket;
 use crate::world::World;
-use crate::world::point::Point;
+use crate::world::point::InjectionPoint;
 
 impl World {
     /// Works on what has come in, as far as it can.
@@ -48,7 +48,7 @@ impl World {
             let point = backend.point.take();
             conn.backend = backend;
             if let Some(what) = point {
-                self.reach(Point { what, step: 0 }, at);
+                self.reach(InjectionPoint { what, step: 0 }, at);
             }
             if over_now {
                 self.end_backend(id, false);
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    fn on_message(&mut self, id: u64, at: At, b: &mut Backend, tag: u8, body: &[u8]) {
+    fn on_message(&mut self, id: u64, at: HostIndex, b: &mut Backend, tag: u8, body: &[u8]) {
         if b.skips && tag != front::SYNC {
             return;
         }
@@ -73,8 +73,8 @@ impl World {
             front::FUNCTION_CALL => return self.call(id, b),
             front::SYNC => {
                 b.skips = false;
-                if b.block == Block::Implicit && self.commit_block(id, at, b) {
-                    b.commits = Commits::Sync;
+                if b.block == BlockState::Implicit && self.commit_block(id, at, b) {
+                    b.commits = CommitContinuation::Sync;
                     return;
                 }
                 return self.say_ready(id, b);
@@ -106,11 +106,11 @@ impl World {
         let state = b.state();
         back::ready(&mut b.output, state);
         let said = std::mem::take(&mut b.output);
-        self.send_down(id, Down::Bytes(said));
+        self.send_down(id, DownstreamPacket::Bytes(said));
     }
 
     /// Runs what is left of a query.
-    fn query_on(&mut self, id: u64, at: At, b: &mut Backend) {
+    fn query_on(&mut self, id: u64, at: HostIndex, b: &mut Backend) {
         while let Some(text) = b.rest.pop_front() {
             b.starts();
             let last = b.rest.is_empty();
@@ -122,11 +122,11 @@ impl World {
                 Ok(done) => done,
             };
             let (tag, commits) = match done {
-                Done::Tag(tag) => (tag, last && b.block == Block::Implicit),
+                Done::Tag(tag) => (tag, last && b.block == BlockState::Implicit),
                 Done::Commits => ("COMMIT", true),
             };
             if commits && self.commit_block(id, at, b) {
-                (b.tag, b.commits) = (tag, Commits::Query);
+                (b.tag, b.commits) = (tag, CommitContinuation::Query);
                 return;
             }
             back::command_complete(&mut b.output, tag.as_bytes());
@@ -135,7 +135,7 @@ impl World {
     }
 
     fn call(&mut self, id: u64, b: &mut Backend) {
-        if b.block == Block::Failed {
+        if b.block == BlockState::Failed {
             b.fails(&("25P02", "current transaction is aborted".into()));
         } else {
             let text = b.xid.map(|(xid, _)| xid.to_string());
@@ -150,7 +150,13 @@ impl World {
         self.say_ready(id, b);
     }
 
-    fn execute_portal(&mut self, id: u64, at: At, b: &mut Backend, body: &[u8]) -> Result<(), Failure> {
+    fn execute_portal(
+        &mut self,
+        id: u64,
+        at: HostIndex,
+        b: &mut Backend,
+        body: &[u8],
+    ) -> Result<(), SqlError> {
         let (name, _) = front::execute_of(body).unwrap_or_default();
         b.starts();
         let Some(text) = b.portals.get(name).cloned() else {
@@ -158,23 +164,25 @@ impl World {
         };
         match self.run_text(at, id, b, &text)? {
             Done::Tag(tag) => back::command_complete(&mut b.output, tag.as_bytes()),
-            Done::Commits if self.commit_block(id, at, b) => (b.tag, b.commits) = ("COMMIT", Commits::Batch),
+            Done::Commits if self.commit_block(id, at, b) => {
+                (b.tag, b.commits) = ("COMMIT", CommitContinuation::Batch)
+            }
             Done::Commits => back::command_complete(&mut b.output, b"COMMIT"),
         }
         Ok(())
     }
 
     /// Its transaction commits; whether that has to be waited for.
-    fn commit_block(&mut self, id: u64, at: At, b: &mut Backend) -> bool {
-        b.block = Block::None;
+    fn commit_block(&mut self, id: u64, at: HostIndex, b: &mut Backend) -> bool {
+        b.block = BlockState::None;
         b.portals.clear();
         let Some((xid, write)) = b.xid else { return false };
         self.next_record += 1;
         let record = self.next_record;
         let s = &mut self.hosts[at].server;
-        s.wal.append_step(record, Some(write), Step::Commits);
+        s.wal.append_step(record, Some(write), WritePhase::Commits);
         let count = s.wal.records.len();
-        s.flushing.push_back(Waiter { count, write, client: usize::MAX, conn: Some(id) });
+        s.flushing.push_back(CommitWaiter { count, write, client: usize::MAX, conn: Some(id) });
         let ran_in = self.hosts[at].ghost.leads;
         self.writes[write as usize].place(at, ran_in, (count, record), xid);
         self.sync(at);
@@ -209,10 +217,10 @@ impl World {
             self.writes[write as usize].fate = WriteOutcome::Acked;
         }
         match std::mem::take(&mut b.commits) {
-            Commits::No => {}
-            Commits::Sync => self.say_ready(id, &mut b),
-            Commits::Batch => back::command_complete(&mut b.output, b.tag.as_bytes()),
-            Commits::Query => {
+            CommitContinuation::No => {}
+            CommitContinuation::Sync => self.say_ready(id, &mut b),
+            CommitContinuation::Batch => back::command_complete(&mut b.output, b.tag.as_bytes()),
+            CommitContinuation::Query => {
                 back::command_complete(&mut b.output, b.tag.as_bytes());
                 self.query_on(id, at, &mut b);
             }
@@ -242,12 +250,12 @@ impl World {
     }
 
     /// Those that were cancelled before their wait began do not wait.
-    pub(crate) fn cut_cancelled(&mut self, at: At) {
-        let cancelled = |w: &Waiter| {
+    pub(crate) fn cut_cancelled(&mut self, at: HostIndex) {
+        let cancelled = |w: &CommitWaiter| {
             let conn = w.conn.and_then(|id| self.front.conns.get(&id));
             conn.is_some_and(|c| c.backend.cancelled)
         };
-        let cut: Vec<Waiter> =
+        let cut: Vec<CommitWaiter> =
             self.hosts[at].server.waiting.iter().filter(|w| cancelled(w)).copied().collect();
         for waiter in cut {
             self.hosts[at].server.waiting.retain(|w| w.conn != waiter.conn);
@@ -258,14 +266,14 @@ impl World {
     }
 
     /// Everybody's wait at a server is cut short, as `pg_cancel_backend` does.
-    pub(crate) fn cancel_waits(&mut self, at: At) {
+    pub(crate) fn cancel_waits(&mut self, at: HostIndex) {
         let ids: Vec<u64> = self.front.conns.iter().filter(|(_, c)| c.at == at).map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.cut_wait(id));
     }
 
     /// All backends of a server end: with their postmaster, or told to, which those that wait in a commit do
     /// without a word.
-    pub(crate) fn end_backends(&mut self, at: At, told: bool) {
+    pub(crate) fn end_backends(&mut self, at: HostIndex, told: bool) {
         let ids: Vec<u64> = self.front.conns.iter().filter(|(_, c)| c.at == at).map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.end_backend(id, told));
     }
@@ -288,18 +296,18 @@ impl World {
             Diagnostic::fatal("57P01", "terminating connection due to administrator command")
                 .put(&mut b.output);
             let said = std::mem::take(&mut b.output);
-            self.send_down(id, Down::Bytes(said));
+            self.send_down(id, DownstreamPacket::Bytes(said));
         }
-        let end = if b.input.is_empty() { Down::Fin } else { Down::Reset };
+        let end = if b.input.is_empty() { DownstreamPacket::Fin } else { DownstreamPacket::Reset };
         self.send_down(id, end);
         self.forget_conn(id);
     }
 }
 
-fn parse(b: &mut Backend, body: &[u8]) -> Result<(), Failure> {
+fn parse(b: &mut Backend, body: &[u8]) -> Result<(), SqlError> {
     let Some(parse) = Parse::read(body) else { return Err(("08P01", "no Parse".into())) };
     b.starts();
-    if b.block == Block::Failed {
+    if b.block == BlockState::Failed {
         return Err(("25P02", "current transaction is aborted".into()));
     }
     if !parse.name.is_empty() && b.statements.contains_key(parse.name) {
@@ -310,13 +318,13 @@ fn parse(b: &mut Backend, body: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn bind(b: &mut Backend, body: &[u8]) -> Result<(), Failure> {
+fn bind(b: &mut Backend, body: &[u8]) -> Result<(), SqlError> {
     let Some(names) = BindNames::read(body) else { return Err(("08P01", "no Bind".into())) };
     b.starts();
     let Some(text) = b.statements.get(names.statement) else {
         return Err(("26000", "prepared statement does not exist".into()));
     };
-    if b.block == Block::Failed {
+    if b.block == BlockState::Failed {
         return Err(("25P02", "current transaction is aborted".into()));
     }
     let text =
@@ -326,7 +334,7 @@ fn bind(b: &mut Backend, body: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn describe(b: &mut Backend, body: &[u8]) -> Result<(), Failure> {
+fn describe(b: &mut Backend, body: &[u8]) -> Result<(), SqlError> {
     if let Some(Object::Statement(_)) = Object::read(body) {
         wire::put::message(&mut b.output, back::PARAMETER_DESCRIPTION, |to| to.extend([0, 0]));
     }

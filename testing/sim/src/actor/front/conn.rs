@@ -3,25 +3,25 @@
 //! A server's process that ends with everything read sends a FIN behind all that it had
 //! said; with something unread, a reset. A host that loses its power sends nothing.
 
-use route::session::Loss;
+use route::session::ConnectionLoss;
 use wire::frame::Header;
 
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
 use crate::state::event::{FrontEvent, SimEvent};
-use crate::state::front::conn::{Down, Up};
+use crate::state::front::conn::{DownstreamPacket, UpstreamPacket};
 use crate::world::World;
 
 /// Between two tries to get something over a link that is cut: TCP sends it again.
-const HELD: Us = ms(100);
+const HELD: Micros = ms(100);
 /// A proxy gives a connection up that has been dark for so long (`liveness::SILENCE_LIMIT`).
-const USER_TIMEOUT: Us = ms(3000);
+const USER_TIMEOUT: Micros = ms(3000);
 /// A server does (its `tcp_keepalives_*`).
-const SERVER_TIMEOUT: Us = ms(12_000);
+const SERVER_TIMEOUT: Micros = ms(12_000);
 
 impl World {
     /// Whether bytes get through between a proxy and a server.
-    pub(super) fn is_lit(&self, proxy: usize, at: At) -> bool {
+    pub(super) fn is_lit(&self, proxy: usize, at: HostIndex) -> bool {
         let p = &self.front.proxies[proxy];
         let reaches = p.home.is_none_or(|home| self.network.connects(home, at));
         let powered = p.home.is_none_or(|home| self.hosts[home].up);
@@ -29,10 +29,10 @@ impl World {
     }
 
     /// The proxy sends.
-    pub(super) fn send_up(&mut self, id: u64, up: Up) {
+    pub(super) fn send_up(&mut self, id: u64, up: UpstreamPacket) {
         let delay = self.front_delay();
         let Some(conn) = self.front.conns.get_mut(&id) else { return };
-        if let Up::Bytes(bytes) = &up {
+        if let UpstreamPacket::Bytes(bytes) = &up {
             if bytes.is_empty() {
                 return;
             }
@@ -44,10 +44,10 @@ impl World {
     }
 
     /// The server's host sends.
-    pub(super) fn send_down(&mut self, id: u64, down: Down) {
+    pub(super) fn send_down(&mut self, id: u64, down: DownstreamPacket) {
         let delay = self.front_delay();
         let Some(conn) = self.front.conns.get_mut(&id) else { return };
-        if matches!(&down, Down::Bytes(bytes) if bytes.is_empty()) {
+        if matches!(&down, DownstreamPacket::Bytes(bytes) if bytes.is_empty()) {
             return;
         }
         let due = conn.down.back().map_or(0, |(at, _)| *at).max(self.now + delay);
@@ -69,13 +69,15 @@ impl World {
             let Some((_, up)) = conn.up.pop_front() else { return };
             match up {
                 // Nobody is there any more who could take it.
-                Up::Bytes(_) if conn.ended && !ending => self.send_down(id, Down::Reset),
-                Up::Bytes(_) if conn.ended => {}
-                Up::Bytes(bytes) => {
+                UpstreamPacket::Bytes(_) if conn.ended && !ending => {
+                    self.send_down(id, DownstreamPacket::Reset)
+                }
+                UpstreamPacket::Bytes(_) if conn.ended => {}
+                UpstreamPacket::Bytes(bytes) => {
                     conn.backend.input.extend(bytes);
                     self.work(id);
                 }
-                Up::Fin => {
+                UpstreamPacket::Fin => {
                     conn.backend.hung_up = true;
                     self.work(id);
                 }
@@ -97,13 +99,13 @@ impl World {
             let Some((_, down)) = conn.down.pop_front() else { return };
             match down {
                 _ if conn.closed => {}
-                Down::Bytes(bytes) => {
+                DownstreamPacket::Bytes(bytes) => {
                     conn.numbers.1 += count(&bytes, wire::back::FUNCTION_RESULT);
                     conn.came_in.extend(bytes);
                     self.proxy_hears(id);
                 }
-                Down::Fin => self.conn_lost(id, Loss::Ended),
-                Down::Reset => self.conn_lost(id, Loss::Silent),
+                DownstreamPacket::Fin => self.conn_lost(id, ConnectionLoss::Ended),
+                DownstreamPacket::Reset => self.conn_lost(id, ConnectionLoss::Silent),
             }
             self.forget_conn(id);
         }
@@ -125,7 +127,7 @@ impl World {
         }
         let proxy = conn.proxy;
         self.front.proxies[proxy].idle.retain(|idle| *idle != id);
-        self.send_up(id, Up::Fin);
+        self.send_up(id, UpstreamPacket::Fin);
         self.forget_conn(id);
     }
 
@@ -154,7 +156,7 @@ impl World {
             let (closed, ended, waits) = (conn.closed, conn.ended, conn.backend.waits());
             if dark >= USER_TIMEOUT && !closed {
                 self.mark("front: a connection went dark");
-                self.conn_lost(id, Loss::Silent);
+                self.conn_lost(id, ConnectionLoss::Silent);
             }
             if dark >= SERVER_TIMEOUT && !ended && !waits {
                 self.end_backend(id, false);

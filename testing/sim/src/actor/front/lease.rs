@@ -1,13 +1,13 @@
 //! Leases of proxies: asked for, given and held (`proxy::topology::subscription`, `agent::run`).
 
-use failover::Event;
+use failover::ControllerEvent;
 use failover::lease::{Lease, RequestId};
-use route::lease::{Given, RENEW};
+use route::lease::{LeaseGrant, RENEW};
 
-use crate::base::clock::{Us, us};
-use crate::base::network::At;
+use crate::base::clock::{Micros, us};
+use crate::base::network::HostIndex;
 use crate::state::event::{FrontEvent, SimEvent};
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
@@ -19,7 +19,7 @@ impl World {
         self.lease_in(proxy, 0);
     }
 
-    fn lease_in(&mut self, proxy: usize, delay: Us) {
+    fn lease_in(&mut self, proxy: usize, delay: Micros) {
         self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseTick(proxy))));
     }
 
@@ -31,43 +31,43 @@ impl World {
             return;
         }
         let (now, delay) = (self.proxy_time(proxy), self.front_delay());
-        let ask = self.front.proxies[proxy].leases.ask(now);
+        let ask = self.front.proxies[proxy].leases.request(now);
         self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseAsked(proxy, at, ask.seq))));
     }
 
     /// Whether an agent and a proxy hear each other.
-    fn hears(&self, proxy: usize, at: At) -> bool {
+    fn hears(&self, proxy: usize, at: HostIndex) -> bool {
         let p = &self.front.proxies[proxy];
         p.runs && !p.deaf && p.home.is_none_or(|home| self.network.both(at, home))
     }
 
     /// A question reaches an agent.
-    pub(super) fn lease_asked(&mut self, proxy: usize, at: At, seq: u64) {
+    pub(super) fn lease_asked(&mut self, proxy: usize, at: HostIndex, seq: u64) {
         let life = self.hosts[at].agent.life;
-        self.tell(at, life, Event::LeaseAsked(RequestId { from: proxy as u64, seq }));
+        self.tell(at, life, ControllerEvent::LeaseAsked(RequestId { from: proxy as u64, seq }));
     }
 
     /// An agent answers.
-    pub(crate) fn give_leases(&mut self, at: At, leases: Vec<Lease>) {
+    pub(crate) fn give_leases(&mut self, at: HostIndex, leases: Vec<Lease>) {
         for lease in leases {
             let proxy = usize::try_from(lease.ticket.from).unwrap_or(usize::MAX);
             if proxy >= self.front.proxies.len() || !self.hears(proxy, at) {
                 continue;
             }
             let valid_ms = u64::try_from(lease.valid.as_millis()).unwrap_or(u64::MAX);
-            let given = Given { seq: lease.ticket.seq, term: lease.term.0, valid_ms };
+            let given = LeaseGrant { seq: lease.ticket.seq, term: lease.term.0, valid_ms };
             let delay = self.front_delay();
             self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseGiven(proxy, given))));
         }
     }
 
     /// An answer reaches its proxy.
-    pub(super) fn lease_given(&mut self, proxy: usize, given: Given) {
+    pub(super) fn lease_given(&mut self, proxy: usize, given: LeaseGrant) {
         if !self.front.proxies[proxy].runs {
             return;
         }
-        self.front.proxies[proxy].leases.given(given);
+        self.front.proxies[proxy].leases.record_grant(given);
         self.mark("front: a lease was given");
-        self.check_invariants(&Moment::Leased { proxy });
+        self.check_invariants(&ObservedEvent::Leased { proxy });
     }
 }

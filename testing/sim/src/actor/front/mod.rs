@@ -22,7 +22,7 @@ mod push;
 mod resolve_commit;
 mod sql;
 
-use crate::base::clock::Us;
+use crate::base::clock::Micros;
 use crate::state::event::FrontEvent;
 use crate::world::World;
 
@@ -49,12 +49,12 @@ impl World {
     }
 
     /// From `low` to `high` by the front's own chance, or the middle where chance has no part.
-    fn front_span(&mut self, low: Us, high: Us) -> Us {
+    fn front_span(&mut self, low: Micros, high: Micros) -> Micros {
         if self.chancy { self.front.rng.range(low, high) } else { low.midpoint(high) }
     }
 
     /// How long one way takes this time.
-    fn front_delay(&mut self) -> Us {
+    fn front_delay(&mut self) -> Micros {
         self.network.delay(&mut self.front.rng)
     }
 

@@ -3,18 +3,18 @@
 use cluster::Term;
 use route::session;
 
-use crate::base::network::At;
-use crate::state::front::op::{Kind, OpResult, Sends};
-use crate::state::history::Moment;
+use crate::base::network::HostIndex;
+use crate::state::front::op::{OpKind, OpResult, SendKind};
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
     /// A server is lost with what an application has under way.
-    pub(super) fn remember_loss(&mut self, app: usize, loss: session::Loss, unanswered: bool) {
+    pub(super) fn remember_loss(&mut self, app: usize, loss: session::ConnectionLoss, unanswered: bool) {
         self.mark(&format!("front: lost {loss:?}"));
         let a = &mut self.front.apps[app];
         a.loss.lost = true;
-        a.loss.unnumbered |= loss == session::Loss::Silent && unanswered;
+        a.loss.unnumbered |= loss == session::ConnectionLoss::Silent && unanswered;
     }
 
     /// An application is told something.
@@ -28,11 +28,11 @@ impl World {
         self.mark(&code);
         self.front.ops[op].loss = self.front.apps[app].loss.clone();
         self.front.ops[op].told = Some((told, self.now));
-        if self.front.ops[op].is_done() && self.front.ops[op].kind != Kind::Read {
+        if self.front.ops[op].is_done() && self.front.ops[op].kind != OpKind::Read {
             self.front.apps[app].done_at = self.now;
             self.count_on(op);
         }
-        self.check_invariants(&Moment::OpResult { op });
+        self.check_invariants(&ObservedEvent::OpResult { op });
     }
 
     /// From here on an application counts on that write: as if its server had acknowledged it now.
@@ -54,16 +54,16 @@ impl World {
     }
 
     /// A commit record was written.
-    pub(super) fn check_commit(&mut self, at: At, write: u32) {
+    pub(super) fn check_commit(&mut self, at: HostIndex, write: u32) {
         if let Some(op) = self.front.op_of.get(&write).copied() {
-            self.check_invariants(&Moment::Committed { at, op });
+            self.check_invariants(&ObservedEvent::Committed { at, op });
         }
     }
 
     /// A proxy gives a server work of an application's.
-    pub(super) fn check_sent(&mut self, app: usize, conn: u64, sends: Sends) {
+    pub(super) fn check_sent(&mut self, app: usize, conn: u64, sends: SendKind) {
         let Some(c) = self.front.conns.get(&conn) else { return };
         let (to, term) = (c.at, Term(c.known.term));
-        self.check_invariants(&Moment::Sent { app, to, term, sends });
+        self.check_invariants(&ObservedEvent::Sent { app, to, term, sends });
     }
 }

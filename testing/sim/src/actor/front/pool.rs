@@ -2,26 +2,26 @@
 //! first served, held while nobody leads, refused when it takes too long.
 
 use cluster::report::ServerState;
-use route::session::Loss;
+use route::session::ConnectionLoss;
 use wire::back::Diagnostic;
 
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::base::server::Process;
 use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::conn::{Conn, PREPARED_MAX};
-use crate::state::front::proxy::{Borrower, HOLD_LIMIT, Waiter};
+use crate::state::front::proxy::{Borrower, HOLD_LIMIT, PoolWaiter};
 use crate::world::World;
 
 /// Longest that connecting and logging in may take (`login::LOGIN_LIMIT`), in tries.
 const LOGIN_TRIES: u32 = 50;
 /// Between two of these.
-const LOGIN_AGAIN: Us = ms(100);
+const LOGIN_AGAIN: Micros = ms(100);
 
 impl World {
     /// Where writes go now, as that proxy knows.
-    pub(super) fn leads_for(&self, proxy: usize) -> Option<At> {
+    pub(super) fn leads_for(&self, proxy: usize) -> Option<HostIndex> {
         let leader = self.front.proxies[proxy].merged.leader.as_ref()?;
         self.places.get(&leader.name).copied()
     }
@@ -60,7 +60,7 @@ impl World {
     /// Stands in the queue.
     pub(super) fn wait_in_queue(&mut self, proxy: usize, who: Borrower) {
         let since = self.now;
-        self.front.proxies[proxy].queue.push_back(Waiter { who, since });
+        self.front.proxies[proxy].queue.push_back(PoolWaiter { who, since });
         self.pump_queue(proxy);
     }
 
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// A connection is over, as the proxy sees it.
-    pub(super) fn conn_lost(&mut self, id: u64, loss: Loss) {
+    pub(super) fn conn_lost(&mut self, id: u64, loss: ConnectionLoss) {
         let Some(conn) = self.front.conns.get(&id).filter(|c| !c.closed) else { return };
         let proxy = conn.proxy;
         match conn.user {

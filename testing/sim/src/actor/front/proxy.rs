@@ -5,30 +5,36 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use cluster::NodeId;
-use route::lease::Holder;
-use route::merge::{Merged, Word, merge};
-use route::routes::{RanIn, Routes};
-use route::session::{Fate, Loss, Outcome, ServerStep, Step};
-use route::{Out, Rules, StatementCache};
+use route::lease::LeaseHolder;
+use route::merge::{AgentRoutes, MergedRoutes, merge};
+use route::routes::{Routes, TransactionOrigin};
+use route::session::{ClientStep, CommitOutcome, ConnectionLoss, LossAction, ServerStep};
+use route::{SendPlans, SessionOptions, StatementCache};
 use wire::frame::HEADER_BYTES;
 
-use crate::base::clock::{Clock, Us, ms};
+use crate::base::clock::{Clock, Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
+use crate::base::network::HostIndex;
 use crate::state::event::{FrontEvent, SimEvent};
-use crate::state::front::Front;
-use crate::state::front::app::{App, Settling};
-use crate::state::front::conn::Up;
-use crate::state::front::op::Sends;
+use crate::state::front::ProxyTier;
+use crate::state::front::app::{App, PendingResolution};
+use crate::state::front::conn::UpstreamPacket;
+use crate::state::front::op::SendKind;
 use crate::state::front::proxy::{Borrower, Proxy};
 use crate::world::World;
 
 /// How often queues are looked through and words grow older (`reactor::TICK`).
-const TICK: Us = ms(100);
+const TICK: Micros = ms(100);
 
 impl World {
     /// One more proxy, on a host or by itself.
-    pub(crate) fn add_proxy(&mut self, name: &str, home: Option<At>, rules: Rules, size: usize) {
+    pub(crate) fn add_proxy(
+        &mut self,
+        name: &str,
+        home: Option<HostIndex>,
+        rules: SessionOptions,
+        size: usize,
+    ) {
         let first = !self.front.is_there();
         self.front.proxies.push(Proxy {
             name: name.to_string(),
@@ -36,10 +42,10 @@ impl World {
             rules,
             size,
             strict: false,
-            leases: Holder::default(),
+            leases: LeaseHolder::default(),
             clock: Clock::default(),
             runs: true,
-            merged: Merged::default(),
+            merged: MergedRoutes::default(),
             deaf: false,
             cut: BTreeMap::new(),
             words: BTreeMap::new(),
@@ -64,7 +70,7 @@ impl World {
     }
 
     /// A link of a proxy's works again.
-    pub(crate) fn restore_proxy_link(&mut self, proxy: usize, at: At) {
+    pub(crate) fn restore_proxy_link(&mut self, proxy: usize, at: HostIndex) {
         if let Some(cuts) = self.front.proxies[proxy].cut.get_mut(&at) {
             *cuts = cuts.saturating_sub(1);
         }
@@ -80,7 +86,7 @@ impl World {
     }
 
     /// A host has lost its power: proxies on it are gone, and their connections with them, without a word.
-    pub(crate) fn proxies_lost(&mut self, at: At) {
+    pub(crate) fn proxies_lost(&mut self, at: HostIndex) {
         for proxy in 0..self.front.proxies.len() {
             let p = &mut self.front.proxies[proxy];
             if p.home != Some(at) {
@@ -101,11 +107,11 @@ impl World {
     }
 
     /// It has power again, and its proxies begin anew, knowing nothing.
-    pub(crate) fn proxies_back(&mut self, at: At) {
+    pub(crate) fn proxies_back(&mut self, at: HostIndex) {
         for p in self.front.proxies.iter_mut().filter(|p| p.home == Some(at)) {
             p.runs = true;
-            p.leases = Holder::default();
-            p.merged = Merged::default();
+            p.leases = LeaseHolder::default();
+            p.merged = MergedRoutes::default();
             p.words.clear();
             p.told_drained = false;
         }
@@ -127,11 +133,11 @@ impl World {
     pub(super) fn reckon(&mut self, proxy: usize) {
         let now = self.now;
         let p = &mut self.front.proxies[proxy];
-        let word = |(routes, at): &(Routes, Us)| Word {
+        let word = |(routes, at): &(Routes, Micros)| AgentRoutes {
             routes: routes.clone(),
             age: Duration::from_micros(now - at),
         };
-        let words: BTreeMap<NodeId, Word> =
+        let words: BTreeMap<NodeId, AgentRoutes> =
             p.words.iter().map(|(n, heard)| (n.clone(), word(heard))).collect();
         let new = merge(&words, &p.merged);
         let old = std::mem::replace(&mut p.merged, new);
@@ -162,7 +168,7 @@ impl World {
                 };
                 if self.front.conns.get(&id).map(|c| c.at) != admitted {
                     self.mark("front: a server was let go of for a newer leader");
-                    self.lose(app, Loss::Silent, None);
+                    self.lose(app, ConnectionLoss::Silent, None);
                 }
             }
         }
@@ -198,19 +204,19 @@ impl World {
 
     /// It has got a server.
     pub(super) fn attach(&mut self, app: usize, id: u64) {
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         let Some(conn) = self.front.conns.get_mut(&id) else { return };
         conn.user = Some(Borrower::App(app));
         conn.numbers = (0, 0);
         let a = &mut self.front.apps[app];
         a.session.attach(&mut conn.known, &mut out);
         (a.conn, a.fresh) = (Some(id), true);
-        self.check_sent(app, id, Sends::First);
-        self.hand_on(app, &out, &[], &[], Sends::Ours);
+        self.check_sent(app, id, SendKind::First);
+        self.hand_on(app, &out, &[], &[], SendKind::Ours);
     }
 
     /// Sends what a call of the session has made.
-    fn hand_on(&mut self, app: usize, out: &Out, to_client: &[u8], to_server: &[u8], sends: Sends) {
+    fn hand_on(&mut self, app: usize, out: &SendPlans, to_client: &[u8], to_server: &[u8], sends: SendKind) {
         let a = &mut self.front.apps[app];
         out.to_client.slices(to_client).for_each(|bytes| a.heard.extend_from_slice(bytes));
         let id = a.conn;
@@ -218,7 +224,7 @@ impl World {
         if let Some(id) = id.filter(|_| !bytes.is_empty()) {
             self.front.apps[app].fresh = false;
             self.check_sent(app, id, sends);
-            self.send_up(id, Up::Bytes(bytes));
+            self.send_up(id, UpstreamPacket::Bytes(bytes));
         }
     }
 
@@ -249,7 +255,7 @@ impl World {
                     // What is under way may still be answered; nothing else is.
                     if !self.front.apps[app].session.is_busy() {
                         self.mark("front: a block was ended with its term");
-                        self.lose(app, Loss::Silent, None);
+                        self.lose(app, ConnectionLoss::Silent, None);
                         continue;
                     }
                     break;
@@ -266,12 +272,12 @@ impl World {
                 break;
             }
             match self.app_feed(app) {
-                Step::More | Step::Whole(_) | Step::Wait => break,
-                Step::End => {
+                ClientStep::More | ClientStep::Whole(_) | ClientStep::Wait => break,
+                ClientStep::End => {
                     self.front.apps[app].closed = true;
                     break;
                 }
-                Step::Link => {}
+                ClientStep::Link => {}
             }
             match self.try_get(proxy) {
                 Some(id) => self.attach(app, id),
@@ -287,16 +293,16 @@ impl World {
         self.app_reads(app);
     }
 
-    fn app_feed(&mut self, app: usize) -> Step {
-        let mut out = Out::default();
-        let Front { apps, conns, proxies, .. } = &mut self.front;
+    fn app_feed(&mut self, app: usize) -> ClientStep {
+        let mut out = SendPlans::default();
+        let ProxyTier { apps, conns, proxies, .. } = &mut self.front;
         let a = &mut apps[app];
         let came_in = std::mem::take(&mut a.input);
         let known = a.conn.and_then(|id| conns.get_mut(&id)).map(|c| &mut c.known);
         let taken = a.session.front(&mut proxies[a.proxy].statement_cache, known, &came_in, &mut out);
         a.input = came_in[taken.bytes..].to_vec();
         a.fresh &= out.to_client.is_empty();
-        self.hand_on(app, &out, &[], &came_in, Sends::Clients);
+        self.hand_on(app, &out, &[], &came_in, SendKind::Clients);
         taken.step
     }
 
@@ -312,17 +318,17 @@ impl World {
     }
 
     fn hear_server(&mut self, app: usize, id: u64) {
-        let mut out = Out::default();
-        let Front { apps, conns, .. } = &mut self.front;
+        let mut out = SendPlans::default();
+        let ProxyTier { apps, conns, .. } = &mut self.front;
         let Some(conn) = conns.get_mut(&id) else { return };
         let came_in = std::mem::take(&mut conn.came_in);
         let (used, heard) = apps[app].session.back(&mut conn.known, &came_in, &mut out);
         conn.came_in = came_in[used..].to_vec();
-        self.hand_on(app, &out, &came_in, &[], Sends::Ours);
+        self.hand_on(app, &out, &came_in, &[], SendKind::Ours);
         match heard {
             ServerStep::Fatal(n) => {
                 let words = came_in[used + HEADER_BYTES..used + n].to_vec();
-                self.lose(app, Loss::Ended, Some(&words));
+                self.lose(app, ConnectionLoss::Ended, Some(&words));
             }
             ServerStep::Broken | ServerStep::End => {
                 let session = format!("{:?}", self.front.apps[app].session);
@@ -355,47 +361,47 @@ impl World {
     }
 
     /// Its server is gone (`Client::lose`).
-    pub(super) fn lose(&mut self, app: usize, loss: Loss, last_words: Option<&[u8]>) {
+    pub(super) fn lose(&mut self, app: usize, loss: ConnectionLoss, last_words: Option<&[u8]>) {
         let Some(id) = self.front.apps[app].conn.take() else { return };
-        let mut out = Out::default();
+        let mut out = SendPlans::default();
         let (ran_in, unanswered) = self
             .front
             .conns
             .get(&id)
-            .map_or_else(Default::default, |c| (c.known.ran_in(), c.numbers.0 > c.numbers.1));
+            .map_or_else(Default::default, |c| (c.known.transaction_origin(), c.numbers.0 > c.numbers.1));
         self.remember_loss(app, loss, unanswered);
-        let loss = if self.is(Env::SilenceIsAnEnd) { Loss::Ended } else { loss };
+        let loss = if self.is(Env::SilenceIsAnEnd) { ConnectionLoss::Ended } else { loss };
         self.close_conn(id);
         let outcome = self.front.apps[app].session.lost(loss, last_words, &mut out);
         self.note(None, || format!("app {app} loses its server ({loss:?}): {outcome:?}"));
-        self.hand_on(app, &out, &[], &[], Sends::Ours);
+        self.hand_on(app, &out, &[], &[], SendKind::Ours);
         self.after_loss(app, outcome, ran_in);
     }
 
     /// What became of its transaction is known, or is not.
-    pub(super) fn settled(&mut self, app: usize, fate: Fate) {
+    pub(super) fn settled(&mut self, app: usize, fate: CommitOutcome) {
         self.front.apps[app].settling = None;
         self.mark(&format!("front: settled {fate:?}"));
         self.note(None, || format!("app {app}: {fate:?}"));
-        let mut out = Out::default();
-        let outcome = self.front.apps[app].session.settled(fate, &mut out);
-        self.hand_on(app, &out, &[], &[], Sends::Ours);
-        self.after_loss(app, outcome, RanIn::default());
+        let mut out = SendPlans::default();
+        let outcome = self.front.apps[app].session.commit_resolved(fate, &mut out);
+        self.hand_on(app, &out, &[], &[], SendKind::Ours);
+        self.after_loss(app, outcome, TransactionOrigin::default());
     }
 
-    fn after_loss(&mut self, app: usize, outcome: Outcome, ran_in: RanIn) {
+    fn after_loss(&mut self, app: usize, outcome: LossAction, ran_in: TransactionOrigin) {
         match outcome {
-            Outcome::Goes => {}
-            Outcome::End => self.front.apps[app].closed = true,
-            Outcome::Again => {
+            LossAction::Goes => {}
+            LossAction::End => self.front.apps[app].closed = true,
+            LossAction::Again => {
                 self.mark("front: a statement was run again");
                 let a = &mut self.front.apps[app];
                 let mut again = a.session.take_retry();
                 again.append(&mut a.input);
                 a.input = again;
             }
-            Outcome::Settle(xid) => {
-                self.front.apps[app].settling = Some(Settling::new(ran_in, xid, self.now));
+            LossAction::Settle(xid) => {
+                self.front.apps[app].settling = Some(PendingResolution::new(ran_in, xid, self.now));
                 self.ask_fate(app);
             }
         }

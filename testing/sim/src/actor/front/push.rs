@@ -5,41 +5,41 @@ use std::rc::Rc;
 
 use cluster::report::Report;
 use cluster::{Action, NodeId, Term};
-use route::routes::{Own, Routes, routes};
+use route::routes::{LocalStatus, Routes, routes};
 
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
 use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::proxy::Proxy;
 use crate::world::World;
 
 /// Between two words of an agent to which nothing has changed.
-const KEEP_ALIVE: Us = ms(250);
+const KEEP_ALIVE: Micros = ms(250);
 /// Longest that a hand-over waits for proxies (`routing::DRAIN_LIMIT`).
-const DRAIN_LIMIT: Us = ms(1000);
+const DRAIN_LIMIT: Micros = ms(1000);
 
 impl World {
-    pub(super) fn keep_alive(&mut self, at: At) {
+    pub(super) fn keep_alive(&mut self, at: HostIndex) {
         self.after(KEEP_ALIVE, SimEvent::Front(Box::new(FrontEvent::KeepAlive(at))));
         self.publish(at, true);
     }
 
     /// A host was added: proxies hear its agent as well.
-    pub(crate) fn watch_new_agent(&mut self, at: At) {
+    pub(crate) fn watch_new_agent(&mut self, at: HostIndex) {
         if self.front.is_there() {
             self.keep_alive(at);
         }
     }
 
     /// An agent has spoken to the others: so it knows this of itself.
-    pub(crate) fn remember_said(&mut self, at: At, report: &Rc<Report>) {
+    pub(crate) fn remember_said(&mut self, at: HostIndex, report: &Rc<Report>) {
         if self.front.is_there() {
             self.front.said.insert(at, report.clone());
         }
     }
 
     /// Tells the proxies what is agreed and reported, if that is news or `anyway`.
-    pub(crate) fn publish(&mut self, at: At, anyway: bool) {
+    pub(crate) fn publish(&mut self, at: HostIndex, anyway: bool) {
         if !self.front.is_there() || !self.hosts[at].is_awake() {
             return;
         }
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    fn snapshot_of(&self, at: At) -> Routes {
+    fn snapshot_of(&self, at: HostIndex) -> Routes {
         let host = &self.hosts[at];
         let view = host.agent.controller.view(host.clock.local(self.now), 0);
         let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
@@ -75,12 +75,12 @@ impl World {
         let running = host.agent.running.as_ref().map(|d| &d.action);
         let hands_over = matches!(running, Some(Action::HandOver { term: t }) if *t == term)
             && self.front.handing_over.get(&at) == Some(&term);
-        let own = Own { resigned: host.vows.resigned, handing_over: hands_over };
+        let own = LocalStatus { resigned: host.vows.resigned, handing_over: hands_over };
         routes(view.state, &reports, &host.name, own)
     }
 
     /// A word comes in.
-    pub(super) fn hear_routes(&mut self, proxy: usize, _at: At, routes: &Rc<Routes>) {
+    pub(super) fn hear_routes(&mut self, proxy: usize, _at: HostIndex, routes: &Rc<Routes>) {
         let now = self.now;
         if self.front.proxies[proxy].deaf || !self.acts(proxy) {
             return;
@@ -89,7 +89,7 @@ impl World {
         self.reckon(proxy);
     }
 
-    pub(super) fn hear_drained(&mut self, proxy: usize, at: At, term: Option<Term>) {
+    pub(super) fn hear_drained(&mut self, proxy: usize, at: HostIndex, term: Option<Term>) {
         match term {
             Some(term) => drop(self.front.drained.insert((proxy, at), term)),
             None => drop(self.front.drained.remove(&(proxy, at))),
@@ -97,12 +97,12 @@ impl World {
     }
 
     /// Another action begins: nothing is handed over any more.
-    pub(crate) fn forget_hand_over(&mut self, at: At) {
+    pub(crate) fn forget_hand_over(&mut self, at: HostIndex) {
         self.front.handing_over.remove(&at);
     }
 
     /// Whether a hand-over waits: clients are held, and somebody may have a transaction yet.
-    pub(crate) fn waits_for_proxies(&mut self, at: At, term: Term, waited: Us) -> bool {
+    pub(crate) fn waits_for_proxies(&mut self, at: HostIndex, term: Term, waited: Micros) -> bool {
         if !self.front.is_there() {
             return false;
         }

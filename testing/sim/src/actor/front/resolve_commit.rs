@@ -1,27 +1,27 @@
 //! Finds out what became of a COMMIT whose answer was lost (`proxy::client::resolve_commit`, call for call).
 
 use route::routes;
-use route::session::{BARRIER, Fate};
+use route::session::{BARRIER, CommitOutcome};
 use wire::back;
 use wire::frame::{HEADER_BYTES, Header};
 
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
 use crate::state::event::{FrontEvent, SimEvent};
-use crate::state::front::Front;
-use crate::state::front::conn::Up;
+use crate::state::front::ProxyTier;
+use crate::state::front::conn::UpstreamPacket;
 use crate::state::front::proxy::Borrower;
 use crate::world::World;
 
 /// Between two looks, while the transaction is still under way (`settle::LOOK_AGAIN`).
-const LOOK_AGAIN: Us = ms(20);
+const LOOK_AGAIN: Micros = ms(20);
 
 impl World {
     /// Begins to ask, or asks again.
     pub(super) fn ask_fate(&mut self, app: usize) {
         let Some(settling) = &self.front.apps[app].settling else { return };
         if self.is(Env::AgainUnproven) {
-            return self.settled(app, Fate::NotCommitted);
+            return self.settled(app, CommitOutcome::NotCommitted);
         }
         if self.now >= settling.end {
             return self.fate_unknown(app, "it took too long");
@@ -35,7 +35,7 @@ impl World {
 
     pub(super) fn fate_unknown(&mut self, app: usize, why: &'static str) {
         self.front.apps[app].loss.unsettled = Some(why);
-        self.settled(app, Fate::Unknown);
+        self.settled(app, CommitOutcome::Unknown);
     }
 
     /// It has got a connection to the leader.
@@ -46,23 +46,23 @@ impl World {
         let (ran_in, xid) = (settling.ran_in, settling.xid);
         let openings = &self.front.proxies[proxy].merged.openings;
         let asks = self.front.conns.get(&id).map_or(0, |c| c.known.timeline);
-        let Some(mut fate) = routes::fate_of(openings, ran_in, xid, asks) else {
+        let Some(mut fate) = routes::commit_resolution_of(openings, ran_in, xid, asks) else {
             self.give_back(id);
             return self.after(LOOK_AGAIN, SimEvent::Front(Box::new(FrontEvent::LookAgain(app))));
         };
-        if self.is(Env::XidCompared) && fate == routes::Fate::NotCommitted {
-            fate = routes::Fate::AskXactStatus;
+        if self.is(Env::XidCompared) && fate == routes::CommitResolution::NotCommitted {
+            fate = routes::CommitResolution::AskXactStatus;
         }
         match fate {
-            routes::Fate::NotCommitted => {
+            routes::CommitResolution::NotCommitted => {
                 self.give_back(id);
-                self.settled(app, Fate::NotCommitted);
+                self.settled(app, CommitOutcome::NotCommitted);
             }
-            routes::Fate::Unknown => {
+            routes::CommitResolution::Unknown => {
                 self.give_back(id);
                 self.fate_unknown(app, "no opening tells");
             }
-            routes::Fate::AskXactStatus => {
+            routes::CommitResolution::AskXactStatus => {
                 if let Some(conn) = self.front.conns.get_mut(&id) {
                     conn.user = Some(Borrower::Fate(app));
                 }
@@ -75,13 +75,13 @@ impl World {
     fn ask_server(&mut self, id: u64, text: &str) {
         let mut bytes = Vec::new();
         wire::front::query(&mut bytes, text.as_bytes());
-        self.send_up(id, Up::Bytes(bytes));
+        self.send_up(id, UpstreamPacket::Bytes(bytes));
     }
 
     /// The leader has answered, or a part of it.
     pub(super) fn fate_hears(&mut self, app: usize, id: u64) {
         loop {
-            let Front { apps, conns, .. } = &mut self.front;
+            let ProxyTier { apps, conns, .. } = &mut self.front;
             let (Some(settling), Some(conn)) = (apps[app].settling.as_mut(), conns.get_mut(&id)) else {
                 return;
             };
@@ -117,8 +117,8 @@ impl World {
         let said = settling.said.take();
         self.give_back(id);
         match said.as_deref() {
-            Some("committed") => self.settled(app, Fate::Committed),
-            Some("aborted") => self.settled(app, Fate::NotCommitted),
+            Some("committed") => self.settled(app, CommitOutcome::Committed),
+            Some("aborted") => self.settled(app, CommitOutcome::NotCommitted),
             Some(_) => self.after(LOOK_AGAIN, SimEvent::Front(Box::new(FrontEvent::LookAgain(app)))),
             None => self.fate_unknown(app, "too old"),
         }

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use wire::back;
 use wire::frame::{int16, int32};
 
-use crate::base::network::At;
-use crate::base::wal::Step;
-use crate::state::front::backend::{Backend, Block, Failure};
+use crate::base::network::HostIndex;
+use crate::base::wal::WritePhase;
+use crate::state::front::backend::{Backend, BlockState, SqlError};
 use crate::state::front::conn::Conn;
 use crate::world::World;
 
@@ -38,17 +38,23 @@ pub(super) fn argument(body: &[u8]) -> Option<String> {
 
 impl World {
     /// Runs one statement.
-    pub(super) fn run_text(&mut self, at: At, id: u64, b: &mut Backend, text: &str) -> Result<Done, Failure> {
+    pub(super) fn run_text(
+        &mut self,
+        at: HostIndex,
+        id: u64,
+        b: &mut Backend,
+        text: &str,
+    ) -> Result<Done, SqlError> {
         let ends = text.starts_with("COMMIT") || text.starts_with("ROLLBACK");
-        if b.block == Block::Failed && !ends {
+        if b.block == BlockState::Failed && !ends {
             return Err(("25P02", "current transaction is aborted".into()));
         }
         match text.split_whitespace().next().unwrap_or_default() {
             "BEGIN" => {
-                b.block = Block::Open;
+                b.block = BlockState::Open;
                 Ok(Done::Tag("BEGIN"))
             }
-            "COMMIT" if b.block == Block::Failed => Ok(rolled_back(b)),
+            "COMMIT" if b.block == BlockState::Failed => Ok(rolled_back(b)),
             "ROLLBACK" => Ok(rolled_back(b)),
             "COMMIT" => Ok(Done::Commits),
             "SET" => Ok(Done::Tag("SET")),
@@ -80,7 +86,13 @@ impl World {
     }
 
     /// The first record of a transaction, which has its number from then on.
-    fn begin_write(&mut self, at: At, id: u64, b: &mut Backend, op: Option<usize>) -> Result<(), Failure> {
+    fn begin_write(
+        &mut self,
+        at: HostIndex,
+        id: u64,
+        b: &mut Backend,
+        op: Option<usize>,
+    ) -> Result<(), SqlError> {
         if !self.hosts[at].server.is_primary() {
             return Err(("25006", "cannot execute INSERT in a read-only transaction".into()));
         }
@@ -93,7 +105,7 @@ impl World {
         self.next_record += 1;
         let record = self.next_record;
         let s = &mut self.hosts[at].server;
-        s.wal.append_step(record, Some(write), Step::Begins);
+        s.wal.append_step(record, Some(write), WritePhase::Begins);
         b.xid = Some((s.wal.next_xid() - 1, write));
         if let Some(op) = op.filter(|op| *op < self.front.ops.len()) {
             self.front.op_of.insert(write, op);
@@ -105,7 +117,7 @@ impl World {
     }
 
     /// `txid_status`.
-    fn xact_status(&self, at: At, xid: u64) -> Result<&'static str, Failure> {
+    fn xact_status(&self, at: HostIndex, xid: u64) -> Result<&'static str, SqlError> {
         let wal = &self.hosts[at].server.wal;
         let open = |c: &Conn| c.at == at && !c.ended && c.backend.xid.is_some_and(|(x, _)| x == xid);
         let in_progress = self.front.conns.values().any(open);
@@ -119,7 +131,7 @@ impl World {
 }
 
 fn rolled_back(b: &mut Backend) -> Done {
-    b.block = Block::None;
+    b.block = BlockState::None;
     b.xid = None;
     Done::Tag("ROLLBACK")
 }

@@ -3,16 +3,16 @@
 use cluster::report::ServerState;
 
 use crate::base::clock::ms;
-use crate::base::network::At;
-use crate::base::server::{Process, Waiter};
+use crate::base::network::HostIndex;
+use crate::base::server::{CommitWaiter, Process};
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 impl World {
     /// A backend writes a record for `write` and begins to wait. False when the
     /// server takes no writes.
-    pub(crate) fn execute(&mut self, at: At, write: u32, client: usize) -> bool {
+    pub(crate) fn execute(&mut self, at: HostIndex, write: u32, client: usize) -> bool {
         let host = &self.hosts[at];
         let s = &host.server;
         if !s.is_primary() || s.shutting_down || host.paused || !s.works(Process::Backend) {
@@ -28,7 +28,7 @@ impl World {
         let s = &mut self.hosts[at].server;
         s.wal.append(id, Some(write));
         let count = s.wal.records.len();
-        s.flushing.push_back(Waiter { count, write, client, conn: None });
+        s.flushing.push_back(CommitWaiter { count, write, client, conn: None });
         let (xid, ran_in) = (s.wal.next_xid() - 1, self.hosts[at].ghost.leads);
         self.writes[write as usize].place(at, ran_in, (count, id), xid);
         self.sync(at);
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// A record of the server's own, such as a barrier. Gives the count behind it.
-    pub(crate) fn emit(&mut self, at: At) -> usize {
+    pub(crate) fn emit(&mut self, at: HostIndex) -> usize {
         self.next_record += 1;
         let id = self.next_record;
         let s = &mut self.hosts[at].server;
@@ -46,7 +46,7 @@ impl World {
         count
     }
 
-    pub(crate) fn sync(&mut self, at: At) {
+    pub(crate) fn sync(&mut self, at: HostIndex) {
         if self.hosts[at].server.syncing {
             return;
         }
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// An fsync of a primary's log is done.
-    pub(crate) fn synced(&mut self, at: At, life: u32, count: usize) {
+    pub(crate) fn synced(&mut self, at: HostIndex, life: u32, count: usize) {
         let host = &mut self.hosts[at];
         if host.server.life != life || host.server.state != ServerState::Primary {
             return;
@@ -112,7 +112,7 @@ impl World {
     }
 
     /// Acknowledges every commit that waits and lies before `count`.
-    pub(crate) fn wake(&mut self, at: At, count: usize) {
+    pub(crate) fn wake(&mut self, at: HostIndex, count: usize) {
         let host = &self.hosts[at];
         if !host.server.is_primary() || host.paused || host.server.stopped.contains(&Process::Backend) {
             return;
@@ -124,8 +124,8 @@ impl World {
     }
 
     /// The backend says COMMIT to its client.
-    pub(crate) fn acknowledge(&mut self, at: At, waiter: Waiter) {
-        self.check_invariants(&Moment::Acked { at, write: waiter.write });
+    pub(crate) fn acknowledge(&mut self, at: HostIndex, waiter: CommitWaiter) {
+        self.check_invariants(&ObservedEvent::Acked { at, write: waiter.write });
         match waiter.conn {
             None => self.client_hears(waiter.client, waiter.write),
             Some(conn) => self.released(conn, waiter.write, false),
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// The checkpointer reads its settings again: whether backends wait is its word.
-    pub(crate) fn reload_checkpointer(&mut self, at: At, life: u32) {
+    pub(crate) fn reload_checkpointer(&mut self, at: HostIndex, life: u32) {
         let host = &self.hosts[at];
         if host.server.life != life {
             return;

@@ -3,27 +3,27 @@
 use cluster::report::ServerState;
 
 use super::stream::READ_FIRST;
-use crate::base::clock::{Us, ms};
+use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
-use crate::base::network::At;
-use crate::base::server::{Names, Process, Waiter};
+use crate::base::network::HostIndex;
+use crate::base::server::{CommitWaiter, Process, SyncStandbyNames};
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
 
 /// Longest that a busy machine keeps a postmaster from signalling all its children.
-const HELD_UP: Us = ms(120);
+const HELD_UP: Micros = ms(120);
 /// Longest that a session goes on after its postmaster was killed (measured: 1.28 s).
-const ORPHAN_LIMIT: Us = ms(1300);
+const ORPHAN_LIMIT: Micros = ms(1300);
 
 impl World {
     /// The guard starts the postmaster; `Ready` follows.
-    pub(crate) fn start_server(&mut self, at: At) {
+    pub(crate) fn start_server(&mut self, at: HostIndex) {
         let writes_signal = !self.is(Env::NoStandbySignal);
         let prepared = if self.is(Env::EmptyNames) {
-            Names::Set(cluster::SyncRule::leader_only())
+            SyncStandbyNames::Set(cluster::SyncRule::leader_only())
         } else {
-            Names::Placeholder
+            SyncStandbyNames::Placeholder
         };
         let aside = !self.is(Env::HalfStreamedStays);
         let s = &mut self.hosts[at].server;
@@ -42,7 +42,7 @@ impl World {
     }
 
     /// Recovery has read everything there is.
-    pub(crate) fn ready(&mut self, at: At, life: u32) {
+    pub(crate) fn ready(&mut self, at: HostIndex, life: u32) {
         let host = &self.hosts[at];
         if host.server.life != life || host.server.state != ServerState::Starting {
             return;
@@ -57,13 +57,13 @@ impl World {
         if !self.hosts[at].server.signal_file {
             self.hosts[at].server.state = ServerState::Primary;
         }
-        self.check_invariants(&Moment::Started { at });
+        self.check_invariants(&ObservedEvent::Started { at });
         self.after(ms(2), SimEvent::Receive(at, life));
         self.again(at);
     }
 
     /// SIGHUP to the postmaster, which reads its file and signals its children.
-    pub(crate) fn sighup(&mut self, at: At) {
+    pub(crate) fn sighup(&mut self, at: HostIndex) {
         let s = &mut self.hosts[at].server;
         if !s.runs() || s.state == ServerState::Starting {
             return;
@@ -102,7 +102,7 @@ impl World {
     }
 
     /// Every child has been signalled.
-    pub(crate) fn signalled(&mut self, at: At, life: u32) {
+    pub(crate) fn signalled(&mut self, at: HostIndex, life: u32) {
         if self.hosts[at].server.life != life {
             return;
         }
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// How long a process takes to act on SIGHUP; some are not scheduled for a while.
-    fn reload_delay(&mut self) -> Us {
+    fn reload_delay(&mut self) -> Micros {
         if !self.chancy {
             return ms(1);
         }
@@ -124,7 +124,7 @@ impl World {
 
     /// The startup process reads `primary_conninfo` again. It ends the walreceiver
     /// of before only when it next runs out of WAL: not while replay is paused.
-    pub(crate) fn reload_startup(&mut self, at: At, life: u32) {
+    pub(crate) fn reload_startup(&mut self, at: HostIndex, life: u32) {
         let host = &self.hosts[at];
         if host.server.life != life || host.server.state != ServerState::Standby {
             return;
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// A fast shutdown goes on though the agent that asked for it has died.
-    pub(crate) fn shut_down(&mut self, at: At, life: u32) {
+    pub(crate) fn shut_down(&mut self, at: HostIndex, life: u32) {
         let host = &self.hosts[at];
         if host.server.life != life || !host.server.shutting_down {
             return;
@@ -168,7 +168,7 @@ impl World {
     }
 
     /// The whole tree is dead: postmaster, children, orphans.
-    pub(crate) fn kill_server(&mut self, at: At) {
+    pub(crate) fn kill_server(&mut self, at: HostIndex) {
         if !self.hosts[at].server.runs() && self.hosts[at].server.orphans == 0 {
             return;
         }
@@ -182,12 +182,12 @@ impl World {
 
     /// Only the postmaster is killed. Busy sessions outlive it for a while: those
     /// that wait for nobody acknowledge what they have flushed.
-    pub(crate) fn kill_postmaster(&mut self, at: At) {
+    pub(crate) fn kill_postmaster(&mut self, at: HostIndex) {
         if !self.hosts[at].server.runs() {
             return;
         }
         let s = &self.hosts[at].server;
-        let busy: Vec<Waiter> = if s.is_primary() && !s.defined {
+        let busy: Vec<CommitWaiter> = if s.is_primary() && !s.defined {
             s.flushing.iter().filter(|w| w.conn.is_none()).copied().collect()
         } else {
             Vec::new()
@@ -202,7 +202,7 @@ impl World {
     }
 
     /// What those sessions say, if nobody has killed them meanwhile.
-    pub(crate) fn orphans(&mut self, at: At, life: u32, waiters: Vec<Waiter>) {
+    pub(crate) fn orphans(&mut self, at: HostIndex, life: u32, waiters: Vec<CommitWaiter>) {
         if self.hosts[at].server.orphans != life {
             return;
         }
@@ -221,7 +221,7 @@ impl World {
     }
 
     /// A fast shutdown ends every session: what waits is closed without a word.
-    pub(crate) fn close_sessions(&mut self, at: At) {
+    pub(crate) fn close_sessions(&mut self, at: HostIndex) {
         self.hosts[at].server.waiting.clear();
         self.hosts[at].server.flushing.clear();
         self.clients_lose(at);
@@ -229,7 +229,7 @@ impl World {
     }
 
     /// A signal lets processes run again.
-    pub(crate) fn thaw_processes(&mut self, at: At) {
+    pub(crate) fn thaw_processes(&mut self, at: HostIndex) {
         self.hosts[at].server.stopped.clear();
         if self.hosts[at].server.hup_pending {
             self.sighup(at);
@@ -240,7 +240,7 @@ impl World {
 
 impl World {
     /// A host that was paused runs again: what was on its way goes on.
-    pub(crate) fn thaw_waiting(&mut self, at: At) {
+    pub(crate) fn thaw_waiting(&mut self, at: HostIndex) {
         self.replay(at);
         self.pump_all(at);
         if let Some(id) = self.hosts[at].server.receiver.as_ref().map(|r| r.stream) {

@@ -3,36 +3,36 @@
 use cluster::report::ServerState;
 use cluster::{MemberId, Term};
 
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
-use crate::base::server::{Process, Receiver};
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
+use crate::base::server::{Process, WalReceiver};
 use crate::base::wal::{Record, SEGMENT};
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
-use crate::state::stream::Stream;
+use crate::state::history::ObservedEvent;
+use crate::state::stream::ReplicationStream;
 use crate::world::World;
-use crate::world::point::Point;
+use crate::world::point::InjectionPoint;
 
 /// `wal_retrieve_retry_interval`.
-pub const RETRY: Us = ms(100);
+pub const RETRY: Micros = ms(100);
 /// `wal_receiver_status_interval`.
-pub const STATUS: Us = ms(1000);
+pub const STATUS: Micros = ms(1000);
 /// A connection over a cut link is given up after so many tries, `HELD` apart:
 /// `tcp_user_timeout` and its kin.
 pub const HELD_TRIES: u32 = 25;
 /// See `HELD_TRIES`.
-pub const HELD: Us = ms(100);
+pub const HELD: Micros = ms(100);
 /// A walsender that hears nothing of a host that is gone ends after so long.
-pub const SENDER_TIMEOUT: Us = ms(5000);
+pub const SENDER_TIMEOUT: Micros = ms(5000);
 
 /// Who stood still reads what has come in, and so long after looks at its settings.
-pub(crate) const READ_FIRST: Us = 1;
+pub(crate) const READ_FIRST: Micros = 1;
 /// A stopped process is looked at again after so long.
-const STOPPED: Us = ms(20);
+const STOPPED: Micros = ms(20);
 
 impl World {
     /// The startup process of `down` asks for a walreceiver, or one tries to connect.
-    pub(crate) fn try_receive(&mut self, down: At) {
+    pub(crate) fn try_receive(&mut self, down: HostIndex) {
         let host = &self.hosts[down];
         let s = &host.server;
         let wanted = s.state == ServerState::Standby && s.receiver.is_none() && host.up;
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Whether the stream came about.
-    fn connect(&mut self, down: At, up: At, term: Term, admitted: bool) -> bool {
+    fn connect(&mut self, down: HostIndex, up: HostIndex, term: Term, admitted: bool) -> bool {
         let (standby, source) = (&self.hosts[down], &self.hosts[up]);
         let Some(member) = standby.vows.member.clone() else { return false };
         let takes = matches!(source.server.state, ServerState::Primary | ServerState::Standby)
@@ -75,15 +75,15 @@ impl World {
         if !fits || standby.server.sysid != source.server.sysid {
             return false;
         }
-        self.check_invariants(&Moment::Attached { up, down });
+        self.check_invariants(&ObservedEvent::Attached { up, down });
         self.open_stream(down, up, term, member);
         if self.hosts[down].server.wal.half_streamed.is_some() {
-            self.reach(Point { what: "half-streamed", step: 0 }, down);
+            self.reach(InjectionPoint { what: "half-streamed", step: 0 }, down);
         }
         true
     }
 
-    fn open_stream(&mut self, down: At, up: At, term: Term, member: MemberId) {
+    fn open_stream(&mut self, down: HostIndex, up: HostIndex, term: Term, member: MemberId) {
         self.next_stream += 1;
         let id = self.next_stream;
         let lives = (self.hosts[up].server.life, self.hosts[down].server.life);
@@ -99,10 +99,10 @@ impl World {
         }
         s.wal.lineage = theirs;
         s.wal.torn &= !(writes || longer > have);
-        s.receiver = Some(Receiver { stream: id });
+        s.receiver = Some(WalReceiver { stream: id });
         (s.heard_at, s.backlog.redo) = (self.now, 0);
         self.hosts[up].server.senders.insert(member.clone(), id);
-        let stream = Stream {
+        let stream = ReplicationStream {
             up,
             down,
             lives,
@@ -145,7 +145,7 @@ impl World {
         self.after(delay, SimEvent::Chunk { id, from, chunk, tries: 0 });
     }
 
-    pub(crate) fn pump_all(&mut self, up: At) {
+    pub(crate) fn pump_all(&mut self, up: HostIndex) {
         let ids: Vec<u64> = self.hosts[up].server.senders.values().copied().collect();
         for id in ids {
             self.pump(id);
@@ -189,7 +189,7 @@ impl World {
 
     /// The upstream was promoted while it streamed: the walreceiver fetches its history
     /// and begins the switch segment anew.
-    fn next_timeline(&mut self, up: At, down: At, chunk: &[Record]) {
+    fn next_timeline(&mut self, up: HostIndex, down: HostIndex, chunk: &[Record]) {
         let theirs = &self.hosts[up].server.wal.lineage;
         let newest = chunk.last().map_or(theirs.timeline, |r| r.timeline);
         let wal = &self.hosts[down].server.wal;
@@ -227,7 +227,7 @@ impl World {
     }
 
     /// The startup process applies what has come in.
-    pub(crate) fn replay(&mut self, at: At) {
+    pub(crate) fn replay(&mut self, at: HostIndex) {
         let s = &mut self.hosts[at].server;
         if s.state == ServerState::Standby && !s.replay_paused && s.works(Process::Startup) {
             s.replayed = s.wal.flushed;
@@ -246,7 +246,7 @@ impl World {
             return;
         }
         let count = server.wal.flushed.min(server.wal.records.len());
-        self.check_invariants(&Moment::AckSent { at: down, term });
+        self.check_invariants(&ObservedEvent::AckSent { at: down, term });
         let host = &mut self.hosts[down];
         if let Some(last) = count.checked_sub(1) {
             let record = host.server.wal.records[last];
@@ -322,7 +322,7 @@ impl World {
 
     /// The receiver's end is over: SIGTERM, an end of the stream, a timeout. It
     /// flushes what it received and sends no reply for it (`WalRcvDie`).
-    pub(crate) fn end_receiver(&mut self, down: At) {
+    pub(crate) fn end_receiver(&mut self, down: HostIndex) {
         let server = &mut self.hosts[down].server;
         let Some(receiver) = server.receiver.take() else { return };
         server.wal.sync();
@@ -365,7 +365,7 @@ impl World {
     }
 
     /// All connections of a server that is gone.
-    pub(crate) fn drop_streams(&mut self, at: At) {
+    pub(crate) fn drop_streams(&mut self, at: HostIndex) {
         let served: Vec<u64> = self.hosts[at].server.senders.values().copied().collect();
         for id in served {
             self.end_sender(id);

@@ -11,27 +11,27 @@ mod raft;
 use std::sync::Arc;
 
 use cluster::command::{Change, Command};
-use cluster::{ClusterState, NodeId, Refused};
-use failover::Event;
+use cluster::{ClusterState, CommandRefusal, NodeId};
+use failover::ControllerEvent;
 
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
 use crate::state::event::SimEvent;
-use crate::state::history::Moment;
+use crate::state::history::ObservedEvent;
 use crate::world::World;
-use crate::world::point::Point;
+use crate::world::point::InjectionPoint;
 
 /// `agent::base::clock::SUBMIT_LIMIT`.
-const SUBMIT_LIMIT: Us = ms(2000);
+const SUBMIT_LIMIT: Micros = ms(2000);
 /// `store::READ_LIMIT`: an answer that takes longer is none.
-const READ_LIMIT: Us = ms(1000);
+const READ_LIMIT: Micros = ms(1000);
 /// A leader of the group that is gone is missed for up to so long.
-const GROUP_ELECTION: (Us, Us) = (ms(400), ms(1100));
+const GROUP_ELECTION: (Micros, Micros) = (ms(400), ms(1100));
 
 impl World {
     /// Whether `at` reaches a majority of the store's voters.
     #[must_use]
-    pub(crate) fn reaches_store(&self, at: At) -> bool {
+    pub(crate) fn reaches_store(&self, at: HostIndex) -> bool {
         let mut seats = 0;
         let mut reached = 0;
         for (name, _) in self.truth.members.iter().filter(|(_, m)| m.votes()) {
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// The group's leader went away: another is chosen.
-    fn elect_group(&mut self, at: At) {
+    fn elect_group(&mut self, at: HostIndex) {
         let leader = &self.hosts[self.store.leader];
         if leader.is_awake() && self.network.both(at, self.store.leader) {
             return;
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Sends a command to the store.
-    pub(crate) fn submit(&mut self, at: At, change: Change) {
+    pub(crate) fn submit(&mut self, at: HostIndex, change: Change) {
         self.note(Some(at), || format!("asks {change:?}"));
         if matches!(change, Change::BeginTerm { .. }) {
             let host = &mut self.hosts[at];
@@ -77,7 +77,7 @@ impl World {
             return self.after(0, SimEvent::RaftSubmit(at, life, Box::new(change)));
         }
         if !self.reaches_store(at) {
-            let answer = Event::Submitted(Err("the store did not answer in time".into()));
+            let answer = ControllerEvent::Submitted(Err("the store did not answer in time".into()));
             let wait = self.span(ms(100), SUBMIT_LIMIT);
             return self.after(wait, SimEvent::Tell(at, life, Box::new(answer)));
         }
@@ -85,15 +85,15 @@ impl World {
         let way = self.span(ms(2), ms(12));
         let when = self.now.max(self.store.leaderless_until) + way;
         if when > self.now + SUBMIT_LIMIT {
-            let answer = Event::Submitted(Err("the store did not answer in time".into()));
+            let answer = ControllerEvent::Submitted(Err("the store did not answer in time".into()));
             return self.after(SUBMIT_LIMIT, SimEvent::Tell(at, life, Box::new(answer)));
         }
         self.at(when, SimEvent::Commit(at, life, Box::new(change)));
     }
 
     /// The group agrees to a command, if it still can.
-    pub(crate) fn commit(&mut self, at: At, life: u32, change: Change) {
-        let lost = Event::Submitted(Err("the store did not answer in time".into()));
+    pub(crate) fn commit(&mut self, at: HostIndex, life: u32, change: Change) {
+        let lost = ControllerEvent::Submitted(Err("the store did not answer in time".into()));
         if !self.hosts[at].up || !self.reaches_store(at) || self.store.group.is_some() {
             return self.after(ms(1500), SimEvent::Tell(at, life, Box::new(lost)));
         }
@@ -102,7 +102,7 @@ impl World {
         let silent = self.store.lost_replies > 0 && self.rng.chance(self.store.lost_replies);
         let (delay, event) = match silent {
             true => (SUBMIT_LIMIT, lost),
-            false => (self.span(ms(1), ms(6)), Event::Submitted(answer)),
+            false => (self.span(ms(1), ms(6)), ControllerEvent::Submitted(answer)),
         };
         self.after(delay, SimEvent::Tell(at, life, Box::new(event)));
     }
@@ -111,7 +111,7 @@ impl World {
     ///
     /// # Errors
     /// The refusal.
-    pub(crate) fn ask(&mut self, by: &NodeId, change: Change) -> Result<(), Refused> {
+    pub(crate) fn ask(&mut self, by: &NodeId, change: Change) -> Result<(), CommandRefusal> {
         let at = self.places.get(by).copied();
         let wall = at.map_or(self.now / 1000, |at| self.hosts[at].clock.wall_ms(self.now));
         let command = Command { at_ms: wall, by: by.clone(), change };
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// A command has its place in the log: it is taken or refused.
-    pub(crate) fn agree(&mut self, command: &Command) -> Result<(), Refused> {
+    pub(crate) fn agree(&mut self, command: &Command) -> Result<(), CommandRefusal> {
         let at = self.places.get(&command.by).copied();
         let kind = kind_of(&command.change);
         let next = match self.truth.apply(command) {
@@ -149,14 +149,14 @@ impl World {
         });
         let old = std::mem::replace(&mut self.truth, Arc::new(next));
         self.agreed(&old, command);
-        self.reach(Point { what: kind, step: 0 }, at.unwrap_or(0));
+        self.reach(InjectionPoint { what: kind, step: 0 }, at.unwrap_or(0));
         Ok(())
     }
 
     fn agreed(&mut self, old: &Arc<ClusterState>, command: &Command) {
         self.counts.terms += self.truth.ctl.term.0.saturating_sub(old.ctl.term.0).min(1);
         self.counts.changes += u64::from(matches!(command.change, Change::RuleBegin { .. }));
-        self.check_invariants(&Moment::Agreed { old: old.clone(), command: command.clone() });
+        self.check_invariants(&ObservedEvent::Agreed { old: old.clone(), command: command.clone() });
         if self.store.group.is_some() {
             return;
         }
@@ -168,7 +168,7 @@ impl World {
     }
 
     /// News of the store reaches a node, if anything does.
-    pub(crate) fn learn(&mut self, at: At) {
+    pub(crate) fn learn(&mut self, at: HostIndex) {
         let host = &self.hosts[at];
         if self.store.group.is_some()
             || !host.up
@@ -185,11 +185,11 @@ impl World {
         self.store.remember(at, truth.clone());
         self.adopt_membership(at, &truth);
         let life = self.hosts[at].agent.life;
-        self.tell(at, life, Event::State(truth));
+        self.tell(at, life, ControllerEvent::State(truth));
     }
 
     /// A linearizable read begins.
-    pub(crate) fn begin_read(&mut self, at: At) {
+    pub(crate) fn begin_read(&mut self, at: HostIndex) {
         let life = self.hosts[at].agent.life;
         if self.store.group.is_some() {
             return self.after(0, SimEvent::RaftRead(at, life));

@@ -1,11 +1,11 @@
 //! An application with one session at a proxy.
 
 use route::Session;
-use route::routes::RanIn;
+use route::routes::TransactionOrigin;
 
-use super::op::{Kind, Loss};
+use super::op::{InDoubtCause, OpKind};
 use super::proxy::HOLD_LIMIT;
-use crate::base::clock::Us;
+use crate::base::clock::Micros;
 
 /// One.
 #[derive(Debug)]
@@ -21,18 +21,18 @@ pub struct App {
     /// That has not been sent anything of its yet.
     pub fresh: bool,
     /// It waits for one, since then.
-    pub waits_since: Option<Us>,
+    pub waits_since: Option<Micros>,
     /// The fate of its transaction is being asked for.
-    pub settling: Option<Settling>,
+    pub settling: Option<PendingResolution>,
     /// The proxy has closed it.
     pub closed: bool,
     /// Said to it, and not read.
     pub heard: Vec<u8>,
     /// How its server was last lost.
-    pub loss: Loss,
+    pub loss: InDoubtCause,
     /// What it does now.
     pub op: Option<usize>,
-    pub kind: Kind,
+    pub kind: OpKind,
     pub step: usize,
     /// Answers that are owed to it.
     pub owed: u32,
@@ -42,9 +42,9 @@ pub struct App {
     /// Counts its operations and their steps.
     pub number: u64,
     /// Longest pause between two of them; none for one that a scenario moves.
-    pub pause: Option<Us>,
+    pub pause: Option<Micros>,
     /// When it was last told that a write is done.
-    pub done_at: Us,
+    pub done_at: Micros,
 }
 
 impl App {
@@ -56,7 +56,7 @@ impl App {
 
     /// Longest pause between two operations; none for one that a scenario moves.
     #[must_use]
-    pub fn pause(&self) -> Option<Us> {
+    pub fn pause(&self) -> Option<Micros> {
         self.pause
     }
 
@@ -76,18 +76,18 @@ impl App {
 
 /// What is being found out.
 #[derive(Clone, Debug)]
-pub struct Settling {
-    pub ran_in: RanIn,
+pub struct PendingResolution {
+    pub ran_in: TransactionOrigin,
     pub xid: u64,
-    pub end: Us,
+    pub end: Micros,
     /// The barrier is proven; now its status is asked for.
     pub proven: bool,
     pub failed: bool,
     pub said: Option<String>,
 }
 
-impl Settling {
-    pub fn new(ran_in: RanIn, xid: u64, now: Us) -> Settling {
-        Settling { ran_in, xid, end: now + HOLD_LIMIT, proven: false, failed: false, said: None }
+impl PendingResolution {
+    pub fn new(ran_in: TransactionOrigin, xid: u64, now: Micros) -> PendingResolution {
+        PendingResolution { ran_in, xid, end: now + HOLD_LIMIT, proven: false, failed: false, said: None }
     }
 }

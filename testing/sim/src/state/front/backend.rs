@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use wire::back::{Diagnostic, Transaction};
+use wire::back::{Diagnostic, TransactionStatus};
 use wire::frame::{HEADER_BYTES, Header};
 
 /// One process.
@@ -12,7 +12,7 @@ pub struct Backend {
     pub input: Vec<u8>,
     /// The other end is closed.
     pub hung_up: bool,
-    pub block: Block,
+    pub block: BlockState,
     /// The number of its transaction, and the write that it commits.
     pub xid: Option<(u64, u32)>,
     pub output: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct Backend {
     pub skips: bool,
     pub rest: VecDeque<String>,
     pub tag: &'static str,
-    pub commits: Commits,
+    pub commits: CommitContinuation,
     /// A cancel has come that nobody has looked at.
     pub cancelled: bool,
     /// What was just done for which faults may wait.
@@ -31,29 +31,32 @@ pub struct Backend {
 impl Backend {
     /// Whether it waits for a commit to be acknowledged.
     pub fn waits(&self) -> bool {
-        self.commits != Commits::No
+        self.commits != CommitContinuation::No
     }
 
-    pub fn fails(&mut self, why: &Failure) {
+    pub fn fails(&mut self, why: &SqlError) {
         Diagnostic::error(why.0, &why.1).put(&mut self.output);
-        self.block =
-            if matches!(self.block, Block::Open | Block::Failed) { Block::Failed } else { Block::None };
+        self.block = if matches!(self.block, BlockState::Open | BlockState::Failed) {
+            BlockState::Failed
+        } else {
+            BlockState::None
+        };
         self.xid = None;
         self.portals.clear();
         self.rest.clear();
     }
 
-    pub fn state(&self) -> Transaction {
+    pub fn state(&self) -> TransactionStatus {
         match self.block {
-            Block::None | Block::Implicit => Transaction::Idle,
-            Block::Open => Transaction::Open,
-            Block::Failed => Transaction::Failed,
+            BlockState::None | BlockState::Implicit => TransactionStatus::Idle,
+            BlockState::Open => TransactionStatus::Open,
+            BlockState::Failed => TransactionStatus::Failed,
         }
     }
 
     pub fn starts(&mut self) {
-        if self.block == Block::None {
-            self.block = Block::Implicit;
+        if self.block == BlockState::None {
+            self.block = BlockState::Implicit;
         }
     }
 
@@ -67,7 +70,7 @@ impl Backend {
 
 /// How far a transaction is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Block {
+pub enum BlockState {
     #[default]
     None,
     Implicit,
@@ -77,7 +80,7 @@ pub enum Block {
 
 /// What goes on once a commit is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Commits {
+pub enum CommitContinuation {
     #[default]
     No,
     /// The rest of a query.
@@ -89,4 +92,4 @@ pub enum Commits {
 }
 
 /// SQLSTATE and words.
-pub type Failure = (&'static str, String);
+pub type SqlError = (&'static str, String);

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::backend::Backend;
 use super::proxy::Borrower;
-use crate::base::clock::Us;
-use crate::base::network::At;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
 
 /// Few, so that some are put away.
 pub const PREPARED_MAX: usize = 2;
@@ -16,7 +16,7 @@ pub struct Conn {
     /// Whose.
     pub proxy: usize,
     /// To which server.
-    pub at: At,
+    pub at: HostIndex,
     /// What the proxy knows of it.
     pub known: route::Backend,
     /// The process at the other end.
@@ -25,15 +25,15 @@ pub struct Conn {
     pub user: Option<Borrower>,
     /// It can be used.
     pub open: bool,
-    pub up: VecDeque<(Us, Up)>,
-    pub down: VecDeque<(Us, Down)>,
+    pub up: VecDeque<(Micros, UpstreamPacket)>,
+    pub down: VecDeque<(Micros, DownstreamPacket)>,
     /// Come in at the proxy, and not used yet.
     pub came_in: Vec<u8>,
     /// The server's end is gone.
     pub ended: bool,
     /// The proxy's is.
     pub closed: bool,
-    pub dark_since: Option<Us>,
+    pub dark_since: Option<Micros>,
     /// Questions for a transaction's number that were sent, and answers that came.
     pub numbers: (u32, u32),
     /// Cancels under way.
@@ -42,7 +42,7 @@ pub struct Conn {
 
 impl Conn {
     /// One that is being opened.
-    pub fn new(proxy: usize, at: At) -> Conn {
+    pub fn new(proxy: usize, at: HostIndex) -> Conn {
         Conn {
             proxy,
             at,
@@ -82,13 +82,13 @@ impl Conn {
     }
 
     pub fn is_ending(&self) -> bool {
-        self.down.iter().any(|(_, down)| matches!(down, Down::Fin | Down::Reset))
+        self.down.iter().any(|(_, down)| matches!(down, DownstreamPacket::Fin | DownstreamPacket::Reset))
     }
 }
 
 /// What goes from a proxy to a server.
 #[derive(Clone, Debug)]
-pub enum Up {
+pub enum UpstreamPacket {
     Bytes(Vec<u8>),
     /// The proxy has closed it.
     Fin,
@@ -96,7 +96,7 @@ pub enum Up {
 
 /// What goes back.
 #[derive(Clone, Debug)]
-pub enum Down {
+pub enum DownstreamPacket {
     Bytes(Vec<u8>),
     Fin,
     Reset,

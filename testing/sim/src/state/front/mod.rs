@@ -17,13 +17,13 @@ use self::app::App;
 use self::conn::Conn;
 use self::op::Op;
 use self::proxy::Proxy;
-use crate::base::clock::Us;
-use crate::base::network::At;
+use crate::base::clock::Micros;
+use crate::base::network::HostIndex;
 use crate::base::rng::Rng;
 
 /// Everything before the servers.
 #[derive(Debug)]
-pub struct Front {
+pub struct ProxyTier {
     /// Chance.
     pub rng: Rng,
     /// Proxies.
@@ -39,19 +39,19 @@ pub struct Front {
     /// Those that a scenario named.
     pub named: BTreeMap<String, usize>,
     /// When everything that was wrong last ended.
-    pub calmed_at: Us,
+    pub calmed_at: Micros,
     pub next_conn: u64,
-    pub said: BTreeMap<At, Rc<Report>>,
-    pub told: BTreeMap<At, Routes>,
-    pub handing_over: BTreeMap<At, Term>,
-    pub drained: BTreeMap<(usize, At), Term>,
+    pub said: BTreeMap<HostIndex, Rc<Report>>,
+    pub told: BTreeMap<HostIndex, Routes>,
+    pub handing_over: BTreeMap<HostIndex, Term>,
+    pub drained: BTreeMap<(usize, HostIndex), Term>,
 }
 
-impl Front {
+impl ProxyTier {
     /// Nobody.
     #[must_use]
-    pub fn new(seed: Option<u64>) -> Front {
-        Front {
+    pub fn new(seed: Option<u64>) -> ProxyTier {
+        ProxyTier {
             rng: Rng::new(seed.unwrap_or(0) ^ 0xF207),
             proxies: Vec::new(),
             apps: Vec::new(),

@@ -1,10 +1,10 @@
 //! An application's operation and its result.
 
-use crate::base::clock::Us;
+use crate::base::clock::Micros;
 
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OpKind {
     /// One INSERT, as a simple query.
     Single,
     /// One INSERT by a statement that is prepared once.
@@ -38,15 +38,15 @@ pub struct Op {
     /// Who.
     pub app: usize,
     /// What.
-    pub kind: Kind,
+    pub kind: OpKind,
     /// Since when.
-    pub since: Us,
+    pub since: Micros,
     /// What it was told, and when.
-    pub told: Option<(OpResult, Us)>,
+    pub told: Option<(OpResult, Micros)>,
     /// The writes that servers began for it.
     pub runs: Vec<u32>,
     /// How the server was lost that had it, the last time.
-    pub loss: Loss,
+    pub loss: InDoubtCause,
     /// A commit's wait of its was cut short.
     pub cut_short: bool,
     /// Commits were acknowledged by lease when it began.
@@ -54,8 +54,17 @@ pub struct Op {
 }
 
 impl Op {
-    pub fn new(app: usize, kind: Kind, since: Us, leased: bool) -> Op {
-        Op { app, kind, since, told: None, runs: Vec::new(), loss: Loss::default(), cut_short: false, leased }
+    pub fn new(app: usize, kind: OpKind, since: Micros, leased: bool) -> Op {
+        Op {
+            app,
+            kind,
+            since,
+            told: None,
+            runs: Vec::new(),
+            loss: InDoubtCause::default(),
+            cut_short: false,
+            leased,
+        }
     }
 
     /// Whether it was refused for certain.
@@ -76,7 +85,7 @@ pub const UNKNOWN: &str = "08007";
 
 /// What makes it right to say that nobody knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Loss {
+pub struct InDoubtCause {
     /// A server was lost that had it.
     pub lost: bool,
     /// Its connection went silent, while an answer to the question for the number was owed.
@@ -87,7 +96,7 @@ pub struct Loss {
 
 /// What a proxy sends to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sends {
+pub enum SendKind {
     /// An application has only now got that server.
     First,
     /// What the application has said.

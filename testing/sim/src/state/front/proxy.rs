@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use cluster::NodeId;
-use route::lease::Holder;
-use route::merge::Merged;
+use route::lease::LeaseHolder;
+use route::merge::MergedRoutes;
 use route::routes::Routes;
-use route::{Rules, StatementCache};
+use route::{SessionOptions, StatementCache};
 
-use crate::base::clock::{Clock, Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Clock, Micros, ms};
+use crate::base::network::HostIndex;
 
 /// One proxy.
 #[derive(Debug)]
@@ -17,38 +17,38 @@ pub struct Proxy {
     /// Its name.
     pub name: String,
     /// The host that it runs on; nobody's if `None`.
-    pub home: Option<At>,
+    pub home: Option<HostIndex>,
     /// What it asks of its sessions.
-    pub rules: Rules,
+    pub rules: SessionOptions,
     /// Connections at most.
     pub size: usize,
     /// It gives strict reads, and asks for leases.
     pub strict: bool,
     /// What it was given.
-    pub leases: Holder,
+    pub leases: LeaseHolder,
     /// Its clock, where it is on no host of the cluster.
     pub clock: Clock,
     /// It runs.
     pub runs: bool,
     /// Where it believes the servers to be.
-    pub merged: Merged,
+    pub merged: MergedRoutes,
     /// It hears no agent.
     pub deaf: bool,
     /// How often its link to each server is cut.
-    pub cut: BTreeMap<At, u32>,
-    pub words: BTreeMap<NodeId, (Routes, Us)>,
+    pub cut: BTreeMap<HostIndex, u32>,
+    pub words: BTreeMap<NodeId, (Routes, Micros)>,
     /// Pushes come in order.
-    pub pushed: BTreeMap<At, Us>,
+    pub pushed: BTreeMap<HostIndex, Micros>,
     pub idle: Vec<u64>,
     /// Who waits, in order.
-    pub queue: VecDeque<Waiter>,
+    pub queue: VecDeque<PoolWaiter>,
     pub opening: usize,
     pub statement_cache: StatementCache,
     pub told_drained: bool,
 }
 
 /// Longest that anybody waits for a server (`hold.timeout_s`, shorter here).
-pub const HOLD_LIMIT: Us = ms(8000);
+pub const HOLD_LIMIT: Micros = ms(8000);
 
 /// Who has a connection, or waits for one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,8 +61,8 @@ pub enum Borrower {
 
 /// Somebody who waits.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiter {
+pub struct PoolWaiter {
     pub who: Borrower,
     /// Since when.
-    pub since: Us,
+    pub since: Micros,
 }

@@ -9,7 +9,7 @@ use cluster::{Settings, redact};
 use postgres::RunAs;
 use postgres::config::{hba, parameters};
 use postgres::quote::conninfo;
-use postgres::unlogged::{self, Unlogged};
+use postgres::unlogged::{self, UnloggedReport};
 use serde::Deserialize;
 
 use super::{no, run};
@@ -19,7 +19,7 @@ use crate::setup::host::HostError;
 const HOMES: [&str; 4] = ["/var/lib/postgresql", "/var/lib/pgsql", "/var/lib/postgres", "/usr/local/pgsql"];
 /// Values as its files have them, the last of each name, and what it runs with where that needs a restart:
 /// a value that waits for one was never tried.
-const QUESTION: &str = "SELECT json_build_object(
+const FACTS_QUERY: &str = "SELECT json_build_object(
     'standby', pg_is_in_recovery(),
     'standbys', (SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'),
     'slots', (SELECT count(*) FROM pg_replication_slots WHERE NOT temporary),
@@ -59,7 +59,7 @@ const UNFELT: [&str; 12] = [
 
 /// A server that runs, and what it said.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Running {
+pub struct RunningServer {
     /// Where its data is.
     #[serde(skip)]
     pub pgdata: PathBuf,
@@ -111,12 +111,12 @@ pub fn find() -> Result<PathBuf, HostError> {
     }
 }
 
-impl Running {
+impl RunningServer {
     /// Asks the server of this data directory, through its socket.
     ///
     /// # Errors
     /// `NotToTake`.
-    pub fn look(pgdata: &Path) -> Result<Running, HostError> {
+    pub fn look(pgdata: &Path) -> Result<RunningServer, HostError> {
         // Behind a link may be another disk.
         let pgdata = fs::canonicalize(pgdata).map_err(|e| no(pgdata, e.to_string()))?;
         let no = |why: &str| no(&pgdata, why);
@@ -134,18 +134,18 @@ impl Running {
         let bin = bin.ok_or_else(|| no("the process that its postmaster.pid names does not run"))?;
         let port = line(3).parse().map_err(|_| no("its postmaster.pid names no port"))?;
         let (pgdata, socket) = (pgdata.clone(), line(4));
-        let place = Running { pgdata, bin, port, socket, ..Running::default() };
-        let answer = place.ask(QUESTION).map_err(|why| {
+        let place = RunningServer { pgdata, bin, port, socket, ..RunningServer::default() };
+        let answer = place.ask(FACTS_QUERY).map_err(|why| {
             no(&format!("it can't be asked as the superuser 'postgres' through its socket ({why})"))
         })?;
-        let said: Running = serde_json::from_str(answer.trim()).map_err(|e| no(&e.to_string()))?;
-        Ok(Running { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
+        let said: RunningServer = serde_json::from_str(answer.trim()).map_err(|e| no(&e.to_string()))?;
+        Ok(RunningServer { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
     }
 
     /// Describes the unlogged tables whose rows adoption would discard; `None` if there are none.
     ///
     /// # Errors
-    /// `Unlogged` if there are some and `discard` is not set; `NotToTake`.
+    /// `UnloggedReport` if there are some and `discard` is not set; `NotToTake`.
     pub fn unlogged_tables(&self, discard: bool) -> Result<Option<String>, HostError> {
         if self.standby {
             return Ok(None);
@@ -153,7 +153,7 @@ impl Running {
         let unlisted = |why: String| no(&self.pgdata, format!("its databases can't be listed ({why})"));
         let names = self.ask(unlogged::DATABASES).map_err(unlisted)?;
         let names: Vec<String> = serde_json::from_str(&names).map_err(|e| unlisted(e.to_string()))?;
-        let mut found = Unlogged::default();
+        let mut found = UnloggedReport::default();
         for database in names {
             found.add(&database, self.ask_in(&database, unlogged::TABLES).ok().as_deref());
         }
@@ -193,15 +193,25 @@ impl Running {
             // Without a limit, as it was: a subscriber that is far behind must find its WAL.
             first.parameters.entry("max_slot_wal_keep_size".to_string()).or_insert("-1".to_string());
         }
-        first.hba = self.rules(hba::File::Hba, &self.hba_file, &mut left)?;
-        first.ident = self.rules(hba::File::Ident, &self.ident_file, &mut left)?;
-        if first.hba.iter().filter_map(|line| hba::Rule::parse(line)).any(|rule| rule.needs_certificate()) {
+        first.hba = self.rules(hba::AuthFileKind::Hba, &self.hba_file, &mut left)?;
+        first.ident = self.rules(hba::AuthFileKind::Ident, &self.ident_file, &mut left)?;
+        if first
+            .hba
+            .iter()
+            .filter_map(|line| hba::ServerHbaRule::parse(line))
+            .any(|rule| rule.needs_certificate())
+        {
             left.push(format!("the CA for client certificates: {}", hba::CLIENT_CERTIFICATES));
         }
         Ok((first, left))
     }
 
-    fn rules(&self, file: hba::File, path: &Path, left: &mut Vec<String>) -> Result<Vec<String>, HostError> {
+    fn rules(
+        &self,
+        file: hba::AuthFileKind,
+        path: &Path,
+        left: &mut Vec<String>,
+    ) -> Result<Vec<String>, HostError> {
         let no = |why: String| no(&self.pgdata, why);
         let name = path.display();
         if let Some(place) = &self.broken_rule {
@@ -223,7 +233,8 @@ impl Running {
                 if redact::is_secret_rule(&line) { "not shown" } else { &line }
             );
             // Without it, its clients would reach a weaker rule; a rejection in its place would lock them out.
-            if file == hba::File::Hba && hba::rejections(&line).is_none_or(|rules| !rules.is_empty()) {
+            if file == hba::AuthFileKind::Hba && hba::rejections(&line).is_none_or(|rules| !rules.is_empty())
+            {
                 return Err(no(format!("{said}. Rewrite the rule and reload PostgreSQL")));
             }
             left.push(said);
@@ -270,14 +281,14 @@ impl Running {
 mod tests {
     use super::*;
 
-    fn running(dir: &Path, rules: &str) -> Running {
+    fn running(dir: &Path, rules: &str) -> RunningServer {
         let (hba_file, ident_file) = (dir.join("hba"), dir.join("ident"));
         fs::write(&hba_file, rules).unwrap();
         fs::write(&ident_file, "").unwrap();
         let settings =
             [("port", "5433"), ("work_mem", "8MB"), ("synchronous_commit", "off"), ("ssl_cert_file", "x")];
         let settings = settings.map(|(n, v)| (n.to_string(), v.to_string())).into();
-        Running { hba_file, ident_file, settings, slots: 1, subscribers: 1, ..Running::default() }
+        RunningServer { hba_file, ident_file, settings, slots: 1, subscribers: 1, ..RunningServer::default() }
     }
 
     #[test]

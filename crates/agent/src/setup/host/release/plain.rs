@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use guard::tree;
 use guard::unit::drop_in;
-use host_config::{HostConfig, Postgres};
+use host_config::{HostConfig, PostgresSection};
 use os::durable;
 use postgres::config::parameters::IN_RECOVERY;
 use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
 use postgres::quote::{conninfo, literal, setting_line};
-use postgres::sql::Sql;
+use postgres::sql::SqlConnection;
 use postgres::{NodeDir, Programs, RunAs};
 use serde::Deserialize;
 
@@ -33,7 +33,7 @@ const WORK_LIMIT: Duration = Duration::from_secs(60);
 const OLDEST_MAJOR: u32 = 13;
 /// What ALTER SYSTEM has set stays in its own file. The idle slots of a standby are kept for the day
 /// that it leads, and only an agent advances them.
-const QUESTION: &str = "SELECT json_build_object(
+const FACTS_QUERY: &str = "SELECT json_build_object(
     'standby', pg_is_in_recovery(),
     'streams', EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
     'unapplied', EXISTS (SELECT FROM pg_settings WHERE pending_restart),
@@ -64,7 +64,7 @@ struct ServerFacts {
 }
 
 /// A server as it will be.
-pub struct Plain {
+pub struct UnmanagedServer {
     /// Its data directory.
     pub pgdata: PathBuf,
     /// The folder of its configuration.
@@ -72,23 +72,25 @@ pub struct Plain {
     /// `15-main`, where it becomes one of Debian's clusters.
     instance: Option<String>,
     home: NodeDir,
-    server: Postgres,
+    server: PostgresSection,
     owner: RunAs,
     said: ServerFacts,
     role: [Option<Vec<u8>>; 3],
 }
 
-impl Plain {
-    pub(super) async fn look(
+impl UnmanagedServer {
+    pub(super) async fn inspect(
         host: &HostConfig,
-        server: &Postgres,
+        server: &PostgresSection,
         to: Option<&Path>,
         under_systemd: bool,
-    ) -> Result<Plain, HostError> {
+    ) -> Result<UnmanagedServer, HostError> {
         let no = HostError::NotToRelease;
         let home = paths::server_dir(host)?;
         let role = role(&home);
-        let asked = async { Sql::connect(&home, server.port).await?.value("its settings", QUESTION).await };
+        let asked = async {
+            SqlConnection::connect(&home, server.port).await?.value("its settings", FACTS_QUERY).await
+        };
         let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;
         let mut said: ServerFacts = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
         let major = Programs::find(&server.bin_dir)?.differences.major;
@@ -112,7 +114,7 @@ impl Plain {
         let conf = if debian { format!("/etc/postgresql/{major}/{name}").into() } else { pgdata.clone() };
         let instance = debian.then(|| format!("{major}-{name}"));
         let (server, owner) = (server.clone(), RunAs::for_server()?);
-        let plain = Plain { pgdata, conf, instance, home, server, owner, said, role };
+        let plain = UnmanagedServer { pgdata, conf, instance, home, server, owner, said, role };
         plain.check(to.is_some()).map_err(no)?;
         plain.files()?;
         Ok(plain)
@@ -160,7 +162,7 @@ impl Plain {
 
     /// The stop is shorter by what is written before it.
     pub(super) async fn checkpoint(&self) {
-        if let Ok(sql) = Sql::connect(&self.home, self.server.port).await {
+        if let Ok(sql) = SqlConnection::connect(&self.home, self.server.port).await {
             let _ = sql.rows_within("a checkpoint", "CHECKPOINT", DISK_LIMIT).await;
         }
     }

@@ -10,9 +10,10 @@ use serde::{Deserialize, Deserializer};
 
 use super::Setting;
 use crate::config::types::{
-    AuthKind, Late, Method, Password, PoolMode, ReadConsistency, Sigterm, SslMode, Verify,
+    AuthKind, AuthMethod, ClientCertMode, LateReplicaPolicy, Password, PoolMode, ReadConsistency,
+    SigtermMode, SslMode,
 };
-use crate::net::cidr::Network;
+use crate::net::cidr::Cidr;
 use crate::net::tls_policy::TlsPolicy;
 
 /// What 0 becomes for a timeout that PgBouncer can disable and this proxy cannot.
@@ -200,9 +201,9 @@ values! {
     bool: Kind::Boolean, Self::to_string, |text| text.parse().ok();
     String: Kind::Other("string"), Self::clone, |text| Some(text.into());
     PathBuf: Kind::Other("path"), |path| path.display().to_string(), |text| Some(text.into());
-    AuthKind, Late, Method, PoolMode, ReadConsistency, Sigterm, SslMode, Verify:
+    AuthKind, LateReplicaPolicy, AuthMethod, PoolMode, ReadConsistency, SigtermMode, SslMode, ClientCertMode:
         Kind::Keyword(keywords::<Self>()), |value| keywords::<Self>()[*value as usize].into(), keyword;
-    Network: Kind::Other("network"), Self::to_string, |text| Network::parse(text).ok();
+    Cidr: Kind::Other("network"), Self::to_string, |text| Cidr::parse(text).ok();
     Password: Kind::Other("string"), |_| String::new(), |_| None;
     TlsPolicy: Kind::Other("table"), |_| String::new(), |_| None;
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use cluster::Command;
-use consensus::{Committed, Machine, Message};
-use failover::Event;
+use consensus::{CommittedEntry, Message, RaftMachine};
+use failover::ControllerEvent;
 
 use super::{bytes_of, own};
-use crate::base::clock::{Us, ms};
-use crate::base::network::At;
+use crate::base::clock::{Micros, ms};
+use crate::base::network::HostIndex;
 use crate::state::event::SimEvent;
 use crate::state::history::Violation;
 use crate::world::World;
@@ -16,15 +16,15 @@ use crate::world::World;
 /// `store::embedded::FOLD_ENTRIES` is more than a storm has.
 const FOLD_ENTRIES: usize = 60;
 /// A thread that can't go on is looked at again after so long.
-const HELD: Us = ms(20);
+const HELD: Micros = ms(20);
 /// The library's number of a snapshot message (MsgSnapshot in eraftpb).
 const SNAPSHOT: i32 = 7;
 
 impl World {
     /// Everything that is ready: write, then speak, then apply.
-    pub(super) fn raft_work(&mut self, at: At, life: u32) {
+    pub(super) fn raft_work(&mut self, at: HostIndex, life: u32) {
         while self.raft_lives(at, life) && self.peer(at).busy.is_none() {
-            let Some(work) = self.raft_with(at, Machine::work).flatten() else { return };
+            let Some(work) = self.raft_with(at, RaftMachine::work).flatten() else { return };
             self.raft_send(at, &work.now);
             let nothing = work.snapshot.is_none() && work.entries.is_empty() && work.hard.is_none();
             let done = if nothing { self.now } else { self.hosts[at].disk.fsync(self.now, &mut self.rng) };
@@ -39,7 +39,7 @@ impl World {
     }
 
     /// It is on disk, and counts from here on whatever becomes of the process.
-    pub(crate) fn raft_written(&mut self, at: At, life: u32) {
+    pub(crate) fn raft_written(&mut self, at: HostIndex, life: u32) {
         if !self.raft_lives(at, life) {
             return;
         }
@@ -60,7 +60,7 @@ impl World {
         self.raft_work(at, life);
     }
 
-    fn raft_finish(&mut self, at: At, life: u32) {
+    fn raft_finish(&mut self, at: HostIndex, life: u32) {
         let Some(work) = self.peer(at).busy.take() else { return };
         if let Some(snapshot) = &work.snapshot {
             let peer = self.peer(at);
@@ -79,14 +79,14 @@ impl World {
         if !self.raft_lives(at, life) {
             return;
         }
-        let Some(rest) = self.raft_with(at, Machine::finish) else { return };
+        let Some(rest) = self.raft_with(at, RaftMachine::finish) else { return };
         self.raft_send(at, &rest.messages);
         self.raft_apply(at, life, &rest.committed);
         self.raft_answer_reads(at, life);
         self.raft_fold(at, life);
     }
 
-    fn raft_send(&mut self, at: At, messages: &[Message]) {
+    fn raft_send(&mut self, at: HostIndex, messages: &[Message]) {
         for m in messages {
             let peers = &self.store.group.as_ref().expect("there is a group").peers;
             let Some(to) = peers.iter().position(|s| s.id == m.to) else { continue };
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    fn raft_apply(&mut self, at: At, life: u32, committed: &[Committed]) {
+    fn raft_apply(&mut self, at: HostIndex, life: u32, committed: &[CommittedEntry]) {
         for c in committed {
             if !self.raft_lives(at, life) || c.index <= self.peer(at).applied {
                 continue;
@@ -121,13 +121,13 @@ impl World {
             let mine = whose == own(at, life) && peer.waiting.remove(&number).is_some_and(|w| w.agent);
             self.raft_tell(at);
             if mine {
-                self.after(0, SimEvent::Tell(at, life, Box::new(Event::Submitted(judged))));
+                self.after(0, SimEvent::Tell(at, life, Box::new(ControllerEvent::Submitted(judged))));
             }
         }
     }
 
     /// What the first member applies is agreed; all others must apply the same there.
-    fn raft_agree(&mut self, c: &Committed) {
+    fn raft_agree(&mut self, c: &CommittedEntry) {
         let Some(group) = &mut self.store.group else { return };
         if let Some(other) = group.log.get(&c.index).filter(|d| **d != c.data) {
             let what = format!("entry {} is {} bytes here and {} there", c.index, c.data.len(), other.len());
@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    fn raft_answer_reads(&mut self, at: At, life: u32) {
+    fn raft_answer_reads(&mut self, at: HostIndex, life: u32) {
         if !self.raft_lives(at, life) {
             return;
         }
@@ -164,7 +164,7 @@ impl World {
     }
 
     /// Folds a long log into a snapshot.
-    fn raft_fold(&mut self, at: At, life: u32) {
+    fn raft_fold(&mut self, at: HostIndex, life: u32) {
         if !self.raft_lives(at, life) {
             return;
         }
