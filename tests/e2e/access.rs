@@ -10,8 +10,8 @@ use std::process::Command;
 
 use api::requests::CommandOutcome;
 use api::{Client, ClientError, Status, TlsTrust};
+use fault_matrix::fault;
 use peers::certs::CertificateAuthority;
-use playground::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{

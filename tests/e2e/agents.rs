@@ -2,7 +2,7 @@
 
 use api::requests::{CommandOutcome, SwitchoverBody};
 use api::{Client, ClientError, Status};
-use playground::fault;
+use fault_matrix::fault;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, wait_until_async};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use playground::fault;
-use playground::fault::disk::Disk;
+use fault_matrix::fault;
+use fault_matrix::fault::disk::Disk;
 use playground::layout::{ClusterOptions, PlannedNode};
 
 use crate::harness::{TestCluster, may_be_root, run_test, sql_beside, wait_until_quiet};

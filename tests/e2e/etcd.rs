@@ -1,7 +1,7 @@
 //! Clusters whose state is kept in a real etcd, which fails as well.
 
+use fault_matrix::fault;
 use host_config::store::StoreSection;
-use playground::fault;
 
 use crate::harness::{TestCluster, run_test, tanist, try_tanist, wait_until, wait_until_quiet};
 use crate::servers::{Etcd, is_there};

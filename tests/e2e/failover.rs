@@ -1,7 +1,7 @@
 //! Servers that die, hang or hand over: somebody else leads, and nothing is lost.
 
 use cluster::Durability;
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, run_test, sql_beside, wait_until_quiet};

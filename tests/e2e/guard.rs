@@ -7,7 +7,7 @@ use std::process::Command;
 use api::Client;
 use api::requests::{CommandOutcome, Fault, FaultBody};
 use cluster::Durability;
-use playground::fault::process::{self, ProcessTarget};
+use fault_matrix::fault::process::{self, ProcessTarget};
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, run_test, wait_until};

@@ -184,7 +184,7 @@ impl TestCluster {
     /// The leader's host is gone until another one leads.
     pub async fn lose_leader(&self) {
         let (leader, term) = (self.leader().await, self.term().await);
-        playground::fault::kill_node(&self.stage, &leader);
+        fault_matrix::fault::kill_node(&self.stage, &leader);
         self.next_term(term).await;
         self.stage.start(&leader).unwrap();
     }

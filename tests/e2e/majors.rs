@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::PathBuf;
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::layout::TRIGGER_FILE;
 use postgres::programs::Programs;

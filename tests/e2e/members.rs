@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, may_be_root, run_test, sql_beside, wait_until};

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use api::NodeStats;
+use fault_matrix::fault::process::freeze;
 use guard::tree;
-use playground::fault::process::freeze;
 use playground::layout::PlannedNode;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Links that are cut silently, in network namespaces.
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 

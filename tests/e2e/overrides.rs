@@ -1,6 +1,6 @@
 //! Nobody switches quorum commit off, or opens a server, by the way.
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 use postgres::command::{command, run};

@@ -1,6 +1,6 @@
 //! Clients behind the proxy: a failover is a pause, and what they are told is true.
 
-use playground::fault;
+use fault_matrix::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 

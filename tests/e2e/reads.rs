@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use playground::fault;
-use playground::fault::process::{ProcessTarget, find, freeze};
+use fault_matrix::fault;
+use fault_matrix::fault::process::{ProcessTarget, find, freeze};
 use playground::layout::PlannedNode;
 use tokio::sync::watch;
 use tokio_postgres::{Client, NoTls};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use api::requests::{CommandOutcome, FailoverBody};
+use fault_matrix::fault::{self, process};
 use guard::tree;
-use playground::fault::{self, process};
 use playground::layout::PlannedNode;
 use tokio_postgres::{Client, NoTls};
 

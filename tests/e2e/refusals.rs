@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, sql_beside, wait_until};

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use api::Status;
+use fault_matrix::fault::kill_node;
 use host_config::store::StoreSection;
-use playground::fault::kill_node;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, run_test, sql_beside, try_tanist, wait_until};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, run_test, sql_beside, tanist, wait_until};

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 

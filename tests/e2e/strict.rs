@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use playground::fault::process::{ProcessTarget, find, freeze};
+use fault_matrix::fault::process::{ProcessTarget, find, freeze};
 use tokio_postgres::{Client, NoTls};
 
 use crate::harness::{TestCluster, run_test, wait_until};
@@ -72,7 +72,7 @@ fn strict_reads_wait_while_nobody_stands_by_the_leader_and_ride_through_failover
         reader.batch_execute("SELECT 3").await.unwrap();
         cluster.whole().await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
-        playground::fault::kill_node(&cluster.stage, &leader);
+        fault_matrix::fault::kill_node(&cluster.stage, &leader);
         cluster.next_term(term).await;
         reader.batch_execute("SELECT 4").await.unwrap();
         cluster.stage.start(&leader).unwrap();

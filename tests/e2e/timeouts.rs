@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
+use fault_matrix::fault;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use playground::fault;
 use playground::layout::PlannedNode;
 use tokio_postgres::error::SqlState;
 

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use playground::fault;
+use fault_matrix::fault;
 use serde_json::Value;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, wait_until};

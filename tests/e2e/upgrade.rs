@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use fault_matrix::fault;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use playground::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 

@@ -1,6 +1,6 @@
 //! Two data nodes and a witness that keeps WAL: every promise of three nodes, in `quorum`.
 
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::{ClusterOptions, PlannedNode};
 
 use crate::harness::{TestCluster, may_be_root, run_test};

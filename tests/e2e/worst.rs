@@ -4,7 +4,7 @@ use api::requests::{CommandOutcome, NewStoreBody};
 use api::{Client, ClientError};
 use drill::load::{CLIENTS, INSERT_LIMIT, PAUSE, WriteLoad, WriterOptions};
 use drill::verdict::examine;
-use playground::fault;
+use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, wait_until_async};

@@ -8,7 +8,7 @@ use api::requests::FaultSupport;
 use api::status::MemberStatus;
 use api::{Client, ClientError, Status, endpoints};
 use playground::LocalCluster;
-use playground::fault::clock;
+use playground::clock;
 
 use crate::error::DrillError;
 use crate::plan::{Fault, Step};

@@ -14,7 +14,7 @@ use api::endpoints;
 use api::requests::{FaultBody, SwitchoverBody};
 use api::status::MemberStatus;
 use api::times::millis;
-use playground::fault::clock::Clock;
+use playground::clock::Clock;
 use playground::{HEALTHY_LIMIT, LocalCluster, PlaygroundError};
 
 use crate::cluster::{InitialState, TargetCluster};

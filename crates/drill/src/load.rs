@@ -148,11 +148,11 @@ impl Writer {
 }
 
 /// The result of a statement that had a time limit.
-pub(crate) type TimedResult<T> = Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>;
+pub type TimedResult<T> = Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>;
 
 /// What a result says of the write: a server that refused it did not do it,
 /// unless it was being shut down while the commit waited.
-pub(crate) fn commit_outcome<T>(done: &TimedResult<T>) -> CommitOutcome {
+pub fn commit_outcome<T>(done: &TimedResult<T>) -> CommitOutcome {
     let is_refusal = |code: &SqlState| matches!(code.code(), "25006" | "57P03" | "53300");
     match done {
         Ok(Ok(_)) => CommitOutcome::Acknowledged,

@@ -124,7 +124,7 @@ impl ConnectTarget {
     ///
     /// # Errors
     /// That nobody answered.
-    pub(crate) async fn reach(&self, limit: Duration) -> Result<Client, String> {
+    pub async fn reach(&self, limit: Duration) -> Result<Client, String> {
         let began = Instant::now();
         loop {
             if let Some(client) = self.connect().await {

@@ -190,12 +190,6 @@ impl Controller {
         speaks.then_some(report)
     }
 
-    /// The deed under way.
-    #[must_use]
-    pub fn running(&self) -> Option<&Action> {
-        self.running.as_ref()
-    }
-
     /// Whether we lead with a disk that hangs.
     fn is_held_up(&self, now: Time) -> bool {
         self.facts.stalled && self.view(now, 0).i_lead()

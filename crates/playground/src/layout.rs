@@ -124,7 +124,7 @@ impl Plan {
         self.nodes.iter().find(|n| n.name.as_str() == name)
     }
 
-    pub(crate) fn isolated_network(&self) -> Result<Network, PlaygroundError> {
+    pub fn isolated_network(&self) -> Result<Network, PlaygroundError> {
         self.network.ok_or_else(|| PlaygroundError::Network("this cluster was made without --isolate".into()))
     }
 

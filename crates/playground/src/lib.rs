@@ -1,15 +1,15 @@
 //! A whole cluster on one machine, for `tanist playground`, `tanist demo` and the tests.
 //!
 //! [`layout::ClusterOptions`] become a [`layout::Plan`] of ports and directories. A [`LocalCluster`] creates the files of that
-//! plan, and starts and stops its processes, optionally in network namespaces ([`netns`]). [`fault`] breaks a
-//! running cluster through process IDs, links and files.
+//! plan, and starts and stops its processes, optionally in network namespaces ([`netns`]). [`clock`] shifts the
+//! time of a node for drills.
 //!
 //! Layers, from the bottom up: `error`; `netns` and `processes`; `layout`; `provision`; `local_cluster`; `document`
-//! and `fault`.
+//! and `clock`.
 
+pub mod clock;
 mod document;
 mod error;
-pub mod fault;
 pub mod layout;
 mod local_cluster;
 pub mod netns;

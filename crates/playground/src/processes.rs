@@ -33,7 +33,7 @@ pub fn running(verb: &str, config: &str) -> Option<i32> {
 }
 
 /// Sends a signal; `false` if that failed.
-pub(crate) fn send(pid: i32, signal: Signal) -> bool {
+pub fn send(pid: i32, signal: Signal) -> bool {
     kill(Pid::from_raw(pid), signal).is_ok()
 }
 

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use cluster::Durability;
-use playground::fault::link::Direction;
-use playground::fault::process::ProcessTarget;
+
+use crate::fault::link::Direction;
+use crate::fault::process::ProcessTarget;
 
 /// How long a link is cut, a disk full or hung, and a clock wrong.
 const CUT: Duration = Duration::from_secs(8);

@@ -9,15 +9,15 @@ use api::requests::{SwitchoverBody, TagsBody};
 use api::status::MemberStatus;
 use api::{Status, endpoints};
 use cluster::Durability;
-use drill::keys;
-use drill::keys::KeyWorkload;
 use drill::load::{WriteLoad, WriterOptions, prepare};
-use playground::fault::disk::Disk;
-use playground::fault::process::ProcessTarget;
-use playground::fault::{disk, process};
 use playground::layout::{ClusterOptions, NODES, PlannedNode};
 use playground::{LocalCluster, PlaygroundError, dir_error};
 
+use crate::fault::disk::Disk;
+use crate::fault::process::ProcessTarget;
+use crate::fault::{disk, process};
+use crate::keys;
+use crate::keys::KeyWorkload;
 use crate::options::RunOptions;
 
 /// Longest that a cluster may take to be whole after its fault has ended.

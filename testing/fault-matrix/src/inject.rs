@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 
 use cluster::Durability;
 use playground::PlaygroundError;
-use playground::fault::clock::Clock;
-use playground::fault::link::Direction;
-use playground::fault::process::{FreezeFault, ProcessTarget};
-use playground::fault::{clock, disk, link, power, process};
+use playground::clock;
+use playground::clock::Clock;
 use playground::layout::PlannedNode;
 use tokio::task::block_in_place;
 
 use crate::cell::{Cell, Fault, ProcessFault, TargetRole};
+use crate::fault::link::Direction;
+use crate::fault::process::{FreezeFault, ProcessTarget};
+use crate::fault::{disk, link, power, process};
 use crate::harness::Harness;
 
 /// After so long a service manager starts a guard again that was killed.
@@ -91,7 +92,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
     block_in_place(|| drop(active));
     match cell.fault {
-        Fault::CutOff => playground::fault::heal(&harness.stage, &victim.node).map_err(words)?,
+        Fault::CutOff => crate::fault::heal(&harness.stage, &victim.node).map_err(words)?,
         Fault::Clock(_) => victim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
         Fault::Process(..)
         | Fault::CutFromOne
@@ -137,7 +138,7 @@ fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault,
                 ProcessFault::Stop(_) => Ok(ActiveFault::Still(process::freeze(&pids))),
             }
         }
-        Fault::CutOff => playground::fault::cut(stage, node).map(|()| ActiveFault::Nothing).map_err(words),
+        Fault::CutOff => crate::fault::cut(stage, node).map(|()| ActiveFault::Nothing).map_err(words),
         Fault::CutFromOne => cut(&victim.one_other(cell), Direction::Both),
         Fault::CutOneWay(direction) => cut(&victim.others, direction),
         Fault::PortClosed => {

@@ -13,11 +13,10 @@ use checker::CommitOutcome;
 use checker::append::Append;
 use checker::invariant::append::Lists;
 use checker::register::{RegisterAccess, RegisterOperation};
+use drill::load::commit_outcome;
+use drill::server::ConnectTarget;
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
-
-use crate::load::commit_outcome;
-use crate::server::ConnectTarget;
 
 /// Registers at a time, each with a writer and a reader.
 const REGISTERS: u32 = 2;

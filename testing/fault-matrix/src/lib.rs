@@ -5,19 +5,23 @@
 //!
 //! ```text
 //!   cell.rs     what is broken, on which node, for how long
+//!   fault/      the faults themselves
+//!   keys.rs     the register and list workloads
 //!   options.rs  which cells to run, and where
 //!   harness.rs  the cluster under test, its disks and its load
 //!   inject.rs   begins, holds and ends the fault of one cell
 //!   verify.rs   compares what clients were told with what the members hold
-//!   ledger.rs   one result for each cell that was run, and the table of them
+//!   results.rs  one result for each cell that was run, and the table of them
 //! ```
 //!
 //! Asserts what must never happen, and that the cluster heals; reports times, and only
 //! holds them to outer bounds.
 
 mod cell;
+pub mod fault;
 mod harness;
 mod inject;
+mod keys;
 mod options;
 pub mod results;
 mod run;

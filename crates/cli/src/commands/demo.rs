@@ -11,8 +11,8 @@ use api::requests::SwitchoverBody;
 use checker::{History, gap};
 use drill::load::{CLIENTS, WriteLoad, prepare};
 use drill::verdict::{Findings, examine};
+use playground::LocalCluster;
 use playground::layout::{ClusterOptions, DEMO_MARK, PlannedNode};
-use playground::{LocalCluster, fault};
 
 use crate::globals::Globals;
 use crate::output::{self, millis};
@@ -127,12 +127,12 @@ impl Demo {
         let leader = self.leader().await?;
         self.log(&format!("kill -9 of the postmaster of {}", leader.name));
         let began = self.load.elapsed();
-        fault::kill_postmaster(&self.stage, &leader);
+        self.stage.kill_postmaster(&leader);
         self.settle("postmaster", began, &leader).await?;
         let leader = self.leader().await?;
         self.log(&format!("every process of {} killed at once", leader.name));
         let began = self.load.elapsed();
-        fault::kill_node(&self.stage, &leader);
+        self.stage.kill(&leader);
         self.settle("node", began, &leader).await?;
         self.log(&format!("{} is started again", leader.name));
         self.stage.start(&leader)?;

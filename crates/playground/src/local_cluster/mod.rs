@@ -285,8 +285,13 @@ impl LocalCluster {
         self.kill(node);
     }
 
+    /// Kills only the postmaster with SIGKILL, and returns whether one was running.
+    pub fn kill_postmaster(&self, node: &PlannedNode) -> bool {
+        self.pids(node).postmaster.is_some_and(|pid| send(pid, Signal::SIGKILL))
+    }
+
     /// Kills every process of a node with SIGKILL.
-    pub(crate) fn kill(&self, node: &PlannedNode) {
+    pub fn kill(&self, node: &PlannedNode) {
         let pids = self.pids(node);
         let tree = guard::tree::pids(&self.plan.node_dir(node).join("pgdata"));
         for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {

@@ -12,8 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
-
-use crate::error::{PlaygroundError, dir_error};
+use playground::{PlaygroundError, dir_error};
 
 /// Room on one, in bytes; the file takes only what is used.
 const ROOM_BYTES: u64 = 2 << 30;

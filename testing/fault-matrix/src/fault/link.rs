@@ -7,9 +7,9 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::error::PlaygroundError;
-use crate::layout::PlannedNode;
-use crate::local_cluster::LocalCluster;
+use playground::LocalCluster;
+use playground::PlaygroundError;
+use playground::layout::PlannedNode;
 
 /// The table that holds our rules and nothing else.
 const TABLE: &str = "tanist_faults";

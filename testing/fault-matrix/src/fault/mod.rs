@@ -1,23 +1,20 @@
-//! Faults, made from outside as the world makes them: by pid, by link, by disk
-//! and by clock. One kind, one file; one that lasts is a value, and ends when
-//! that is dropped.
+//! Faults that are injected from outside a node: into its processes, links and disks. A lasting fault is a value,
+//! and ends when that is dropped. The end-to-end tests use them too.
 
-pub mod clock;
 pub mod disk;
 pub mod link;
 pub mod power;
 pub mod process;
 
 use nix::sys::signal::Signal;
-
-use crate::error::PlaygroundError;
-use crate::layout::PlannedNode;
-use crate::local_cluster::LocalCluster;
-use crate::processes::send;
+use playground::LocalCluster;
+use playground::PlaygroundError;
+use playground::layout::PlannedNode;
+use playground::processes::send;
 
 /// `kill -9` of the postmaster alone.
 pub fn kill_postmaster(stage: &LocalCluster, node: &PlannedNode) -> bool {
-    stage.pids(node).postmaster.is_some_and(|pid| send(pid, Signal::SIGKILL))
+    stage.kill_postmaster(node)
 }
 
 /// Every process of a node at once, as when its host is lost.

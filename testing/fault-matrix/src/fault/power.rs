@@ -1,10 +1,11 @@
 //! Power is lost on every host at once: everybody is dead in an instant, and what
 //! was not synced is gone.
 
+use playground::LocalCluster;
+use playground::PlaygroundError;
+
 use super::disk::Disk;
 use super::process::{self, ProcessTarget};
-use crate::error::PlaygroundError;
-use crate::local_cluster::LocalCluster;
 
 /// Kills everything, and has the disks forget what was not synced.
 ///

@@ -3,10 +3,9 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
-
-use crate::layout::PlannedNode;
-use crate::local_cluster::LocalCluster;
-use crate::processes::send;
+use playground::LocalCluster;
+use playground::layout::PlannedNode;
+use playground::processes::send;
 
 /// Which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
