@@ -62,7 +62,7 @@ pub(crate) async fn serve(
     let limit = reactor.config.timeouts.client_login;
     let result = timeout(limit, enter(reactor, login, &mut socket, startup, origin)).await;
     match login.outcome(result, startup, origin) {
-        Ok((may, _open, interrupt)) => session::run(reactor, &mut socket, may, &interrupt).await,
+        Ok((role, _guard, interrupt)) => session::run(reactor, &mut socket, role, &interrupt).await,
         Err(error) => drop(timeout(crate::client::CLOSE_TIMEOUT, socket.write_all(&error)).await),
     }
 }
@@ -122,7 +122,7 @@ async fn enter(
     // First who it is, then whether it may: nobody learns the names of administrators without a password.
     let request = AuthRequest { origin, user: &user, database: CONSOLE_NAMES[1], target: login.target };
     // The proxy's own operating system user can signal it and rewrite its configuration anyway.
-    let may = if user == LOCAL_ADMINISTRATOR && origin.uid == Some(nix::unistd::geteuid().as_raw()) {
+    let role = if user == LOCAL_ADMINISTRATOR && origin.uid == Some(nix::unistd::geteuid().as_raw()) {
         ConsoleRole::Admin
     } else {
         // On its own host the console stays reachable whatever the rules say, and without agents.
@@ -130,16 +130,16 @@ async fn enter(
             auth::check_cluster_hba(&reactor.auth, origin, CONSOLE_NAMES[1], &user).await?;
         }
         auth::authenticate(&reactor.auth, socket, request).await?;
-        may(reactor, &user)?
+        role_of(reactor, &user)?
     };
-    tracing::info!(user, ?may, "an administrator is at the console");
+    tracing::info!(user, may = ?role, "an administrator is at the console");
     let told = STARTUP_PARAMETERS.map(|(name, value)| (name.to_string(), value.to_string()));
-    let (open, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
+    let (guard, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
     login.end_login();
     let mut out = Vec::new();
-    auth::greeting(&mut out, told.iter().map(|(n, v)| (n, v)), open.1, &secret);
+    auth::greeting(&mut out, told.iter().map(|(n, v)| (n, v)), guard.1, &secret);
     socket.write_all(&out).await?;
-    Ok((may, open, interrupt))
+    Ok((role, guard, interrupt))
 }
 
 /// The user name that needs no password on a Unix socket if the client runs as the same user as the proxy.
@@ -157,7 +157,7 @@ const STARTUP_PARAMETERS: [(&str, &str); 8] = [
     ("standard_conforming_strings", "on"),
 ];
 
-fn may(reactor: &Reactor, user: &str) -> Result<ConsoleRole, LoginError> {
+fn role_of(reactor: &Reactor, user: &str) -> Result<ConsoleRole, LoginError> {
     let admin = &reactor.config.admin;
     let named = |list: &[String]| list.iter().any(|u| u == user);
     match (named(&admin.users), named(&admin.stats_users)) {

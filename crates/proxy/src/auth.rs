@@ -85,23 +85,23 @@ pub enum LoginError {
 }
 
 impl From<getrandom::Error> for LoginError {
-    fn from(e: getrandom::Error) -> LoginError {
-        LoginError::new("58000", format!("no random bytes: {e}"))
+    fn from(e: getrandom::Error) -> Self {
+        Self::new("58000", format!("no random bytes: {e}"))
     }
 }
 
 impl From<io::Error> for LoginError {
-    fn from(e: io::Error) -> LoginError {
+    fn from(e: io::Error) -> Self {
         if e.kind() == io::ErrorKind::InvalidData {
-            return LoginError::new("08P01", "invalid message length during authentication");
+            return Self::new("08P01", "invalid message length during authentication");
         }
-        LoginError::Gone
+        Self::Gone
     }
 }
 
 impl LoginError {
-    pub fn new(code: &'static str, message: impl Into<String>) -> LoginError {
-        LoginError::Rejected(code, message.into())
+    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
+        Self::Rejected(code, message.into())
     }
 }
 
@@ -346,10 +346,7 @@ async fn send(socket: &mut BufferedSocket, message: Authentication<'_>) -> io::R
 async fn expect(socket: &mut BufferedSocket, what: &str, bytes_max: u64) -> Result<Vec<u8>, LoginError> {
     let (tag, body) = socket.message(bytes_max).await?;
     if tag != front::PASSWORD {
-        return Err(LoginError::Rejected(
-            "08P01",
-            format!("expected {what} response, got message type {tag}"),
-        ));
+        return Err(LoginError::new("08P01", format!("expected {what} response, got message type {tag}")));
     }
     Ok(body)
 }

@@ -104,8 +104,8 @@ impl Client {
         socket: BufferedSocket,
         session: Session,
         (control, info): (Rc<ClientControl>, Rc<ClientInfo>),
-    ) -> Client {
-        Client {
+    ) -> Self {
+        Self {
             ctx,
             pool,
             socket,
@@ -285,10 +285,8 @@ impl Client {
             ServerStep::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
             ServerStep::Broken => {
                 self.server = None;
-                self.send_diagnostic(
-                    cx,
-                    &Diagnostic::fatal("08P01", "the server says what it can't: the connection was closed"),
-                );
+                let message = "the server says what it can't: the connection was closed";
+                self.send_diagnostic(cx, &Diagnostic::fatal("08P01", message));
                 Err(SessionEnd)
             }
             ServerStep::End => {
@@ -438,10 +436,8 @@ impl Client {
         }
         let said = self.socket.input.filled().len();
         let Some(held) = HeldBytes::take(&self.ctx.pooler.global, said, hold.bytes_max) else {
-            self.refuse(
-                "53200",
-                "the statements that wait for a connection to a server take too much memory",
-            );
+            let message = "the statements that wait for a connection to a server take too much memory";
+            self.refuse("53200", message);
             return Ok(());
         };
         self.socket.input.park();

@@ -58,29 +58,29 @@ impl Config {
     ///
     /// # Errors
     /// `File`, or `Foreign` for one of PgBouncer's, in one sentence.
-    pub fn load(path: &Path) -> Result<Config, ConfigError> {
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let unreadable = |e: std::io::Error| FileError::unreadable(path, &e);
         let wrong = |why: String| FileError::wrong(path, why);
         let config = if path.extension().is_some_and(|end| end == "ini") {
             let import = pgbouncer::import(path)?;
             import.warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", path.display()));
-            let mut config = Config::parse(&import.toml, path)?;
+            let mut config = Self::parse(&import.toml, path)?;
             config.assign_only_server();
             config
         } else {
-            Config::parse(&text_file::read_at_most(path, FILE_BYTES_MAX).map_err(unreadable)?, path)?
+            Self::parse(&text_file::read_at_most(path, FILE_BYTES_MAX).map_err(unreadable)?, path)?
         };
         forced_user::check_file(&config, &File::open(path).map_err(unreadable)?).map_err(wrong)?;
-        Ok(Config { path: Some(path.to_owned()), ..config })
+        Ok(Self { path: Some(path.to_owned()), ..config })
     }
 
     /// Reads and checks what stands in a file.
     ///
     /// # Errors
     /// `Wrong`, in one sentence.
-    pub fn parse(text: &str, path: &Path) -> Result<Config, FileError> {
+    pub fn parse(text: &str, path: &Path) -> Result<Self, FileError> {
         let wrong = |why: String| FileError::wrong(path, why);
-        let config: Config = toml::from_str(text).map_err(|e| wrong(text_file::toml_error(text, &e)))?;
+        let config: Self = toml::from_str(text).map_err(|e| wrong(text_file::toml_error(text, &e)))?;
         config.check().map_err(wrong)?;
         Ok(config)
     }
@@ -89,7 +89,7 @@ impl Config {
     ///
     /// # Errors
     /// `Wrong`: it asks for none, or has a certificate without its key.
-    pub fn of_host(host: &host_config::HostConfig, path: &Path) -> Result<Config, FileError> {
+    pub fn of_host(host: &host_config::HostConfig, path: &Path) -> Result<Self, FileError> {
         let wrong = |why: &str| FileError::wrong(path, why);
         let ports = host.proxy.as_ref().ok_or_else(|| wrong("it has no [proxy]"))?;
         let tls = match (&ports.cert, &ports.key) {
@@ -115,13 +115,13 @@ impl Config {
             server_tls: !local && host.address != "localhost",
             server_ca: host.postgres_tls.as_ref().map(|own| own.ca.clone()),
         };
-        let config = Config {
+        let config = Self {
             listen: on(ports.write_port),
             listen_read: on(ports.read_port),
             zone: host.zone.clone(),
             cluster: Some(cluster),
             tls,
-            ..Config::default()
+            ..Self::default()
         };
         config.check().map_err(|why| wrong(&why))?;
         Ok(config)
@@ -191,9 +191,9 @@ impl Config {
 #[cfg(test)]
 impl Config {
     /// Parses `lines` as part of a file that trusts all clients and has one server.
-    pub(crate) fn for_test(lines: &str) -> Result<Config, String> {
+    pub(crate) fn for_test(lines: &str) -> Result<Self, String> {
         let text = format!("auth.kind = \"trust\"\n{lines}\n[[server]]\naddress = \"db:5432\"\n");
-        Config::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
+        Self::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
     }
 }
 

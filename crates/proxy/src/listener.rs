@@ -55,8 +55,8 @@ pub struct ListenerOptions {
 impl Acceptor {
     /// An acceptor for the thread of `reactor`.
     #[must_use]
-    pub fn new(reactor: Rc<Reactor>, options: ListenerOptions) -> Acceptor {
-        Acceptor { reactor, options, tls: None }
+    pub fn new(reactor: Rc<Reactor>, options: ListenerOptions) -> Self {
+        Self { reactor, options, tls: None }
     }
 
     /// Serves one socket from its first byte to its last.
@@ -198,7 +198,7 @@ impl Acceptor {
         if is_console(startup.database()) {
             return admin::serve(&self.reactor, login, socket, &startup, &origin).await;
         }
-        if socket.stream().is_unix() && self.reactor.pooler.global.gates.stop() != ShutdownMode::No {
+        if socket.stream().is_unix() && self.reactor.pooler.global.admin.stop() != ShutdownMode::No {
             let _ = refuse::<()>(&mut socket, "57P03", "the proxy is shutting down").await;
             return;
         }

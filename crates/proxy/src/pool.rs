@@ -109,13 +109,13 @@ pub struct Pool {
 
 impl Pool {
     #[must_use]
-    pub fn new(ctx: &Rc<PoolContext>, key: PoolKey) -> Rc<Pool> {
+    pub fn new(ctx: &Rc<PoolContext>, key: PoolKey) -> Rc<Self> {
         let config: &Config = &ctx.config;
         let entry = config.database(&key.database);
         let dbname = entry.dbname(&key.database).to_string();
         let share = ctx.global.share(&key, config.pool_size(&key.database, &key.user));
         let idle = IdleServers::new(share.clone(), ctx.index);
-        Rc::new(Pool {
+        Rc::new(Self {
             strict: Cell::new(entry.is_strict(config)),
             wants: Cell::new(RouteRequest::of(config, &key.database, key.target)),
             dbname: RefCell::new(dbname),
@@ -129,7 +129,7 @@ impl Pool {
             shed: RefCell::default(),
             warm: WarmServers::default(),
             lock_watch: LockWatch::new(),
-            paused: Cell::new(ctx.global.gates.is_paused(&key.database)),
+            paused: Cell::new(ctx.global.admin.is_paused(&key.database)),
             yielded: Cell::new(Instant::now()),
             age: Cell::new(config.age(&key.database)),
             reserve: Cell::new(config.reserve(&key.database, &key.user)),
@@ -197,7 +197,7 @@ impl Pool {
     }
 
     /// Stands in the queue; `control` is told when something came of it.
-    pub fn wait(self: &Rc<Pool>, control: &Rc<ClientControl>) -> Rc<Waiter> {
+    pub fn wait(self: &Rc<Self>, control: &Rc<ClientControl>) -> Rc<Waiter> {
         let waiter = Waiter::new(control);
         self.waiters.borrow_mut().push_back(waiter.clone());
         self.pump();
@@ -205,7 +205,7 @@ impl Pool {
     }
 
     /// A connection, as soon as there is one, in the order of the queue.
-    pub async fn get(self: &Rc<Pool>) -> Result<Box<PooledServer>, ConnectError> {
+    pub async fn get(self: &Rc<Self>) -> Result<Box<PooledServer>, ConnectError> {
         if let Some(server) = self.try_get(None) {
             return Ok(server);
         }
@@ -222,7 +222,7 @@ impl Pool {
     }
 
     /// Gives a connection back. It goes to the next in the queue, or rests.
-    pub fn give_back(self: &Rc<Pool>, mut server: Box<PooledServer>) {
+    pub fn give_back(self: &Rc<Self>, mut server: Box<PooledServer>) {
         let Some(ctx) = self.ctx.upgrade() else { return };
         let admitted = ctx.routing.borrow().admits(self.wants.get(), &server.address);
         server.in_use = None;
@@ -271,7 +271,7 @@ impl Pool {
     }
 
     /// Gives a connection back that one client had for all its life: what only it could know goes.
-    pub async fn reset(self: Rc<Pool>, mut server: Box<PooledServer>) {
+    pub async fn reset(self: Rc<Self>, mut server: Box<PooledServer>) {
         let Some(ctx) = self.context() else { return };
         let reset = async {
             server.reset().await?;
@@ -287,12 +287,12 @@ impl Pool {
     }
 
     /// Serves the queue with what there is, here and on other threads, and opens what is missing.
-    pub fn pump(self: &Rc<Pool>) {
+    pub fn pump(self: &Rc<Self>) {
         self.serve(true);
     }
 
     /// Serves the queue; unless it `asks` other threads, what is missing is opened at once.
-    pub(crate) fn serve(self: &Rc<Pool>, asks: bool) {
+    pub(crate) fn serve(self: &Rc<Self>, asks: bool) {
         let Some(ctx) = self.ctx.upgrade() else { return };
         loop {
             self.drop_gone();
@@ -325,7 +325,7 @@ impl Pool {
         self.waiters.borrow_mut().retain(|w| !w.gone.get());
     }
 
-    fn open_missing(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+    fn open_missing(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         loop {
             let full = self.share.taken() >= self.max_size();
             let missing = !full && self.wanting() > self.opening.get();
@@ -336,7 +336,7 @@ impl Pool {
     }
 
     /// Begins to open one connection more, if that may be now.
-    pub(crate) fn open_one(self: &Rc<Pool>, ctx: &Rc<PoolContext>) -> bool {
+    pub(crate) fn open_one(self: &Rc<Self>, ctx: &Rc<PoolContext>) -> bool {
         if !self.may_open(ctx) {
             return false;
         }
@@ -357,7 +357,7 @@ impl Pool {
         true
     }
 
-    pub(crate) fn open(self: &Rc<Pool>, ctx: &Rc<PoolContext>, address: &Rc<str>, slot: PoolSlot) {
+    pub(crate) fn open(self: &Rc<Self>, ctx: &Rc<PoolContext>, address: &Rc<str>, slot: PoolSlot) {
         self.opening.set(self.opening.get() + 1);
         let (login, opening) = (ctx.log_in(), LoadGuard::login(&ctx.loads.of(address)));
         let (pool, ctx, address) = (self.clone(), ctx.clone(), address.clone());
@@ -365,7 +365,7 @@ impl Pool {
             let begun = Instant::now();
             let opened = tokio::select! {
                 opened = open::open(&ctx, &pool, address.clone(), slot) => opened,
-                refusal = pool.given_up(&ctx, &address) => Err(refusal),
+                error = pool.given_up(&ctx, &address) => Err(error),
             };
             drop((login, opening));
             pool.opening.set(pool.opening.get() - 1);
@@ -376,15 +376,15 @@ impl Pool {
                     pool.opened(server);
                     None
                 }
-                Err(refusal) => {
-                    tracing::debug!(database = %pool.key.database, why = %refusal.message, "no connection to a server");
-                    if !refusal.ends || refusal.is_connection_failure() {
+                Err(error) => {
+                    tracing::debug!(database = %pool.key.database, why = %error.message, "no connection to a server");
+                    if !error.ends || error.is_connection_failure() {
                         (ctx.on_login_failure)(&address);
-                        open::record_failure(&ctx, &pool, &address, begun, &refusal);
+                        open::record_failure(&ctx, &pool, &address, begun, &error);
                     }
                     // The waiting clients may have been routed elsewhere meanwhile.
-                    if refusal.ends && ctx.routing.borrow().admits(pool.wants.get(), &address) {
-                        pool.login_refused(&refusal);
+                    if error.ends && ctx.routing.borrow().admits(pool.wants.get(), &address) {
+                        pool.login_refused(&error);
                     }
                     Some(pool.backoff.failed(&address, begun, Instant::now()))
                 }
@@ -401,7 +401,7 @@ impl Pool {
         });
     }
 
-    pub(crate) fn opened(self: &Rc<Pool>, server: Box<PooledServer>) {
+    pub(crate) fn opened(self: &Rc<Self>, server: Box<PooledServer>) {
         self.share.parameters.opened(&server.backend.reported);
         if self.is_retired(&server) {
             return;
@@ -412,7 +412,7 @@ impl Pool {
     }
 
     /// A place for a connection to `address` that is for one client only, if there is room; an idle one makes room.
-    pub(crate) fn take_slot(self: &Rc<Pool>, address: &Rc<str>) -> Option<PoolSlot> {
+    pub(crate) fn take_slot(self: &Rc<Self>, address: &Rc<str>) -> Option<PoolSlot> {
         let ctx = self.ctx.upgrade()?;
         if self.paused.get() {
             return None;
@@ -429,13 +429,13 @@ impl Pool {
     /// There is one connection more, or it is about to be opened, to a server at `address`.
     pub(crate) fn slot_taken(&self, address: &Rc<str>) {
         self.total.set(self.total.get() + 1);
-        self.share.spread.change(address, 1);
+        self.share.distribution.change(address, 1);
     }
 
     /// A connection is gone, or went to another thread.
     pub(crate) fn slot_freed(&self, address: &Rc<str>) {
         self.total.set(self.total.get() - 1);
-        self.share.spread.change(address, -1);
+        self.share.distribution.change(address, -1);
         let Some(ctx) = self.ctx.upgrade() else { return };
         ctx.global.emptied.notify_waiters();
         ctx.pump_soon();
@@ -457,7 +457,7 @@ impl Pool {
 
     /// The pool of the same user and database for another kind of work.
     #[must_use]
-    pub fn sibling(self: &Rc<Pool>, ctx: &Rc<PoolContext>, target: Target) -> Rc<Pool> {
+    pub fn sibling(self: &Rc<Self>, ctx: &Rc<PoolContext>, target: Target) -> Rc<Self> {
         if self.key.target == target {
             return self.clone();
         }

@@ -69,7 +69,7 @@ pub struct Reactor {
     /// Open consoles, by the process ID in their cancel keys.
     pub consoles: RefCell<BTreeMap<u32, ConsoleEntry>>,
     /// The subscription to the agents; `None` without a cluster.
-    pub follower: Option<Arc<TopologySubscriber>>,
+    pub subscriber: Option<Arc<TopologySubscriber>>,
     pub started: SystemTime,
     pub lifecycle: Lifecycle,
     reachability: Reachability,
@@ -83,7 +83,7 @@ pub struct SharedState {
     pub pool_threads: Arc<Mailboxes<PoolContext>>,
     pub pools: Arc<GlobalPools>,
     pub clients: Arc<GlobalClients>,
-    pub follower: Option<Arc<TopologySubscriber>>,
+    pub subscriber: Option<Arc<TopologySubscriber>>,
     /// Notified when the process is to exit.
     pub stops: Arc<Notify>,
 }
@@ -104,27 +104,27 @@ impl Reactor {
         config: Config,
         secrets: Secrets,
         tls: TlsContexts,
-    ) -> Rc<Reactor> {
-        let SharedState { threads, pool_threads, pools, clients, follower, stops } = shared;
+    ) -> Rc<Self> {
+        let SharedState { threads, pool_threads, pools, clients, subscriber, stops } = shared;
         let config = Rc::new(LiveConfig::new(config));
         let dialer = Dialer {
             config: config.clone(),
             cluster_tls: tls.cluster,
             fixed_tls: RefCell::new(tls.fixed),
-            routes: follower.as_ref().map(|follower| follower.routes()),
+            routes: subscriber.as_ref().map(|subscriber| subscriber.routes()),
         };
-        Rc::new_cyclic(|this: &Weak<Reactor>| {
+        Rc::new_cyclic(|this: &Weak<Self>| {
             let this = this.clone();
             let hook = move |address: &Rc<str>| {
                 this.upgrade().into_iter().for_each(|this| this.on_login_failure(address))
             };
             let pooler = Rc::new(PoolContext::new(index, pool_threads, pools, dialer, Box::new(hook)));
-            Reactor {
+            Self {
                 auth: Authenticator {
                     config: config.clone(),
                     pooler: pooler.clone(),
                     secrets: RefCell::new(Rc::new(secrets)),
-                    cluster_hba: follower.as_ref().map(|follower| follower.hba().clone()),
+                    cluster_hba: subscriber.as_ref().map(|subscriber| subscriber.hba().clone()),
                 },
                 frontend: Rc::new(ClientContext::new(clients, pooler.clone())),
                 threads,
@@ -132,7 +132,7 @@ impl Reactor {
                 pooler,
                 client_tls: RefCell::new(tls.clients),
                 consoles: RefCell::default(),
-                follower,
+                subscriber,
                 started: SystemTime::now(),
                 lifecycle: Lifecycle { stops, ..Lifecycle::default() },
                 reachability: Reachability::default(),
@@ -142,11 +142,11 @@ impl Reactor {
     }
 
     /// From now on this counts. Connections that lead elsewhere now are closed as soon as they are free.
-    pub fn reconfigure(self: &Rc<Reactor>, new: &'static Config) {
+    pub fn reconfigure(self: &Rc<Self>, new: &'static Config) {
         let old = self.config.replace(new);
         self.pooler.reconfigure(old, new);
-        if let Some(follower) = &self.follower {
-            follower.leases().want(new.needs_leases());
+        if let Some(subscriber) = &self.subscriber {
+            subscriber.leases().want(new.needs_leases());
         }
         if new.cluster.is_none() {
             self.reroute_fixed();
@@ -157,11 +157,12 @@ impl Reactor {
     }
 
     /// Runs what nobody asks for: follows the cluster, serves queues, does jobs of other threads, lets time pass.
-    pub async fn run(self: Rc<Reactor>, mut inbox: Inbox<Reactor>, mut pool_inbox: Inbox<PoolContext>) {
+    pub async fn run(self: Rc<Self>, mut inbox: Inbox<Self>, mut pool_inbox: Inbox<PoolContext>) {
         let mut routes = self.pooler.dialer.routes.clone();
-        if let Some(follower) = &self.follower {
-            follower.leases().want(self.config.needs_leases());
-            tokio::task::spawn_local(follow_leases(Rc::downgrade(&self.frontend), follower.leases().held()));
+        if let Some(subscriber) = &self.subscriber {
+            subscriber.leases().want(self.config.needs_leases());
+            let held = subscriber.leases().held();
+            tokio::task::spawn_local(follow_leases(Rc::downgrade(&self.frontend), held));
         }
         let (mut jobs, mut pool_jobs) = (Vec::new(), Vec::new());
         let mut ticks = tokio::time::interval(TICK);
@@ -215,7 +216,7 @@ impl Reactor {
         }
     }
 
-    fn tick(self: &Rc<Reactor>, tidy: bool) {
+    fn tick(self: &Rc<Self>, tidy: bool) {
         self.pooler.tick(tidy);
         if tidy {
             self.frontend.check_servers();

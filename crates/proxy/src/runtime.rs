@@ -49,26 +49,26 @@ fn runtime() -> Result<LocalRuntime, RunError> {
 }
 
 async fn serve(config: Arc<Config>) -> Result<(), RunError> {
-    let parts = ReactorBuilder::of(config.clone())?;
+    let builder = ReactorBuilder::of(config.clone())?;
     rds_iam::prepare(&config).await?;
     let signals =
         Signals::install().map_err(|e| RunError::File(format!("could not install signal handlers: {e}")))?;
     let listeners = tcp::listen_all(&config).await?;
     let unix = unix::open_all(&config)?;
-    let follower =
-        parts.agents().map(|(identity, agents)| Arc::new(TopologySubscriber::start(identity, agents)));
+    let subscriber =
+        builder.agents().map(|(identity, agents)| Arc::new(TopologySubscriber::start(identity, agents)));
     let count = if config.threads == 0 { default_threads() } else { config.threads };
     let (threads, inboxes) = ReactorMailboxes::new(count);
     let (pool_threads, pool_inboxes) = Mailboxes::new(count);
     let (threads, pool_threads, pools) = (Arc::new(threads), Arc::new(pool_threads), GlobalPools::new(count));
-    let clients = Arc::new(GlobalClients::new(count, follower.clone()));
-    let shared = SharedState { threads, pool_threads, pools, clients, follower, stops: Arc::default() };
+    let clients = Arc::new(GlobalClients::new(count, subscriber.clone()));
+    let shared = SharedState { threads, pool_threads, pools, clients, subscriber, stops: Arc::default() };
     let mut inboxes = inboxes.into_iter().zip(pool_inboxes).enumerate();
     let (_, (inbox, pool_inbox)) =
         inboxes.next().ok_or_else(|| RunError::File("there is no thread".to_string()))?;
-    let reactor = parts.reactor(0, &shared)?;
+    let reactor = builder.reactor(0, &shared)?;
     let others: Vec<JoinHandle<()>> = inboxes
-        .map(|(index, inboxes)| parts.clone().begin(index, shared.clone(), inboxes))
+        .map(|(index, inboxes)| builder.clone().begin(index, shared.clone(), inboxes))
         .collect::<Result<_, _>>()?;
     tokio::task::spawn_local(reactor.clone().run(inbox, pool_inbox));
     for (listener, target, balancers) in listeners {
@@ -88,7 +88,7 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     metrics::serve(&config, &reactor).await?;
     tokio::task::spawn_local(presence::report_status(reactor.clone()));
     tokio::task::spawn_local(signals.handle_signals(reactor.clone()));
-    if let Some(identity) = parts.identity.clone() {
+    if let Some(identity) = builder.identity.clone() {
         tokio::task::spawn_local(follow_files(identity, reactor.clone()));
     }
     reactor.ended().await;
@@ -125,7 +125,7 @@ struct ReactorBuilder {
 }
 
 impl ReactorBuilder {
-    fn of(config: Arc<Config>) -> Result<ReactorBuilder, RunError> {
+    fn of(config: Arc<Config>) -> Result<Self, RunError> {
         let identity = config.cluster.as_ref().map(identity).transpose()?;
         let common = SharedSecrets::load(&config).map_err(RunError::File)?;
         let server_tls = match (&config.rds, &identity, &config.cluster) {
@@ -137,13 +137,8 @@ impl ReactorBuilder {
         getrandom::fill(&mut mock).map_err(|e| RunError::File(format!("no random bytes: {e}")))?;
         let tls = config.tls.as_ref().map(TlsTerminator::load).transpose()?;
         let fixed = Connector::load(&config.server_tls).map_err(RunError::File)?;
-        Ok(ReactorBuilder {
-            identity,
-            common,
-            mock,
-            tls: TlsContexts { clients: tls, cluster: server_tls, fixed },
-            config,
-        })
+        let tls = TlsContexts { clients: tls, cluster: server_tls, fixed };
+        Ok(Self { config, identity, common, mock, tls })
     }
 
     /// The proxy's identity and the agents' addresses; `None` without a cluster.

@@ -38,13 +38,13 @@ pub struct QueryError {
 
 impl QueryError {
     /// Reads the body of an ErrorResponse.
-    fn read(body: &[u8]) -> QueryError {
+    fn read(body: &[u8]) -> Self {
         let field = |key| wire::back::field_text(body, key).into_owned();
-        QueryError { code: field(b'C'), message: field(b'M') }
+        Self { code: field(b'C'), message: field(b'M') }
     }
 
     /// The server's error inside an I/O error, if there is one.
-    pub fn of(error: &io::Error) -> Option<&QueryError> {
+    pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
 
@@ -76,14 +76,14 @@ impl ConnectError {
 
     /// One that ends the client's connection.
     #[must_use]
-    pub fn fatal(code: &str, message: impl Into<String>) -> ConnectError {
-        ConnectError { ends: true, ..ConnectError::for_now(code, message) }
+    pub fn fatal(code: &str, message: impl Into<String>) -> Self {
+        Self { ends: true, ..Self::for_now(code, message) }
     }
 
     /// One after which the client may try again.
     #[must_use]
-    pub fn for_now(code: &str, message: impl Into<String>) -> ConnectError {
-        ConnectError { code: code.to_string(), message: message.into(), ends: false }
+    pub fn for_now(code: &str, message: impl Into<String>) -> Self {
+        Self { code: code.to_string(), message: message.into(), ends: false }
     }
 }
 
@@ -109,8 +109,8 @@ impl ServerConnection {
         address: Rc<str>,
         key: (u32, Vec<u8>),
         opened: Instant,
-    ) -> ServerConnection {
-        ServerConnection { is_local: socket.stream().is_local(), socket, backend, address, key, opened }
+    ) -> Self {
+        Self { is_local: socket.stream().is_local(), socket, backend, address, key, opened }
     }
 
     /// Whether an idle one is still good: nothing has come but notices and settings, and it has not ended.

@@ -108,8 +108,8 @@ pub struct CommandError {
 impl CommandError {
     /// With these words.
     #[must_use]
-    pub fn new(code: &'static str, message: impl Into<String>) -> CommandError {
-        CommandError { code, message: message.into(), detail: String::new() }
+    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), detail: String::new() }
     }
 
     /// Appends it as an error.

@@ -25,14 +25,14 @@ const NAMED_MAX: usize = 5;
 ///
 /// # Errors
 /// 42501 if not.
-pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), CommandError> {
+pub fn allowed(role: ConsoleRole, command: &Command) -> Result<(), CommandError> {
     let looks = match command {
         // The texts of statements may tell more than figures do.
-        Command::Show(show) => *show != ShowTopic::Prepared,
+        Command::Show(topic) => *topic != ShowTopic::Prepared,
         Command::Empty | Command::Setting(..) | Command::One | Command::Ignored(_) => true,
         _ => false,
     };
-    if looks || may == ConsoleRole::Admin {
+    if looks || role == ConsoleRole::Admin {
         return Ok(());
     }
     Err(CommandError::new("42501", "admin access needed: this user is in admin.stats_users only"))
@@ -64,7 +64,7 @@ pub async fn run(
         Command::Disable(database) | Command::Enable(database) => {
             let disables = matches!(command, Command::Disable(_));
             exists(reactor, Some(database))?;
-            reactor.pooler.global.gates.set_disabled(database, disables);
+            reactor.pooler.global.admin.set_disabled(database, disables);
             Ok(if disables { "DISABLE" } else { "ENABLE" })
         }
         Command::Kill(database) => kill(reactor, database).await.map(|()| "KILL"),
@@ -121,7 +121,7 @@ fn pools(reactor: &Reactor, database: Option<&str>) -> Vec<Rc<Pool>> {
 async fn apply(reactor: &Reactor) {
     let here = |reactor: &Rc<Reactor>| {
         for pool in reactor.pooler.pools() {
-            pool.paused.set(reactor.pooler.global.gates.is_paused(&pool.key.database));
+            pool.paused.set(reactor.pooler.global.admin.is_paused(&pool.key.database));
         }
         reactor.frontend.order(ClientSignal::Wake, |_| true);
         reactor.pooler.pump_all();
@@ -137,13 +137,13 @@ async fn pause(
     interrupt: &Interrupt,
 ) -> Result<(), CommandError> {
     exists(reactor, database)?;
-    let gates = &reactor.pooler.global.gates;
-    if gates.all_paused() {
+    let admin = &reactor.pooler.global.admin;
+    if admin.all_paused() {
         return Err(CommandError::new("55000", "already suspended/paused"));
     }
     let fresh = match database {
-        None => gates.set_all_paused(true),
-        Some(name) => gates.pause(name),
+        None => admin.set_all_paused(true),
+        Some(name) => admin.pause(name),
     };
     apply(reactor).await;
     let name = database.map(str::to_string);
@@ -161,7 +161,7 @@ async fn pause(
 
 /// Pauses or resumes all databases for a signal. Unlike PAUSE, it neither waits nor times out.
 pub async fn set_paused(reactor: &Reactor, paused: bool) {
-    if !reactor.pooler.global.gates.set_all_paused(paused) {
+    if !reactor.pooler.global.admin.set_all_paused(paused) {
         return;
     }
     tracing::info!("{} all databases on a signal", if paused { "pausing" } else { "resuming" });
@@ -225,19 +225,19 @@ fn holders_here(reactor: &Reactor, database: Option<&str>) -> Vec<String> {
 
 async fn open_gate(reactor: &Reactor, database: Option<&str>) {
     match database {
-        None => drop(reactor.pooler.global.gates.set_all_paused(false)),
-        Some(name) => reactor.pooler.global.gates.resume(name),
+        None => drop(reactor.pooler.global.admin.set_all_paused(false)),
+        Some(name) => reactor.pooler.global.admin.resume(name),
     }
     apply(reactor).await;
 }
 
 async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), CommandError> {
-    let gates = &reactor.pooler.global.gates;
+    let admin = &reactor.pooler.global.admin;
     match database {
-        None if !gates.all_paused() => {
+        None if !admin.all_paused() => {
             return Err(CommandError::new("55000", "pooler is not paused/suspended"));
         }
-        Some(name) if !gates.is_paused_itself(name) => {
+        Some(name) if !admin.is_paused_itself(name) => {
             exists(reactor, database)?;
             return Err(CommandError::new("55000", format!("database {name} is not paused")));
         }
@@ -250,7 +250,7 @@ async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), Command
 /// Ends all clients of a database; whoever comes waits until RESUME.
 async fn kill(reactor: &Reactor, database: &str) -> Result<(), CommandError> {
     exists(reactor, Some(database))?;
-    reactor.pooler.global.gates.pause(database);
+    reactor.pooler.global.admin.pause(database);
     apply(reactor).await;
     let name = database.to_string();
     let here = move |reactor: &Rc<Reactor>| {

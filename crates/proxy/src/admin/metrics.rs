@@ -125,49 +125,43 @@ async fn sums(threads: &ReactorMailboxes) -> MetricTotals {
 
 pub async fn text(reactor: &Rc<Reactor>) -> String {
     let threads = &reactor.threads;
-    let (sums, object_counts) = (sums(threads).await, show::object_counts(threads).await);
-    let (tallies, done) = (tally::by_key(threads).await, stats::by_database(threads).await);
+    let (totals, objects) = (sums(threads).await, show::object_counts(threads).await);
+    let (by_pool, done) = (tally::by_key(threads).await, stats::by_database(threads).await);
     let mut page = MetricsPage::new("tanist_proxy_", MetricsFormat::Text, &[]);
-    whole(&mut page, reactor, &sums, object_counts);
-    cluster(&mut page, reactor, &sums);
-    pools(&mut page, &tallies);
-    databases(&mut page, reactor, &tallies, &done);
+    whole(&mut page, reactor, &totals, objects);
+    cluster(&mut page, reactor, &totals);
+    pools(&mut page, &by_pool);
+    databases(&mut page, reactor, &by_pool, &done);
     page.end()
 }
 
-fn whole(page: &mut MetricsPage, reactor: &Reactor, sums: &MetricTotals, object_counts: ObjectCounts) {
+fn whole(page: &mut MetricsPage, reactor: &Reactor, totals: &MetricTotals, objects: ObjectCounts) {
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     let started = reactor.started.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
     page.one("start_time_seconds", "gauge", "When it started, in Unix seconds.", started);
     page.one("clients_max", "gauge", "Clients that may be connected.", reactor.config.clients_max);
     page.one("threads", "gauge", "Threads that serve clients.", reactor.threads.count());
-    page.one("consoles", "gauge", "Administrators at the console.", object_counts.consoles);
-    page.one(
-        "prepared_statements",
-        "gauge",
-        "Texts kept to be prepared where needed.",
-        object_counts.prepared,
-    );
-    page.one("cancels_total", "counter", "Cancels that named a client.", sums.cancels);
-    page.one("logins_failed_total", "counter", "Logins refused.", sums.logins_failed);
+    page.one("consoles", "gauge", "Administrators at the console.", objects.consoles);
+    page.one("prepared_statements", "gauge", "Texts kept to be prepared where needed.", objects.prepared);
+    page.one("cancels_total", "counter", "Cancels that named a client.", totals.cancels);
+    page.one("logins_failed_total", "counter", "Logins refused.", totals.logins_failed);
     page.family("commits_settled_total", "counter", "Commits whose answer was lost, by what became of them.");
-    let fates =
-        [("committed", sums.committed), ("not_committed", sums.not_committed), ("unknown", sums.unknown)];
-    for (fate, n) in fates {
-        page.value("commits_settled_total", &[("fate", fate)], n);
+    let outcomes = [
+        ("committed", totals.committed),
+        ("not_committed", totals.not_committed),
+        ("unknown", totals.unknown),
+    ];
+    for (outcome, n) in outcomes {
+        page.value("commits_settled_total", &[("fate", outcome)], n);
     }
 }
 
-fn cluster(page: &mut MetricsPage, reactor: &Reactor, sums: &MetricTotals) {
+fn cluster(page: &mut MetricsPage, reactor: &Reactor, totals: &MetricTotals) {
     let routing = reactor.pooler.routing.borrow();
     page.one("term", "gauge", "The term that is followed; 0 without a cluster.", routing.term);
-    page.one(
-        "failovers_total",
-        "counter",
-        "Changes of the term since the start.",
-        reactor.frontend.counters.terms.get(),
-    );
+    let failovers = reactor.frontend.counters.terms.get();
+    page.one("failovers_total", "counter", "Changes of the term since the start.", failovers);
     page.one("has_primary", "gauge", "1 while somebody takes writes.", u8::from(routing.primary.is_some()));
     page.one("replicas", "gauge", "Replicas that may be read from.", routing.replicas().len());
     page.family("holding", "gauge", "1 while new transactions of this kind are held back.");
@@ -182,16 +176,16 @@ fn cluster(page: &mut MetricsPage, reactor: &Reactor, sums: &MetricTotals) {
         let valid = u8::from(reactor.frontend.lease.covers(routing.term));
         page.one("lease_valid", "gauge", "1 while strict reads may be given.", valid);
         let waits = "Statements that waited for a lease.";
-        page.one("lease_waits_total", "counter", waits, sums.lease_waits);
+        page.one("lease_waits_total", "counter", waits, totals.lease_waits);
     }
-    page.one("busy_clients", "gauge", "Clients with a transaction on the primary.", sums.busy);
+    page.one("busy_clients", "gauge", "Clients with a transaction on the primary.", totals.busy);
 }
 
 /// Figures of each pool: a database, a user, and what for.
 fn pools(page: &mut MetricsPage, all: &BTreeMap<PoolKey, PoolCounts>) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&PoolCounts) -> String| {
         page.family(name, "gauge", help);
-        all.iter().for_each(|(key, tally)| page.value(name, &labels(key), of(tally)));
+        all.iter().for_each(|(key, counts)| page.value(name, &labels(key), of(counts)));
     };
     each("clients", "Clients that are connected.", &|t| t.clients.to_string());
     each("clients_waiting", "Clients that wait for a connection to a server.", &|t| t.waiting.to_string());
@@ -202,13 +196,13 @@ fn pools(page: &mut MetricsPage, all: &BTreeMap<PoolKey, PoolCounts>) {
     each("pool_paused", "1 while an administrator has paused it.", &|t| u8::from(t.paused).to_string());
     each("server_logins", "Logins at servers that are under way.", &|t| t.logins.to_string());
     page.family("servers", "gauge", "Connections to servers, by what they do.");
-    for (key, tally) in all {
+    for (key, counts) in all {
         let states = [
-            ("active", tally.active),
-            ("idle", tally.idle),
-            ("warm", tally.warm),
-            ("active_cancel", tally.active_cancel),
-            ("being_canceled", tally.being_canceled),
+            ("active", counts.active),
+            ("idle", counts.idle),
+            ("warm", counts.warm),
+            ("active_cancel", counts.active_cancel),
+            ("being_canceled", counts.being_canceled),
         ];
         for (state, n) in states {
             let labels = labels(key).into_iter().chain([("state", state)]).collect::<Vec<_>>();
@@ -225,8 +219,8 @@ fn labels(key: &PoolKey) -> [(&'static str, &str); 3] {
 fn databases(
     page: &mut MetricsPage,
     reactor: &Reactor,
-    tallies: &BTreeMap<PoolKey, PoolCounts>,
-    all: &BTreeMap<String, (StatsSnapshot, StatsSnapshot)>,
+    by_pool: &BTreeMap<PoolKey, PoolCounts>,
+    all: &BTreeMap<String, stats::SnapshotPair>,
 ) {
     let plain = |what: PoolStat| move |s: &StatsSnapshot| s[what as usize].to_string();
     let time = |what: PoolStat| move |s: &StatsSnapshot| seconds(s[what as usize]);
@@ -251,8 +245,8 @@ fn databases(
     each("binds_total", "Portals that were bound.", &plain(PoolStat::Binds));
     each("servers_closed_total", "Connections to servers that ended.", &plain(PoolStat::Closed));
     page.family("database_disabled", "gauge", "1 while an administrator lets nobody in.");
-    for name in show::database_names(reactor, tallies) {
-        let disabled = reactor.pooler.global.gates.is_disabled(&name);
+    for name in show::database_names(reactor, by_pool) {
+        let disabled = reactor.pooler.global.admin.is_disabled(&name);
         page.value("database_disabled", &[("database", &name)], u8::from(disabled));
     }
 }

@@ -36,7 +36,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 struct ConsoleSession<'a> {
     reactor: &'a Rc<Reactor>,
     interrupt: &'a Interrupt,
-    may: ConsoleRole,
+    role: ConsoleRole,
     statements: BTreeMap<Vec<u8>, Command>,
     portals: BTreeMap<Vec<u8>, (Command, Formats)>,
     /// Messages are dropped until Sync.
@@ -48,19 +48,19 @@ struct ConsoleSession<'a> {
 pub async fn run(
     reactor: &Rc<Reactor>,
     socket: &mut BufferedSocket,
-    may: ConsoleRole,
+    role: ConsoleRole,
     interrupt: &Interrupt,
 ) {
     let mut session = ConsoleSession {
         reactor,
         interrupt,
-        may,
+        role,
         statements: BTreeMap::new(),
         portals: BTreeMap::new(),
         skips: false,
         out: Vec::new(),
     };
-    while reactor.pooler.global.gates.stop() != ShutdownMode::Now {
+    while reactor.pooler.global.admin.stop() != ShutdownMode::Now {
         let Ok((tag, body)) = socket.message(MESSAGE_BYTES_MAX).await else { return };
         let goes = while_connected(socket, interrupt, session.handle(tag, &body)).await;
         let said = timeout(ANSWER_LIMIT, socket.write_all(&std::mem::take(&mut session.out))).await;
@@ -68,7 +68,7 @@ pub async fn run(
             break;
         }
     }
-    if reactor.pooler.global.gates.stop() == ShutdownMode::Now {
+    if reactor.pooler.global.admin.stop() == ShutdownMode::Now {
         reactor.lifecycle.stops.notify_one();
     }
 }
@@ -118,8 +118,8 @@ impl ConsoleSession<'_> {
             }
             _ if self.skips => {}
             _ => {
-                if let Err(refused) = self.extended(tag, body).await {
-                    refused.put(&mut self.out);
+                if let Err(error) = self.extended(tag, body).await {
+                    error.put(&mut self.out);
                     self.skips = true;
                 }
             }
@@ -130,10 +130,10 @@ impl ConsoleSession<'_> {
     async fn query(&mut self, body: &[u8]) {
         let done = match text_of(body) {
             Ok(command) => self.run(&command, &Formats::default(), true).await,
-            Err(refused) => Err(refused),
+            Err(error) => Err(error),
         };
-        if let Err(refused) = done {
-            refused.put(&mut self.out);
+        if let Err(error) = done {
+            error.put(&mut self.out);
         }
         back::ready(&mut self.out, TransactionStatus::Idle);
     }
@@ -218,7 +218,7 @@ impl ConsoleSession<'_> {
         formats: &Formats,
         described: bool,
     ) -> Result<(), CommandError> {
-        execute::allowed(self.may, command)?;
+        execute::allowed(self.role, command)?;
         if let Command::Show(super::command::ShowTopic::Help) = command {
             Diagnostic::notice("Console usage").detail(show::HELP).put(&mut self.out);
         }

@@ -110,13 +110,13 @@ const PINS: [Column; 7] = [
 /// The columns of what a command answers; `None` if it answers no table.
 #[must_use]
 pub fn columns(command: &Command) -> Option<Vec<Column>> {
-    let show = match command {
-        Command::Show(show) => *show,
+    let topic = match command {
+        Command::Show(topic) => *topic,
         Command::Setting(name, _) => return Some(vec![(name, Text)]),
         Command::One => return Some(vec![("?column?", Int)]),
         _ => return None,
     };
-    Some(match show {
+    Some(match topic {
         ShowTopic::Help => return None,
         ShowTopic::Version => vec![("version", Text)],
         ShowTopic::Pools => POOLS.to_vec(),
@@ -130,7 +130,7 @@ pub fn columns(command: &Command) -> Option<Vec<Column>> {
         }
         ShowTopic::State => vec![("key", Text), ("value", Text)],
         ShowTopic::Stats | ShowTopic::StatsTotals | ShowTopic::StatsAverages | ShowTopic::Totals => {
-            stats::columns(show)
+            stats::columns(topic)
         }
         ShowTopic::Routes => {
             vec![("term", Big), ("primary", Text), ("replicas", Text), ("holding", Int), ("openings", Text)]
@@ -154,14 +154,14 @@ pub fn columns(command: &Command) -> Option<Vec<Column>> {
 
 /// The rows of what a command answers, of all threads.
 pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
-    let show = match command {
-        Command::Show(show) => *show,
+    let topic = match command {
+        Command::Show(topic) => *topic,
         Command::Setting(_, value) => return vec![vec![(*value).into()]],
         Command::One => return vec![vec![1_u64.into()]],
         _ => return Vec::new(),
     };
     let (threads, asked) = (&reactor.threads, Instant::now());
-    match show {
+    match topic {
         ShowTopic::Version => vec![vec![VERSION.into()]],
         ShowTopic::Clients => threads.call_all(sockets::clients).await.concat(),
         ShowTopic::Servers => threads.call_all(move |r| sockets::servers(r, asked)).await.concat(),
@@ -181,7 +181,7 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
         ShowTopic::Config => config::rows(&reactor.config),
         ShowTopic::State => state(reactor),
         ShowTopic::Stats | ShowTopic::StatsTotals | ShowTopic::StatsAverages | ShowTopic::Totals => {
-            stats::rows(show, reactor).await
+            stats::rows(topic, reactor).await
         }
         ShowTopic::Routes => vec![routes(reactor)],
         ShowTopic::Help
@@ -195,50 +195,50 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
 type CountsByPool = BTreeMap<PoolKey, PoolCounts>;
 
 /// One row for each database and user, as exporters expect; those who only read are in it.
-fn pools(reactor: &Rc<Reactor>, tallies: &CountsByPool) -> Vec<Row> {
-    let all = tally::by(tallies, |key| (key.database.clone(), key.user.clone()));
-    all.into_iter().map(|((database, user), tally)| pool(reactor, &database, &user, &tally)).collect()
+fn pools(reactor: &Rc<Reactor>, by_pool: &CountsByPool) -> Vec<Row> {
+    let all = tally::by(by_pool, |key| (key.database.clone(), key.user.clone()));
+    all.into_iter().map(|((database, user), counts)| pool(reactor, &database, &user, &counts)).collect()
 }
 
-fn pool(reactor: &Reactor, database: &str, user: &str, tally: &PoolCounts) -> Row {
+fn pool(reactor: &Reactor, database: &str, user: &str, counts: &PoolCounts) -> Row {
     vec![
         database.into(),
         user.into(),
-        (tally.clients - tally.waiting).into(),
-        tally.waiting.into(),
+        (counts.clients - counts.waiting).into(),
+        counts.waiting.into(),
         0_u64.into(),
         0_u64.into(),
-        tally.active.into(),
-        tally.active_cancel.into(),
-        tally.being_canceled.into(),
-        tally.idle.into(),
+        counts.active.into(),
+        counts.active_cancel.into(),
+        counts.being_canceled.into(),
+        counts.idle.into(),
         0_u64.into(),
         0_u64.into(),
-        tally.logins.into(),
-        (tally.longest_wait_ms / 1_000).into(),
-        (tally.longest_wait_ms % 1_000 * 1_000).into(),
+        counts.logins.into(),
+        (counts.longest_wait_ms / 1_000).into(),
+        (counts.longest_wait_ms % 1_000 * 1_000).into(),
         reactor.config.mode(database, user).show("").into(),
         ColumnValue::Null,
-        tally.reads.into(),
-        tally.size.into(),
-        tally.paused.into(),
+        counts.reads.into(),
+        counts.size.into(),
+        counts.paused.into(),
     ]
 }
 
 /// Databases that are configured, or that somebody has asked for.
-pub fn database_names(reactor: &Reactor, tallies: &CountsByPool) -> BTreeSet<String> {
+pub fn database_names(reactor: &Reactor, by_pool: &CountsByPool) -> BTreeSet<String> {
     let configured = reactor.config.databases.iter().map(|d| d.name.clone()).filter(|n| n != ANY);
-    configured.chain(tallies.keys().map(|key| key.database.clone())).collect()
+    configured.chain(by_pool.keys().map(|key| key.database.clone())).collect()
 }
 
-fn databases(reactor: &Rc<Reactor>, tallies: &CountsByPool, consoles: usize) -> Vec<Row> {
-    let all = tally::by(tallies, |key| key.database.clone());
-    let tally = |name: &String| all.get(name).copied().unwrap_or_default();
-    let mut names = database_names(reactor, tallies);
+fn databases(reactor: &Rc<Reactor>, by_pool: &CountsByPool, consoles: usize) -> Vec<Row> {
+    let all = tally::by(by_pool, |key| key.database.clone());
+    let counts_of = |name: &String| all.get(name).copied().unwrap_or_default();
+    let mut names = database_names(reactor, by_pool);
     names.insert(CONSOLE.to_string());
     let row = |name: &String| match name.as_str() {
         CONSOLE => console_database(reactor, consoles),
-        _ => database(reactor, name, &tally(name)),
+        _ => database(reactor, name, &counts_of(name)),
     };
     names.iter().map(row).collect()
 }
@@ -276,15 +276,12 @@ async fn console_users(threads: &ReactorMailboxes) -> Vec<String> {
     threads.call_all(here).await.concat()
 }
 
-fn database(reactor: &Rc<Reactor>, name: &str, tally: &PoolCounts) -> Row {
+fn database(reactor: &Rc<Reactor>, name: &str, counts: &PoolCounts) -> Row {
     let entry = reactor.config.database(name);
     let wants = RouteRequest::of(&reactor.config, name, Target::Primary);
     let primary = reactor.pooler.routing.borrow().primary_for(wants).cloned();
     let primary = primary.filter(|_| reactor.config.has_database(name));
-    let (host, port) = primary.as_deref().map_or((None, None), |address| {
-        let (host, port) = stream::split_address(address);
-        (Some(host), Some(port))
-    });
+    let (host, port) = primary.as_deref().map(stream::split_address).unzip();
     vec![
         name.into(),
         host.into(),
@@ -298,41 +295,41 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &PoolCounts) -> Row {
         entry.0.and_then(|d| d.mode).map(|mode| mode.show("")).into(),
         ColumnValue::Null,
         reactor.config.connections_of_database(name).into(),
-        tally.servers().into(),
+        counts.servers().into(),
         reactor.config.clients_of_database(name).into(),
-        tally.clients.into(),
-        reactor.pooler.global.gates.is_paused(name).into(),
-        reactor.pooler.global.gates.is_disabled(name).into(),
+        counts.clients.into(),
+        reactor.pooler.global.admin.is_paused(name).into(),
+        reactor.pooler.global.admin.is_disabled(name).into(),
     ]
 }
 
-fn user_names(reactor: &Reactor, tallies: &CountsByPool) -> BTreeSet<String> {
+fn user_names(reactor: &Reactor, by_pool: &CountsByPool) -> BTreeSet<String> {
     let configured = reactor.config.users.iter().map(|u| u.name.clone()).filter(|n| n != ANY);
     let (admin, secrets) = (&reactor.config.admin, reactor.auth.secrets.borrow());
     let listed = secrets.common.names.iter().chain(&admin.users).chain(&admin.stats_users).cloned();
-    let seen = tallies.keys().map(|key| key.user.clone());
+    let seen = by_pool.keys().map(|key| key.user.clone());
     configured.chain(listed).chain(seen).chain([CONSOLE.to_string()]).collect()
 }
 
-fn users(reactor: &Rc<Reactor>, tallies: &CountsByPool, consoles: &[String]) -> Vec<Row> {
-    let all = tally::by(tallies, |key| key.user.clone());
+fn users(reactor: &Rc<Reactor>, by_pool: &CountsByPool, consoles: &[String]) -> Vec<Row> {
+    let all = tally::by(by_pool, |key| key.user.clone());
     let row = |name: String| {
         let limits = reactor.config.user(&name);
         let most = (reactor.config.connections_of_user(&name), reactor.config.clients_of_user(&name));
-        let tally = all.get(&name).copied().unwrap_or_default();
-        let clients = tally.clients + consoles.iter().filter(|user| **user == name).count();
+        let counts = all.get(&name).copied().unwrap_or_default();
+        let clients = counts.clients + consoles.iter().filter(|user| **user == name).count();
         vec![
             name.into(),
             limits.and_then(|u| u.pool_size).map_or(String::new(), |n| n.to_string()).into(),
             limits.and_then(|u| u.reserve_pool_size).map_or(String::new(), |n| n.to_string()).into(),
             limits.and_then(|u| u.mode).map_or(ColumnValue::Null, |m| m.show("").into()),
             most.0.into(),
-            tally.servers().into(),
+            counts.servers().into(),
             most.1.into(),
             clients.into(),
         ]
     };
-    user_names(reactor, tallies).into_iter().map(row).collect()
+    user_names(reactor, by_pool).into_iter().map(row).collect()
 }
 
 /// What there is of each thing on all threads.
@@ -361,12 +358,12 @@ pub async fn object_counts(threads: &ReactorMailboxes) -> ObjectCounts {
     threads.call_all(here).await.into_iter().sum()
 }
 
-fn lists(reactor: &Reactor, tallies: &CountsByPool, object_counts: ObjectCounts) -> Vec<Row> {
+fn lists(reactor: &Reactor, by_pool: &CountsByPool, object_counts: ObjectCounts) -> Vec<Row> {
     let rows = [
-        ("databases", database_names(reactor, tallies).len() + 1),
-        ("users", user_names(reactor, tallies).len()),
+        ("databases", database_names(reactor, by_pool).len() + 1),
+        ("users", user_names(reactor, by_pool).len()),
         ("peers", 0),
-        ("pools", tallies.len()),
+        ("pools", by_pool.len()),
         ("peer_pools", 0),
         ("free_clients", 0),
         ("used_clients", object_counts.clients),
@@ -399,7 +396,7 @@ fn memory(object_counts: ObjectCounts) -> Vec<Row> {
 }
 
 fn state(reactor: &Reactor) -> Vec<Row> {
-    let paused = reactor.pooler.global.gates.all_paused();
+    let paused = reactor.pooler.global.admin.all_paused();
     let word = |is| if is { "yes" } else { "no" };
     let rows = [("active", word(!paused)), ("paused", word(paused)), ("suspended", "no")];
     rows.map(|(key, value)| vec![key.into(), value.into()]).to_vec()

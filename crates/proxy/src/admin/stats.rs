@@ -10,6 +10,9 @@ use crate::base::stats::{COUNTS, PoolStat, StatsSnapshot, micros};
 use crate::pool::Pool;
 use crate::reactor::{Reactor, ReactorMailboxes};
 
+/// The counters now, and at the start of the averaging period.
+pub type SnapshotPair = (StatsSnapshot, StatsSnapshot);
+
 /// One count: what it is called as a total and as an average, and what its average is over: a second, or
 /// each of something else.
 struct StatColumn {
@@ -20,7 +23,7 @@ struct StatColumn {
     per: Option<PoolStat>,
 }
 
-const fn named(
+const fn stat(
     what: PoolStat,
     [total, average, plain]: [&'static str; 3],
     per: Option<PoolStat>,
@@ -30,39 +33,39 @@ const fn named(
 
 /// In PgBouncer's order.
 const ALL: [StatColumn; COUNTS] = [
-    named(
+    stat(
         PoolStat::Assignments,
         ["total_server_assignment_count", "avg_server_assignment_count", "server_assignment_count"],
         None,
     ),
-    named(PoolStat::Transactions, ["total_xact_count", "avg_xact_count", "xact_count"], None),
-    named(PoolStat::Queries, ["total_query_count", "avg_query_count", "query_count"], None),
-    named(PoolStat::Received, ["total_received", "avg_recv", "bytes_received"], None),
-    named(PoolStat::Sent, ["total_sent", "avg_sent", "bytes_sent"], None),
-    named(
+    stat(PoolStat::Transactions, ["total_xact_count", "avg_xact_count", "xact_count"], None),
+    stat(PoolStat::Queries, ["total_query_count", "avg_query_count", "query_count"], None),
+    stat(PoolStat::Received, ["total_received", "avg_recv", "bytes_received"], None),
+    stat(PoolStat::Sent, ["total_sent", "avg_sent", "bytes_sent"], None),
+    stat(
         PoolStat::TransactionUs,
         ["total_xact_time", "avg_xact_time", "xact_time"],
         Some(PoolStat::Transactions),
     ),
-    named(PoolStat::QueryUs, ["total_query_time", "avg_query_time", "query_time"], Some(PoolStat::Queries)),
-    named(PoolStat::WaitUs, ["total_wait_time", "avg_wait_time", "wait_time"], Some(PoolStat::Assignments)),
-    named(
+    stat(PoolStat::QueryUs, ["total_query_time", "avg_query_time", "query_time"], Some(PoolStat::Queries)),
+    stat(PoolStat::WaitUs, ["total_wait_time", "avg_wait_time", "wait_time"], Some(PoolStat::Assignments)),
+    stat(
         PoolStat::ClientParses,
         ["total_client_parse_count", "avg_client_parse_count", "client_parse_count"],
         None,
     ),
-    named(
+    stat(
         PoolStat::ServerParses,
         ["total_server_parse_count", "avg_server_parse_count", "server_parse_count"],
         None,
     ),
-    named(PoolStat::Binds, ["total_bind_count", "avg_bind_count", "bind_count"], None),
-    named(
+    stat(PoolStat::Binds, ["total_bind_count", "avg_bind_count", "bind_count"], None),
+    stat(
         PoolStat::Closed,
         ["total_server_closed_count", "avg_server_closed_count", "server_closed_count"],
         None,
     ),
-    named(
+    stat(
         PoolStat::LifetimeUs,
         ["total_server_lifetime", "avg_server_lifetime", "server_lifetime"],
         Some(PoolStat::Closed),
@@ -70,12 +73,12 @@ const ALL: [StatColumn; COUNTS] = [
 ];
 
 #[must_use]
-pub fn columns(show: ShowTopic) -> Vec<Column> {
+pub fn columns(topic: ShowTopic) -> Vec<Column> {
     let number = |name: &'static str| (name, ColumnType::Numeric);
     let database = ("database", ColumnType::Text);
     let totals = ALL.iter().map(|n| number(n.total));
     let averages = ALL.iter().map(|n| number(n.average));
-    match show {
+    match topic {
         ShowTopic::Totals => vec![("name", ColumnType::Text), number("value")],
         ShowTopic::StatsTotals | ShowTopic::StatsAverages => {
             [database].into_iter().chain(ALL.iter().map(|n| number(n.plain))).collect()
@@ -84,28 +87,28 @@ pub fn columns(show: ShowTopic) -> Vec<Column> {
     }
 }
 
-pub async fn rows(show: ShowTopic, reactor: &Reactor) -> Vec<Row> {
+pub async fn rows(topic: ShowTopic, reactor: &Reactor) -> Vec<Row> {
     let all = by_database(&reactor.threads).await;
     let period = reactor.pooler.now.get().saturating_duration_since(reactor.pooler.periods.get().1);
-    if show == ShowTopic::Totals {
-        let mut sum = (StatsSnapshot::default(), StatsSnapshot::default());
+    if topic == ShowTopic::Totals {
+        let mut sum = SnapshotPair::default();
         all.values().for_each(|(now, then)| add(&mut sum, now, then));
         let (totals, averages) = (totals(&sum.0), averages(&sum.0, &sum.1, period));
         let row = |name: &str, value: u64| vec![name.into(), value.into()];
         let totals = ALL.iter().zip(totals).map(|(n, v)| row(n.total, v));
         return totals.chain(ALL.iter().zip(averages).map(|(n, v)| row(n.average, v))).collect();
     }
-    let row = |(database, (now, then)): (String, (StatsSnapshot, StatsSnapshot))| {
-        let totals = totals(&now).into_iter().filter(|_| show != ShowTopic::StatsAverages);
-        let averages = averages(&now, &then, period).into_iter().filter(|_| show != ShowTopic::StatsTotals);
+    let row = |(database, (now, then)): (String, SnapshotPair)| {
+        let totals = totals(&now).into_iter().filter(|_| topic != ShowTopic::StatsAverages);
+        let averages = averages(&now, &then, period).into_iter().filter(|_| topic != ShowTopic::StatsTotals);
         [database.into()].into_iter().chain(totals.chain(averages).map(ColumnValue::Number)).collect()
     };
     all.into_iter().map(row).collect()
 }
 
 /// What the pools of each database have done on all threads: now, and when the period began.
-pub async fn by_database(threads: &ReactorMailboxes) -> BTreeMap<String, (StatsSnapshot, StatsSnapshot)> {
-    let mut all: BTreeMap<String, (StatsSnapshot, StatsSnapshot)> = BTreeMap::new();
+pub async fn by_database(threads: &ReactorMailboxes) -> BTreeMap<String, SnapshotPair> {
+    let mut all: BTreeMap<String, SnapshotPair> = BTreeMap::new();
     for (database, now, then) in threads.call_all(here).await.into_iter().flatten() {
         add(all.entry(database).or_default(), &now, &then);
     }
@@ -117,7 +120,7 @@ fn here(reactor: &Rc<Reactor>) -> Vec<(String, StatsSnapshot, StatsSnapshot)> {
     reactor.pooler.pools().iter().map(of).collect()
 }
 
-fn add(sum: &mut (StatsSnapshot, StatsSnapshot), now: &StatsSnapshot, then: &StatsSnapshot) {
+fn add(sum: &mut SnapshotPair, now: &StatsSnapshot, then: &StatsSnapshot) {
     sum.0.iter_mut().zip(now).for_each(|(sum, n)| *sum = sum.wrapping_add(*n));
     sum.1.iter_mut().zip(then).for_each(|(sum, n)| *sum = sum.wrapping_add(*n));
 }
@@ -143,7 +146,7 @@ mod tests {
 
     #[test]
     fn averages_are_per_second_or_per_piece() {
-        let (mut now, mut then) = (StatsSnapshot::default(), StatsSnapshot::default());
+        let (mut now, mut then) = SnapshotPair::default();
         (now[PoolStat::Queries as usize], then[PoolStat::Queries as usize]) = (300, 100);
         (now[PoolStat::QueryUs as usize], then[PoolStat::QueryUs as usize]) = (5_000, 1_000);
         let averages = averages(&now, &then, Duration::from_secs(10));

@@ -17,10 +17,10 @@ impl ColumnType {
     /// Its number and length in pg_type.
     fn of(self) -> (u32, i16) {
         match self {
-            ColumnType::Text => (25, -1),
-            ColumnType::Int => (23, 4),
-            ColumnType::Big => (20, 8),
-            ColumnType::Numeric => (1700, -1),
+            Self::Text => (25, -1),
+            Self::Int => (23, 4),
+            Self::Big => (20, 8),
+            Self::Numeric => (1700, -1),
         }
     }
 }
@@ -40,14 +40,14 @@ pub enum ColumnValue {
 }
 
 impl From<usize> for ColumnValue {
-    fn from(number: usize) -> ColumnValue {
-        ColumnValue::Number(number as u64)
+    fn from(number: usize) -> Self {
+        Self::Number(number as u64)
     }
 }
 
 impl<T: Into<ColumnValue>> From<Option<T>> for ColumnValue {
-    fn from(value: Option<T>) -> ColumnValue {
-        value.map_or(ColumnValue::Null, Into::into)
+    fn from(value: Option<T>) -> Self {
+        value.map_or(Self::Null, Into::into)
     }
 }
 

@@ -41,7 +41,7 @@ impl PoolCounts {
         self.active + self.idle + self.active_cancel + self.being_canceled
     }
 
-    fn add(&mut self, other: &PoolCounts) {
+    fn add(&mut self, other: &Self) {
         self.clients += other.clients;
         self.waiting += other.waiting;
         self.active += other.active;
@@ -61,12 +61,11 @@ impl PoolCounts {
 pub async fn by_key(threads: &ReactorMailboxes) -> BTreeMap<PoolKey, PoolCounts> {
     let mut all: BTreeMap<PoolKey, PoolCounts> = BTreeMap::new();
     let asked = Instant::now();
-    for (key, tally) in threads.call_all(move |reactor| here(reactor, asked)).await.into_iter().flatten() {
+    for (key, counts) in threads.call_all(move |reactor| here(reactor, asked)).await.into_iter().flatten() {
         let sum = all.entry(key).or_default();
         // A pool has its size once, on however many threads it is.
-        let size = tally.size;
-        sum.add(&PoolCounts { size: 0, ..tally });
-        sum.size = size;
+        sum.add(&PoolCounts { size: 0, ..counts });
+        sum.size = counts.size;
     }
     all
 }
@@ -75,28 +74,28 @@ pub async fn by_key(threads: &ReactorMailboxes) -> BTreeMap<PoolKey, PoolCounts>
 fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, PoolCounts> {
     let mut all: BTreeMap<PoolKey, PoolCounts> = BTreeMap::new();
     for pool in reactor.pooler.pools() {
-        let tally = all.entry(pool.key.clone()).or_default();
-        tally.logins = pool.opening.get();
-        tally.size = pool.share.size();
-        tally.longest_wait_ms = pool.longest_wait_ms();
-        tally.paused = pool.paused.get();
+        let counts = all.entry(pool.key.clone()).or_default();
+        counts.logins = pool.opening.get();
+        counts.size = pool.share.size();
+        counts.longest_wait_ms = pool.longest_wait_ms();
+        counts.paused = pool.paused.get();
     }
     for entry in reactor.frontend.clients.borrow().values() {
-        let Some(tally) = all.get_mut(&entry.pool.key) else { continue };
-        tally.clients += 1;
-        tally.waiting += usize::from(entry.info.waits.get().is_some());
+        let Some(counts) = all.get_mut(&entry.pool.key) else { continue };
+        counts.clients += 1;
+        counts.waiting += usize::from(entry.info.waits.get().is_some());
     }
     for server in reactor.pooler.servers_since(asked) {
-        let Some(tally) = all.get_mut(&server.pool.key) else { continue };
+        let Some(counts) = all.get_mut(&server.pool.key) else { continue };
         let place = match (server.client.get(), server.cancels.get()) {
-            (0, 0) if server.warm.get() => &mut tally.warm,
-            (0, 0) => &mut tally.idle,
-            (0, _) => &mut tally.being_canceled,
-            (_, 0) => &mut tally.active,
-            (_, _) => &mut tally.active_cancel,
+            (0, 0) if server.warm.get() => &mut counts.warm,
+            (0, 0) => &mut counts.idle,
+            (0, _) => &mut counts.being_canceled,
+            (_, 0) => &mut counts.active,
+            (_, _) => &mut counts.active_cancel,
         };
         *place += 1;
-        tally.reads += usize::from(server.pool.key.target != Target::Primary);
+        counts.reads += usize::from(server.pool.key.target != Target::Primary);
     }
     all
 }
@@ -104,10 +103,10 @@ fn here(reactor: &Reactor, asked: Instant) -> BTreeMap<PoolKey, PoolCounts> {
 /// Those together whose keys have the same part.
 #[must_use]
 pub fn by<K: Ord>(
-    tallies: &BTreeMap<PoolKey, PoolCounts>,
+    by_pool: &BTreeMap<PoolKey, PoolCounts>,
     part: impl Fn(&PoolKey) -> K,
 ) -> BTreeMap<K, PoolCounts> {
     let mut all: BTreeMap<K, PoolCounts> = BTreeMap::new();
-    tallies.iter().for_each(|(key, tally)| all.entry(part(key)).or_default().add(tally));
+    by_pool.iter().for_each(|(key, counts)| all.entry(part(key)).or_default().add(counts));
     all
 }

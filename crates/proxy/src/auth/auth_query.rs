@@ -89,7 +89,7 @@ impl LookupCache {
             return Ok(secret.clone());
         }
         let before = self.open.fetch_add(1, Ordering::Relaxed);
-        let _open = LookupGuard(&self.open);
+        let _guard = LookupGuard(&self.open);
         if before >= LOOKUPS_MAX {
             return Err(LoginError::new("53300", "too many users are being looked up"));
         }
@@ -127,7 +127,7 @@ async fn run_auth_query(
     if !ctx.config.has_database(plan.database) {
         return Err(format!("database \"{}\" does not exist in this proxy", plan.database));
     }
-    if ctx.global.gates.is_disabled(plan.database) {
+    if ctx.global.admin.is_disabled(plan.database) {
         return Err(format!("database \"{}\" was disabled by an administrator", plan.database));
     }
     let key =
@@ -136,7 +136,7 @@ async fn run_auth_query(
     if proof.is_some() {
         *pool.credential.borrow_mut() = proof;
     }
-    let mut server = pool.get().await.map_err(|refusal| refusal.message)?;
+    let mut server = pool.get().await.map_err(|error| error.message)?;
     // Dropped, and so closed, if anything goes wrong: nobody else gets it in the middle of an answer.
     let rows = in_server(&mut server, plan.query, request.user).await.map_err(|e| e.to_string())?;
     pool.give_back(server);

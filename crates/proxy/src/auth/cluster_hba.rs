@@ -39,10 +39,12 @@ pub async fn check(
     origin: &Origin,
     (database, user): (&str, &str),
 ) -> Result<(), HbaRejection> {
-    let known = timeout_at(deadline, source.current()).await;
-    let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
-    let own = ClientEndpoint { address: known.own_address, is_tls: server_tls };
-    apply(source, deadline, &known.rules, own, origin, (database, user)).await
+    let snapshot = timeout_at(deadline, source.current()).await;
+    let Some(snapshot) = snapshot.map_err(|_| unavailable("no agent has sent the rules"))? else {
+        return Ok(());
+    };
+    let own = ClientEndpoint { address: snapshot.own_address, is_tls: server_tls };
+    apply(source, deadline, &snapshot.rules, own, origin, (database, user)).await
 }
 
 /// As [`check`], once the rules are known. `own` is the proxy as its servers see it.
@@ -81,16 +83,16 @@ async fn find<'a>(
     rules: &'a HbaRules,
     client: &HbaClient<'_>,
 ) -> Result<Option<&'a HbaRule>, HbaRejection> {
-    let mut facts = ClientLookups::default();
+    let mut lookups = ClientLookups::default();
     // Each kind of fact is requested at most once.
     loop {
-        match first_match(&rules.hba, client, &facts) {
+        match first_match(&rules.hba, client, &lookups) {
             Ok(rule) => return Ok(rule),
             Err(UndecidedReason::Unsupported(line)) => return Err(unsupported(line, "its syntax")),
             Err(UndecidedReason::Conditions) => {
                 let asked = source.evaluate(matching::conditions(&rules.hba, client));
                 let held = timeout_at(deadline, asked).await;
-                facts.conditions = Some(held.map_err(|_| unavailable("no server is available"))?);
+                lookups.conditions = Some(held.map_err(|_| unavailable("no server is available"))?);
             }
             Err(UndecidedReason::HostNames) => {
                 let mut names = Vec::new();
@@ -98,7 +100,7 @@ async fn find<'a>(
                     let name = timeout_at(deadline, source.host_name(endpoint.address)).await;
                     names.push(name.map_err(|_| unavailable("the host name lookup timed out"))?);
                 }
-                facts.host_names = Some(names);
+                lookups.host_names = Some(names);
             }
         }
     }
@@ -177,8 +179,8 @@ fn certificate(rule: &HbaRule, rules: &HbaRules, origin: &Origin, user: &str) ->
 
 /// Whether a line of `pg_ident.conf` maps `name` to `user`. A pattern or a group maps nobody.
 fn maps(line: &str, map: &str, name: &str, user: &str) -> bool {
-    let words = fields(line, CommaStyle::PostgreSql).unwrap_or_default().concat();
-    let [its_map, system, role] = words.as_slice() else { return false };
+    let tokens = fields(line, CommaStyle::PostgreSql).unwrap_or_default().concat();
+    let [its_map, system, role] = tokens.as_slice() else { return false };
     let is_user = role.text == user || !role.quoted && role.text == "all";
     its_map.text == map && system.text == name && !name.starts_with('/') && is_user
 }

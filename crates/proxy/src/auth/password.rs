@@ -22,29 +22,29 @@ impl Secret {
     ///
     /// # Errors
     /// What is wrong with it, in words that do not tell it.
-    pub fn of(text: &str) -> Result<Option<Secret>, String> {
+    pub fn of(text: &str) -> Result<Option<Self>, String> {
         if text.is_empty() {
             return Ok(None);
         }
         if text.starts_with("SCRAM-SHA-256$") {
-            return Verifier::parse(text).map(|v| Some(Secret::Scram(v))).map_err(|e| e.to_string());
+            return Verifier::parse(text).map(|v| Some(Self::Scram(v))).map_err(|e| e.to_string());
         }
         if wire::md5::response_from_stored(text, [0; wire::md5::SALT_BYTES]).is_some() {
-            return Ok(Some(Secret::Md5(text.to_string())));
+            return Ok(Some(Self::Md5(text.to_string())));
         }
         let mut salt = vec![0; SALT_BYTES_DEFAULT];
         getrandom::fill(&mut salt).map_err(|e| format!("no random bytes: {e}"))?;
         let verifier = Verifier::from_password(&prepared(text.as_bytes()), salt, ITERATIONS_DEFAULT);
         let verifier = verifier.map_err(|e| e.to_string())?;
-        Ok(Some(Secret::Password(text.as_bytes().to_vec(), verifier)))
+        Ok(Some(Self::Password(text.as_bytes().to_vec(), verifier)))
     }
 
     /// What SCRAM needs; MD5's hash is not enough.
     #[must_use]
     pub fn verifier(&self) -> Option<&Verifier> {
         match self {
-            Secret::Scram(verifier) | Secret::Password(_, verifier) => Some(verifier),
-            Secret::Md5(_) => None,
+            Self::Scram(verifier) | Self::Password(_, verifier) => Some(verifier),
+            Self::Md5(_) => None,
         }
     }
 
@@ -52,9 +52,9 @@ impl Secret {
     #[must_use]
     pub fn md5(&self, user: &str) -> Option<String> {
         match self {
-            Secret::Scram(_) => None,
-            Secret::Md5(stored) => Some(stored.clone()),
-            Secret::Password(password, _) => Some(wire::md5::stored(user.as_bytes(), password)),
+            Self::Scram(_) => None,
+            Self::Md5(stored) => Some(stored.clone()),
+            Self::Password(password, _) => Some(wire::md5::stored(user.as_bytes(), password)),
         }
     }
 
@@ -62,11 +62,11 @@ impl Secret {
     #[must_use]
     pub fn is_password(&self, user: &str, password: &[u8]) -> bool {
         match self {
-            Secret::Scram(verifier) => verifier.is_of_password(&prepared(password)),
-            Secret::Md5(stored) => {
+            Self::Scram(verifier) => verifier.is_of_password(&prepared(password)),
+            Self::Md5(stored) => {
                 wire::md5::stored(user.as_bytes(), password).as_bytes().ct_eq(stored.as_bytes()).into()
             }
-            Secret::Password(right, _) => right.as_slice().ct_eq(password).into(),
+            Self::Password(right, _) => right.as_slice().ct_eq(password).into(),
         }
     }
 
@@ -74,9 +74,9 @@ impl Secret {
     #[must_use]
     pub fn server_credential(&self) -> Option<ServerCredential> {
         match self {
-            Secret::Scram(_) => None,
-            Secret::Md5(stored) => Some(ServerCredential::Md5(stored.clone())),
-            Secret::Password(password, _) => Some(ServerCredential::Password(password.clone())),
+            Self::Scram(_) => None,
+            Self::Md5(stored) => Some(ServerCredential::Md5(stored.clone())),
+            Self::Password(password, _) => Some(ServerCredential::Password(password.clone())),
         }
     }
 }

@@ -54,11 +54,11 @@ pub struct Secrets {
 
 impl SecretSource {
     /// As configured, for a cluster that is asked by `cluster`.
-    pub fn of(kind: AuthKind, cluster: Option<VerifierCache>) -> Result<SecretSource, String> {
+    pub fn of(kind: AuthKind, cluster: Option<VerifierCache>) -> Result<Self, String> {
         match (kind, cluster) {
-            (AuthKind::Trust | AuthKind::File, _) => Ok(SecretSource::FileOnly),
-            (AuthKind::Query, _) => Ok(SecretSource::Query),
-            (AuthKind::Cluster, Some(cluster)) => Ok(SecretSource::Cluster(cluster)),
+            (AuthKind::Trust | AuthKind::File, _) => Ok(Self::FileOnly),
+            (AuthKind::Query, _) => Ok(Self::Query),
+            (AuthKind::Cluster, Some(cluster)) => Ok(Self::Cluster(cluster)),
             (AuthKind::Cluster, None) => {
                 Err("auth.kind is \"cluster\" and there is no [cluster]".to_string())
             }
@@ -69,19 +69,19 @@ impl SecretSource {
 impl Secrets {
     /// The same with what was read anew. A cluster is asked if that was so from the start, and else never.
     #[must_use]
-    pub fn with(&self, kind: AuthKind, common: SharedSecrets) -> Secrets {
+    pub fn with(&self, kind: AuthKind, common: SharedSecrets) -> Self {
         let asks = match &self.asks {
             SecretSource::Cluster(cluster) => SecretSource::Cluster(cluster.clone()),
             _ if kind == AuthKind::Query => SecretSource::Query,
             _ => SecretSource::FileOnly,
         };
-        Secrets { common, asks, mock: self.mock }
+        Self { common, asks, mock: self.mock }
     }
 }
 
 impl SharedSecrets {
     /// Reads them.
-    pub fn load(config: &Config) -> Result<SharedSecrets, String> {
+    pub fn load(config: &Config) -> Result<Self, String> {
         let auth = &config.auth;
         let (hba, method) = (Hba::load(config.hba_sources())?, auth.method());
         let asks = hba
@@ -95,7 +95,7 @@ impl SharedSecrets {
         let users = path.map_or(Ok(BTreeMap::new()), list)?;
         let names = Arc::new(users.keys().cloned().collect());
         let list = Arc::new(users.into_iter().filter_map(|(name, secret)| Some((name, secret?))).collect());
-        let common = SharedSecrets { list, names, hba: hba.map(Arc::new), method, answers: Arc::default() };
+        let common = Self { list, names, hba: hba.map(Arc::new), method, answers: Arc::default() };
         common.warn_of_useless();
         Ok(common)
     }

@@ -34,8 +34,8 @@ pub struct VerifierCache {
 
 impl VerifierCache {
     #[must_use]
-    pub fn new(identity: peers::Identity, agents: Vec<String>) -> VerifierCache {
-        VerifierCache { identity, agents, kept: RefCell::default(), turn: Arc::default() }
+    pub fn new(identity: peers::Identity, agents: Vec<String>) -> Self {
+        Self { identity, agents, kept: RefCell::default(), turn: Arc::default() }
     }
 
     /// What is known of a user; `None` if there is none who may log in by SCRAM.

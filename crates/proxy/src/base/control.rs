@@ -7,7 +7,7 @@ use std::task::Waker;
 
 #[derive(Debug, Default)]
 pub struct ClientControl {
-    orders: Cell<u8>,
+    signals: Cell<u8>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -32,24 +32,24 @@ pub enum ClientSignal {
 }
 
 impl ClientControl {
-    pub fn give(&self, order: ClientSignal) {
-        self.orders.set(self.orders.get() | order as u8);
+    pub fn give(&self, signal: ClientSignal) {
+        self.signals.set(self.signals.get() | signal as u8);
         if let Some(waker) = self.waker.borrow().as_ref() {
             waker.wake_by_ref();
         }
     }
 
     /// Whether this was asked since the last look.
-    pub fn take(&self, order: ClientSignal) -> bool {
-        let was = self.orders.get();
-        self.orders.set(was & !(order as u8));
-        was & order as u8 != 0
+    pub fn take(&self, signal: ClientSignal) -> bool {
+        let was = self.signals.get();
+        self.signals.set(was & !(signal as u8));
+        was & signal as u8 != 0
     }
 
     /// Whether anything was asked.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        self.orders.get() == 0
+        self.signals.get() == 0
     }
 
     /// Wakes this task from now on.

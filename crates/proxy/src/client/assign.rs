@@ -22,17 +22,17 @@ impl Client {
         self.unread = true;
         match got {
             Ok(server) => self.link(cx, server)?,
-            Err(refusal) => self.turned_down(cx, &refusal)?,
+            Err(error) => self.turned_down(cx, &error)?,
         }
         Ok(true)
     }
 
-    fn turned_down(&mut self, cx: &mut Context<'_>, refusal: &ConnectError) -> Result<(), SessionEnd> {
-        if refusal.ends {
-            self.send_diagnostic(cx, &Diagnostic::fatal(&refusal.code, &refusal.message));
+    fn turned_down(&mut self, cx: &mut Context<'_>, error: &ConnectError) -> Result<(), SessionEnd> {
+        if error.ends {
+            self.send_diagnostic(cx, &Diagnostic::fatal(&error.code, &error.message));
             return Err(SessionEnd);
         }
-        self.session.refuse(Diagnostic::error(&refusal.code, &refusal.message));
+        self.session.refuse(Diagnostic::error(&error.code, &error.message));
         Ok(())
     }
 
@@ -41,11 +41,8 @@ impl Client {
     pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<PooledServer>) -> Result<(), SessionEnd> {
         // A statement has only one more try. Older connections to the server that was just lost may be about to
         // end as well, so they are closed: only a later login shows that the server still works.
-        if self
-            .lost
-            .as_deref()
-            .is_some_and(|(address, at)| server.address == *address && server.opened <= *at)
-        {
+        let lost = self.lost.as_deref();
+        if lost.is_some_and(|(address, at)| server.address == *address && server.opened <= *at) {
             return Ok(());
         }
         self.lost = None;

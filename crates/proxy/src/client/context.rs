@@ -57,10 +57,10 @@ pub struct ClientContext {
 pub(crate) struct ClientSlot(Rc<ClientContext>, Rc<Pool>, u32);
 
 impl ClientSlot {
-    pub(super) fn new(ctx: &Rc<ClientContext>, pool: &Rc<Pool>, pid: u32) -> ClientSlot {
+    pub(super) fn new(ctx: &Rc<ClientContext>, pool: &Rc<Pool>, pid: u32) -> Self {
         pool.share.entered();
         ctx.global.entered(ctx.pooler.index);
-        ClientSlot(ctx.clone(), pool.clone(), pid)
+        Self(ctx.clone(), pool.clone(), pid)
     }
 }
 
@@ -74,10 +74,10 @@ impl Drop for ClientSlot {
 }
 
 impl ClientContext {
-    pub fn new(global: Arc<GlobalClients>, pooler: Rc<PoolContext>) -> ClientContext {
+    pub fn new(global: Arc<GlobalClients>, pooler: Rc<PoolContext>) -> Self {
         let config = pooler.config.clone();
         let statement_cache = StatementCache::new(pooler.index as u64, pooler.threads.count() as u64);
-        ClientContext {
+        Self {
             global,
             config,
             pooler,
@@ -94,12 +94,10 @@ impl ClientContext {
     }
 
     /// Gives an order to each client for which `which` holds.
-    pub fn order(&self, order: ClientSignal, which: impl Fn(&ClientEntry) -> bool) {
-        self.clients
-            .borrow()
-            .values()
-            .filter(|client| which(client))
-            .for_each(|client| client.control.give(order));
+    pub fn order(&self, signal: ClientSignal, which: impl Fn(&ClientEntry) -> bool) {
+        for client in self.clients.borrow().values().filter(|client| which(client)) {
+            client.control.give(signal);
+        }
     }
 
     /// Clients with a transaction on the leader become more or less; the agents are told when none is left
@@ -147,16 +145,14 @@ impl ClientContext {
 
     /// Whether a client that has proven itself may come in, or, if it is `registered`, stay.
     pub fn may_enter(&self, database: &str, user: &str, registered: bool) -> Result<(), LoginError> {
-        if self.pooler.global.gates.stop() != ShutdownMode::No {
+        if self.pooler.global.admin.stop() != ShutdownMode::No {
             return Err(LoginError::new("57P03", "this proxy is shutting down"));
         }
         if !self.config.has_database(database) {
-            return Err(LoginError::new(
-                "3D000",
-                format!("database \"{database}\" does not exist in this proxy"),
-            ));
+            let message = format!("database \"{database}\" does not exist in this proxy");
+            return Err(LoginError::new("3D000", message));
         }
-        if self.pooler.global.gates.is_disabled(database) {
+        if self.pooler.global.admin.is_disabled(database) {
             let words = format!("database \"{database}\" was disabled by an administrator");
             return Err(LoginError::Rejected("55000", words));
         }

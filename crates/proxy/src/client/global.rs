@@ -13,7 +13,7 @@ pub struct GlobalClients {
     clients: Box<[AtomicUsize]>,
     turn: AtomicUsize,
     drained: Mutex<DrainState>,
-    follower: Option<Arc<TopologySubscriber>>,
+    subscriber: Option<Arc<TopologySubscriber>>,
     /// Connections that have not finished logging in.
     pub logins: PendingLogins,
 }
@@ -25,12 +25,12 @@ struct DrainState {
 }
 
 impl GlobalClients {
-    pub fn new(threads: usize, follower: Option<Arc<TopologySubscriber>>) -> GlobalClients {
-        GlobalClients {
+    pub fn new(threads: usize, subscriber: Option<Arc<TopologySubscriber>>) -> Self {
+        Self {
             clients: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             turn: AtomicUsize::new(0),
             drained: Mutex::new(DrainState { threads: vec![None; threads].into(), told: None }),
-            follower,
+            subscriber,
             logins: PendingLogins::default(),
         }
     }
@@ -63,13 +63,13 @@ impl GlobalClients {
     /// One thread has no transaction on the leader in this term, or has one again. The agents are told once
     /// this is so of all.
     pub fn drained(&self, thread: usize, term: Option<u64>) {
-        let Some(follower) = &self.follower else { return };
+        let Some(subscriber) = &self.subscriber else { return };
         let mut drained = self.drained.lock();
         drained.threads[thread] = term;
         let all = drained.threads.iter().all(|t| *t == term).then_some(term).flatten();
         if all != drained.told {
             drained.told = all;
-            follower.set_drained(all);
+            subscriber.set_drained(all);
         }
     }
 }

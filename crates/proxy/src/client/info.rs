@@ -53,8 +53,8 @@ pub struct ClientInfo {
 impl ClientInfo {
     /// One that has just logged in.
     #[must_use]
-    pub fn new(id: u32, origin: &Origin, application_name: String, now: Instant) -> Rc<ClientInfo> {
-        Rc::new(ClientInfo {
+    pub fn new(id: u32, origin: &Origin, application_name: String, now: Instant) -> Rc<Self> {
+        Rc::new(Self {
             id,
             addresses: origin.addresses,
             tls: origin.tls.clone(),
@@ -149,8 +149,8 @@ fn timed(since: &Cell<Option<Instant>>, is: bool, now: Instant, totals: &PoolTot
 #[cfg(test)]
 impl ClientInfo {
     /// One that has done things at these times.
-    pub fn at(now: Instant, busy: Option<Instant>, open: Option<Instant>, rests: Instant) -> ClientInfo {
-        let info = ClientInfo::new(1, &Origin::default(), String::new(), now);
+    pub fn at(now: Instant, busy: Option<Instant>, open: Option<Instant>, rests: Instant) -> Self {
+        let info = Self::new(1, &Origin::default(), String::new(), now);
         info.busy_since.set(busy);
         info.open_since.set(open);
         info.rests_since.set(rests);

@@ -103,8 +103,8 @@ impl Login<'_> {
         let mut out = Vec::new();
         auth::greeting(&mut out, told.iter(), handles.1.id, &secret);
         socket.write_all(&out).await?;
-        let rules = self.ctx.rules_of(&pool.key.database, &pool.key.user);
-        let session = Session::new(rules, settings, told);
+        let options = self.ctx.rules_of(&pool.key.database, &pool.key.user);
+        let session = Session::new(options, settings, told);
         Ok((pool, session, handles, slot))
     }
 

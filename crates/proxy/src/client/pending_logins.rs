@@ -22,9 +22,9 @@ pub struct PendingLogins {
 }
 
 impl Default for PendingLogins {
-    fn default() -> PendingLogins {
+    fn default() -> Self {
         let limit = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| usize::try_from(soft).ok());
-        PendingLogins { descriptors: limit.unwrap_or(usize::MAX) / 4 * 3, pending: Mutex::default() }
+        Self { descriptors: limit.unwrap_or(usize::MAX) / 4 * 3, pending: Mutex::default() }
     }
 }
 

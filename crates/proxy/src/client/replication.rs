@@ -116,7 +116,7 @@ async fn connect(
     let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).collect();
     let end = Instant::now() + ctx.config.hold.timeout;
     loop {
-        let refusal = match next(ctx, pool) {
+        let error = match next(ctx, pool) {
             None => ConnectError::for_now("57P03", ctx.pooler.why_waiting(pool.wants.get())),
             // If the login fails, its place goes with it.
             Some(address) => {
@@ -133,12 +133,12 @@ async fn connect(
                 };
                 match opened {
                     Ok(server) => return Ok(server),
-                    Err(refusal) => refusal,
+                    Err(error) => error,
                 }
             }
         };
-        if refusal.ends || Instant::now() >= end {
-            return Err(LoginError::Rejected(known_code(&refusal.code), refusal.message));
+        if error.ends || Instant::now() >= end {
+            return Err(LoginError::Rejected(known_code(&error.code), error.message));
         }
         sleep(PAUSE_MAX).await;
     }

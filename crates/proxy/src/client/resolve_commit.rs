@@ -26,28 +26,28 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 pub fn begin(
     ctx: &Rc<ClientContext>,
     pool: &Rc<Pool>,
-    ran_in: TransactionOrigin,
+    origin: TransactionOrigin,
     xid: u64,
     control: &Rc<ClientControl>,
 ) -> Rc<RefCell<Option<CommitOutcome>>> {
     let result = Rc::new(RefCell::new(None));
     let (ctx, pool, control, found) = (ctx.clone(), pool.clone(), control.clone(), result.clone());
     tokio::task::spawn_local(async move {
-        let fate = query_commit_outcome(&ctx, &pool, ran_in, xid).await;
+        let outcome = query_commit_outcome(&ctx, &pool, origin, xid).await;
         tracing::info!(
-            term = ran_in.term,
-            timeline = ran_in.timeline,
+            term = origin.term,
+            timeline = origin.timeline,
             xid,
-            ?fate,
+            fate = ?outcome,
             "settled a commit whose answer was lost"
         );
         let [committed, not_committed, unknown] = &ctx.counters.settled;
-        count(match fate {
+        count(match outcome {
             CommitOutcome::Committed => committed,
             CommitOutcome::NotCommitted => not_committed,
             CommitOutcome::Unknown => unknown,
         });
-        *found.borrow_mut() = Some(fate);
+        *found.borrow_mut() = Some(outcome);
         control.give(ClientSignal::Wake);
     });
     result
@@ -56,7 +56,7 @@ pub fn begin(
 async fn query_commit_outcome(
     ctx: &ClientContext,
     pool: &Rc<Pool>,
-    ran_in: TransactionOrigin,
+    origin: TransactionOrigin,
     xid: u64,
 ) -> CommitOutcome {
     // Only the leader knows; a reader may have written there while no replica would do.
@@ -66,16 +66,16 @@ async fn query_commit_outcome(
         let Ok(mut server) = pool.get().await else { return CommitOutcome::Unknown };
         let openings = ctx.pooler.routing.borrow().openings.clone();
         // Nobody's while no term is open, or while this is not the server that leads it.
-        let fate = match routes::commit_resolution_of(&openings, ran_in, xid, server.backend.timeline) {
+        let outcome = match routes::commit_resolution_of(&openings, origin, xid, server.backend.timeline) {
             None => Ok(None),
             Some(routes::CommitResolution::NotCommitted) => Ok(Some(CommitOutcome::NotCommitted)),
             Some(routes::CommitResolution::Unknown) => Ok(Some(CommitOutcome::Unknown)),
             Some(routes::CommitResolution::AskXactStatus) => status(&mut server, xid).await,
         };
-        match fate {
-            Ok(Some(fate)) => {
+        match outcome {
+            Ok(Some(outcome)) => {
                 pool.give_back(server);
-                return fate;
+                return outcome;
             }
             // Still under way, or the server went as well.
             Ok(None) => pool.give_back(server),

@@ -12,9 +12,13 @@ use super::{Client, SessionEnd, resolve_commit};
 impl Client {
     /// What came of asking for the fate of a commit.
     pub(super) fn settled(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
-        let Some(fate) = self.settling.as_ref().and_then(|s| s.borrow_mut().take()) else { return Ok(false) };
+        let Some(outcome) = self.settling.as_ref().and_then(|s| s.borrow_mut().take()) else {
+            return Ok(false);
+        };
         self.settling = None;
-        self.after_loss(cx, TransactionOrigin::default(), |session, out| session.commit_resolved(fate, out))?;
+        self.after_loss(cx, TransactionOrigin::default(), |session, out| {
+            session.commit_resolved(outcome, out)
+        })?;
         Ok(true)
     }
 
@@ -33,25 +37,25 @@ impl Client {
         let Some(server) = self.server.take() else { return Ok(()) };
         // Whatever waited for a lease at that server is answered otherwise.
         self.unsure = None;
-        let ran_in = server.backend.transaction_origin();
+        let origin = server.backend.transaction_origin();
         self.lost = Some(Box::new((server.address.clone(), Instant::now())));
         drop(server);
-        self.after_loss(cx, ran_in, |session, out| session.lost(loss, last_words, out))
+        self.after_loss(cx, origin, |session, out| session.lost(loss, last_words, out))
     }
 
     /// Sends the client what the session answers, and does what the session asks for.
     fn after_loss(
         &mut self,
         cx: &mut Context<'_>,
-        ran_in: TransactionOrigin,
+        origin: TransactionOrigin,
         decide: impl FnOnce(&mut Session, &mut SendPlans) -> LossAction,
     ) -> Result<(), SessionEnd> {
         let mut out = self.ctx.out.borrow_mut();
         out.clear();
-        let outcome = decide(&mut self.session, &mut out);
+        let action = decide(&mut self.session, &mut out);
         self.socket.send(cx, &out.to_client, &[]).map_err(|_| SessionEnd)?;
         self.unread = true;
-        match outcome {
+        match action {
             LossAction::Goes => self.lost = None,
             LossAction::End => {
                 let _ = self.socket.poll_drain(cx);
@@ -60,7 +64,7 @@ impl Client {
             LossAction::Again => self.socket.input.prepend(&self.session.take_retry()),
             LossAction::Settle(xid) => {
                 self.settling =
-                    Some(resolve_commit::begin(&self.ctx, &self.pool, ran_in, xid, &self.control));
+                    Some(resolve_commit::begin(&self.ctx, &self.pool, origin, xid, &self.control));
             }
         }
         Ok(())

@@ -69,7 +69,7 @@ async fn keeps_running(ctx: Rc<PoolContext>, pool: Rc<Pool>, address: Rc<str>) -
     }
     let login = open::open_with(&ctx, &pool, address.clone(), PoolSlot::beside(&pool, &address), &[]);
     let is_down = match timeout(LOGIN_LIMIT, login).await {
-        Ok(Err(refusal)) => refusal.code == "08006" || refusal.code.starts_with("57P0"),
+        Ok(Err(error)) => error.code == "08006" || error.code.starts_with("57P0"),
         Ok(Ok(_)) | Err(_) => false,
     };
     !is_down && is_steady()

@@ -63,16 +63,16 @@ impl TimeoutKind {
     pub fn timeout_diagnostic(self, client: u32, key: &PoolKey) -> Diagnostic<'static> {
         tracing::info!(client, user = key.user, database = key.database, late = ?self, "a client took too long");
         match self {
-            TimeoutKind::Query => Diagnostic::fatal("57014", QUERY_TIMEOUT),
-            TimeoutKind::IdleTransaction => Diagnostic::fatal(
+            Self::Query => Diagnostic::fatal("57014", QUERY_TIMEOUT),
+            Self::IdleTransaction => Diagnostic::fatal(
                 "25P03",
                 "terminating connection due to idle-in-transaction timeout (idle_transaction_timeout)",
             ),
-            TimeoutKind::Transaction => Diagnostic::fatal(
+            Self::Transaction => Diagnostic::fatal(
                 "25P04",
                 "terminating connection due to transaction timeout (transaction_timeout)",
             ),
-            TimeoutKind::ClientIdle => Diagnostic::fatal(
+            Self::ClientIdle => Diagnostic::fatal(
                 "57P05",
                 "terminating connection due to idle-session timeout (client_idle_timeout)",
             ),

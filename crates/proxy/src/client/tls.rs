@@ -21,7 +21,7 @@ pub struct TlsTerminator {
 
 impl TlsTerminator {
     /// Reads the files.
-    pub fn load(tls: &ClientTls) -> Result<TlsTerminator, RunError> {
+    pub fn load(tls: &ClientTls) -> Result<Self, RunError> {
         let provider = Arc::new(tls.policy.provider().map_err(RunError::File)?);
         let own = certificate::read_with_key(&tls.cert, &tls.key, &provider).map_err(RunError::File)?;
         let end_point = own.cert.first().and_then(certificate::end_point).map(Arc::from);
@@ -37,6 +37,6 @@ impl TlsTerminator {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(TlsTerminator { acceptor: TlsAcceptor::from(Arc::new(config)), end_point })
+        Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), end_point })
     }
 }

@@ -104,7 +104,7 @@ impl Hba {
     ///
     /// # Errors
     /// What is wrong and where, in words.
-    pub fn load(from: HbaSources<'_>) -> Result<Option<Hba>, String> {
+    pub fn load(from: HbaSources<'_>) -> Result<Option<Self>, String> {
         if from.file.is_some() && !from.lines.is_empty() {
             return Err("there are rules in auth.hba_file and in [[hba]]: one of them must go".to_string());
         }
@@ -128,7 +128,7 @@ impl Hba {
             Some(path) => IdentMaps::read(&text(path)?).map_err(|e| at(path, e))?,
             None => IdentMaps::of(from.idents),
         };
-        let hba = Hba { rules, maps };
+        let hba = Self { rules, maps };
         let lost = hba.rules.iter().filter_map(|r| r.map.as_ref()).find(|map| !hba.maps.has(map));
         match lost {
             Some(map) => Err(format!("a rule names the map \"{map}\", which is nowhere")),

@@ -29,8 +29,8 @@ impl Deref for LiveConfig {
 
 impl LiveConfig {
     #[must_use]
-    pub fn new(config: Config) -> LiveConfig {
-        LiveConfig(Cell::new(Box::leak(Box::new(config))))
+    pub fn new(config: Config) -> Self {
+        Self(Cell::new(Box::leak(Box::new(config))))
     }
 
     /// Puts `new` into effect and returns the previous version.

@@ -97,22 +97,22 @@ fn invalid(key: &str, value: &str, problem: &str) -> String {
 pub fn import(path: &Path) -> Result<Import, ConfigError> {
     let file = ini::read(path)?;
     let places = file.of("pgbouncer").map(|entry| (entry.key.clone(), entry.place.clone())).collect();
-    let mut draft = ImportBuilder { places, ..ImportBuilder::default() };
-    settings::translate(&file, &mut draft);
-    database::translate(&file, &mut draft);
-    peers::translate(&file, &mut draft);
-    if !draft.errors.is_empty() {
-        let more = draft.errors.len().saturating_sub(ERRORS_MAX);
-        draft.errors.truncate(ERRORS_MAX);
-        draft.errors.extend((more > 0).then(|| format!("and {more} more")));
-        return Err(ConfigError::Foreign { path: path.to_owned(), why: draft.errors.join("; ") });
+    let mut builder = ImportBuilder { places, ..ImportBuilder::default() };
+    settings::translate(&file, &mut builder);
+    database::translate(&file, &mut builder);
+    peers::translate(&file, &mut builder);
+    if !builder.errors.is_empty() {
+        let more = builder.errors.len().saturating_sub(ERRORS_MAX);
+        builder.errors.truncate(ERRORS_MAX);
+        builder.errors.extend((more > 0).then(|| format!("and {more} more")));
+        return Err(ConfigError::Foreign { path: path.to_owned(), why: builder.errors.join("; ") });
     }
-    let body = toml::to_string(&draft.table).map_err(|e| FileError::wrong(path, e.to_string()))?;
-    let left_out: String = draft.warnings.iter().map(|w| format!("# Left out: {w}\n")).collect();
+    let body = toml::to_string(&builder.table).map_err(|e| FileError::wrong(path, e.to_string()))?;
+    let left_out: String = builder.warnings.iter().map(|w| format!("# Left out: {w}\n")).collect();
     let toml = format!("# Made from {}.\n{left_out}\n{body}", path.to_string_lossy().escape_debug());
     // What comes out must be taken in again: a slip here is told now and not at the start.
     Config::parse(&toml, path)?;
-    Ok(Import { toml, warnings: draft.warnings })
+    Ok(Import { toml, warnings: builder.warnings })
 }
 
 #[cfg(test)]

@@ -20,11 +20,11 @@ pub struct Timeouts {
 impl Timeouts {
     /// What counts for one user of one database: the user's own, else the database's, else those of all.
     #[must_use]
-    pub fn of(common: &TimeoutSettings, database: TimeoutOverrides, user: TimeoutOverrides) -> Timeouts {
+    pub fn of(common: &TimeoutSettings, database: TimeoutOverrides, user: TimeoutOverrides) -> Self {
         let first = |user: Option<Option<Duration>>, database: Option<Option<Duration>>, all| {
             user.or(database).unwrap_or(all)
         };
-        Timeouts {
+        Self {
             query: first(user.query, database.query, common.query),
             idle_transaction: first(
                 user.idle_transaction,
@@ -38,7 +38,7 @@ impl Timeouts {
 
     #[must_use]
     pub fn is_none(&self) -> bool {
-        *self == Timeouts::default()
+        *self == Self::default()
     }
 }
 

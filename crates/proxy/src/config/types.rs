@@ -26,11 +26,11 @@ pub enum PoolMode {
 }
 
 impl From<PoolMode> for PoolingMode {
-    fn from(mode: PoolMode) -> PoolingMode {
+    fn from(mode: PoolMode) -> Self {
         match mode {
-            PoolMode::Session => PoolingMode::Session,
-            PoolMode::Transaction => PoolingMode::Transaction,
-            PoolMode::Statement => PoolingMode::Statement,
+            PoolMode::Session => Self::Session,
+            PoolMode::Transaction => Self::Transaction,
+            PoolMode::Statement => Self::Statement,
         }
     }
 }
@@ -86,8 +86,8 @@ impl AuthMethod {
     #[must_use]
     pub fn needs_secrets(self) -> bool {
         match self {
-            AuthMethod::Scram | AuthMethod::Md5 | AuthMethod::Password => true,
-            AuthMethod::Trust | AuthMethod::Reject | AuthMethod::Cert | AuthMethod::Peer => false,
+            Self::Scram | Self::Md5 | Self::Password => true,
+            Self::Trust | Self::Reject | Self::Cert | Self::Peer => false,
         }
     }
 }
@@ -133,7 +133,7 @@ impl SslMode {
     /// Whether the server's certificate is verified.
     #[must_use]
     pub fn verifies(self) -> bool {
-        matches!(self, SslMode::VerifyCa | SslMode::VerifyFull)
+        matches!(self, Self::VerifyCa | Self::VerifyFull)
     }
 }
 

@@ -120,8 +120,8 @@ pub struct BufferedSocket {
 
 impl BufferedSocket {
     #[must_use]
-    pub fn new(stream: Stream) -> BufferedSocket {
-        BufferedSocket {
+    pub fn new(stream: Stream) -> Self {
+        Self {
             stream,
             input: InputBuffer::default(),
             whole: 0,

@@ -55,17 +55,17 @@ impl Owner {
     /// # Panics
     /// With a thread beyond the last.
     #[must_use]
-    pub fn at(peer: u8, reactor: usize) -> Owner {
+    pub fn at(peer: u8, reactor: usize) -> Self {
         let reactor = u8::try_from(reactor).ok().filter(|reactor| *reactor < REACTORS_MAX);
-        Owner { peer, reactor: reactor.expect("there are no more threads than that") }
+        Self { peer, reactor: reactor.expect("there are no more threads than that") }
     }
 
     /// Whose a number is. Any number is somebody's: a stranger may have made it up.
     #[must_use]
-    pub fn of(pid: u32) -> Owner {
+    pub fn of(pid: u32) -> Self {
         let low = |bits: u32| u8::try_from(bits & 0xff).expect("it is eight bits");
         let reactor = low(pid >> RANDOM_BITS) & (REACTORS_MAX - 1);
-        Owner { peer: low(pid >> (RANDOM_BITS + REACTOR_BITS)), reactor }
+        Self { peer: low(pid >> (RANDOM_BITS + REACTOR_BITS)), reactor }
     }
 
     /// A number for a client of this owner, out of random bits; `None` for 0, which drivers take for none.

@@ -11,7 +11,7 @@ pub struct Cidr(IpNet);
 
 impl Cidr {
     /// Reads `address/bits`, or an address.
-    pub fn parse(text: &str) -> Result<Cidr, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let bad = || format!("\"{text}\" is no network such as 10.0.0.0/8");
         // Unlike here, the prefix length is mandatory for the parser of `IpNet`.
         let network = match text.split_once('/') {
@@ -22,16 +22,16 @@ impl Cidr {
                 .and_then(|(address, bits)| IpNet::new(address, bits).ok()),
             None => text.parse::<IpAddr>().ok().map(IpNet::from),
         };
-        network.map(Cidr).ok_or_else(bad)
+        network.map(Self).ok_or_else(bad)
     }
 
     /// An address with a mask, as `255.255.0.0`.
-    pub fn masked(address: &str, mask: &str) -> Result<Cidr, String> {
+    pub fn masked(address: &str, mask: &str) -> Result<Self, String> {
         let bad = || format!("\"{address} {mask}\" is no address with a mask");
         let (address, mask): (IpAddr, IpAddr) =
             (address.parse().map_err(|_| bad())?, mask.parse().map_err(|_| bad())?);
         let network = IpNet::with_netmask(address, mask).ok().filter(|_| address.is_ipv4() == mask.is_ipv4());
-        network.map(Cidr).ok_or_else(bad)
+        network.map(Self).ok_or_else(bad)
     }
 
     /// Whether an address is in it. One of IPv4 that comes by way of IPv6 is one of IPv4.
@@ -42,8 +42,8 @@ impl Cidr {
 }
 
 impl<'de> Deserialize<'de> for Cidr {
-    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Cidr, D::Error> {
-        Cidr::parse(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(from)?).map_err(serde::de::Error::custom)
     }
 }
 

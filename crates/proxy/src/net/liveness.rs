@@ -52,9 +52,9 @@ struct TcpProgress {
 }
 
 impl TcpProgress {
-    fn read(bytes: &TcpInfoBytes) -> TcpProgress {
+    fn read(bytes: &TcpInfoBytes) -> Self {
         let number = |at: usize| u64::from(u32::from_ne_bytes(std::array::from_fn(|i| bytes[at + i])));
-        TcpProgress {
+        Self {
             retransmits: bytes[offset_of!(libc::tcp_info, tcpi_retransmits)],
             rto: Duration::from_micros(number(offset_of!(libc::tcp_info, tcpi_rto))),
             probes: bytes[offset_of!(libc::tcp_info, tcpi_probes)],

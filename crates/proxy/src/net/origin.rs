@@ -28,9 +28,9 @@ pub struct Origin {
 impl Origin {
     /// Of a client behind this socket, whose address a balancer may have `told`.
     #[must_use]
-    pub fn of(stream: &Stream, told: Option<SocketAddr>, end_point: Option<Arc<[u8]>>) -> Origin {
+    pub fn of(stream: &Stream, told: Option<SocketAddr>, end_point: Option<Arc<[u8]>>) -> Self {
         let (client, own) = stream.addresses();
-        Origin {
+        Self {
             addresses: (told.or(client), own),
             is_unix: stream.is_unix(),
             is_told: told.is_some(),

@@ -78,10 +78,10 @@ pub enum DetachedStream {
 impl DetachedStream {
     /// Takes a socket out of this thread's poll; `None` for one in TLS, and for one that is broken.
     #[must_use]
-    pub fn of(stream: Stream) -> Option<DetachedStream> {
+    pub fn of(stream: Stream) -> Option<Self> {
         match stream {
-            Stream::Tcp(s) => s.into_std().ok().map(DetachedStream::Tcp),
-            Stream::Unix(s) => s.into_std().ok().map(DetachedStream::Unix),
+            Stream::Tcp(s) => s.into_std().ok().map(Self::Tcp),
+            Stream::Unix(s) => s.into_std().ok().map(Self::Unix),
             Stream::Accepted(_) | Stream::Connected(_) => None,
         }
     }
@@ -89,8 +89,8 @@ impl DetachedStream {
     /// Puts it into this thread's poll.
     pub fn into_stream(self) -> io::Result<Stream> {
         match self {
-            DetachedStream::Tcp(s) => TcpStream::from_std(s).map(Stream::Tcp),
-            DetachedStream::Unix(s) => UnixStream::from_std(s).map(Stream::Unix),
+            Self::Tcp(s) => TcpStream::from_std(s).map(Stream::Tcp),
+            Self::Unix(s) => UnixStream::from_std(s).map(Stream::Unix),
         }
     }
 }
@@ -99,19 +99,19 @@ impl Stream {
     /// Whether nobody on the way can read along.
     #[must_use]
     pub fn is_tls(&self) -> bool {
-        matches!(self, Stream::Accepted(_) | Stream::Connected(_))
+        matches!(self, Self::Accepted(_) | Self::Connected(_))
     }
 
     /// Whether it is a socket of this host's file system.
     #[must_use]
     pub fn is_unix(&self) -> bool {
-        matches!(self, Stream::Unix(_))
+        matches!(self, Self::Unix(_))
     }
 
     /// The common name in the certificate that a client showed, which TLS has checked.
     #[must_use]
     pub fn client_name(&self) -> Option<String> {
-        let Stream::Accepted(tls) = self else { return None };
+        let Self::Accepted(tls) = self else { return None };
         tls.get_ref().1.peer_certificates()?.first().and_then(certificate::common_name)
     }
 
@@ -119,8 +119,8 @@ impl Stream {
     #[must_use]
     pub fn client_uid(&self) -> Option<u32> {
         match self {
-            Stream::Unix(s) => s.peer_cred().ok().map(|who| who.uid()),
-            Stream::Tcp(_) | Stream::Accepted(_) | Stream::Connected(_) => None,
+            Self::Unix(s) => s.peer_cred().ok().map(|who| who.uid()),
+            Self::Tcp(_) | Self::Accepted(_) | Self::Connected(_) => None,
         }
     }
 
@@ -138,10 +138,10 @@ impl Stream {
 
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
-            Stream::Tcp(s) => Some(s),
-            Stream::Unix(_) => None,
-            Stream::Accepted(s) => Some(s.get_ref().0),
-            Stream::Connected(s) => Some(s.get_ref().0),
+            Self::Tcp(s) => Some(s),
+            Self::Unix(_) => None,
+            Self::Accepted(s) => Some(s.get_ref().0),
+            Self::Connected(s) => Some(s.get_ref().0),
         }
     }
 
@@ -156,9 +156,9 @@ impl Stream {
     #[must_use]
     pub fn tls_description(&self) -> String {
         let tls: &rustls::CommonState = match self {
-            Stream::Tcp(_) | Stream::Unix(_) => return String::new(),
-            Stream::Accepted(s) => s.get_ref().1,
-            Stream::Connected(s) => s.get_ref().1,
+            Self::Tcp(_) | Self::Unix(_) => return String::new(),
+            Self::Accepted(s) => s.get_ref().1,
+            Self::Connected(s) => s.get_ref().1,
         };
         let version = tls.protocol_version().map(|v| format!("{v:?}")).unwrap_or_default();
         let cipher = tls.negotiated_cipher_suite().map(|c| format!("{:?}", c.suite())).unwrap_or_default();
@@ -169,9 +169,9 @@ impl Stream {
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         match self {
-            Stream::Tcp(s) => s.try_io(Interest::READABLE, || Ok(())).is_err(),
-            Stream::Unix(s) => s.try_io(Interest::READABLE, || Ok(())).is_err(),
-            Stream::Accepted(_) | Stream::Connected(_) => false,
+            Self::Tcp(s) => s.try_io(Interest::READABLE, || Ok(())).is_err(),
+            Self::Unix(s) => s.try_io(Interest::READABLE, || Ok(())).is_err(),
+            Self::Accepted(_) | Self::Connected(_) => false,
         }
     }
 
@@ -179,9 +179,9 @@ impl Stream {
     #[inline]
     pub fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Tcp(s) => s.poll_read_ready(cx),
-            Stream::Unix(s) => s.poll_read_ready(cx),
-            Stream::Accepted(_) | Stream::Connected(_) => Poll::Ready(Ok(())),
+            Self::Tcp(s) => s.poll_read_ready(cx),
+            Self::Unix(s) => s.poll_read_ready(cx),
+            Self::Accepted(_) | Self::Connected(_) => Poll::Ready(Ok(())),
         }
     }
 
@@ -191,20 +191,20 @@ impl Stream {
     /// What the socket says; `WouldBlock` in clear: there was nothing after all, ask `poll_readable` again.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
-            Stream::Tcp(s) => Poll::Ready(read_once(into, |read| {
+            Self::Tcp(s) => Poll::Ready(read_once(into, |read| {
                 s.try_io(Interest::READABLE, || read(&mut &*SockRef::from(&*s)))
             })),
-            Stream::Unix(s) => Poll::Ready(read_once(into, |read| {
+            Self::Unix(s) => Poll::Ready(read_once(into, |read| {
                 s.try_io(Interest::READABLE, || read(&mut &*SockRef::from(&*s)))
             })),
-            Stream::Accepted(s) => poll_tls(s.as_mut(), cx, into),
-            Stream::Connected(s) => poll_tls(s.as_mut(), cx, into),
+            Self::Accepted(s) => poll_tls(s.as_mut(), cx, into),
+            Self::Connected(s) => poll_tls(s.as_mut(), cx, into),
         }
     }
 
     /// Writes as much as goes.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        if let ([slice], Stream::Tcp(s)) = (slices, &mut *self) {
+        if let ([slice], Self::Tcp(s)) = (slices, &mut *self) {
             // Mostly there is room: nobody need be woken then.
             return match s.try_write(slice) {
                 Err(why) if why.kind() == io::ErrorKind::WouldBlock => Pin::new(s).poll_write(cx, slice),
@@ -212,29 +212,29 @@ impl Stream {
             };
         }
         match self {
-            Stream::Tcp(s) => Pin::new(s).poll_write_vectored(cx, slices),
-            Stream::Unix(s) => Pin::new(s).poll_write_vectored(cx, slices),
-            Stream::Accepted(s) => Pin::new(s.as_mut()).poll_write_vectored(cx, slices),
-            Stream::Connected(s) => Pin::new(s.as_mut()).poll_write_vectored(cx, slices),
+            Self::Tcp(s) => Pin::new(s).poll_write_vectored(cx, slices),
+            Self::Unix(s) => Pin::new(s).poll_write_vectored(cx, slices),
+            Self::Accepted(s) => Pin::new(s.as_mut()).poll_write_vectored(cx, slices),
+            Self::Connected(s) => Pin::new(s.as_mut()).poll_write_vectored(cx, slices),
         }
     }
 
     /// Sends what TLS still holds.
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Tcp(_) | Stream::Unix(_) => Poll::Ready(Ok(())),
-            Stream::Accepted(s) => Pin::new(s.as_mut()).poll_flush(cx),
-            Stream::Connected(s) => Pin::new(s.as_mut()).poll_flush(cx),
+            Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
+            Self::Accepted(s) => Pin::new(s.as_mut()).poll_flush(cx),
+            Self::Connected(s) => Pin::new(s.as_mut()).poll_flush(cx),
         }
     }
 
     /// Says that nothing more comes: in TLS an end that was not said looks like one that somebody forged.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Tcp(s) => Pin::new(s).poll_shutdown(cx),
-            Stream::Unix(s) => Pin::new(s).poll_shutdown(cx),
-            Stream::Accepted(s) => Pin::new(s.as_mut()).poll_shutdown(cx),
-            Stream::Connected(s) => Pin::new(s.as_mut()).poll_shutdown(cx),
+            Self::Tcp(s) => Pin::new(s).poll_shutdown(cx),
+            Self::Unix(s) => Pin::new(s).poll_shutdown(cx),
+            Self::Accepted(s) => Pin::new(s.as_mut()).poll_shutdown(cx),
+            Self::Connected(s) => Pin::new(s.as_mut()).poll_shutdown(cx),
         }
     }
 }

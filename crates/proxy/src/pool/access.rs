@@ -126,13 +126,13 @@ impl AccessCache {
     }
 
     /// Records what a connection of `generation` read at `address`. Returns whether this started a new generation.
-    pub fn record(&self, generation: u64, address: &str, reading: CatalogSnapshot) -> bool {
+    pub fn record(&self, generation: u64, address: &str, snapshot: CatalogSnapshot) -> bool {
         let mut state = self.state.lock();
         if generation != self.generation() {
             return false;
         }
-        state.denial = reading.denial;
-        let changed = state.fingerprints.get(address).is_some_and(|known| *known != reading.fingerprint);
+        state.denial = snapshot.denial;
+        let changed = state.fingerprints.get(address).is_some_and(|known| *known != snapshot.fingerprint);
         if changed {
             self.next_generation(&mut state);
         }
@@ -140,8 +140,8 @@ impl AccessCache {
             state.fingerprints.clear();
         }
         // A connection whose role was dropped says nothing about a new role of the same name.
-        if reading.fingerprint.database.is_some() {
-            state.fingerprints.insert(address.to_string(), reading.fingerprint);
+        if snapshot.fingerprint.database.is_some() {
+            state.fingerprints.insert(address.to_string(), snapshot.fingerprint);
         }
         changed
     }

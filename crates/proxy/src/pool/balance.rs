@@ -17,10 +17,8 @@ impl Pool {
         loop {
             ctx.global.emptied.notified().await;
             if !ctx.routing.borrow().admits(self.wants.get(), address) {
-                return ConnectError::for_now(
-                    "08006",
-                    format!("the server at {address} takes no such work any more"),
-                );
+                let message = format!("the server at {address} takes no such work any more");
+                return ConnectError::for_now("08006", message);
             }
         }
     }
@@ -37,14 +35,14 @@ impl Pool {
 
     /// Moves one connection to a replica that has fewer than its share. Nobody waits for that: one is opened
     /// there, and closed elsewhere only while nobody uses it.
-    pub fn rebalance(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+    pub fn rebalance(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         if self.key.target == Target::Primary {
             return;
         }
         let moves = {
             let routing = ctx.routing.borrow();
             let now = Instant::now();
-            let open = |a: &Rc<str>| self.share.spread.count(a);
+            let open = |a: &Rc<str>| self.share.distribution.count(a);
             let candidates = routing.candidates(self.wants.get()).iter();
             let up: Vec<_> = candidates.filter(|a| self.backoff.may_try(a, now, 0)).cloned().collect();
             uneven(&up, open).map(|(from, to)| (from.clone(), to.clone()))
@@ -53,7 +51,7 @@ impl Pool {
             self.shed.replace(None);
             return;
         };
-        if !self.share.spread.may_move(micros(ctx.global.started.elapsed())) {
+        if !self.share.distribution.may_move(micros(ctx.global.started.elapsed())) {
             return;
         }
         let slot = if self.may_open(ctx) { ctx.take_slot(self) } else { None };

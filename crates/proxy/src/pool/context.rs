@@ -64,12 +64,12 @@ impl PoolContext {
     /// A context without pools, routing to the configured servers.
     pub fn new(
         index: usize,
-        threads: Arc<Mailboxes<PoolContext>>,
+        threads: Arc<Mailboxes<Self>>,
         global: Arc<GlobalPools>,
         dialer: Dialer,
         on_login_failure: LoginFailureHook,
-    ) -> PoolContext {
-        PoolContext {
+    ) -> Self {
+        Self {
             index,
             threads,
             global,
@@ -89,7 +89,7 @@ impl PoolContext {
     }
 
     /// Advances the clock and does the periodic work of all pools. With `remove_unused`, idle connections are checked too.
-    pub fn tick(self: &Rc<PoolContext>, tidy: bool) {
+    pub fn tick(self: &Rc<Self>, tidy: bool) {
         self.now.set(Instant::now());
         for pool in self.pools() {
             pool.sweep();
@@ -222,7 +222,7 @@ impl PoolContext {
 
     /// The pool of these, made when it is asked for first.
     #[must_use]
-    pub fn pool(self: &Rc<PoolContext>, key: &PoolKey) -> Rc<Pool> {
+    pub fn pool(self: &Rc<Self>, key: &PoolKey) -> Rc<Pool> {
         if let Some(pool) = self.pools.borrow().get(key) {
             return pool.clone();
         }
@@ -251,7 +251,7 @@ impl PoolContext {
 
     /// A login at a server begins.
     #[must_use]
-    pub fn log_in(self: &Rc<PoolContext>) -> LoginPermit {
+    pub fn log_in(self: &Rc<Self>) -> LoginPermit {
         self.logins.set(self.logins.get() + 1);
         LoginPermit(self.clone())
     }

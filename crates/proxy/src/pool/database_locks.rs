@@ -46,8 +46,8 @@ pub(super) struct LockWatch {
 }
 
 impl LockWatch {
-    pub fn new() -> LockWatch {
-        LockWatch {
+    pub fn new() -> Self {
+        Self {
             polled: Cell::new(Instant::now()),
             rejected: Cell::default(),
             changed_access: Cell::default(),

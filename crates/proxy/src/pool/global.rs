@@ -27,7 +27,7 @@ pub struct GlobalPools {
     /// Failed connections to the primary.
     pub(crate) outage: Mutex<Outage>,
     /// What an administrator has closed.
-    pub gates: AdminState,
+    pub admin: AdminState,
     /// A connection to a server has ended, or a client has left, or a tick has passed.
     pub emptied: Notify,
     /// When it started, to measure by.
@@ -51,19 +51,19 @@ fn starves(
 ) -> bool {
     let others = shares.iter().filter(|(key, other)| ours(key) && !Arc::ptr_eq(other, share));
     let longest = others.filter_map(|(_, other)| other.waits_since()).min();
-    let patience = micros(YIELD_AFTER);
-    longest.is_some_and(|longest| since.is_none_or(|since| longest.saturating_add(patience) < since))
+    let grace = micros(YIELD_AFTER);
+    longest.is_some_and(|longest| since.is_none_or(|since| longest.saturating_add(grace) < since))
 }
 
 impl GlobalPools {
     #[must_use]
-    pub fn new(threads: usize) -> Arc<GlobalPools> {
-        Arc::new(GlobalPools {
+    pub fn new(threads: usize) -> Arc<Self> {
+        Arc::new(Self {
             threads,
             shares: Mutex::default(),
             held: AtomicUsize::new(0),
             outage: Mutex::default(),
-            gates: AdminState::default(),
+            admin: AdminState::default(),
             emptied: Notify::new(),
             started: Instant::now(),
         })

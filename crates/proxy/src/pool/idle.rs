@@ -25,8 +25,8 @@ pub struct IdleServers {
 
 impl IdleServers {
     #[must_use]
-    pub fn new(share: Arc<SharedPool>, thread: usize) -> IdleServers {
-        IdleServers { servers: RefCell::default(), share, thread }
+    pub fn new(share: Arc<SharedPool>, thread: usize) -> Self {
+        Self { servers: RefCell::default(), share, thread }
     }
 
     #[must_use]

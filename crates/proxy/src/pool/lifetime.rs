@@ -41,7 +41,7 @@ impl Pool {
     }
 
     /// Opens one connection if there are fewer than are to be kept: on each tick one, so that no server is stormed.
-    pub fn maintain_min_size(self: &Rc<Pool>) {
+    pub fn maintain_min_size(self: &Rc<Self>) {
         let too_few = self.share.taken() < self.age.get().least;
         if too_few
             && self.share.clients() > 0

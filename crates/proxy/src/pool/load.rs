@@ -32,19 +32,19 @@ type Counter = fn(&ServerLoad) -> &Cell<u32>;
 impl LoadGuard {
     /// A connection is in use from now on.
     #[must_use]
-    pub fn of(load: &Rc<ServerLoad>) -> LoadGuard {
-        LoadGuard::counted(load, |load| &load.in_use)
+    pub fn of(load: &Rc<ServerLoad>) -> Self {
+        Self::counted(load, |load| &load.in_use)
     }
 
     /// A login is under way from now on.
     #[must_use]
-    pub fn login(load: &Rc<ServerLoad>) -> LoadGuard {
-        LoadGuard::counted(load, |load| &load.opening)
+    pub fn login(load: &Rc<ServerLoad>) -> Self {
+        Self::counted(load, |load| &load.opening)
     }
 
-    fn counted(load: &Rc<ServerLoad>, counter: Counter) -> LoadGuard {
+    fn counted(load: &Rc<ServerLoad>, counter: Counter) -> Self {
         counter(load).update(|n| n + 1);
-        LoadGuard { load: load.clone(), counter }
+        Self { load: load.clone(), counter }
     }
 }
 
@@ -178,15 +178,19 @@ mod tests {
 
     #[test]
     fn threads_move_connections_one_after_the_other() {
-        let spread = ConnectionDistribution::default();
-        spread.change("a", 1);
-        spread.change("a", 1);
-        spread.change("b", 1);
-        spread.change("b", -1);
-        spread.change("b", -1);
-        assert_eq!((spread.count("a"), spread.count("b")), (2, 0));
+        let distribution = ConnectionDistribution::default();
+        distribution.change("a", 1);
+        distribution.change("a", 1);
+        distribution.change("b", 1);
+        distribution.change("b", -1);
+        distribution.change("b", -1);
+        assert_eq!((distribution.count("a"), distribution.count("b")), (2, 0));
         let tick = micros(TICK);
-        assert!(spread.may_move(tick) && !spread.may_move(tick + 1) && spread.may_move(2 * tick));
+        assert!(
+            distribution.may_move(tick)
+                && !distribution.may_move(tick + 1)
+                && distribution.may_move(2 * tick)
+        );
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Pool {
     ///
     /// # Errors
     /// The error that the server would send.
-    pub(crate) async fn check_login(self: &Rc<Pool>) -> Result<(), ConnectError> {
+    pub(crate) async fn check_login(self: &Rc<Self>) -> Result<(), ConnectError> {
         let access = &self.share.access;
         let serves =
             |ctx: &Rc<PoolContext>| !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
@@ -64,7 +64,7 @@ impl Pool {
     }
 
     /// Finds a connection for the check. If all are in use, `give_back` runs it on the first that becomes free.
-    fn start_check(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+    fn start_check(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         if self.check_on_idle() {
             return;
         }
@@ -84,13 +84,13 @@ impl Pool {
     }
 
     /// Returns whether the pool had a usable idle connection on this thread.
-    fn check_on_idle(self: &Rc<Pool>) -> bool {
+    fn check_on_idle(self: &Rc<Self>) -> bool {
         let Some(server) = self.take_idle(None) else { return false };
         self.give_back(server);
         true
     }
 
-    fn open_for_check(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+    fn open_for_check(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         if self.share.access.is_requested() && self.opening.get() == 0 && self.share.taken() < self.max_size()
         {
             self.open_one(ctx);
@@ -99,7 +99,7 @@ impl Pool {
 
     /// Runs the check that the caller has claimed, then returns the connection to the pool.
     #[cold]
-    pub(super) fn check_on(self: &Rc<Pool>, ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
+    pub(super) fn check_on(self: &Rc<Self>, ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
         let pool = self.clone();
         tokio::task::spawn_local(async move {
             let generation = server.slot.shared.as_ref().map_or(0, |slot| slot.generation);
@@ -142,23 +142,23 @@ impl Pool {
     }
 
     /// Handles a login that the server has refused for a reason that will not pass by itself.
-    pub(super) fn login_refused(&self, refusal: &ConnectError) {
+    pub(super) fn login_refused(&self, error: &ConnectError) {
         let access = &self.share.access;
         // PostgreSQL keeps existing sessions when logins are disallowed. Their transactions wait for the remaining
         // connections.
-        let disallowed = access.denial().is_some() || is_disallowed(refusal);
+        let disallowed = access.denial().is_some() || is_disallowed(error);
         let has_connections = self.share.taken() > self.opening.get();
         if disallowed && has_connections {
-            return access.set_denial(Some(refusal.clone()));
+            return access.set_denial(Some(error.clone()));
         }
         // A bad certificate does not affect established connections either.
-        if refusal.is_connection_failure() && has_connections {
+        if error.is_connection_failure() && has_connections {
             return;
         }
         // Without a stored greeting, each new client waits for a server login and gets the server's own error.
         self.share.parameters.clear();
         access.set_denial(None);
-        self.refuse_all(refusal);
+        self.refuse_all(error);
     }
 
     /// Runs one of the pool's own queries on a connection that no client is using; `None` if the server rejects it.
@@ -174,14 +174,14 @@ impl Pool {
         let address = server.address.clone();
         tokio::select! {
             answer = timeout(QUERY_LIMIT, query(server, text)) => answer?,
-            refusal = self.given_up(ctx, &address) => Err(io::Error::other(refusal.message)),
+            error = self.given_up(ctx, &address) => Err(io::Error::other(error.message)),
         }
     }
 
     /// Returns whether the pool's connections have to be replaced.
     fn record(&self, generation: u64, address: &str, rows: &Rows) -> bool {
-        let reading = rows.first().map(|row| self.reading(row)).unwrap_or_default();
-        let changed = self.share.access.record(generation, address, reading);
+        let snapshot = rows.first().map(|row| self.reading(row)).unwrap_or_default();
+        let changed = self.share.access.record(generation, address, snapshot);
         if changed {
             let (database, user) = (&self.key.database, &self.key.user);
             tracing::info!(%database, %user, "the database or role has changed; replacing server connections");
@@ -222,8 +222,8 @@ impl Pool {
 }
 
 /// Whether the server refused a login for a reason that the catalog query reports too. Code 28000 has other causes.
-fn is_disallowed(refusal: &ConnectError) -> bool {
-    matches!(refusal.code.as_str(), "42501" | "55000") || refusal.message.ends_with(NO_LOGIN)
+fn is_disallowed(error: &ConnectError) -> bool {
+    matches!(error.code.as_str(), "42501" | "55000") || error.message.ends_with(NO_LOGIN)
 }
 
 async fn query(server: &mut PooledServer, text: &str) -> io::Result<Option<Rows>> {

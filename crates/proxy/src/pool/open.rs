@@ -67,21 +67,18 @@ pub fn record_failure(
     pool: &Pool,
     address: &Rc<str>,
     begun: Instant,
-    refusal: &ConnectError,
+    error: &ConnectError,
 ) {
     // A server that only refuses one more connection still serves this pool's clients on the others.
-    let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.opening.get();
+    let serves = !error.is_connection_failure() && pool.counts().0 > pool.opening.get();
     if serves || ctx.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
         return;
     }
     let (now, timeout) = (Instant::now(), ctx.config.timeouts.server_connect);
     // A final refusal is not retried, so it is reported at once.
-    let begun = begun.checked_sub(REPORT_AFTER).filter(|_| refusal.ends).unwrap_or(begun);
-    if ctx.global.outage.lock().failed(address, &refusal.message, begun..now, timeout) {
-        tracing::warn!(
-            "TAN0817: cannot connect to the primary, and clients are waiting: {}",
-            refusal.message
-        );
+    let begun = begun.checked_sub(REPORT_AFTER).filter(|_| error.ends).unwrap_or(begun);
+    if ctx.global.outage.lock().failed(address, &error.message, begun..now, timeout) {
+        tracing::warn!("TAN0817: cannot connect to the primary, and clients are waiting: {}", error.message);
     }
 }
 

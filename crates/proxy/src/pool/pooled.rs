@@ -37,9 +37,9 @@ pub struct PooledServer {
 impl PooledServer {
     /// Registers a connection on this thread. It is boxed because it changes hands twice in each transaction.
     #[must_use]
-    pub fn new(ctx: &PoolContext, conn: ServerConnection, slot: PoolSlot) -> Box<PooledServer> {
+    pub fn new(ctx: &PoolContext, conn: ServerConnection, slot: PoolSlot) -> Box<Self> {
         let info = ctx.register(&slot.pool, conn.address.clone(), conn.socket.stream(), conn.key.0);
-        Box::new(PooledServer {
+        Box::new(Self {
             load: ctx.loads.of(&conn.address),
             cancels: info.cancels.clone(),
             used: ctx.now.get(),
@@ -70,16 +70,16 @@ pub struct PoolSlot {
 impl PoolSlot {
     /// One in `pool`, for a connection to `address`.
     #[must_use]
-    pub fn of(pool: &Rc<Pool>, address: &Rc<str>, shared: PoolPermit) -> PoolSlot {
-        let mut slot = PoolSlot::beside(pool, address);
+    pub fn of(pool: &Rc<Pool>, address: &Rc<str>, shared: PoolPermit) -> Self {
+        let mut slot = Self::beside(pool, address);
         slot.count(shared);
         slot
     }
 
     /// One on top of the pool's size, for now.
     #[must_use]
-    pub fn beside(pool: &Rc<Pool>, address: &Rc<str>) -> PoolSlot {
-        PoolSlot { pool: pool.clone(), address: address.clone(), shared: None, counts: false }
+    pub fn beside(pool: &Rc<Pool>, address: &Rc<str>) -> Self {
+        Self { pool: pool.clone(), address: address.clone(), shared: None, counts: false }
     }
 
     /// It counts from now on.

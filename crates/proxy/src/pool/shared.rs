@@ -28,7 +28,7 @@ pub struct SharedPool {
     /// Whether new clients may log in, and which connections are still current.
     pub(crate) access: AccessCache,
     /// Where its connections lead.
-    pub spread: ConnectionDistribution,
+    pub distribution: ConnectionDistribution,
     size: AtomicUsize,
     taken: AtomicUsize,
     clients: AtomicUsize,
@@ -64,11 +64,11 @@ impl Drop for PoolPermit {
 impl SharedPool {
     /// For so many connections and threads.
     #[must_use]
-    pub fn new(size: usize, threads: usize) -> SharedPool {
-        SharedPool {
+    pub fn new(size: usize, threads: usize) -> Self {
+        Self {
             parameters: ParameterCache::default(),
             access: AccessCache::default(),
-            spread: ConnectionDistribution::default(),
+            distribution: ConnectionDistribution::default(),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
             clients: AtomicUsize::new(0),
@@ -110,7 +110,7 @@ impl SharedPool {
 
     /// Takes one of so many places for one more connection, if it is there.
     #[must_use]
-    pub fn take(self: &Arc<SharedPool>, slots: usize) -> Option<PoolPermit> {
+    pub fn take(self: &Arc<Self>, slots: usize) -> Option<PoolPermit> {
         let more = |taken| (taken < slots).then_some(taken + 1);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(PoolPermit { share: self.clone(), generation: self.access.generation() })
@@ -119,13 +119,9 @@ impl SharedPool {
     /// Tells since when the first on a thread waits.
     pub fn waits(&self, thread: usize, since: Option<u64>) {
         let now = since.map_or(NO_WAITER, |since| since.max(1));
-        let before = self.threads[thread].since.load(Ordering::Relaxed);
-        if before == now
-            || self.threads[thread]
-                .since
-                .compare_exchange(before, now, Ordering::Relaxed, Ordering::Relaxed)
-                .is_err()
-        {
+        let own = &self.threads[thread].since;
+        let before = own.load(Ordering::Relaxed);
+        if before == now || own.compare_exchange(before, now, Ordering::Relaxed, Ordering::Relaxed).is_err() {
             // Somebody has just taken it on; what it sends is looked at when it comes.
             return;
         }
@@ -145,13 +141,13 @@ impl SharedPool {
     #[must_use]
     pub fn idle_elsewhere(&self, here: usize) -> bool {
         let others = self.threads.iter().enumerate().filter(|(thread, _)| *thread != here);
-        others.into_iter().any(|(_, told)| told.idle.load(Ordering::Relaxed) > 0)
+        others.into_iter().any(|(_, state)| state.idle.load(Ordering::Relaxed) > 0)
     }
 
     /// Since when whoever waits longest does, on whatever thread.
     #[must_use]
     pub fn waits_since(&self) -> Option<u64> {
-        let all = self.threads.iter().map(|told| told.since.load(Ordering::Relaxed));
+        let all = self.threads.iter().map(|state| state.since.load(Ordering::Relaxed));
         all.filter(|since| *since != NO_WAITER).min()
     }
 
@@ -164,15 +160,13 @@ impl SharedPool {
         }
         let fair = u64::try_from(FAIR_WITHIN.as_micros()).unwrap_or(u64::MAX);
         let others = self.threads.iter().enumerate().filter(|(thread, _)| *thread != here);
-        let others = others.map(|(thread, told)| (told.since.load(Ordering::Relaxed), thread));
+        let others = others.map(|(thread, state)| (state.since.load(Ordering::Relaxed), thread));
         let (since, thread) = others.filter(|(since, _)| *since != NO_WAITER).min()?;
         if own().is_some_and(|own| since.saturating_add(fair) >= own) {
             return None;
         }
-        self.threads[thread]
-            .since
-            .compare_exchange(since, NO_WAITER, Ordering::Relaxed, Ordering::Relaxed)
-            .ok()?;
+        let theirs = &self.threads[thread].since;
+        theirs.compare_exchange(since, NO_WAITER, Ordering::Relaxed, Ordering::Relaxed).ok()?;
         self.asking.fetch_sub(1, Ordering::Relaxed);
         Some(thread)
     }

@@ -73,7 +73,7 @@ impl Pool {
     }
 
     /// Gives idle connections to other threads where somebody waits. Whoever `asks` and is given none opens one.
-    fn lend(self: &Rc<Pool>, ctx: &Rc<PoolContext>, asks: usize) {
+    fn lend(self: &Rc<Self>, ctx: &Rc<PoolContext>, asks: usize) {
         let mut served = false;
         while !self.has_waiters() {
             let Some(server) = self.idle.pop() else { break };

@@ -15,9 +15,9 @@ use crate::server::ConnectError;
 
 impl Pool {
     /// Nobody here can be served.
-    pub fn refuse_all(&self, refusal: &ConnectError) {
+    pub fn refuse_all(&self, error: &ConnectError) {
         let all = std::mem::take(&mut *self.waiters.borrow_mut());
-        all.iter().filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
+        all.iter().filter(|w| !w.gone.get()).for_each(|w| w.give(Err(error.clone())));
     }
 
     /// Whoever has waited for too long is told why.
@@ -35,9 +35,9 @@ impl Pool {
     }
 
     /// Whoever has waited longer than `limit` is refused.
-    fn refuse_late(&self, limit: Duration, refusal: &ConnectError) {
+    fn refuse_late(&self, limit: Duration, error: &ConnectError) {
         let next = || self.waiters.borrow_mut().pop_front_if(|w| w.gone.get() || w.since.elapsed() > limit);
-        std::iter::from_fn(next).filter(|w| !w.gone.get()).for_each(|w| w.give(Err(refusal.clone())));
+        std::iter::from_fn(next).filter(|w| !w.gone.get()).for_each(|w| w.give(Err(error.clone())));
     }
 
     /// Whoever has waited for longer than this is told so, once.

@@ -39,10 +39,10 @@ pub struct HeldBytes(Arc<GlobalPools>, usize);
 impl HeldBytes {
     /// So many more, unless that is too much for the proxy.
     #[must_use]
-    pub fn take(global: &Arc<GlobalPools>, bytes: usize, bytes_max: usize) -> Option<HeldBytes> {
+    pub fn take(global: &Arc<GlobalPools>, bytes: usize, bytes_max: usize) -> Option<Self> {
         let more = |held: usize| held.checked_add(bytes).filter(|all| *all <= bytes_max);
         global.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
-        Some(HeldBytes(global.clone(), bytes))
+        Some(Self(global.clone(), bytes))
     }
 }
 
@@ -55,8 +55,8 @@ impl Drop for HeldBytes {
 impl Waiter {
     /// One whose `control` is told when something came of it.
     #[must_use]
-    pub fn new(control: &Rc<ClientControl>) -> Rc<Waiter> {
-        Rc::new(Waiter {
+    pub fn new(control: &Rc<ClientControl>) -> Rc<Self> {
+        Rc::new(Self {
             got: RefCell::new(None),
             gone: Cell::new(false),
             since: Instant::now(),

@@ -72,7 +72,7 @@ impl WarmServers {
 
 impl Pool {
     /// Opens what is missing and closes what is of no use. One login at a time, and none while others log in.
-    pub fn warm_up(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+    pub fn warm_up(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         let most = ctx.config.pool.warm;
         let wanted = self.key.target == Target::Primary && self.share.clients() > 0 && !self.paused.get();
         if !wanted || most == 0 {
@@ -100,7 +100,7 @@ impl Pool {
         }
     }
 
-    fn open_warm(self: &Rc<Pool>, ctx: &Rc<PoolContext>, address: Rc<str>) {
+    fn open_warm(self: &Rc<Self>, ctx: &Rc<PoolContext>, address: Rc<str>) {
         self.warm.opening.set(self.warm.opening.get() + 1);
         let (pool, ctx, login) = (self.clone(), ctx.clone(), ctx.log_in());
         tokio::task::spawn_local(async move {
@@ -116,8 +116,8 @@ impl Pool {
                     // It may have been elected meanwhile.
                     pool.use_warm(&ctx);
                 }
-                Err(refusal) => {
-                    tracing::debug!(%address, why = %refusal.message, "no warm connection to a standby");
+                Err(error) => {
+                    tracing::debug!(%address, why = %error.message, "no warm connection to a standby");
                     pool.warm.refused.borrow_mut().insert(address, Instant::now());
                 }
             }
@@ -126,7 +126,7 @@ impl Pool {
     }
 
     /// Takes those into use that lead to whoever leads now.
-    pub fn use_warm(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+    pub fn use_warm(self: &Rc<Self>, ctx: &Rc<PoolContext>) {
         let Some(primary) = ctx.routing.borrow().primary.clone() else { return };
         let generation = self.share.access.generation();
         self.warm.retire(generation);
@@ -171,11 +171,8 @@ async fn open_beside(
     let slot = PoolSlot::beside(pool, address);
     let mut server = open::open_with(ctx, pool, address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, &mut server).await?;
-    timeout(
-        ctx.config.timeouts.server_connect,
-        connect_query::run(&ctx.config, &pool.key.database, &mut server),
-    )
-    .await
-    .unwrap_or_else(|_| Err(ConnectError::for_now("08006", "connect_query took too long".to_string())))?;
+    let query = connect_query::run(&ctx.config, &pool.key.database, &mut server);
+    let timed_out = |_| ConnectError::for_now("08006", "connect_query took too long");
+    timeout(ctx.config.timeouts.server_connect, query).await.map_err(timed_out)??;
     Ok(server)
 }

@@ -22,7 +22,7 @@ impl Reactor {
     }
 
     /// What the agents say is what counts from now on.
-    pub fn follow(self: &Rc<Reactor>, merged: &MergedRoutes) {
+    pub fn follow(self: &Rc<Self>, merged: &MergedRoutes) {
         let now = Instant::now();
         self.staleness.borrow_mut().note(&merged.members, now);
         let (cut_off, staleness) = (self.reachability.cut_off(), self.staleness.borrow().clone());
@@ -31,7 +31,7 @@ impl Reactor {
     }
 
     /// The servers are elsewhere, or do otherwise.
-    pub fn rerouted(self: &Rc<Reactor>, routing: Routing) {
+    pub fn rerouted(self: &Rc<Self>, routing: Routing) {
         let old = self.pooler.routing.replace(routing);
         let (changed, holds) = {
             let new = self.pooler.routing.borrow();
@@ -52,8 +52,8 @@ impl Reactor {
             self.frontend.report_drained(false);
         }
         // Whoever works on a server that does not lead any more, or can't be reached, lets go of it.
-        let order = if changed { ClientSignal::ServerDemoted } else { ClientSignal::Wake };
-        self.frontend.order(order, |_| true);
+        let signal = if changed { ClientSignal::ServerDemoted } else { ClientSignal::Wake };
+        self.frontend.order(signal, |_| true);
         self.pooler.pools().iter().for_each(|pool| {
             pool.backoff.forget();
             pool.close_expired();
@@ -64,7 +64,7 @@ impl Reactor {
     }
 
     /// Probes the standbys whose agents are silent.
-    pub fn probe_standbys(self: &Rc<Reactor>, merged: &MergedRoutes) {
+    pub fn probe_standbys(self: &Rc<Self>, merged: &MergedRoutes) {
         let all: BTreeMap<Rc<str>, bool> = reachability::standbys(merged).collect();
         self.reachability.keep(&all.keys().cloned().collect());
         for (address, silent) in all {
@@ -82,7 +82,7 @@ impl Reactor {
 
     /// A login at a server has failed. Where no cluster says who is there, a standby is left alone from then on,
     /// until somebody answers there again.
-    pub fn on_login_failure(self: &Rc<Reactor>, address: &Rc<str>) {
+    pub fn on_login_failure(self: &Rc<Self>, address: &Rc<str>) {
         let fixed = self.config.servers.iter().any(|s| s.replica && s.address == **address);
         if !fixed {
             return;
@@ -109,7 +109,7 @@ impl Reactor {
     }
 
     /// Applies the configured servers outside a cluster. Clients of a removed database are disconnected.
-    pub fn reroute_fixed(self: &Rc<Reactor>) {
+    pub fn reroute_fixed(self: &Rc<Self>) {
         let routing = Routing::configured(&self.config, self.reachability.cut_off());
         for pool in self.pooler.pools() {
             let mut wants = RouteRequest::of(&self.config, &pool.key.database, pool.key.target);

@@ -51,7 +51,7 @@ pub fn shutdown(reactor: &Reactor, mode: ShutdownMode) {
         }
         ShutdownMode::No | ShutdownMode::Now => {}
     }
-    reactor.pooler.global.gates.set_stop(mode);
+    reactor.pooler.global.admin.set_stop(mode);
     let here = move |reactor: &Rc<Reactor>| {
         reactor.lifecycle.close_listeners();
         if mode == ShutdownMode::WithLastServer {
@@ -67,7 +67,7 @@ pub fn shutdown(reactor: &Reactor, mode: ShutdownMode) {
 
 impl Reactor {
     /// Waits until an administrator has ended it, and its clients have gone.
-    pub async fn ended(self: &Rc<Reactor>) {
+    pub async fn ended(self: &Rc<Self>) {
         self.lifecycle.stops.notified().await;
         let end = Instant::now() + LEAVE_LIMIT;
         while self.frontend.global.clients() > 0 {
@@ -82,7 +82,7 @@ impl Reactor {
 
 /// Advances a shutdown that waits for clients or servers. Every thread calls this on each tick.
 pub fn advance_shutdown(reactor: &Reactor) {
-    match reactor.pooler.global.gates.stop() {
+    match reactor.pooler.global.admin.stop() {
         ShutdownMode::No | ShutdownMode::Now => return,
         ShutdownMode::WithLastClient => {}
         ShutdownMode::WithLastServer => dismiss_clients(reactor),
@@ -95,7 +95,7 @@ pub fn advance_shutdown(reactor: &Reactor) {
 /// Disconnects this thread's clients for `WAIT_FOR_SERVERS`, each as soon as it has released its server.
 pub fn dismiss_clients(reactor: &Reactor) {
     for client in reactor.frontend.clients.borrow().values() {
-        dismissal(reactor, client).into_iter().for_each(|order| client.control.give(order));
+        dismissal(reactor, client).into_iter().for_each(|signal| client.control.give(signal));
     }
 }
 

@@ -8,7 +8,6 @@
 use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use api::settings::proxy::{self as settings, ProxySettings};
@@ -52,7 +51,7 @@ pub fn load(host: HostConfig, path: &Path) -> Result<Config, FileError> {
     let wrong = |why: String| FileError::wrong(&file, why);
     let lines = read(&file).map_err(wrong)?.unwrap_or_default();
     let config = combine(base, &lines).map_err(wrong)?;
-    *member() = Some(MemberConfigState { host, lines, pending: None });
+    *MEMBER.lock() = Some(MemberConfigState { host, lines, pending: None });
     Ok(config)
 }
 
@@ -89,7 +88,7 @@ pub fn check_types(lines: &ProxySettings) -> Result<(), String> {
 
 /// Reloads whenever the settings change. Returns at once in a standalone proxy.
 pub(crate) async fn follow(reactor: Rc<Reactor>) {
-    let Some(MemberConfigState { host, lines: mut applied, .. }) = member().clone() else { return };
+    let Some(MemberConfigState { host, lines: mut applied, .. }) = MEMBER.lock().clone() else { return };
     let mut restart = None;
     loop {
         tokio::time::sleep(POLL).await;
@@ -113,17 +112,17 @@ pub(crate) async fn follow(reactor: Rc<Reactor>) {
 }
 
 pub(crate) fn is_member() -> bool {
-    member().is_some()
+    MEMBER.lock().is_some()
 }
 
 /// Why the cluster's settings are not fully in effect in this process.
 pub(crate) fn pending() -> Option<String> {
-    member().as_ref()?.pending.clone()
+    MEMBER.lock().as_ref()?.pending.clone()
 }
 
 /// The configuration with the settings that were last read; `None` in a standalone proxy.
 pub(super) fn current() -> Option<Result<Config, String>> {
-    let member = member().clone()?;
+    let member = MEMBER.lock().clone()?;
     Some(configure(Some(&member.host), &member.lines))
 }
 
@@ -251,13 +250,9 @@ fn reason(error: FileError) -> String {
 }
 
 fn update(change: impl FnOnce(&mut MemberConfigState)) {
-    if let Some(member) = member().as_mut() {
+    if let Some(member) = MEMBER.lock().as_mut() {
         change(member);
     }
-}
-
-fn member() -> MutexGuard<'static, Option<MemberConfigState>> {
-    MEMBER.lock()
 }
 
 #[cfg(test)]

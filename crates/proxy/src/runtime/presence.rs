@@ -23,9 +23,9 @@ const LOOKS_A_SECOND: u32 = 5;
 /// Tells it until the proxy ends, if there is a cluster to tell. The proxy also begins to follow the
 /// cluster's access rules here, and a member's proxy the cluster's settings.
 pub async fn report_status(reactor: Rc<Reactor>) {
-    let Some(follower) = &reactor.follower else { return };
+    let Some(subscriber) = &reactor.subscriber else { return };
     tokio::task::spawn_local(member::follow(reactor.clone()));
-    tokio::task::spawn_local(follower.hba().clone().follow());
+    tokio::task::spawn_local(subscriber.hba().clone().follow());
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut held = false;
@@ -34,7 +34,7 @@ pub async fn report_status(reactor: Rc<Reactor>) {
         let holds = holds(&reactor, Target::Primary, reactor.config.pool.lag_ms_max);
         // Once more when it is over.
         if holds || held || look % LOOKS_A_SECOND == 0 {
-            follower.set_presence(&presence(&reactor).await);
+            subscriber.set_presence(&presence(&reactor).await);
         }
         held = holds;
     }
@@ -48,13 +48,13 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     all.trouble = reactor.pooler.primary_outage();
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-    for (key, tally) in tally::by_key(&reactor.threads).await {
-        all.clients += number(tally.clients);
-        all.active += number(tally.active + tally.active_cancel);
-        all.servers += number(tally.servers());
-        all.wait_ms = all.wait_ms.max(tally.longest_wait_ms);
+    for (key, counts) in tally::by_key(&reactor.threads).await {
+        all.clients += number(counts.clients);
+        all.active += number(counts.active + counts.active_cancel);
+        all.servers += number(counts.servers());
+        all.wait_ms = all.wait_ms.max(counts.longest_wait_ms);
         let held = holds(reactor, key.target, config.pool.lag_ms_max);
-        *(if held { &mut all.held } else { &mut all.waiting }) += number(tally.waiting);
+        *(if held { &mut all.held } else { &mut all.waiting }) += number(counts.waiting);
     }
     all
 }

@@ -43,8 +43,8 @@ impl Signals {
     ///
     /// # Errors
     /// The operating system refused a handler.
-    pub fn install() -> io::Result<Signals> {
-        Ok(Signals {
+    pub fn install() -> io::Result<Self> {
+        Ok(Self {
             term: signal(SignalKind::terminate())?,
             int: signal(SignalKind::interrupt())?,
             quit: signal(SignalKind::quit())?,
@@ -56,11 +56,11 @@ impl Signals {
 
     /// Acts on signals until the proxy exits.
     pub async fn handle_signals(mut self, reactor: Rc<Reactor>) {
-        let gates = &reactor.pooler.global.gates;
+        let admin = &reactor.pooler.global.admin;
         let mut draining = false;
         loop {
             tokio::select! {
-                _ = self.term.recv() => match (reactor.config.sigterm, gates.stop()) {
+                _ = self.term.recv() => match (reactor.config.sigterm, admin.stop()) {
                     // A service manager and the guard may both send SIGTERM to a member's proxy.
                     (SigtermMode::Drain, _) if draining => {}
                     (SigtermMode::Drain, ShutdownMode::No | ShutdownMode::WithLastClient) => {
@@ -71,7 +71,7 @@ impl Signals {
                     (SigtermMode::Drain | SigtermMode::WaitForClients, _) => break,
                 },
                 _ = self.int.recv() => {
-                    if draining || gates.stop() != ShutdownMode::No {
+                    if draining || admin.stop() != ShutdownMode::No {
                         break;
                     }
                     shutdown(&reactor, ShutdownMode::WithLastServer);

@@ -18,9 +18,9 @@ impl ServerCredential {
     #[must_use]
     pub fn for_scram(&self) -> Option<Credential> {
         match self {
-            ServerCredential::Password(password) => Some(Credential::Password(prepared(password))),
-            ServerCredential::Keys(keys) => Some(Credential::Keys(keys.clone())),
-            ServerCredential::Md5(_) => None,
+            Self::Password(password) => Some(Credential::Password(prepared(password))),
+            Self::Keys(keys) => Some(Credential::Keys(keys.clone())),
+            Self::Md5(_) => None,
         }
     }
 
@@ -28,9 +28,9 @@ impl ServerCredential {
     #[must_use]
     pub fn for_md5(&self, user: &[u8], salt: [u8; wire::md5::SALT_BYTES]) -> Option<String> {
         match self {
-            ServerCredential::Password(password) => Some(wire::md5::response(user, password, salt)),
-            ServerCredential::Md5(stored) => wire::md5::response_from_stored(stored, salt),
-            ServerCredential::Keys(_) => None,
+            Self::Password(password) => Some(wire::md5::response(user, password, salt)),
+            Self::Md5(stored) => wire::md5::response_from_stored(stored, salt),
+            Self::Keys(_) => None,
         }
     }
 }

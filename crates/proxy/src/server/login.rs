@@ -50,7 +50,7 @@ pub async fn negotiate(
     let with_tls = mode != SslMode::Allow;
     let mut used_tls = with_tls;
     let first = match attempt(with_tls, &mut used_tls).await {
-        Err(refusal) if matches!(mode, SslMode::Allow | SslMode::Prefer) => refusal,
+        Err(error) if matches!(mode, SslMode::Allow | SslMode::Prefer) => error,
         done => return done,
     };
     // pg_hba.conf rejects with 28000; a final 08006 is a failed handshake.

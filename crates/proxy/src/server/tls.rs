@@ -30,7 +30,7 @@ pub struct Connector {
 }
 
 impl PartialEq for Connector {
-    fn eq(&self, other: &Connector) -> bool {
+    fn eq(&self, other: &Self) -> bool {
         self.mode == other.mode && self.policy == other.policy && self.certificates == other.certificates
     }
 }
@@ -48,7 +48,7 @@ impl Connector {
     ///
     /// # Errors
     /// A file is unusable.
-    pub fn load(config: &ServerTls) -> Result<Option<Connector>, String> {
+    pub fn load(config: &ServerTls) -> Result<Option<Self>, String> {
         let mode = config.mode;
         if mode == SslMode::Disable {
             return Ok(None);
@@ -74,7 +74,7 @@ impl Connector {
             None => builder.with_no_client_auth(),
         };
         let policy = config.policy.clone();
-        Ok(Some(Connector { tls: Arc::new(client).into(), mode, policy, certificates: certificates.into() }))
+        Ok(Some(Self { tls: Arc::new(client).into(), mode, policy, certificates: certificates.into() }))
     }
 
     /// Negotiates TLS on a connected socket.

@@ -32,7 +32,7 @@ pub(crate) struct HbaSnapshot {
 
 #[derive(Debug, Default)]
 struct HbaSourceState {
-    known: Option<Arc<HbaSnapshot>>,
+    snapshot: Option<Arc<HbaSnapshot>>,
     /// An agent has been heard.
     heard: bool,
     /// An agent has announced rules.
@@ -56,8 +56,8 @@ pub struct HbaSource {
 impl HbaSource {
     /// A source that knows no rules yet.
     #[must_use]
-    pub fn new(identity: Identity) -> HbaSource {
-        HbaSource {
+    pub fn new(identity: Identity) -> Self {
+        Self {
             identity,
             state: watch::Sender::default(),
             newer_at: watch::Sender::default(),
@@ -94,12 +94,12 @@ impl HbaSource {
             let agent = newer_at.borrow_and_update().clone();
             if let Some(agent) = agent {
                 match self.fetch(&agent).await {
-                    Some(known) if Some(known.rules.revision) > self.revision() => {
+                    Some(snapshot) if Some(snapshot.rules.revision) > self.revision() => {
                         tracing::info!(
-                            revision = known.rules.revision,
+                            revision = snapshot.rules.revision,
                             "loaded the cluster's pg_hba.conf rules"
                         );
-                        self.state.send_modify(|state| state.known = Some(Arc::new(known)));
+                        self.state.send_modify(|state| state.snapshot = Some(Arc::new(snapshot)));
                     }
                     Some(_) | None => tokio::time::sleep(RETRY).await,
                 }
@@ -113,8 +113,8 @@ impl HbaSource {
     /// Waits for the rules. `None` if the agents that have been heard are too old to send any.
     pub(crate) async fn current(&self) -> Option<Arc<HbaSnapshot>> {
         let mut state = self.state.subscribe();
-        let state = state.wait_for(|state| state.known.is_some() || state.heard && !state.offered).await;
-        state.ok()?.known.clone()
+        let state = state.wait_for(|state| state.snapshot.is_some() || state.heard && !state.offered).await;
+        state.ok()?.snapshot.clone()
     }
 
     /// Those of `conditions` that hold. Waits until a server answers; the caller sets the deadline.
@@ -151,7 +151,7 @@ impl HbaSource {
     }
 
     fn revision(&self) -> Option<u64> {
-        self.state.borrow().known.as_ref().map(|known| known.rules.revision)
+        self.state.borrow().snapshot.as_ref().map(|snapshot| snapshot.rules.revision)
     }
 
     fn agents_by_recency(&self) -> Vec<String> {

@@ -33,18 +33,18 @@ pub struct RouteRequest {
 impl RouteRequest {
     /// For a database on the proxy's common servers.
     #[must_use]
-    pub fn new(target: Target, lag_ms_max: u64) -> RouteRequest {
-        RouteRequest { target, lag_ms_max, location: DatabaseLocation::Common }
+    pub fn new(target: Target, lag_ms_max: u64) -> Self {
+        Self { target, lag_ms_max, location: DatabaseLocation::Common }
     }
 
     /// The servers that a pool of this database may use.
     #[must_use]
-    pub fn of(config: &Config, database: &str, target: Target) -> RouteRequest {
+    pub fn of(config: &Config, database: &str, target: Target) -> Self {
         let entry = config.database(database);
         let own = entry.0.filter(|own| own.server.is_some());
         let index = own.and_then(|own| config.databases.iter().position(|other| std::ptr::eq(other, own)));
         let location = index.map_or(DatabaseLocation::Common, DatabaseLocation::Own);
-        RouteRequest { target, lag_ms_max: entry.lag_ms_max(config), location }
+        Self { target, lag_ms_max: entry.lag_ms_max(config), location }
     }
 }
 

@@ -60,11 +60,11 @@ impl Drop for TopologySubscriber {
 impl TopologySubscriber {
     /// Begins to watch the agents at these addresses (`host:port`, as other agents reach them).
     #[must_use]
-    pub fn start(identity: Identity, agents: &[String]) -> TopologySubscriber {
+    pub fn start(identity: Identity, agents: &[String]) -> Self {
         let (drained, drained_rx) = watch::channel(None);
         let (presence, presence_rx) = watch::channel(Bytes::new());
         let (merged_tx, merged) = watch::channel(Arc::default());
-        let (words_tx, words_rx) = mpsc::channel(REPORTS_MAX);
+        let (reports_tx, reports_rx) = mpsc::channel(REPORTS_MAX);
         let given = agents.iter().cloned().collect();
         let leases = Arc::<Leases>::default();
         let hba = Arc::new(HbaSource::new(identity.clone()));
@@ -74,20 +74,13 @@ impl TopologySubscriber {
             merged: merged.clone(),
             identity,
             address: String::new(),
-            words: words_tx,
+            reports: reports_tx,
             drained: drained_rx,
             presence: presence_rx,
         };
         let (connections, heard) = Default::default();
         let merger = ReportMerger { watcher, given, connections, heard, merged: merged_tx, back: None };
-        TopologySubscriber {
-            merged,
-            drained,
-            presence,
-            leases,
-            hba,
-            task: tokio::spawn(merger.run(words_rx)),
-        }
+        Self { merged, drained, presence, leases, hba, task: tokio::spawn(merger.run(reports_rx)) }
     }
 
     /// The merged view. Wakes its reader on what routes anybody otherwise; ages and lags
@@ -152,18 +145,18 @@ struct ReportMerger {
 }
 
 impl ReportMerger {
-    async fn run(mut self, mut words: mpsc::Receiver<AgentReport>) {
+    async fn run(mut self, mut reports: mpsc::Receiver<AgentReport>) {
         loop {
             self.watch_all();
             tokio::select! {
-                heard = words.recv() => {
+                heard = reports.recv() => {
                     let Some(heard) = heard else { return };
                     self.take(heard);
                 }
                 () = sleep(MERGE_INTERVAL) => {}
             }
             for _ in 0..REPORTS_MAX {
-                let Ok(heard) = words.try_recv() else { break };
+                let Ok(heard) = reports.try_recv() else { break };
                 self.take(heard);
             }
             self.publish();
@@ -182,9 +175,9 @@ impl ReportMerger {
     }
 
     /// Says so once for each time that the cluster seems to have gone back.
-    fn look_back(&mut self, words: &BTreeMap<NodeId, AgentRoutes>) {
+    fn look_back(&mut self, reports: &BTreeMap<NodeId, AgentRoutes>) {
         let known = self.merged.borrow().clone();
-        let Some(term) = has_regressed(words, &known) else {
+        let Some(term) = has_regressed(reports, &known) else {
             self.back = None;
             return;
         };
@@ -200,12 +193,12 @@ impl ReportMerger {
     }
 
     fn publish(&mut self) {
-        let word =
+        let aged =
             |(routes, at): &(Routes, Instant)| AgentRoutes { routes: routes.clone(), age: at.elapsed() };
-        let words = self.heard.iter().map(|(name, heard)| (name.clone(), word(heard))).collect();
-        self.look_back(&words);
+        let reports = self.heard.iter().map(|(name, heard)| (name.clone(), aged(heard))).collect();
+        self.look_back(&reports);
         self.merged.send_if_modified(|merged| {
-            let now = merge(&words, merged);
+            let now = merge(&reports, merged);
             let changed = !now.routes_as(merged);
             *merged = Arc::new(now);
             changed
@@ -247,7 +240,7 @@ struct AgentWatcher {
     merged: watch::Receiver<Arc<MergedRoutes>>,
     identity: Identity,
     address: String,
-    words: mpsc::Sender<AgentReport>,
+    reports: mpsc::Sender<AgentReport>,
     drained: watch::Receiver<Option<u64>>,
     presence: watch::Receiver<Bytes>,
 }
@@ -257,9 +250,9 @@ impl AgentWatcher {
         let mut pause = RECONNECT.0;
         loop {
             let ended = match subscribe(&self.identity, &self.address).await {
-                Ok((who, hearing, saying)) => tokio::select! {
-                    ended = self.send_updates(&who, saying) => ended,
-                    ended = self.receive_reports(&who, hearing, &mut pause) => ended,
+                Ok((who, reader, writer)) => tokio::select! {
+                    ended = self.send_updates(&who, writer) => ended,
+                    ended = self.receive_reports(&who, reader, &mut pause) => ended,
                 },
                 Err(why) => Err(why),
             };
@@ -291,7 +284,7 @@ impl AgentWatcher {
             *pause = RECONNECT.0;
             self.hba.record_revision(&self.address, &body);
             let heard = AgentReport { address: self.address.clone(), routes, at: Instant::now() };
-            if self.words.send(heard).await.is_err() {
+            if self.reports.send(heard).await.is_err() {
                 return Ok(());
             }
         }

@@ -58,12 +58,12 @@ enum NameMatch {
 pub fn first_match<'a>(
     rules: &'a [HbaRule],
     client: &HbaClient<'_>,
-    facts: &ClientLookups,
+    lookups: &ClientLookups,
 ) -> Result<Option<&'a HbaRule>, UndecidedReason> {
     let holds = |name| match name {
         NameMatch::Matches(matches) => Ok(matches),
         NameMatch::MatchesIf(c) => {
-            facts.conditions.as_ref().map(|all| all.contains(&c)).ok_or(UndecidedReason::Conditions)
+            lookups.conditions.as_ref().map(|all| all.contains(&c)).ok_or(UndecidedReason::Conditions)
         }
     };
     for rule in rules {
@@ -71,12 +71,12 @@ pub fn first_match<'a>(
             return Err(UndecidedReason::Unsupported(rule.line));
         }
         let endpoint = |(nth, endpoint): (usize, &ClientEndpoint)| {
-            let name = facts.host_names.as_ref().map(|names| names[nth].as_deref());
+            let name = lookups.host_names.as_ref().map(|names| names[nth].as_deref());
             all([kind(rule, endpoint.is_tls), address(rule, endpoint.address, name)])
         };
         let fields = [
-            any(rule.databases.iter().map(|word| holds(database(word, client)))),
-            any(rule.users.iter().map(|word| holds(user(word, client)))),
+            any(rule.databases.iter().map(|token| holds(database(token, client)))),
+            any(rule.users.iter().map(|token| holds(user(token, client)))),
             any(client.endpoints.iter().enumerate().map(endpoint)),
         ];
         if all(fields)? {
@@ -88,8 +88,8 @@ pub fn first_match<'a>(
 
 /// Every condition that the rules can depend on for this client.
 pub fn conditions(rules: &[HbaRule], client: &HbaClient<'_>) -> BTreeSet<HbaCondition> {
-    let databases = rules.iter().flat_map(|rule| &rule.databases).map(|word| database(word, client));
-    let users = rules.iter().flat_map(|rule| &rule.users).map(|word| user(word, client));
+    let databases = rules.iter().flat_map(|rule| &rule.databases).map(|token| database(token, client));
+    let users = rules.iter().flat_map(|rule| &rule.users).map(|token| user(token, client));
     let condition = |name| match name {
         NameMatch::MatchesIf(condition) => Some(condition),
         NameMatch::Matches(_) => None,
@@ -125,26 +125,26 @@ fn kind(rule: &HbaRule, is_tls: bool) -> MatchResult {
     }
 }
 
-fn keyword(word: &HbaToken) -> &str {
-    if word.quoted { "" } else { &word.text }
+fn keyword(token: &HbaToken) -> &str {
+    if token.quoted { "" } else { &token.text }
 }
 
-fn database(word: &HbaToken, client: &HbaClient<'_>) -> NameMatch {
-    match keyword(word) {
+fn database(token: &HbaToken, client: &HbaClient<'_>) -> NameMatch {
+    match keyword(token) {
         "replication" => NameMatch::Matches(client.is_physical),
         _ if client.is_physical => NameMatch::Matches(false),
         "all" => NameMatch::Matches(true),
         "sameuser" => NameMatch::Matches(client.database == client.user),
         "samerole" | "samegroup" => member(client.user, client.database),
-        _ => literal_or_pattern(word, client.database),
+        _ => literal_or_pattern(token, client.database),
     }
 }
 
-fn user(word: &HbaToken, client: &HbaClient<'_>) -> NameMatch {
-    match keyword(word).strip_prefix('+') {
+fn user(token: &HbaToken, client: &HbaClient<'_>) -> NameMatch {
+    match keyword(token).strip_prefix('+') {
         Some(role) => member(client.user, role),
-        None if keyword(word) == "all" => NameMatch::Matches(true),
-        None => literal_or_pattern(word, client.user),
+        None if keyword(token) == "all" => NameMatch::Matches(true),
+        None => literal_or_pattern(token, client.user),
     }
 }
 
@@ -152,12 +152,12 @@ fn member(user: &str, role: &str) -> NameMatch {
     NameMatch::MatchesIf(HbaCondition::Member { user: user.to_string(), role: role.to_string() })
 }
 
-fn literal_or_pattern(word: &HbaToken, name: &str) -> NameMatch {
-    match word.text.strip_prefix('/') {
+fn literal_or_pattern(token: &HbaToken, name: &str) -> NameMatch {
+    match token.text.strip_prefix('/') {
         Some(pattern) => {
             NameMatch::MatchesIf(HbaCondition::Pattern { name: name.into(), pattern: pattern.into() })
         }
-        None => NameMatch::Matches(word.text == name),
+        None => NameMatch::Matches(token.text == name),
     }
 }
 
@@ -169,10 +169,8 @@ fn address(rule: &HbaRule, address: IpAddr, host_name: Option<Option<&str>>) -> 
         ("samehost", _) => return Ok(interfaces().ok_or(unsupported)?.any(|(own, _)| own == address)),
         ("samenet", _) => {
             let network = |(own, mask): (IpAddr, IpAddr)| Cidr::masked(&own.to_string(), &mask.to_string());
-            return Ok(interfaces()
-                .ok_or(unsupported)?
-                .map(network)
-                .any(|n| n.is_ok_and(|n| n.has(address))));
+            let mut networks = interfaces().ok_or(unsupported)?.map(network);
+            return Ok(networks.any(|n| n.is_ok_and(|n| n.has(address))));
         }
         (_, Some(mask)) => Cidr::masked(text, mask),
         _ if text.contains('/') => Cidr::parse(text),

@@ -11,12 +11,12 @@ fn from(address: &str) -> Origin {
 }
 
 /// The outcome for user `bob` in database `shop`, at a proxy on 10.0.0.1 that uses TLS to the servers.
-fn outcome(lines: &str, origin: &Origin, facts: &ClientLookups) -> String {
+fn outcome(lines: &str, origin: &Origin, lookups: &ClientLookups) -> String {
     let lines: Vec<String> = lines.split(';').map(String::from).collect();
     let rules = HbaRules::new(1, &lines, &["tills till-1 bob".to_string(), "tills /.* bob".to_string()]);
     let endpoints = endpoints(origin, ClientEndpoint { address: "10.0.0.1".parse().unwrap(), is_tls: true });
     let client = HbaClient { endpoints, database: "shop", user: "bob", is_physical: origin.is_physical };
-    match first_match(&rules.hba, &client, facts) {
+    match first_match(&rules.hba, &client, lookups) {
         Ok(rule) => {
             verdict(rule, &rules, origin, &client).map_or_else(|(_, why)| why, |()| "admitted".into())
         }
@@ -75,7 +75,7 @@ fn roles_patterns_and_host_names_match_once_they_are_looked_up() {
     let member = |role: &str| HbaCondition::Member { user: "bob".into(), role: role.into() };
     let pattern = HbaCondition::Pattern { name: "shop".into(), pattern: "^sh".into() };
     let conditions = Some([member("staff"), member("shop"), pattern].into());
-    let facts = ClientLookups { conditions, host_names: Some(vec![Some("App.Example.com".into())]) };
+    let lookups = ClientLookups { conditions, host_names: Some(vec![Some("App.Example.com".into())]) };
     for (fields, matches) in [
         ("all +staff all", true),
         ("all \"+staff\",+other all", false),
@@ -86,7 +86,7 @@ fn roles_patterns_and_host_names_match_once_they_are_looked_up() {
         ("all all app.example.com", true),
         ("all all example.com", false),
     ] {
-        let found = outcome(&format!("host {fields} reject"), &from("10.0.0.4"), &facts);
+        let found = outcome(&format!("host {fields} reject"), &from("10.0.0.4"), &lookups);
         assert_eq!(found.contains("rejects"), matches, "{fields}: {found}");
     }
 }

@@ -13,18 +13,18 @@ pub struct IdentMaps(Vec<IdentEntry>);
 impl IdentMaps {
     /// Of these entries.
     #[must_use]
-    pub fn of(entries: &[IdentEntry]) -> IdentMaps {
-        IdentMaps(entries.to_vec())
+    pub fn of(entries: &[IdentEntry]) -> Self {
+        Self(entries.to_vec())
     }
 
     /// Reads a file.
     ///
     /// # Errors
     /// The line, and what is wrong with it.
-    pub fn read(text: &str) -> Result<IdentMaps, String> {
+    pub fn read(text: &str) -> Result<Self, String> {
         let mut entries = Vec::new();
         for_each_line(text, |fields| entry(fields).map(|entry| entries.push(entry)))?;
-        Ok(IdentMaps(entries))
+        Ok(Self(entries))
     }
 
     /// Whether there is a map of that name.
@@ -36,13 +36,9 @@ impl IdentMaps {
     /// Whether a name outside stands for a user.
     #[must_use]
     pub fn allow(&self, map: Option<&str>, system: &str, user: &str) -> bool {
-        match map {
-            None => system == user,
-            Some(map) => {
-                let ours = self.0.iter().filter(|e| e.map == map && e.system == system);
-                ours.into_iter().any(|e| e.user == user || e.user == "all")
-            }
-        }
+        let Some(map) = map else { return system == user };
+        let mut ours = self.0.iter().filter(|e| e.map == map && e.system == system);
+        ours.any(|e| e.user == user || e.user == "all")
     }
 }
 
@@ -50,11 +46,11 @@ fn entry(all: &[Vec<HbaToken>]) -> Result<IdentEntry, String> {
     let [map, system, user] = all else {
         return Err("it must have three words: a map, a name outside, a user".to_string());
     };
-    let one = |words: &[HbaToken]| match words {
-        [word] if !word.quoted && word.text.starts_with(['/', '+', '@']) => {
-            Err(format!("{}: patterns, roles and files are not understood here", word.text))
+    let one = |tokens: &[HbaToken]| match tokens {
+        [token] if !token.quoted && token.text.starts_with(['/', '+', '@']) => {
+            Err(format!("{}: patterns, roles and files are not understood here", token.text))
         }
-        [word] => Ok(word.text.clone()),
+        [token] => Ok(token.text.clone()),
         _ => Err("a list is not understood here".to_string()),
     };
     Ok(IdentEntry { map: one(map)?, system: one(system)?, user: one(user)? })

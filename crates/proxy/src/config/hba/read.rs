@@ -110,20 +110,14 @@ fn fitting(rule: HbaRule) -> Result<HbaRule, String> {
         (AuthMethod::Cert, ConnectionType::Local | ConnectionType::HostNoSsl) => {
             Err("cert is for connections with TLS: say hostssl".to_string())
         }
-        (
-            AuthMethod::Trust
-            | AuthMethod::Reject
-            | AuthMethod::Scram
-            | AuthMethod::Md5
-            | AuthMethod::Password,
-            _,
-        ) if rule.map.is_some() => Err("a map is for cert and peer".to_string()),
+        (AuthMethod::Cert | AuthMethod::Peer, _) => Ok(rule),
+        _ if rule.map.is_some() => Err("a map is for cert and peer".to_string()),
         _ => Ok(rule),
     }
 }
 
-fn single(words: &[HbaToken]) -> Result<String, String> {
-    match words {
+fn single(tokens: &[HbaToken]) -> Result<String, String> {
+    match tokens {
         [word] => Ok(word.text.clone()),
         _ => Err("there is a list where one word belongs".to_string()),
     }
@@ -134,8 +128,8 @@ fn kind(word: &str) -> Result<ConnectionType, String> {
         .map_err(|_| format!("the type \"{word}\" is not known here: local, host, hostssl and hostnossl are"))
 }
 
-fn databases(words: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
-    names(words, |word| match word {
+fn databases(tokens: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
+    names(tokens, |word| match word {
         "sameuser" => Some(Ok(NamePattern::SameUser)),
         "replication" => Some(Ok(NamePattern::Replication)),
         "samerole" | "samegroup" => Some(Err(format!("{word}: roles of roles are not known here"))),
@@ -143,12 +137,12 @@ fn databases(words: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
     })
 }
 
-fn users(words: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
-    names(words, |_| None)
+fn users(tokens: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
+    names(tokens, |_| None)
 }
 
 fn names(
-    words: &[HbaToken],
+    tokens: &[HbaToken],
     special: impl Fn(&str) -> Option<Result<NamePattern, String>>,
 ) -> Result<Vec<NamePattern>, String> {
     let name = |word: &HbaToken| match word.text.as_str() {
@@ -159,7 +153,7 @@ fn names(
         }
         text => special(text).unwrap_or_else(|| Ok(NamePattern::Is(text.to_string()))),
     };
-    words.iter().map(name).collect()
+    tokens.iter().map(name).collect()
 }
 
 fn addresses(word: &str) -> Result<AddressPattern, String> {

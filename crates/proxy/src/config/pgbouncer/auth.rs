@@ -8,43 +8,43 @@ use super::{ImportBuilder, invalid};
 const QUERY_THEIRS: &str = "SELECT rolname, CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END FROM pg_authid WHERE rolname=$1 AND rolcanlogin";
 
 /// Translates `auth_type` and what belongs to it.
-pub fn translate(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuilder) {
+pub fn translate(file: &IniFile, get: &SettingLookup<'_>, builder: &mut ImportBuilder) {
     let kind = get("auth_type").unwrap_or("md5");
     let method = match kind {
         "trust" | "md5" | "cert" | "scram-sha-256" | "hba" => kind,
         "plain" => "password",
-        "any" => return any(file, get, draft),
+        "any" => return any(file, get, builder),
         other => {
             let known = "use any, trust, plain, md5, scram-sha-256, cert or hba";
-            return draft.fail_at(
+            return builder.fail_at(
                 "auth_type",
                 format!("{}: {known}", invalid("auth_type", other, "is not supported")),
             );
         }
     };
     if kind == "cert" && !matches!(get("client_tls_sslmode"), Some("verify-ca" | "verify-full")) {
-        draft.fail_at("auth_type", "auth_type = cert needs client_tls_sslmode = verify-full");
+        builder.fail_at("auth_type", "auth_type = cert needs client_tls_sslmode = verify-full");
     }
     match (kind, get("auth_hba_file")) {
         ("hba", Some(rules)) => {
-            draft.set("auth", "hba_file", rules);
+            builder.set("auth", "hba_file", rules);
             if let Some(maps) = get("auth_ident_file") {
-                draft.set("auth", "ident_file", maps);
+                builder.set("auth", "ident_file", maps);
             }
         }
-        ("hba", None) => draft.fail_at("auth_type", "auth_type = hba needs auth_hba_file"),
-        (_, Some(_)) => draft.warn("auth_hba_file: it counts with auth_type = hba only"),
+        ("hba", None) => builder.fail_at("auth_type", "auth_type = hba needs auth_hba_file"),
+        (_, Some(_)) => builder.warn("auth_hba_file: it counts with auth_type = hba only"),
         (_, None) => {}
     }
     if let Some(file) = get("auth_file") {
-        draft.set("auth", "file", file);
+        builder.set("auth", "file", file);
     }
-    draft.set("auth", "known_users_only", true);
+    builder.set("auth", "known_users_only", true);
     if get("auth_file").is_none() && !uses_auth_query(file, get) && matches!(kind, "trust" | "cert" | "hba") {
-        draft.warn("auth_file is not set: only the users in [users] can log in");
+        builder.warn("auth_file is not set: only the users in [users] can log in");
     }
     if method != "hba" {
-        draft.set("auth", "method", method);
+        builder.set("auth", "method", method);
     }
     // Who is trusted, or known by a certificate, needs no secret of his own. Whether rules ask for one is seen when
     // they are read.
@@ -55,20 +55,20 @@ pub fn translate(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuil
     };
     match uses_auth_query(file, get) {
         true => {
-            draft.set("auth", "kind", "query");
-            check_lookup(file, get, draft);
-            draft.set("auth", "query", get("auth_query").unwrap_or(QUERY_THEIRS));
+            builder.set("auth", "kind", "query");
+            check_lookup(file, get, builder);
+            builder.set("auth", "query", get("auth_query").unwrap_or(QUERY_THEIRS));
             for (key, ours) in [("auth_user", "query_user"), ("auth_dbname", "query_database")] {
                 if let Some(value) = get(key) {
-                    draft.set("auth", ours, value);
+                    builder.set("auth", ours, value);
                 }
             }
         }
-        false if !asks => draft.set("auth", "kind", "trust"),
+        false if !asks => builder.set("auth", "kind", "trust"),
         false => {
-            draft.set("auth", "kind", "file");
+            builder.set("auth", "kind", "file");
             if get("auth_file").is_none() {
-                draft.fail_at(
+                builder.fail_at(
                     "auth_type",
                     format!("auth_file is missing: auth_type = {kind} needs it or auth_user"),
                 );
@@ -78,23 +78,23 @@ pub fn translate(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuil
 }
 
 /// Admits every user name. As in PgBouncer, each database must then name the user that logs in at the server.
-fn any(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuilder) {
+fn any(file: &IniFile, get: &SettingLookup<'_>, builder: &mut ImportBuilder) {
     for entry in file.of("databases").filter(|entry| connection(&entry.value).is_ok() && !has(entry, "user"))
     {
-        draft.fail(format!("{}: auth_type = any requires user= for every database", entry.place));
+        builder.fail(format!("{}: auth_type = any requires user= for every database", entry.place));
     }
-    draft.set("auth", "kind", "trust");
+    builder.set("auth", "kind", "trust");
     if let Some(file) = get("auth_file") {
-        draft.set("auth", "file", file);
+        builder.set("auth", "file", file);
     }
 }
 
-fn check_lookup(file: &IniFile, get: &SettingLookup<'_>, draft: &mut ImportBuilder) {
+fn check_lookup(file: &IniFile, get: &SettingLookup<'_>, builder: &mut ImportBuilder) {
     if get("auth_query").is_some_and(|query| !query.contains("$1")) {
-        draft.fail_at("auth_query", "auth_query must contain $1, the user name");
+        builder.fail_at("auth_query", "auth_query must contain $1, the user name");
     }
     if get("auth_dbname").is_some_and(|name| !file.of("databases").any(|e| e.key == name || e.key == "*")) {
-        draft.fail_at("auth_dbname", "auth_dbname names a database that is not in [databases]");
+        builder.fail_at("auth_dbname", "auth_dbname names a database that is not in [databases]");
     }
 }
 
@@ -108,7 +108,7 @@ fn has(database: &IniEntry, key: &str) -> bool {
 }
 
 /// Whether the file's databases may have their own way of looking users up.
-pub fn looks_up(draft: &ImportBuilder) -> bool {
-    let kind = draft.table.get("auth").and_then(|auth| auth.get("kind"));
+pub fn looks_up(builder: &ImportBuilder) -> bool {
+    let kind = builder.table.get("auth").and_then(|auth| auth.get("kind"));
     kind.and_then(toml::Value::as_str) == Some("query")
 }

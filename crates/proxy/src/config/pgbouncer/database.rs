@@ -26,35 +26,35 @@ const IDLE: [(&str, &str); 3] = [
 ];
 
 /// Translates both sections.
-pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
+pub fn translate(file: &IniFile, builder: &mut ImportBuilder) {
     if file.of("databases").next().is_none() {
-        draft.fail("[databases] has no database");
+        builder.fail("[databases] has no database");
     }
     let socket_dir = file.of("pgbouncer").find(|entry| entry.key == "unix_socket_dir");
     let socket_dir = socket_dir.map_or(listen::SOCKET_DIR, |entry| &entry.value);
     let mut databases = Vec::new();
     for entry in file.of("databases") {
-        match database(entry, socket_dir, draft) {
+        match database(entry, socket_dir, builder) {
             Ok(database) => databases.push(database),
-            Err(why) => draft.fail(format!("{}: {why}", entry.place)),
+            Err(why) => builder.fail(format!("{}: {why}", entry.place)),
         }
     }
     let servers: BTreeSet<String> = databases.iter().map(|(_, server)| server.clone()).collect();
     // A single server becomes a [[server]], which is easy to replace with a [cluster] later.
     let only = servers.first().filter(|_| servers.len() == 1);
     if let Some(server) = only {
-        draft.push("server", Table::from_iter([("address".to_string(), Value::from(server.as_str()))]));
+        builder.push("server", Table::from_iter([("address".to_string(), Value::from(server.as_str()))]));
     }
     for (mut table, server) in databases {
         if only.is_none() {
             table.insert("server".to_string(), server.into());
         }
-        draft.push("database", table);
+        builder.push("database", table);
     }
     for entry in file.of("users") {
-        match user(entry, draft) {
-            Ok(user) => draft.push("user", user),
-            Err(why) => draft.fail(format!("{}: {why}", entry.place)),
+        match user(entry, builder) {
+            Ok(user) => builder.push("user", user),
+            Err(why) => builder.fail(format!("{}: {why}", entry.place)),
         }
     }
 }
@@ -63,7 +63,7 @@ pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
 fn database(
     entry: &IniEntry,
     socket_dir: &str,
-    draft: &mut ImportBuilder,
+    builder: &mut ImportBuilder,
 ) -> Result<(Table, String), String> {
     let name = entry.key.as_str();
     if is_console(name.as_bytes()) {
@@ -79,7 +79,7 @@ fn database(
                 return Err("dbname= is not supported for *: list the databases".into());
             }
             "password" if !pairs.iter().any(|(key, _)| key == "user") => {
-                draft.warn(format!("{}: password: it is used only together with user=", entry.place));
+                builder.warn(format!("{}: password: it is used only together with user=", entry.place));
             }
             "connect_query" => statements.push(value.clone()),
             // PgBouncer sends these at login, before its connect_query.
@@ -90,11 +90,11 @@ fn database(
             }
             "host" => host = Some(value.clone()),
             "port" => port = value,
-            "auth_user" | "auth_dbname" | "auth_query" if !auth::looks_up(draft) => {
-                draft.warn(format!("{}: {key}: users are not looked up", entry.place));
+            "auth_user" | "auth_dbname" | "auth_query" if !auth::looks_up(builder) => {
+                builder.warn(format!("{}: {key}: users are not looked up", entry.place));
             }
             _ if import(&DATABASE, &mut table, key, value)? => {}
-            _ => left_out(entry, &pairs[..nth], key, draft)?,
+            _ => left_out(entry, &pairs[..nth], key, builder)?,
         }
     }
     if !statements.is_empty() {
@@ -126,10 +126,10 @@ fn left_out(
     entry: &IniEntry,
     before: &[(String, String)],
     key: &str,
-    draft: &mut ImportBuilder,
+    builder: &mut ImportBuilder,
 ) -> Result<(), String> {
     if let Some((_, why)) = IDLE.iter().find(|(k, _)| *k == key) {
-        draft.warn(format!("{}: {key}: {why}", entry.place));
+        builder.warn(format!("{}: {key}: {why}", entry.place));
         return Ok(());
     }
     Err(if key.starts_with("ssl") && ["mode", "cert", "key", "rootcert"].contains(&&key[3..]) {
@@ -156,14 +156,14 @@ pub(super) fn address(host: &str, port: &str) -> Result<String, String> {
     Ok(address)
 }
 
-fn user(entry: &IniEntry, draft: &mut ImportBuilder) -> Result<Table, String> {
+fn user(entry: &IniEntry, builder: &mut ImportBuilder) -> Result<Table, String> {
     let mut own = Table::from_iter([("name".to_string(), Value::from(entry.key.as_str()))]);
     // A password is a common mistake here, so no word of a malformed line is quoted.
     let pairs =
         connection(&entry.value).map_err(|_| "expected key=value settings; passwords belong in auth_file")?;
     for (nth, (key, value)) in pairs.iter().enumerate() {
         if !import(&USER, &mut own, key, value)? {
-            left_out(entry, &pairs[..nth], key, draft)?;
+            left_out(entry, &pairs[..nth], key, builder)?;
         }
     }
     Ok(own)

@@ -15,44 +15,44 @@ const ADDRESSES_MAX: usize = 1000;
 pub type SettingLookup<'a> = dyn Fn(&str) -> Option<&'a str> + 'a;
 
 /// TCP and Unix sockets. `default_socket`: the file does not mention `unix_socket_dir`.
-pub fn listen(get: &SettingLookup<'_>, default_socket: bool, draft: &mut ImportBuilder) {
+pub fn listen(get: &SettingLookup<'_>, default_socket: bool, builder: &mut ImportBuilder) {
     let text = get("listen_port").unwrap_or("6432");
     let Some(port) = integer(text).and_then(|port| u16::try_from(port).ok()) else {
-        return draft.fail_at("listen_port", invalid("listen_port", text, "is not a port number"));
+        return builder.fail_at("listen_port", invalid("listen_port", text, "is not a port number"));
     };
     let hosts = get("listen_addr").unwrap_or_default();
     let dir = get("unix_socket_dir").or((hosts.is_empty() && default_socket).then_some(SOCKET_DIR));
     if hosts.is_empty() && dir.is_none() {
-        return draft
+        return builder
             .fail_at("unix_socket_dir", "listen_addr and unix_socket_dir are both empty: set one of them");
     }
     let mut addresses = Vec::new();
     for host in hosts.split(',').map(str::trim).filter(|h| !h.is_empty()) {
         if host == "*" {
-            draft.warn(
+            builder.warn(
                 "listen_addr = *: it listens on all addresses of IPv4; add \"[::]\" to `listen` for IPv6",
             );
         }
         let address = host_port(if host == "*" { "0.0.0.0" } else { host }, port);
         if check_address(&address).is_err() {
-            return draft
+            return builder
                 .fail_at("listen_addr", invalid("listen_addr", host, "is not a host name or an IP address"));
         }
         if !addresses.contains(&address) {
             addresses.push(address);
         }
         if addresses.len() > ADDRESSES_MAX {
-            return draft
+            return builder
                 .fail_at("listen_addr", format!("listen_addr has more than {ADDRESSES_MAX} addresses"));
         }
     }
-    draft.set("", "listen", addresses);
+    builder.set("", "listen", addresses);
     match dir {
-        Some(dir) => unix_socket(get, dir, port, draft),
+        Some(dir) => unix_socket(get, dir, port, builder),
         None => {
             for key in ["unix_socket_mode", "unix_socket_group"].into_iter().filter(|key| get(key).is_some())
             {
-                draft.warn(format!("{key}: there is no unix_socket_dir"));
+                builder.warn(format!("{key}: there is no unix_socket_dir"));
             }
         }
     }
@@ -64,29 +64,30 @@ pub fn absolute(dir: &str) -> String {
     path.map_or(dir.to_string(), |path| path.to_string_lossy().into_owned())
 }
 
-fn unix_socket(get: &SettingLookup<'_>, dir: &str, port: u16, draft: &mut ImportBuilder) {
+fn unix_socket(get: &SettingLookup<'_>, dir: &str, port: u16, builder: &mut ImportBuilder) {
     if dir.starts_with('@') {
         let why = "unix_socket_dir: abstract sockets, without a file, are not supported; name a directory";
-        return draft.fail_at("unix_socket_dir", why);
+        return builder.fail_at("unix_socket_dir", why);
     }
-    draft.set("unix_socket", "dir", absolute(dir));
-    draft.set("unix_socket", "port", i64::from(port));
+    builder.set("unix_socket", "dir", absolute(dir));
+    builder.set("unix_socket", "port", i64::from(port));
     if let Some(group) = get("unix_socket_group") {
-        draft.set("unix_socket", "group", group);
+        builder.set("unix_socket", "group", group);
     }
     let Some(text) = get("unix_socket_mode") else { return };
     let Some(mode) = integer(text).map(|mode| format!("{:04o}", mode & 0o777)) else {
-        return draft
+        return builder
             .fail_at("unix_socket_mode", invalid("unix_socket_mode", text, "is not a mode such as 0770"));
     };
     if !text.starts_with('0') {
-        draft.warn(format!("unix_socket_mode = {text}: without a leading 0 it is decimal, and means {mode}"));
+        builder
+            .warn(format!("unix_socket_mode = {text}: without a leading 0 it is decimal, and means {mode}"));
     }
-    draft.set("unix_socket", "mode", mode);
+    builder.set("unix_socket", "mode", mode);
 }
 
 /// TLS towards clients. Returns whether it is enabled.
-pub fn client_tls(get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> bool {
+pub fn client_tls(get: &SettingLookup<'_>, builder: &mut ImportBuilder) -> bool {
     const KEY: &str = "client_tls_sslmode";
     let mode = get(KEY).unwrap_or("disable");
     let (required, verify) = match mode {
@@ -95,23 +96,23 @@ pub fn client_tls(get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> bool {
         "require" => (true, false),
         "verify-ca" | "verify-full" => (true, true),
         other => {
-            draft.fail_at(KEY, invalid(KEY, other, "is not an SSL mode"));
+            builder.fail_at(KEY, invalid(KEY, other, "is not an SSL mode"));
             return false;
         }
     };
     let (Some(cert), Some(key)) = (get("client_tls_cert_file"), get("client_tls_key_file")) else {
-        draft.fail_at(KEY, format!("{KEY} = {mode} needs client_tls_cert_file and client_tls_key_file"));
+        builder.fail_at(KEY, format!("{KEY} = {mode} needs client_tls_cert_file and client_tls_key_file"));
         return false;
     };
-    draft.set("tls", "cert", cert);
-    draft.set("tls", "key", key);
-    draft.set("tls", "required", required);
+    builder.set("tls", "cert", cert);
+    builder.set("tls", "key", key);
+    builder.set("tls", "required", required);
     match get("client_tls_ca_file") {
         Some(ca) => {
-            draft.set("tls", "client_ca", ca);
-            draft.set("tls", "verify", if verify { "required" } else { "optional" });
+            builder.set("tls", "client_ca", ca);
+            builder.set("tls", "verify", if verify { "required" } else { "optional" });
         }
-        None if verify => draft.fail_at(KEY, format!("{KEY} = {mode} needs client_tls_ca_file")),
+        None if verify => builder.fail_at(KEY, format!("{KEY} = {mode} needs client_tls_ca_file")),
         None => {}
     }
     true

@@ -7,36 +7,36 @@ use super::database::address;
 use super::ini::{IniFile, connection};
 use crate::net::cancel_key::PEER_MAX;
 
-pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
-    let own = draft.table.get("peer_id").and_then(Value::as_integer).unwrap_or(0);
+pub fn translate(file: &IniFile, builder: &mut ImportBuilder) {
+    let own = builder.table.get("peer_id").and_then(Value::as_integer).unwrap_or(0);
     let none = own == 0;
     for entry in file.of("peers") {
         let id = match entry.key.parse::<i64>() {
             Ok(id) if (1..=i64::from(PEER_MAX)).contains(&id) => id,
             _ => {
-                draft.fail(format!("{}: a peer's number is from 1 to {PEER_MAX} here", entry.place));
+                builder.fail(format!("{}: a peer's number is from 1 to {PEER_MAX} here", entry.place));
                 continue;
             }
         };
         let pairs = connection(&entry.value).unwrap_or_else(|why| {
-            draft.fail(format!("{}: {why}", entry.place));
+            builder.fail(format!("{}: {why}", entry.place));
             Vec::new()
         });
         let of = |key: &str| pairs.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str());
         let address = address(of("host").unwrap_or("127.0.0.1"), of("port").unwrap_or("6432"));
         // PgBouncer's own entry may be there, so that all have the same list.
         if id != own && !none {
-            let Ok(address) = address.map_err(|why| draft.fail(format!("{}: {why}", entry.place))) else {
+            let Ok(address) = address.map_err(|why| builder.fail(format!("{}: {why}", entry.place))) else {
                 continue;
             };
             let id = ("id".to_string(), Value::from(id));
-            draft.push("peer", Table::from_iter([id, ("address".to_string(), Value::from(address))]));
+            builder.push("peer", Table::from_iter([id, ("address".to_string(), Value::from(address))]));
         }
     }
     if own > i64::from(PEER_MAX) {
-        draft.fail_at("peer_id", format!("peer_id = {own}: a peer's number is from 1 to {PEER_MAX} here"));
+        builder.fail_at("peer_id", format!("peer_id = {own}: a peer's number is from 1 to {PEER_MAX} here"));
     }
     if none && file.of("peers").next().is_some() {
-        draft.warn("[peers]: without a peer_id nothing is passed on");
+        builder.warn("[peers]: without a peer_id nothing is passed on");
     }
 }

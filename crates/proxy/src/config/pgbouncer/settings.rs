@@ -63,18 +63,18 @@ const IDLE: [(&str, &str, &str); 40] = [
 const IDLE_FAMILIES: [(&str, &str); 2] =
     [("dns_", "the system's resolver is asked"), ("tcp_", "sockets are kept alive in a way of their own")];
 
-pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
+pub fn translate(file: &IniFile, builder: &mut ImportBuilder) {
     let mut values = BTreeMap::new();
     for entry in file.of("pgbouncer") {
         let (key, value) = (entry.key.as_str(), &entry.value);
-        other(key, value, draft);
+        other(key, value, builder);
         values.insert(key, if CASELESS.contains(&key) { value.to_ascii_lowercase() } else { value.clone() });
     }
     let get = |key: &str| values.get(key).map(String::as_str).filter(|v| !v.is_empty());
     let reset: Vec<&str> = file.before_last_header().map(|entry| shown(&entry.key)).collect();
     if !reset.is_empty() {
         let keys = reset.join(", ");
-        draft.warn(format!(
+        builder.warn(format!(
             "[pgbouncer] appears again: PgBouncer may reset earlier settings, which are kept here: {keys}"
         ));
     }
@@ -83,29 +83,29 @@ pub fn translate(file: &IniFile, draft: &mut ImportBuilder) {
     imported.sort_by_key(|setting| (rank(order::IMPORT_FIRST, setting), rank(order::IMPORT_LAST, setting)));
     let (first, last) =
         imported.split_at(imported.partition_point(|s| rank(order::IMPORT_FIRST, s) < usize::MAX));
-    first.iter().for_each(|setting| import(setting, &get, draft));
-    draft.set("", "sigterm", "wait-for-clients");
-    listen::listen(&get, !values.contains_key("unix_socket_dir"), draft);
-    auth::translate(file, &get, draft);
-    if listen::client_tls(&get, draft)
-        && let Some(policy) = tls::policy("client", &get, draft)
+    first.iter().for_each(|setting| import(setting, &get, builder));
+    builder.set("", "sigterm", "wait-for-clients");
+    listen::listen(&get, !values.contains_key("unix_socket_dir"), builder);
+    auth::translate(file, &get, builder);
+    if listen::client_tls(&get, builder)
+        && let Some(policy) = tls::policy("client", &get, builder)
     {
-        draft.set("tls", "policy", policy);
+        builder.set("tls", "policy", policy);
     }
     match get("peer_id").map(|text| number("peer_id", text)) {
         None | Some(Ok(0)) => {}
-        Some(Ok(id)) => draft.set("", "peer_id", id),
-        Some(Err(why)) => draft.fail_at("peer_id", why),
+        Some(Ok(id)) => builder.set("", "peer_id", id),
+        Some(Err(why)) => builder.fail_at("peer_id", why),
     }
     if get("so_reuseport").and_then(value::integer).is_some_and(|n| n != 0) {
-        draft.set("", "reuse_port", true);
+        builder.set("", "reuse_port", true);
     }
-    server_tls(&get, draft);
-    last.iter().for_each(|setting| import(setting, &get, draft));
+    server_tls(&get, builder);
+    last.iter().for_each(|setting| import(setting, &get, builder));
 }
 
 /// Imports a setting that has the same meaning under another name.
-fn import(setting: &Setting, get: &listen::SettingLookup<'_>, draft: &mut ImportBuilder) {
+fn import(setting: &Setting, get: &listen::SettingLookup<'_>, builder: &mut ImportBuilder) {
     let given = setting.pgbouncer.iter().find_map(|key| Some((*key, get(key)?)));
     let Some((key, text)) = given.or(setting.pgbouncer.first().copied().zip(setting.pgbouncer_default))
     else {
@@ -113,19 +113,19 @@ fn import(setting: &Setting, get: &listen::SettingLookup<'_>, draft: &mut Import
     };
     let value = match setting.kind {
         Kind::Integer => match (number(key, text), setting.zero) {
-            (Ok(0), ZeroMeaning::Ignored(why)) => return draft.warn(format!("{key} = 0: {why}")),
+            (Ok(0), ZeroMeaning::Ignored(why)) => return builder.warn(format!("{key} = 0: {why}")),
             (number, zero) => number.map(|n| value::size(zero, n).into()),
         },
         Kind::Seconds { may_be_zero: false } if value::time(key, text) == Ok(0.0) => {
-            draft.warn(format!("{key} = 0: this timeout cannot be disabled, so it is set to one day"));
+            builder.warn(format!("{key} = 0: this timeout cannot be disabled, so it is set to one day"));
             Ok(LONGEST.as_secs_f64().into())
         }
         Kind::List(_) => Ok(user_names(text).into()),
         _ => value::convert(&setting.kind, key, text),
     };
     match value {
-        Ok(value) => value::insert(&mut draft.table, &setting.key, value),
-        Err(why) => draft.fail_at(key, why),
+        Ok(value) => value::insert(&mut builder.table, &setting.key, value),
+        Err(why) => builder.fail_at(key, why),
     }
 }
 
@@ -167,36 +167,36 @@ fn without_effect(key: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// Reports a key that is not in the table of settings: it has no effect here, or is unknown.
-fn other(key: &str, value: &str, draft: &mut ImportBuilder) {
+fn other(key: &str, value: &str, builder: &mut ImportBuilder) {
     if is_known(key) {
         return;
     }
     match without_effect(key) {
         Some((nothing, _)) if value == nothing || value.is_empty() => {}
-        Some((_, why)) => draft.warn(format!("{}: {why}", shown(key))),
-        None => draft.fail_at(key, format!("unknown setting {} in [pgbouncer]", shown(key))),
+        Some((_, why)) => builder.warn(format!("{}: {why}", shown(key))),
+        None => builder.fail_at(key, format!("unknown setting {} in [pgbouncer]", shown(key))),
     }
 }
 
-fn server_tls(get: &listen::SettingLookup<'_>, draft: &mut ImportBuilder) {
+fn server_tls(get: &listen::SettingLookup<'_>, builder: &mut ImportBuilder) {
     const KEY: &str = "server_tls_sslmode";
     let name = get(KEY).unwrap_or("prefer");
     let Ok(mode) = name.parse::<SslMode>() else {
         let known = "use disable, allow, prefer, require, verify-ca or verify-full";
-        return draft.fail_at(KEY, format!("{}: {known}", invalid(KEY, name, "is not valid")));
+        return builder.fail_at(KEY, format!("{}: {known}", invalid(KEY, name, "is not valid")));
     };
     if mode.verifies() && get("server_tls_ca_file").is_none() {
         let remedy = "name the CA's certificate or the system's bundle";
-        draft.fail_at(KEY, format!("{KEY} = {name} needs server_tls_ca_file: {remedy}"));
+        builder.fail_at(KEY, format!("{KEY} = {name} needs server_tls_ca_file: {remedy}"));
     }
     if mode != SslMode::Disable {
         let files = ["server_tls_cert_file", "server_tls_key_file"];
         if let [only] = files.into_iter().filter(|key| get(key).is_some()).collect::<Vec<_>>()[..] {
-            draft.fail_at(only, "server_tls_cert_file and server_tls_key_file must be set together");
+            builder.fail_at(only, "server_tls_cert_file and server_tls_key_file must be set together");
         }
-        if let Some(policy) = tls::policy("server", get, draft) {
-            draft.set("server_tls", "policy", policy);
+        if let Some(policy) = tls::policy("server", get, builder) {
+            builder.set("server_tls", "policy", policy);
         }
     }
-    draft.set("server_tls", "mode", mode.to_string());
+    builder.set("server_tls", "mode", mode.to_string());
 }

@@ -19,23 +19,23 @@ const TLS13: [&str; 3] = ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "T
 const PRESETS: [&str; 8] = ["default", "secure", "fast", "normal", "compat", "legacy", "insecure", "all"];
 
 /// The policy for `side`, which is `client` or `server`; `None` if nothing is restricted.
-pub fn policy(side: &str, get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> Option<Table> {
+pub fn policy(side: &str, get: &SettingLookup<'_>, builder: &mut ImportBuilder) -> Option<Table> {
     let key = |name: &str| format!("{side}_{name}");
     let (protocols_key, ciphers_key) = (key("tls_protocols"), key("tls_ciphers"));
     let (mut tls12, mut tls13) =
-        read(&protocols_key, get, draft, protocols).unwrap_or(Some((true, true))).unwrap_or_else(|| {
-            draft.warn(format!("{protocols_key}: TLS 1.2 and 1.3 are used instead of older versions"));
+        read(&protocols_key, get, builder, protocols).unwrap_or(Some((true, true))).unwrap_or_else(|| {
+            builder.warn(format!("{protocols_key}: TLS 1.2 and 1.3 are used instead of older versions"));
             (true, true)
         });
-    let old = read(&ciphers_key, get, draft, tls12_suites).unwrap_or([true; 6]);
+    let old = read(&ciphers_key, get, builder, tls12_suites).unwrap_or([true; 6]);
     let new: Vec<&str> = match get(&key("tls13_ciphers")) {
         Some(list) => TLS13.into_iter().filter(|suite| list.split(':').any(|s| s.trim() == *suite)).collect(),
         None => TLS13.into(),
     };
     let restricts_ciphers = (tls12 && old.contains(&false)) || (tls13 && new.len() < TLS13.len());
     if !tls13 && !restricts_ciphers {
-        draft.warn(format!("{protocols_key}: TLS 1.3 is allowed as well"));
-        return groups(side, get, draft);
+        builder.warn(format!("{protocols_key}: TLS 1.3 is allowed as well"));
+        return groups(side, get, builder);
     }
     let narrowest = if tls12 && !old.contains(&true) { ciphers_key } else { key("tls13_ciphers") };
     let allowed = (tls12, tls13);
@@ -44,14 +44,14 @@ pub fn policy(side: &str, get: &SettingLookup<'_>, draft: &mut ImportBuilder) ->
     if !tls12 && !tls13 {
         let why =
             "allows no supported cipher suite: add one with ECDHE and AES-GCM or ChaCha20, or allow TLS 1.3";
-        draft.fail_at(&narrowest, format!("{narrowest} {why}"));
+        builder.fail_at(&narrowest, format!("{narrowest} {why}"));
     } else if allowed != (tls12, tls13) {
         let version = if tls13 { "1.3" } else { "1.2" };
-        draft.warn(format!(
+        builder.warn(format!(
             "{narrowest}: none of its cipher suites is supported, so only TLS {version} is used"
         ));
     }
-    let mut policy = groups(side, get, draft).unwrap_or_default();
+    let mut policy = groups(side, get, builder).unwrap_or_default();
     if tls12 != tls13 {
         policy.insert("protocols".into(), vec![if tls13 { "TLSv1.3" } else { "TLSv1.2" }].into());
     }
@@ -67,14 +67,14 @@ pub fn policy(side: &str, get: &SettingLookup<'_>, draft: &mut ImportBuilder) ->
 fn read<T>(
     key: &str,
     get: &SettingLookup<'_>,
-    draft: &mut ImportBuilder,
+    builder: &mut ImportBuilder,
     parse: fn(&str) -> Result<T, &'static str>,
 ) -> Option<T> {
-    parse(get(key)?).map_err(|why| draft.fail_at(key, format!("{key} {why}"))).ok()
+    parse(get(key)?).map_err(|why| builder.fail_at(key, format!("{key} {why}"))).ok()
 }
 
-fn groups(side: &str, get: &SettingLookup<'_>, draft: &mut ImportBuilder) -> Option<Table> {
-    let group = read(&format!("{side}_tls_ecdhcurve"), get, draft, |curve| {
+fn groups(side: &str, get: &SettingLookup<'_>, builder: &mut ImportBuilder) -> Option<Table> {
+    let group = read(&format!("{side}_tls_ecdhcurve"), get, builder, |curve| {
         match curve.to_ascii_lowercase().as_str() {
             "auto" | "none" => Ok(None),
             "prime256v1" | "secp256r1" | "p-256" => Ok(Some("secp256r1")),

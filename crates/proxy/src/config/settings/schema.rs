@@ -54,23 +54,23 @@ pub enum ZeroMeaning {
 /// The properties that a row can have.
 impl Setting {
     /// Imports it from this key of PgBouncer's, converting the value according to its type.
-    pub(super) fn pgbouncer(mut self, name: &'static str) -> Setting {
+    pub(super) fn pgbouncer(mut self, name: &'static str) -> Self {
         self.pgbouncer.push(name);
         self
     }
 
     /// Names the keys from which code in `pgbouncer` derives it, because they depend on each other.
-    pub(super) fn translated(self, names: &[&'static str]) -> Setting {
-        Setting { pgbouncer: names.to_vec(), is_translated: true, ..self }
+    pub(super) fn translated(self, names: &[&'static str]) -> Self {
+        Self { pgbouncer: names.to_vec(), is_translated: true, ..self }
     }
 
     /// Gives PgBouncer's default, where the import must write it out.
-    pub(super) fn pgbouncer_default(self, text: &'static str) -> Setting {
-        Setting { pgbouncer_default: Some(text), ..self }
+    pub(super) fn pgbouncer_default(self, text: &'static str) -> Self {
+        Self { pgbouncer_default: Some(text), ..self }
     }
 
     /// Imports none of this section's keys.
-    pub(super) fn not_in_pgbouncer(mut self) -> Setting {
+    pub(super) fn not_in_pgbouncer(mut self) -> Self {
         if let Kind::Section(rows) = &mut self.kind {
             rows.iter_mut().for_each(|row| row.pgbouncer.clear());
         }
@@ -78,42 +78,42 @@ impl Setting {
     }
 
     /// Gives 0 a special meaning.
-    pub(super) fn zero(self, zero: ZeroMeaning) -> Setting {
-        Setting { zero, ..self }
+    pub(super) fn zero(self, zero: ZeroMeaning) -> Self {
+        Self { zero, ..self }
     }
 
     /// Lists it in SHOW CONFIG.
-    pub(super) fn show(self) -> Setting {
-        Setting { is_shown: true, ..self }
+    pub(super) fn show(self) -> Self {
+        Self { is_shown: true, ..self }
     }
 
     /// Lists a computed value in SHOW CONFIG.
-    pub(super) fn show_as(mut self, name: &'static str, derive: DeriveFn) -> Setting {
+    pub(super) fn show_as(mut self, name: &'static str, derive: DeriveFn) -> Self {
         self.derived.push((name, derive));
         self
     }
 
     /// Lets SET change it.
-    pub(super) fn set(self) -> Setting {
-        Setting { is_settable: true, ..self }
+    pub(super) fn set(self) -> Self {
+        Self { is_settable: true, ..self }
     }
 
     /// Makes a change require a restart.
-    pub(super) fn restart(self) -> Setting {
+    pub(super) fn restart(self) -> Self {
         self.restart_if(|_| true)
     }
 
     /// Makes a change require a restart if `condition` holds before or after it.
-    pub(super) fn restart_if(self, condition: fn(&Config) -> bool) -> Setting {
-        Setting { restart: Some(condition), ..self }
+    pub(super) fn restart_if(self, condition: fn(&Config) -> bool) -> Self {
+        Self { restart: Some(condition), ..self }
     }
 }
 
 impl Setting {
     /// A row without properties.
     #[cfg_attr(not(test), expect(unused_variables, reason = "only the reference page uses them"))]
-    pub(super) fn new<T: Value>(key: &str, default: Option<T>, description: &'static str) -> Setting {
-        Setting {
+    pub(super) fn new<T: Value>(key: &str, default: Option<T>, description: &'static str) -> Self {
+        Self {
             key: key.to_string(),
             kind: T::kind(),
             #[cfg(test)]

@@ -30,12 +30,12 @@ impl Roots {
     ///
     /// # Errors
     /// The file is unreadable, or a certificate in it is malformed.
-    pub fn read(path: &Path) -> Result<Roots, String> {
+    pub fn read(path: &Path) -> Result<Self, String> {
         let (certificates, mut store) = (read_chain(path)?, RootCertStore::empty());
         for certificate in &certificates {
             store.add(certificate.clone()).map_err(|e| in_file(path, &e))?;
         }
-        Ok(Roots { certificates, store: Arc::new(store) })
+        Ok(Self { certificates, store: Arc::new(store) })
     }
 }
 
@@ -69,13 +69,8 @@ impl ServerCertVerifier for ServerVerifier {
             // rustls would only report that a CA certificate is used as a server's.
             return Err(CertificateError::UnknownIssuer.into());
         } else if let Some(leaf) = version1::parse_if_version1(leaf) {
-            version1::verify_chain(
-                &leaf,
-                intermediates,
-                &roots.certificates,
-                (CertificateUsage::Server, now),
-                all,
-            )?;
+            let usage = CertificateUsage::Server;
+            version1::verify_chain(&leaf, intermediates, &roots.certificates, (usage, now), all)?;
         } else {
             let leaf = ParsedCertificate::try_from(leaf)?;
             verify_server_cert_signed_by_trust_anchor(&leaf, &roots.store, intermediates, now, all)?;
@@ -110,15 +105,11 @@ impl ClientVerifier {
     ///
     /// # Errors
     /// The file is unusable.
-    pub fn new(
-        ca: &Path,
-        is_mandatory: bool,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<ClientVerifier, String> {
+    pub fn new(ca: &Path, is_mandatory: bool, provider: Arc<CryptoProvider>) -> Result<Self, String> {
         let (roots, algorithms) = (Roots::read(ca)?, provider.signature_verification_algorithms);
         let builder = WebPkiClientVerifier::builder_with_provider(roots.store.clone(), provider);
         let version3 = builder.build().map_err(|e| in_file(ca, &e))?;
-        Ok(ClientVerifier { roots, is_mandatory, version3, algorithms })
+        Ok(Self { roots, is_mandatory, version3, algorithms })
     }
 }
 
@@ -141,13 +132,8 @@ impl ClientCertVerifier for ClientVerifier {
             return self.version3.verify_client_cert(leaf, intermediates, now);
         };
         let roots = &self.roots.certificates;
-        version1::verify_chain(
-            &leaf,
-            intermediates,
-            roots,
-            (CertificateUsage::Client, now),
-            self.algorithms.all,
-        )?;
+        let usage = CertificateUsage::Client;
+        version1::verify_chain(&leaf, intermediates, roots, (usage, now), self.algorithms.all)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -24,10 +24,8 @@ pub enum CertificateUsage {
 
 /// Parses a certificate of any version.
 pub fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    x509_parser::parse_x509_certificate(der)
-        .ok()
-        .filter(|(rest, _)| rest.is_empty())
-        .map(|(_, parsed)| parsed)
+    let (rest, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    rest.is_empty().then_some(parsed)
 }
 
 /// Parses a certificate if it is of version 1.

@@ -158,21 +158,21 @@ impl Value for Duration {
         self.as_secs_f64().to_string()
     }
 
-    fn parse(text: &str) -> Option<Duration> {
+    fn parse(text: &str) -> Option<Self> {
         Some(Self::parse_optional(text)?.unwrap_or(LONGEST))
     }
 
-    fn parse_optional(text: &str) -> Option<Option<Duration>> {
-        let duration = Duration::try_from_secs_f64(text.parse().ok()?).ok()?;
+    fn parse_optional(text: &str) -> Option<Option<Self>> {
+        let duration = Self::try_from_secs_f64(text.parse().ok()?).ok()?;
         Some((!duration.is_zero()).then_some(duration))
     }
 
-    fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         Self::read_optional(from)?.ok_or_else(|| de::Error::custom("it must be more than 0"))
     }
 
-    fn read_optional<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-        let duration = Duration::try_from_secs_f64(f64::deserialize(from)?).map_err(de::Error::custom)?;
+    fn read_optional<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
+        let duration = Self::try_from_secs_f64(f64::deserialize(from)?).map_err(de::Error::custom)?;
         Ok((!duration.is_zero()).then_some(duration))
     }
 }
