@@ -49,9 +49,9 @@ pub struct Activity {
 
 impl Activity {
     /// Takes no sample yet, so work that ends within `SAMPLE_INTERVAL` costs nothing.
-    pub fn of(worker: Worker) -> Activity {
+    pub fn of(worker: Worker) -> Self {
         let now = Instant::now();
-        Activity {
+        Self {
             worker,
             pid: None,
             began: now,

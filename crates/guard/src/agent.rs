@@ -38,8 +38,8 @@ struct AgentProcess {
 }
 
 impl AgentSupervisor {
-    pub fn new(command: Vec<String>) -> AgentSupervisor {
-        AgentSupervisor { command, child: None, again: (Instant::now(), AGAIN.0) }
+    pub fn new(command: Vec<String>) -> Self {
+        Self { command, child: None, again: (Instant::now(), AGAIN.0) }
     }
 
     /// What is started: also the next version of the guard.

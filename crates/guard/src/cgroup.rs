@@ -29,11 +29,11 @@ impl Cgroup {
     ///
     /// # Errors
     /// Why there is none, in words.
-    pub fn make(dir: &Path) -> Result<Cgroup, String> {
+    pub fn make(dir: &Path) -> Result<Self, String> {
         let read = |path: &str| fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
         let own = locate(&read("/proc/self/cgroup")?, &read("/proc/self/mountinfo")?)
             .ok_or("no cgroup v2 hierarchy is mounted")?;
-        let cgroup = Cgroup { dir: own.join(name(dir).map_err(|e| e.to_string())?) };
+        let cgroup = Self { dir: own.join(name(dir).map_err(|e| e.to_string())?) };
         let made = fs::create_dir(&cgroup.dir);
         if let Err(why) = made.or_else(|e| if cgroup.dir.is_dir() { Ok(()) } else { Err(e) }) {
             return Err(format!("{}: {why}", cgroup.dir.display()));

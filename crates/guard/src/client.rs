@@ -52,7 +52,7 @@ const WAITING_MAX: usize = 256;
 #[derive(Clone)]
 pub struct Client {
     line: mpsc::Sender<Vec<u8>>,
-    outstanding: Arc<Mutex<PendingRequests>>,
+    pending: Arc<Mutex<PendingRequests>>,
     /// Set for the deadline.
     pub(super) alarm: Arc<Alarm>,
     /// Whether the guard knows numbers, once it has been asked.
@@ -81,25 +81,25 @@ impl Client {
     ///
     /// # Errors
     /// [`Error`] when nobody listens there.
-    pub async fn connect(socket: &Path) -> Result<(Client, mpsc::UnboundedReceiver<GuardEvent>)> {
+    pub async fn connect(socket: &Path) -> Result<(Self, mpsc::UnboundedReceiver<GuardEvent>)> {
         let stream = UnixStream::connect(socket).await;
         let stream = stream.map_err(|e| failed("be reached", &e.to_string()))?;
         let alarm = Arc::new(Alarm::new().map_err(|e| failed("be watched", &e.to_string()))?);
         let (read, write) = stream.into_split();
-        let outstanding = Arc::new(Mutex::new(PendingRequests::default()));
+        let pending = Arc::new(Mutex::new(PendingRequests::default()));
         let (line, lines) = mpsc::channel(WAITING_MAX);
         let (news_tx, news) = mpsc::unbounded_channel();
-        let answered = outstanding.clone();
+        let answered = pending.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = listen(read, &answered, news_tx) => {}
                 () = write_requests(write, lines) => {}
             }
-            let mut outstanding = answered.lock();
-            outstanding.over = true;
-            outstanding.waiting.clear();
+            let mut pending = answered.lock();
+            pending.over = true;
+            pending.waiting.clear();
         });
-        Ok((Client { line, outstanding, alarm, numbers: Arc::default() }, news))
+        Ok((Self { line, pending, alarm, numbers: Arc::default() }, news))
     }
 
     async fn ask(&self, operation: &'static str, ask: &GuardCommand) -> Result<GuardResponse> {
@@ -157,21 +157,21 @@ impl Client {
         operation: &'static str,
         request: impl FnOnce(u64) -> R,
     ) -> Result<oneshot::Receiver<Reply>> {
-        let mut outstanding = self.outstanding.lock();
-        if outstanding.over {
+        let mut pending = self.pending.lock();
+        if pending.over {
             return Err(failed(operation, "it hung up"));
         }
-        if outstanding.waiting.len() >= WAITING_MAX {
+        if pending.waiting.len() >= WAITING_MAX {
             return Err(failed(operation, "it has too many requests to answer"));
         }
-        outstanding.last += 1;
-        let number = outstanding.last;
+        pending.last += 1;
+        let number = pending.last;
         let mut bytes =
             serde_json::to_vec(&request(number)).map_err(|e| failed(operation, &e.to_string()))?;
         bytes.push(b'\n');
         self.line.try_send(bytes).map_err(|e| failed(operation, &e.to_string()))?;
         let (tx, rx) = oneshot::channel();
-        outstanding.waiting.insert(number, tx);
+        pending.waiting.insert(number, tx);
         Ok(rx)
     }
 
@@ -190,15 +190,15 @@ impl Client {
     ///
     /// # Errors
     /// [`Error`].
-    pub async fn hold(&self, hold: VipLease) -> Result<()> {
-        self.perform("hold the virtual address", &GuardCommand::Hold(hold)).await
+    pub async fn hold(&self, lease: VipLease) -> Result<()> {
+        self.perform("hold the virtual address", &GuardCommand::Hold(lease)).await
     }
 
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
     /// it answers.
     pub fn intend(&self, deadline_ms: u64) {
-        let mut outstanding = self.outstanding.lock();
-        outstanding.deadline_ms = Some(deadline_ms);
+        let mut pending = self.pending.lock();
+        pending.deadline_ms = Some(deadline_ms);
         // Under the lock, so that of two at once the same one counts here and there.
         self.alarm.set(deadline_ms);
     }
@@ -207,13 +207,13 @@ impl Client {
     /// the guard was handed or is to have. `None` before the first.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
-        self.outstanding.lock().deadline_ms
+        self.pending.lock().deadline_ms
     }
 
     /// Whether the guard owes an answer, which takes one that runs a millisecond.
     #[must_use]
     pub fn is_waited_for(&self) -> bool {
-        !self.outstanding.lock().waiting.is_empty()
+        !self.pending.lock().waiting.is_empty()
     }
 
     /// Starts the postmaster; its pid.
@@ -249,8 +249,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error`], also where drills are not allowed.
-    pub async fn fault(&self, order: FaultRequest) -> Result<()> {
-        self.perform("make a fault", &GuardCommand::Fault(order)).await
+    pub async fn fault(&self, request: FaultRequest) -> Result<()> {
+        self.perform("make a fault", &GuardCommand::Fault(request)).await
     }
 
     /// Tells that a drill runs, or is over.
@@ -298,18 +298,18 @@ async fn write_requests(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Vec
 
 async fn listen(
     read: OwnedReadHalf,
-    outstanding: &Mutex<PendingRequests>,
+    pending: &Mutex<PendingRequests>,
     news: mpsc::UnboundedSender<GuardEvent>,
 ) {
     let mut lines = BufReader::new(read).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
             Ok(GuardEvent::Numbered { number, answer }) => {
-                let waiting = outstanding.lock().waiting.remove(&number);
+                let waiting = pending.lock().waiting.remove(&number);
                 tell(waiting, Reply { answer, numbered: true });
             }
             Ok(GuardEvent::Answer(answer)) => {
-                let oldest = outstanding.lock().waiting.pop_first();
+                let oldest = pending.lock().waiting.pop_first();
                 tell(oldest.map(|(_, waiting)| waiting), Reply { answer, numbered: false });
             }
             Ok(

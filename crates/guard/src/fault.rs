@@ -50,25 +50,25 @@ enum FaultEffect {
 }
 
 impl FaultInjector {
-    pub fn new(allowed: bool) -> FaultInjector {
-        FaultInjector { allowed, due: None, held: Vec::new(), drill: None }
+    pub fn new(allowed: bool) -> Self {
+        Self { allowed, due: None, held: Vec::new(), drill: None }
     }
 
     /// Takes note of one, or says why not.
-    pub fn order(&mut self, order: FaultRequest) -> Result<(), String> {
+    pub fn order(&mut self, request: FaultRequest) -> Result<(), String> {
         if !self.allowed {
             return Err("TAN0503: this host's configuration does not allow drills; \
                 set allow_drills = true and restart 'tanist run'"
                 .to_string());
         }
-        if order.ms > TIME_MS_MAX {
-            return Err(format!("a fault lasts {TIME_MS_MAX} ms at most, not {}", order.ms));
+        if request.ms > TIME_MS_MAX {
+            return Err(format!("a fault lasts {TIME_MS_MAX} ms at most, not {}", request.ms));
         }
         if self.due.is_some() {
             return Err("another fault is about to begin".to_string());
         }
         self.record_drill_heartbeat(true);
-        self.due = Some((Instant::now() + NOTICE, order));
+        self.due = Some((Instant::now() + NOTICE, request));
         Ok(())
     }
 
@@ -97,9 +97,9 @@ impl FaultInjector {
             }
             !over
         });
-        if let Some((_, order)) = self.due.take_if(|(at, ..)| now >= *at) {
-            say!("a drill asks for {:?} ({} ms)", order.fault, order.ms);
-            self.begin(order, agent, server, pgdata);
+        if let Some((_, request)) = self.due.take_if(|(at, ..)| now >= *at) {
+            say!("a drill asks for {:?} ({} ms)", request.fault, request.ms);
+            self.begin(request, agent, server, pgdata);
         }
     }
 
@@ -111,15 +111,15 @@ impl FaultInjector {
 
     fn begin(
         &mut self,
-        order: FaultRequest,
+        request: FaultRequest,
         agent: &mut AgentSupervisor,
         server: &ServerSupervisor,
         pgdata: &Path,
     ) {
-        let time = Duration::from_millis(order.ms);
-        match order.fault {
-            Fault::FreezeAgent => self.freeze(agent.pid(), &order),
-            Fault::FreezePostmaster => self.freeze(server.postmaster(), &order),
+        let time = Duration::from_millis(request.ms);
+        match request.fault {
+            Fault::FreezeAgent => self.freeze(agent.pid(), &request),
+            Fault::FreezePostmaster => self.freeze(server.postmaster(), &request),
             Fault::KillAgent => {
                 agent.kill();
                 agent.delay_restart(time);
@@ -133,28 +133,28 @@ impl FaultInjector {
                 let _ = kill(Pid::this(), Signal::SIGKILL);
             }
             Fault::CutNetwork => {
-                self.hold(&order, network::cut(order.ms, order.spared).map(|()| FaultEffect::Cut))
+                self.hold(&request, network::cut(request.ms, request.spared).map(|()| FaultEffect::Cut))
             }
             Fault::SlowDisk => {
                 let slow = server.postmaster().ok_or("no postmaster is running".to_string());
                 let slow = slow.and_then(|pid| throttle::slow(pgdata, pid, &server.pids()));
-                self.hold(&order, slow.map(FaultEffect::Slow));
+                self.hold(&request, slow.map(FaultEffect::Slow));
             }
         }
     }
 
-    fn freeze(&mut self, pid: Option<i32>, order: &FaultRequest) {
+    fn freeze(&mut self, pid: Option<i32>, request: &FaultRequest) {
         let Some(pid) = pid else { return };
         self.held.retain(|held| !matches!(held.effect, FaultEffect::Frozen(other) if other == pid));
         let frozen = kill(Pid::from_raw(pid), Signal::SIGSTOP).map(|()| FaultEffect::Frozen(pid));
-        self.hold(order, frozen.map_err(|e| e.to_string()));
+        self.hold(request, frozen.map_err(|e| e.to_string()));
     }
 
-    fn hold(&mut self, order: &FaultRequest, made: Result<FaultEffect, String>) {
-        let until = Instant::now() + Duration::from_millis(order.ms);
+    fn hold(&mut self, request: &FaultRequest, made: Result<FaultEffect, String>) {
+        let until = Instant::now() + Duration::from_millis(request.ms);
         match made {
-            Ok(effect) => self.held.push(ActiveFault { until, watched: order.watched, effect }),
-            Err(why) => say!("{:?} could not be made: {why}", order.fault),
+            Ok(effect) => self.held.push(ActiveFault { until, watched: request.watched, effect }),
+            Err(why) => say!("{:?} could not be made: {why}", request.fault),
         }
     }
 }

@@ -133,27 +133,27 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     let _lock = lock::take(&config.dir)?;
     sys::harden();
     let signals = sys::take_signals().map_err(|e| unusable(&config.dir, e))?;
-    let held = InheritedState::from_before();
-    if held.guard == 0 {
+    let inherited = InheritedState::from_before();
+    if inherited.guard == 0 {
         config.floating.as_ref().map_or(Ok(()), VipConfig::check).map_err(GuardError::Address)?;
     }
     let addresses =
-        VipHandle::keep(config.floating, held.address_ms).map_err(|e| unusable(&config.dir, e))?;
+        VipHandle::keep(config.floating, inherited.address_ms).map_err(|e| unusable(&config.dir, e))?;
     let socket = GuardSocket::listen(&config.socket).map_err(|e| unusable(&config.socket, e))?;
     let mut server = ServerSupervisor::new(&config.pgdata, &config.dir, config.unit);
-    server.adopt(held.postmaster);
+    server.adopt(inherited.postmaster);
     let mut guard = Guard {
         socket,
         signals,
         agent: AgentSupervisor::new(config.agent),
-        proxy: ProxySupervisor::new(config.proxy, held.proxy),
+        proxy: ProxySupervisor::new(config.proxy, inherited.proxy),
         server,
         addresses,
         pgdata: config.pgdata,
         faults: FaultInjector::new(config.allow_drills),
         turned: Instant::now(),
-        deadline_ms: held.deadline_ms,
-        fired: held.fired,
+        deadline_ms: inherited.deadline_ms,
+        fired: inherited.fired,
         dying: None,
         unreported: false,
         draining: None,
@@ -161,7 +161,7 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         reexec_due: false,
         trial: ReexecCheck::new(config.trial),
     };
-    if held.guard == 0 {
+    if inherited.guard == 0 {
         // A server of a guard that was killed may have outlived it.
         let _ = guard.kill_server();
     }
@@ -332,7 +332,7 @@ impl Guard {
             self.reexec_due = true;
             return;
         }
-        let held = InheritedState {
+        let inherited = InheritedState {
             guard: std::process::id(),
             postmaster: self.server.postmaster(),
             proxy: self.proxy.pid(),
@@ -341,7 +341,7 @@ impl Guard {
             address_ms: self.addresses.until_ms(),
         };
         log::wait_until_written();
-        let Err(why) = held.become_next(self.agent.program());
+        let Err(why) = inherited.become_next(self.agent.program());
         reexec::refuse(&why);
     }
 
@@ -405,21 +405,20 @@ impl Guard {
     fn listen(&mut self) {
         for request in self.socket.requests() {
             self.agent.record_request();
-            let answer =
-                request.ask.and_then(|ask| self.handle_request(ask)).unwrap_or_else(GuardResponse::Failed);
-            self.socket.answer(request.number, answer);
+            let answer = request.ask.and_then(|command| self.handle_request(command));
+            self.socket.answer(request.number, answer.unwrap_or_else(GuardResponse::Failed));
         }
     }
 
-    fn handle_request(&mut self, ask: GuardCommand) -> Result<GuardResponse, String> {
-        match ask {
+    fn handle_request(&mut self, command: GuardCommand) -> Result<GuardResponse, String> {
+        match command {
             GuardCommand::Hello => {}
             GuardCommand::Arm { deadline_ms } => self.deadline_ms = deadline_ms,
             // A word that was on its way while the server was killed is for nobody.
-            GuardCommand::Hold(hold) if self.server.postmaster() != Some(hold.postmaster) => {
+            GuardCommand::Hold(lease) if self.server.postmaster() != Some(lease.postmaster) => {
                 return Err("that postmaster does not run any more".to_string());
             }
-            GuardCommand::Hold(hold) => self.addresses.hold(&hold)?,
+            GuardCommand::Hold(lease) => self.addresses.hold(&lease)?,
             GuardCommand::Status => {
                 return Ok(GuardResponse::Status(GuardStatus {
                     postmaster: self.server.postmaster(),
@@ -442,7 +441,7 @@ impl Guard {
                 self.is_killed();
                 return Ok(GuardResponse::Started(pid));
             }
-            GuardCommand::Fault(order) => self.faults.order(order)?,
+            GuardCommand::Fault(request) => self.faults.order(request)?,
             GuardCommand::Drill { runs } => self.faults.record_drill_heartbeat(runs),
             GuardCommand::WaitFor(what) => {
                 self.draining.iter_mut().for_each(|d| d.record_answer(what, Instant::now()))

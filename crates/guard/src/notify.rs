@@ -26,13 +26,13 @@ pub(super) enum ServiceState {
 impl ServiceState {
     fn message(self) -> &'static str {
         match self {
-            ServiceState::Running => "READY=1\nSTATUS=Agent and PostgreSQL run",
-            ServiceState::NoServer => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
-            ServiceState::NoAgent => "READY=1\nSTATUS=The agent has ended and is started again",
-            ServiceState::Draining => {
+            Self::Running => "READY=1\nSTATUS=Agent and PostgreSQL run",
+            Self::NoServer => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
+            Self::NoAgent => "READY=1\nSTATUS=The agent has ended and is started again",
+            Self::Draining => {
                 "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Switching over if primary, then draining the proxy"
             }
-            ServiceState::Stopping => "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Stopping PostgreSQL",
+            Self::Stopping => "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Stopping PostgreSQL",
         }
     }
 }
@@ -47,7 +47,7 @@ pub(super) struct SystemdNotifier {
 
 impl SystemdNotifier {
     /// `None` where nobody asks to be told.
-    pub fn from_environment() -> Option<SystemdNotifier> {
+    pub fn from_environment() -> Option<Self> {
         let [name, period, _] = VARIABLES.map(|v| std::env::var(v).ok());
         let name = name?;
         let to = match name.strip_prefix('@') {
@@ -57,7 +57,7 @@ impl SystemdNotifier {
         let socket = UnixDatagram::unbound().ok()?;
         socket.set_nonblocking(true).ok()?;
         let every = period.and_then(|p| p.parse().ok()).map(|p| Duration::from_micros(p) / BEATS);
-        Some(SystemdNotifier { socket, to: to.ok()?, every, told: ("", Instant::now()) })
+        Some(Self { socket, to: to.ok()?, every, told: ("", Instant::now()) })
     }
 
     /// For each turn of the loop that keeps the deadline: that loop is what the watchdog watches.

@@ -108,8 +108,8 @@ pub struct FaultRequest {
 impl FaultRequest {
     /// One that ends by its time alone.
     #[must_use]
-    pub fn plain(fault: Fault, ms: u64) -> FaultRequest {
-        FaultRequest { fault, ms, watched: false, spared: None }
+    pub fn plain(fault: Fault, ms: u64) -> Self {
+        Self { fault, ms, watched: false, spared: None }
     }
 }
 
@@ -148,7 +148,7 @@ pub enum GuardEvent {
     },
     /// The deadline has passed, and nothing is left of the server.
     DeadlineFired,
-    /// The guard was told to stop, and asks what it should wait for (`GuardCommand::ShutdownWait`).
+    /// The guard was told to stop, and asks what it should wait for (`GuardCommand::WaitFor`).
     Stopping,
 }
 

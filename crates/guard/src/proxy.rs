@@ -26,12 +26,8 @@ pub(super) struct ProxySupervisor {
 
 impl ProxySupervisor {
     /// `held`: one that runs already.
-    pub fn new(command: Vec<String>, held: Option<i32>) -> ProxySupervisor {
-        ProxySupervisor {
-            command,
-            child: held.map(|pid| (pid, Instant::now())),
-            again: (Instant::now(), AGAIN.0),
-        }
+    pub fn new(command: Vec<String>, held: Option<i32>) -> Self {
+        Self { command, child: held.map(|pid| (pid, Instant::now())), again: (Instant::now(), AGAIN.0) }
     }
 
     pub fn pid(&self) -> Option<i32> {

@@ -38,10 +38,10 @@ pub(super) struct InheritedState {
 
 impl InheritedState {
     /// What the version before held, if this process was a guard already.
-    pub fn from_before() -> InheritedState {
-        let word = std::env::var(STATE_VARIABLE).ok();
-        let held: Option<InheritedState> = word.and_then(|word| serde_json::from_str(&word).ok());
-        held.filter(|h| h.guard == std::process::id()).unwrap_or_default()
+    pub fn from_before() -> Self {
+        let json = std::env::var(STATE_VARIABLE).ok();
+        let state: Option<Self> = json.and_then(|json| serde_json::from_str(&json).ok());
+        state.filter(|h| h.guard == std::process::id()).unwrap_or_default()
     }
 
     /// Becomes `program`, with the arguments that this one was started with.
@@ -49,7 +49,7 @@ impl InheritedState {
     /// # Errors
     /// Why it goes on as it is.
     pub fn become_next(&self, program: &str) -> Result<Infallible, String> {
-        let word = serde_json::to_string(self).map_err(|e| e.to_string())?;
+        let json = serde_json::to_string(self).map_err(|e| e.to_string())?;
         let text = |bytes: Vec<u8>| CString::new(bytes).map_err(|e| e.to_string());
         let program = text(program.into())?;
         let given = std::env::args_os().skip(1).map(|a| text(a.into_vec()));
@@ -61,7 +61,7 @@ impl InheritedState {
         };
         let environment: Vec<CString> = kept
             .map(pair)
-            .chain([text(format!("{STATE_VARIABLE}={word}").into_bytes())])
+            .chain([text(format!("{STATE_VARIABLE}={json}").into_bytes())])
             .collect::<Result<_, _>>()?;
         execve(&program, &arguments, &environment).map_err(|e| e.to_string())
     }
@@ -74,8 +74,8 @@ pub(super) struct ReexecCheck {
 }
 
 impl ReexecCheck {
-    pub fn new(command: Vec<String>) -> ReexecCheck {
-        ReexecCheck { command, child: None }
+    pub fn new(command: Vec<String>) -> Self {
+        Self { command, child: None }
     }
 
     /// Begins one, in the place of one that hangs; whether there is nothing to be tried.

@@ -41,7 +41,7 @@ pub(super) struct ServerSupervisor {
 
 impl ServerSupervisor {
     /// With a cgroup in which the host lets us put it.
-    pub fn new(pgdata: &Path, dir: &Path, unit: Option<Unit>) -> ServerSupervisor {
+    pub fn new(pgdata: &Path, dir: &Path, unit: Option<Unit>) -> Self {
         let cgroup =
             unit.as_ref().map_or_else(|| Cgroup::make(dir), |u| Err(format!("it runs in {}", u.name)));
         match &cgroup {
@@ -52,13 +52,7 @@ impl ServerSupervisor {
             }
             Err(why) => say!("no cgroup for the server, its processes are known by their directory: {why}"),
         }
-        ServerSupervisor {
-            pgdata: pgdata.to_owned(),
-            cgroup: cgroup.ok(),
-            postmaster: None,
-            unit,
-            watched: None,
-        }
+        Self { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None, unit, watched: None }
     }
 
     /// Takes over the postmaster of the version before, or of a unit.

@@ -39,8 +39,8 @@ pub(super) enum DrainStep {
 }
 
 impl Drain {
-    pub fn new(now: Instant) -> Drain {
-        Drain { began: now, announced: None, answer: None, proxy_signalled: None }
+    pub fn new(now: Instant) -> Self {
+        Self { began: now, announced: None, answer: None, proxy_signalled: None }
     }
 
     /// Whether the agent should be told about the stop now.
@@ -79,8 +79,8 @@ impl Drain {
 pub(super) struct ServerStop(Activity);
 
 impl ServerStop {
-    pub fn new() -> ServerStop {
-        ServerStop(Activity::of(Worker::Checkpointer))
+    pub fn new() -> Self {
+        Self(Activity::of(Worker::Checkpointer))
     }
 
     /// Whether the shutdown of the server in `pgdata` has stopped advancing.

@@ -37,24 +37,24 @@ pub(super) struct IncomingRequest {
 
 impl IncomingRequest {
     /// The number is read by itself: it is needed for the refusal too.
-    fn read(line: &[u8]) -> IncomingRequest {
+    fn read(line: &[u8]) -> Self {
         let unknown = |e: serde_json::Error| format!("this guard does not know that request ({e})");
         match serde_json::from_slice::<NumberedRequest<serde_json::Value>>(line) {
             Ok(NumberedRequest { number, ask }) => {
-                IncomingRequest { number: Some(number), ask: serde_json::from_value(ask).map_err(unknown) }
+                Self { number: Some(number), ask: serde_json::from_value(ask).map_err(unknown) }
             }
-            Err(_) => IncomingRequest { number: None, ask: serde_json::from_slice(line).map_err(unknown) },
+            Err(_) => Self { number: None, ask: serde_json::from_slice(line).map_err(unknown) },
         }
     }
 }
 
 impl GuardSocket {
-    pub fn listen(socket: &Path) -> std::io::Result<GuardSocket> {
+    pub fn listen(socket: &Path) -> std::io::Result<Self> {
         let _ = std::fs::remove_file(socket);
         let listener = UnixListener::bind(socket)?;
         std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        Ok(GuardSocket { listener, stream: None, pending: Vec::new() })
+        Ok(Self { listener, stream: None, pending: Vec::new() })
     }
 
     /// What to wait on.
@@ -90,15 +90,15 @@ impl GuardSocket {
     /// guard does not know: the agent may be newer.
     pub fn requests(&mut self) -> Vec<IncomingRequest> {
         let open = self.read();
-        let mut heard = Vec::new();
+        let mut requests = Vec::new();
         while let Some(at) = self.pending.iter().position(|b| *b == b'\n') {
             let whole: Vec<u8> = self.pending.drain(..=at).collect();
-            heard.push(IncomingRequest::read(&whole));
+            requests.push(IncomingRequest::read(&whole));
         }
         if !open {
             self.hang_up();
         }
-        heard
+        requests
     }
 
     /// With the request's own number, or in its turn.

@@ -35,8 +35,8 @@ pub(super) struct Alarm(OwnedFd);
 
 impl Alarm {
     /// One that is not set.
-    pub fn new() -> std::io::Result<Alarm> {
-        Ok(Alarm(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?))
+    pub fn new() -> std::io::Result<Self> {
+        Ok(Self(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?))
     }
 
     /// `at_ms` is as `boottime_ms`.

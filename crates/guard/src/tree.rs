@@ -60,8 +60,7 @@ fn all_processes() -> impl Iterator<Item = i32> {
 /// Our own living children, those that we adopted among them.
 #[must_use]
 pub fn children() -> Vec<i32> {
-    let me = i32::try_from(std::process::id()).unwrap_or_default();
-    all_processes().filter(|p| parent_of(*p) == Some(me) && !is_zombie(*p)).collect()
+    all_processes().filter(|p| is_child(*p) && !is_zombie(*p)).collect()
 }
 
 /// `root` and all its living descendants.

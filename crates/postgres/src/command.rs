@@ -44,9 +44,9 @@ pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
     command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = tokio::process::Command::from(command).spawn().map_err(failed)?;
     let group = child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
-    let mut unfinished = ProcessGroupGuard(group);
+    let mut group_guard = ProcessGroupGuard(group);
     let output = child.wait_with_output().await.map_err(failed)?;
-    unfinished.0 = None;
+    group_guard.0 = None;
     if output.status.success() {
         return Ok(output);
     }

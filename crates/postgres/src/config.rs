@@ -92,8 +92,8 @@ impl ServerConfig {
     /// Whether PostgreSQL itself keeps copies of the leader's logical slots on standbys, once
     /// the server has started with this.
     #[must_use]
-    pub fn has_copied_slots(&self, differences: &VersionFeatures) -> bool {
-        differences.failover_slots && self.is_logical()
+    pub fn has_copied_slots(&self, features: &VersionFeatures) -> bool {
+        features.failover_slots && self.is_logical()
     }
 
     /// Whether `wal_level` is to be `logical`.
@@ -123,24 +123,22 @@ impl ServerConfig {
     pub fn render(
         &self,
         dir: &NodeDir,
-        differences: &VersionFeatures,
+        features: &VersionFeatures,
         host: HostCapabilities,
         standby: bool,
     ) -> String {
         let mut text =
             String::from("# Written by Tanist before every start and on every change: edits are lost.\n");
-        for (title, lines) in self.sections(dir, differences, host) {
+        for (title, lines) in self.sections(dir, features, host) {
             text.push_str(&format!("\n# {title}\n"));
-            for (name, value) in lines {
-                text.push_str(&setting_line(&name, &value));
-            }
+            text.extend(lines.iter().map(|(name, value)| setting_line(name, value)));
         }
         if standby {
             text.push_str("\n# while this server is a standby\n");
             text.extend(parameters::IN_RECOVERY.map(|(name, value)| setting_line(name, value)));
         }
         text.push('\n');
-        if differences.standby_signal {
+        if features.standby_signal {
             text.push_str(&format!("include '{UPSTREAM_CONF}'\n"));
         }
         // Last, so that whatever overrides the rule stands in a file that a leader may write anew.
@@ -153,14 +151,14 @@ impl ServerConfig {
     pub fn sections(
         &self,
         dir: &NodeDir,
-        differences: &VersionFeatures,
+        features: &VersionFeatures,
         host: HostCapabilities,
     ) -> [Section; 3] {
-        let mut owned = parameters::owned(self, dir, differences);
+        let mut owned = parameters::owned(self, dir, features);
         owned.extend(self.notice.clone().map(|notice| (parameters::NOTICE.to_string(), notice)));
         let clusters = self.parameters.clone().into_iter().collect();
         [
-            ("defaults", parameters::defaults(self, differences, host)),
+            ("defaults", parameters::defaults(self, features, host)),
             ("cluster-wide parameters", clusters),
             ("what Tanist insists on", owned),
         ]
@@ -168,20 +166,18 @@ impl ServerConfig {
 
     /// What a server runs with, by name in lower case; as far as Tanist says it.
     #[must_use]
-    pub fn in_force(&self, dir: &NodeDir, differences: &VersionFeatures) -> BTreeMap<String, String> {
-        let all = self
-            .sections(dir, differences, HostCapabilities::default())
-            .into_iter()
-            .flat_map(|(_, lines)| lines);
+    pub fn in_force(&self, dir: &NodeDir, features: &VersionFeatures) -> BTreeMap<String, String> {
+        let sections = self.sections(dir, features, HostCapabilities::default());
+        let all = sections.into_iter().flat_map(|(_, lines)| lines);
         all.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
     }
 
     /// The texts of `pg_hba.conf` and `pg_ident.conf`.
     #[must_use]
-    pub fn access(&self, differences: &VersionFeatures, owner: RunAs) -> [(hba::AuthFileKind, String); 2] {
+    pub fn access(&self, features: &VersionFeatures, owner: RunAs) -> [(hba::AuthFileKind, String); 2] {
         let users = hba::local_users(owner);
         let rules = hba::rules(self.listens_beyond_loopback(), users.is_empty(), &self.hba);
-        let rules = if differences.settings_of_12 { rules } else { hba::for_version_11(&rules) };
+        let rules = if features.settings_of_12 { rules } else { hba::for_version_11(&rules) };
         [(hba::AuthFileKind::Hba, rules), (hba::AuthFileKind::Ident, hba::map(&users, &self.ident))]
     }
 
@@ -190,12 +186,12 @@ impl ServerConfig {
     ///
     /// # Errors
     /// `BadParameter`, `Os`.
-    pub fn install(&self, dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<bool> {
+    pub fn install(&self, dir: &NodeDir, features: &VersionFeatures, owner: RunAs) -> Result<bool> {
         self.check()?;
-        let standby = !upstream::is_promoted(dir, differences);
-        let text = self.render(dir, differences, HostCapabilities::of(&dir.pgdata()), standby);
+        let standby = !upstream::is_promoted(dir, features);
+        let text = self.render(dir, features, HostCapabilities::of(&dir.pgdata()), standby);
         let mut changed = durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
-        changed |= self.install_access(dir, differences, owner)?;
+        changed |= self.install_access(dir, features, owner)?;
         // Last, so that postgresql.conf never includes a file that is not there yet.
         changed |= include::include_ours_last(dir, owner)?;
         changed |= include::strip_overrides(dir, owner)?;
@@ -206,9 +202,9 @@ impl ServerConfig {
     ///
     /// # Errors
     /// `Os`.
-    pub fn install_access(&self, dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<bool> {
+    pub fn install_access(&self, dir: &NodeDir, features: &VersionFeatures, owner: RunAs) -> Result<bool> {
         let mut changed = false;
-        for (file, text) in self.access(differences, owner) {
+        for (file, text) in self.access(features, owner) {
             changed |= durable::replace_if_other(&dir.conf(file.name()), text.as_bytes(), owner)?;
         }
         Ok(changed)
@@ -233,14 +229,9 @@ pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
 ///
 /// # Errors
 /// `Os`.
-pub fn write_rule(
-    dir: &NodeDir,
-    rule: &SyncRule,
-    differences: &VersionFeatures,
-    owner: RunAs,
-) -> Result<bool> {
+pub fn write_rule(dir: &NodeDir, rule: &SyncRule, features: &VersionFeatures, owner: RunAs) -> Result<bool> {
     let mut text = setting_line("synchronous_standby_names", &rule.to_setting());
-    if differences.failover_slots {
+    if features.failover_slots {
         let slots: Vec<String> = rule.standbys().iter().map(MemberId::slot_name).collect();
         text.push_str(&setting_line("synchronized_standby_slots", &slots.join(",")));
     }

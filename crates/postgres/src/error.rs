@@ -272,89 +272,89 @@ impl Error {
     #[must_use]
     pub fn is_of_the_data(&self) -> bool {
         match self {
-            Error::StartFailed(said) => !SURROUNDINGS.iter().any(|word| said.contains(word)),
+            Self::StartFailed(said) => !SURROUNDINGS.iter().any(|word| said.contains(word)),
             // It connects before it changes anything, and leaves a mess whatever ends it later.
-            Error::ProgramFailed { program: "pg_rewind", why } => {
+            Self::ProgramFailed { program: "pg_rewind", why } => {
                 !NOT_CONNECTED.iter().any(|w| why.contains(w))
             }
-            Error::BadAnswer(_) | Error::ReplayBehind { .. } => true,
-            Error::Os(_)
-            | Error::NoPrograms { .. }
-            | Error::UnsupportedVersion(_)
-            | Error::WrongMajor { .. }
-            | Error::WrongSystem { .. }
-            | Error::DirectoryExists(_)
-            | Error::ProgramFailed { .. }
-            | Error::BadCopy(_)
-            | Error::Archive { .. }
-            | Error::TablespaceTaken { .. }
-            | Error::NoRoom { .. }
-            | Error::BadVolume { .. }
-            | Error::SocketPathTooLong { .. }
-            | Error::BadParameter { .. }
-            | Error::BadRule { .. }
-            | Error::PortTaken { .. }
-            | Error::Orphans { .. }
-            | Error::WontStop(_)
-            | Error::Guard { .. }
-            | Error::Unreachable(_)
-            | Error::NotReady(_)
-            | Error::Hung { .. }
-            | Error::Sql { .. }
-            | Error::Overridden { .. }
-            | Error::AckPathStays { .. }
-            | Error::NotInRecovery
-            | Error::CalledOff(_)
-            | Error::PromotionLate(_)
-            | Error::WrongTimeline { .. }
-            | Error::WrongHistory(_)
-            | Error::BarrierStuck { .. }
-            | Error::BarrierShort { .. } => false,
+            Self::BadAnswer(_) | Self::ReplayBehind { .. } => true,
+            Self::Os(_)
+            | Self::NoPrograms { .. }
+            | Self::UnsupportedVersion(_)
+            | Self::WrongMajor { .. }
+            | Self::WrongSystem { .. }
+            | Self::DirectoryExists(_)
+            | Self::ProgramFailed { .. }
+            | Self::BadCopy(_)
+            | Self::Archive { .. }
+            | Self::TablespaceTaken { .. }
+            | Self::NoRoom { .. }
+            | Self::BadVolume { .. }
+            | Self::SocketPathTooLong { .. }
+            | Self::BadParameter { .. }
+            | Self::BadRule { .. }
+            | Self::PortTaken { .. }
+            | Self::Orphans { .. }
+            | Self::WontStop(_)
+            | Self::Guard { .. }
+            | Self::Unreachable(_)
+            | Self::NotReady(_)
+            | Self::Hung { .. }
+            | Self::Sql { .. }
+            | Self::Overridden { .. }
+            | Self::AckPathStays { .. }
+            | Self::NotInRecovery
+            | Self::CalledOff(_)
+            | Self::PromotionLate(_)
+            | Self::WrongTimeline { .. }
+            | Self::WrongHistory(_)
+            | Self::BarrierStuck { .. }
+            | Self::BarrierShort { .. } => false,
         }
     }
 
     /// Whether this host's storage cannot take a new copy. That is found before the old copy is touched.
     #[must_use]
     pub fn is_of_the_storage(&self) -> bool {
-        matches!(self, Error::NoRoom { .. } | Error::BadVolume { .. } | Error::TablespaceTaken { .. })
+        matches!(self, Self::NoRoom { .. } | Self::BadVolume { .. } | Self::TablespaceTaken { .. })
     }
 
     /// Wraps an I/O error with what was tried on which path.
-    pub fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Error {
+    pub fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let wrap = os::Error::file(operation, path);
         move |source| wrap(source).into()
     }
 }
 
 impl From<guard::client::Error> for Error {
-    fn from(e: guard::client::Error) -> Error {
-        Error::Guard { deed: e.request, why: e.why }
+    fn from(e: guard::client::Error) -> Self {
+        Self::Guard { deed: e.request, why: e.why }
     }
 }
 
 impl From<wal::Error> for Error {
-    fn from(e: wal::Error) -> Error {
+    fn from(e: wal::Error) -> Self {
         match e {
             wal::Error::Os(e) => e.into(),
-            wal::Error::Invalid(why) => Error::BadAnswer(why),
+            wal::Error::Invalid(why) => Self::BadAnswer(why),
         }
     }
 }
 
 impl From<WalError> for Error {
-    fn from(e: WalError) -> Error {
+    fn from(e: WalError) -> Self {
         wal::Error::from(e).into()
     }
 }
 
 impl From<ControlError> for Error {
-    fn from(e: ControlError) -> Error {
+    fn from(e: ControlError) -> Self {
         wal::Error::from(e).into()
     }
 }
 
 impl From<HistoryError> for Error {
-    fn from(e: HistoryError) -> Error {
+    fn from(e: HistoryError) -> Self {
         wal::Error::from(e).into()
     }
 }

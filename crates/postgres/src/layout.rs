@@ -52,17 +52,17 @@ impl NodeDir {
     ///
     /// # Errors
     /// `SocketPathTooLong`: use `with_sockets`.
-    pub fn new(dir: impl Into<PathBuf>) -> Result<NodeDir> {
+    pub fn new(dir: impl Into<PathBuf>) -> Result<Self> {
         let dir = dir.into();
         let sockets = dir.join("run");
-        NodeDir::with_sockets(dir, sockets)
+        Self::with_sockets(dir, sockets)
     }
 
     /// A node's directory with its sockets somewhere shorter.
     ///
     /// # Errors
     /// `SocketPathTooLong`.
-    pub fn with_sockets(dir: impl Into<PathBuf>, sockets: impl Into<PathBuf>) -> Result<NodeDir> {
+    pub fn with_sockets(dir: impl Into<PathBuf>, sockets: impl Into<PathBuf>) -> Result<Self> {
         let (dir, sockets) = (dir.into(), sockets.into());
         assert!(dir.is_absolute() && sockets.is_absolute(), "a node's paths are absolute: {}", dir.display());
         let longest = sockets.join(".s.PGSQL.65535").as_os_str().len();
@@ -70,7 +70,7 @@ impl NodeDir {
             return Err(Error::SocketPathTooLong { path: sockets, max: SOCKET_PATH_BYTES_MAX });
         }
         let pgdata = dir.join("pgdata");
-        Ok(NodeDir { dir, sockets, pgdata })
+        Ok(Self { dir, sockets, pgdata })
     }
 
     /// Makes all of it except `pgdata`, which `initdb` or a clone puts there whole.
@@ -105,8 +105,8 @@ impl NodeDir {
 
     /// This node, with the data directory that is still being made as its own.
     #[must_use]
-    pub fn being_made(&self) -> NodeDir {
-        NodeDir { pgdata: self.pgdata_new(), ..self.clone() }
+    pub fn being_made(&self) -> Self {
+        Self { pgdata: self.pgdata_new(), ..self.clone() }
     }
 
     /// Passwords.

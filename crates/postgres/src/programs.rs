@@ -30,7 +30,7 @@ impl Programs {
     ///
     /// # Errors
     /// `NoPrograms`, `UnsupportedVersion`.
-    pub fn find(bin_dir: &Path) -> Result<Programs> {
+    pub fn find(bin_dir: &Path) -> Result<Self> {
         let fail = |why: String| Error::NoPrograms { bin_dir: bin_dir.to_path_buf(), why };
         for program in ["postgres", "initdb"] {
             if !bin_dir.join(program).is_file() {
@@ -42,14 +42,14 @@ impl Programs {
         let printed = String::from_utf8_lossy(&answer.stdout).into_owned();
         let version =
             Version::parse(&printed).ok_or_else(|| fail(format!("it calls itself '{}'", printed.trim())))?;
-        Ok(Programs { bin_dir: bin_dir.to_path_buf(), version, differences: version.differences()? })
+        Ok(Self { bin_dir: bin_dir.to_path_buf(), version, differences: version.differences()? })
     }
 
     /// Those of a host without a server: a witness never runs any.
     #[must_use]
-    pub fn none() -> Programs {
-        let differences = &crate::version::TABLE[crate::version::TABLE.len() - 1];
-        Programs { bin_dir: PathBuf::new(), version: Version(differences.major * 10_000), differences }
+    pub fn none() -> Self {
+        let features = &crate::version::TABLE[crate::version::TABLE.len() - 1];
+        Self { bin_dir: PathBuf::new(), version: Version(features.major * 10_000), differences: features }
     }
 
     /// The path of one of them.

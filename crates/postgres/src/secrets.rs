@@ -36,25 +36,25 @@ impl Password {
     ///
     /// # Errors
     /// `Os` when the system has no randomness to give.
-    pub fn generate() -> Result<Password> {
+    pub fn generate() -> Result<Self> {
         let mut bytes = [0u8; PASSWORD_BYTES];
         getrandom::fill(&mut bytes)
             .map_err(|e| Error::file("read", "/dev/urandom")(std::io::Error::other(e.to_string())))?;
-        Ok(Password(hex::encode(bytes)))
+        Ok(Self(hex::encode(bytes)))
     }
 
     /// Takes a password that came from elsewhere.
     ///
     /// # Errors
     /// `BadAnswer` unless it is 1 to 200 printable ASCII characters.
-    pub fn new(text: &str) -> Result<Password> {
+    pub fn new(text: &str) -> Result<Self> {
         let printable = text.bytes().all(|b| b.is_ascii_graphic());
         if text.is_empty() || text.len() > 200 || !printable {
             return Err(Error::BadAnswer(
                 "a password must be 1 to 200 printable ASCII characters".to_string(),
             ));
         }
-        Ok(Password(text.to_string()))
+        Ok(Self(text.to_string()))
     }
 
     /// The letters themselves. Only for a connection or a 0600 file.
@@ -133,8 +133,8 @@ impl Secrets {
     ///
     /// # Errors
     /// As `Password::generate`.
-    pub fn generate() -> Result<Secrets> {
-        Ok(Secrets {
+    pub fn generate() -> Result<Self> {
+        Ok(Self {
             superuser: Password::generate()?,
             replication: Password::generate()?,
             rewind: Password::generate()?,
@@ -152,8 +152,8 @@ impl Secrets {
     ///
     /// # Errors
     /// `BadAnswer`.
-    pub fn revealed([superuser, replication, rewind, monitor]: &[String; 4]) -> Result<Secrets> {
-        Ok(Secrets {
+    pub fn revealed([superuser, replication, rewind, monitor]: &[String; 4]) -> Result<Self> {
+        Ok(Self {
             superuser: Password::new(superuser)?,
             replication: Password::new(replication)?,
             rewind: Password::new(rewind)?,
@@ -165,11 +165,11 @@ impl Secrets {
     ///
     /// # Errors
     /// `Os` (also when only some are there), `BadAnswer`.
-    pub fn load(dir: &Path) -> Result<Option<Secrets>> {
+    pub fn load(dir: &Path) -> Result<Option<Self>> {
         if durable::read_if_there(&dir.join(SUPERUSER_FILE))?.is_none() {
             return Ok(None);
         }
-        Ok(Some(Secrets {
+        Ok(Some(Self {
             superuser: load(dir, SUPERUSER_FILE)?,
             replication: load(dir, REPLICATION_FILE)?,
             rewind: load(dir, REWIND_FILE)?,

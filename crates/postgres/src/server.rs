@@ -61,7 +61,7 @@ pub struct LocalServer {
 impl LocalServer {
     /// Takes charge of the server at `site`, without touching it yet.
     #[must_use]
-    pub fn new(site: ServerEnvironment, config: ServerConfig) -> LocalServer {
+    pub fn new(site: ServerEnvironment, config: ServerConfig) -> Self {
         let pg = Arc::new(Instance::new(site, config));
         let failures = Arc::new(FailureTracker::new(pg.clone()));
         let last_seen = Arc::new(LastSeen::default());
@@ -99,7 +99,7 @@ impl LocalServer {
             pacer: pacer.clone(),
         };
         let prober = Prober::new(pg.clone(), parts);
-        LocalServer {
+        Self {
             pg,
             failures,
             scanner,

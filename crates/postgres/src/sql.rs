@@ -64,15 +64,15 @@ impl SqlConnection {
     ///
     /// # Errors
     /// `Unreachable`, `NotReady`, `Hung`.
-    pub async fn connect(dir: &NodeDir, port: u16) -> Result<SqlConnection> {
-        SqlConnection::connect_to(dir, port, DATABASE).await
+    pub async fn connect(dir: &NodeDir, port: u16) -> Result<Self> {
+        Self::connect_to(dir, port, DATABASE).await
     }
 
     /// The same, to another of its databases.
     ///
     /// # Errors
     /// As `connect`.
-    pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<SqlConnection> {
+    pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<Self> {
         let hung = || Error::Hung { what: "connect", limit: CONNECT_LIMIT };
         let blocked = || BLOCKED_LOGINS.lock();
         let key = (dir.sockets().to_path_buf(), port, database.to_string());
@@ -83,7 +83,7 @@ impl SqlConnection {
         let mut config = tokio_postgres::Config::new();
         config.host_path(dir.sockets()).port(port).dbname(database).application_name("tanist");
         config.options(options(dir));
-        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, SqlConnection::log_in(config)));
+        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, Self::log_in(config)));
         let Ok(ended) = timeout(CONNECT_LIMIT, &mut login).await else {
             blocked().push((key, login.abort_handle()));
             return Err(hung());
@@ -91,7 +91,7 @@ impl SqlConnection {
         ended.ok().and_then(std::result::Result::ok).ok_or_else(hung)?
     }
 
-    async fn log_in(config: tokio_postgres::Config) -> Result<SqlConnection> {
+    async fn log_in(config: tokio_postgres::Config) -> Result<Self> {
         let as_role = async |role| config.clone().user(role).connect(NoTls).await;
         let unusable =
             |e: &tokio_postgres::Error| e.code().is_some_and(|c| ROLE_UNUSABLE.contains(&c.code()));
@@ -106,7 +106,7 @@ impl SqlConnection {
             // Its error is the one that the question at hand gets too.
             let _ = connection.await;
         });
-        Ok(SqlConnection { client, task })
+        Ok(Self { client, task })
     }
 
     /// Whether the server has ended it: it is of no more use.
@@ -126,7 +126,7 @@ impl SqlConnection {
     /// Runs statements and gives the rows of the last.
     ///
     /// # Errors
-    /// `SqlConnection`, `NotReady`, `Hung`, `Unreachable`.
+    /// `Sql`, `NotReady`, `Hung`, `Unreachable`.
     pub async fn rows(&self, what: &'static str, query: &str) -> Result<Vec<SimpleQueryRow>> {
         self.rows_within(what, query, ANSWER_LIMIT).await
     }
@@ -150,7 +150,7 @@ impl SqlConnection {
     /// Runs a statement with no time limit; the caller decides how long to wait.
     ///
     /// # Errors
-    /// `SqlConnection`, `NotReady`, `Unreachable`.
+    /// `Sql`, `NotReady`, `Unreachable`.
     pub async fn run(&self, what: &'static str, statement: &str) -> Result<()> {
         self.client.batch_execute(statement).await.map_err(|e| refused(what, &e))
     }

@@ -126,13 +126,13 @@ impl Version {
 
     /// Reads `postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)`; also `16beta1`, as 16.0.
     #[must_use]
-    pub fn parse(printed: &str) -> Option<Version> {
+    pub fn parse(printed: &str) -> Option<Self> {
         let number = printed.split(") ").nth(1)?.split_whitespace().next()?;
         let digits = |s: &str| s.chars().take_while(char::is_ascii_digit).collect::<String>();
         let (major, minor) = number.split_once('.').unwrap_or((number, "0"));
         let major: u32 = digits(major).parse().ok()?;
         let minor: u32 = digits(minor).parse().unwrap_or(0);
-        (minor < 10_000 && major < 1_000).then_some(Version(major * 10_000 + minor))
+        (minor < 10_000 && major < 1_000).then_some(Self(major * 10_000 + minor))
     }
 }
 

@@ -137,7 +137,7 @@ impl ControlFile {
     ///
     /// # Errors
     /// `Read`, and what `parse` says once it says so for good.
-    pub fn read(pgdata: &Path) -> Result<ControlFile, ControlError> {
+    pub fn read(pgdata: &Path) -> Result<Self, ControlError> {
         let path = pgdata.join("global/pg_control");
         let mut last = ControlError::Damaged("it is empty");
         for _ in 0..READ_ATTEMPTS_MAX {
@@ -145,7 +145,7 @@ impl ControlFile {
             File::open(&path)
                 .and_then(|f| f.take(FILE_BYTES).read_to_end(&mut bytes))
                 .map_err(|source| ControlError::Read { path: path.clone(), source })?;
-            match ControlFile::parse(&bytes) {
+            match Self::parse(&bytes) {
                 Ok(control) => return Ok(control),
                 Err(e @ ControlError::Damaged(_)) => last = e,
                 Err(e @ (ControlError::Read { .. } | ControlError::Version(_))) => return Err(e),
@@ -158,7 +158,7 @@ impl ControlFile {
     ///
     /// # Errors
     /// `Version`, `Damaged`.
-    pub fn parse(bytes: &[u8]) -> Result<ControlFile, ControlError> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, ControlError> {
         let version = u32_at(bytes, 8);
         let layout = match version {
             1100 => LAYOUT_11,

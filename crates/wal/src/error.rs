@@ -23,7 +23,7 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
+    pub(crate) fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let wrap = os::Error::file(operation, path);
         move |source| wrap(source).into()
     }
@@ -93,22 +93,19 @@ pub enum WalError {
 }
 
 impl WalError {
-    pub(crate) fn read(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> WalError {
+    pub(crate) fn read(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| WalError::Read { path, source }
+        move |source| Self::Read { path, source }
     }
 
-    pub(crate) fn sync(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> WalError {
+    pub(crate) fn sync(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| WalError::Sync { path, source }
+        move |source| Self::Sync { path, source }
     }
 
-    pub(crate) fn write(
-        operation: &'static str,
-        path: impl Into<PathBuf>,
-    ) -> impl FnOnce(io::Error) -> WalError {
+    pub(crate) fn write(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| WalError::Write { operation, path, source }
+        move |source| Self::Write { operation, path, source }
     }
 }
 
@@ -124,38 +121,38 @@ fn classify(code: &'static str, operation: &'static str, path: PathBuf, source: 
 }
 
 impl From<WalError> for Error {
-    fn from(e: WalError) -> Error {
+    fn from(e: WalError) -> Self {
         match e {
             WalError::Read { path, source } => classify("TAN0450", "read", path, source),
             WalError::Sync { path, source } => classify("TAN0451", "fsync", path, source),
             WalError::Write { operation, path, source } => classify("TAN0458", operation, path, source),
             WalError::Control(e) => e.into(),
             WalError::History(e) => e.into(),
-            WalError::NoRecord(_) => Error::Invalid(format!("TAN0454: {e}")),
-            WalError::EndsEarly { .. } => Error::Invalid(format!("TAN0455: {e}")),
-            WalError::Gone { .. } => Error::Invalid(format!("TAN0459: {e}")),
-            WalError::Misplaced { .. } => Error::Invalid(format!("TAN0460: {e}")),
+            WalError::NoRecord(_) => Self::Invalid(format!("TAN0454: {e}")),
+            WalError::EndsEarly { .. } => Self::Invalid(format!("TAN0455: {e}")),
+            WalError::Gone { .. } => Self::Invalid(format!("TAN0459: {e}")),
+            WalError::Misplaced { .. } => Self::Invalid(format!("TAN0460: {e}")),
         }
     }
 }
 
 impl From<ControlError> for Error {
-    fn from(e: ControlError) -> Error {
+    fn from(e: ControlError) -> Self {
         match e {
             ControlError::Read { path, source } => classify("TAN0450", "read", path, source),
-            ControlError::Damaged(_) => Error::Invalid(format!("TAN0452: {e}")),
-            ControlError::Version(_) => Error::Invalid(format!("TAN0453: {e}")),
+            ControlError::Damaged(_) => Self::Invalid(format!("TAN0452: {e}")),
+            ControlError::Version(_) => Self::Invalid(format!("TAN0453: {e}")),
         }
     }
 }
 
 impl From<HistoryError> for Error {
-    fn from(e: HistoryError) -> Error {
+    fn from(e: HistoryError) -> Self {
         match e {
             HistoryError::File { operation, path, source } => classify("TAN0450", operation, path, source),
             HistoryError::NotDurable(e) => e.into(),
-            HistoryError::Damaged { .. } => Error::Invalid(format!("TAN0456: {e}")),
-            HistoryError::Unexpected { .. } => Error::Invalid(format!("TAN0457: {e}")),
+            HistoryError::Damaged { .. } => Self::Invalid(format!("TAN0456: {e}")),
+            HistoryError::Unexpected { .. } => Self::Invalid(format!("TAN0457: {e}")),
         }
     }
 }

@@ -51,18 +51,18 @@ impl WalSource {
     ///
     /// # Errors
     /// `Os`, `Invalid`: it keeps nothing yet.
-    pub fn of_witness(dir: &Path) -> Result<WalSource> {
+    pub fn of_witness(dir: &Path) -> Result<Self> {
         let store = WitnessStore::open(dir, RunAs::current())?;
         let store = store.ok_or_else(|| Error::Invalid("no WAL is kept here yet".to_string()))?;
-        Ok(WalSource { dir: dir.to_owned(), form: store.form() })
+        Ok(Self { dir: dir.to_owned(), form: store.form() })
     }
 
     /// The log of a server.
     ///
     /// # Errors
     /// What the control file says.
-    pub fn of_server(pgdata: &Path) -> Result<WalSource> {
-        Ok(WalSource { dir: pgdata.join("pg_wal"), form: ControlFile::read(pgdata)?.form()? })
+    pub fn of_server(pgdata: &Path) -> Result<Self> {
+        Ok(Self { dir: pgdata.join("pg_wal"), form: ControlFile::read(pgdata)?.form()? })
     }
 
     /// Every history file that is here, lowest timeline first.
@@ -125,13 +125,13 @@ impl StagedWal {
     ///
     /// # Errors
     /// `Os`, what the control file says.
-    pub fn begin(pgdata: &Path, timeline: Timeline, from: Lsn, owner: RunAs) -> Result<StagedWal> {
+    pub fn begin(pgdata: &Path, timeline: Timeline, from: Lsn, owner: RunAs) -> Result<Self> {
         let (pg_wal, form) = (pgdata.join("pg_wal"), ControlFile::read(pgdata)?.form()?);
         let dir = pg_wal.join(STAGING_DIR);
         clear(&dir)?;
         durable::make_dir(&dir, 0o700, owner)?;
         let (segments, histories) = Default::default();
-        Ok(StagedWal { pg_wal, dir, form, owner, from, timeline, segments, histories })
+        Ok(Self { pg_wal, dir, form, owner, from, timeline, segments, histories })
     }
 
     /// Where the first piece must begin: with its segment.
@@ -155,14 +155,14 @@ impl StagedWal {
     ///
     /// # Errors
     /// `Invalid` for one that is out of its place; `Os`.
-    pub fn put(&mut self, piece: &WalChunk) -> Result<Lsn> {
-        let number = self.form.segment_of(piece.at.0);
-        let offset = piece.at.0 - self.form.segment_start(number);
-        let misplaced = |why| Error::from(WalError::Misplaced { at: piece.at, why });
-        if piece.bytes.is_empty() || offset + piece.bytes.len() as u64 > u64::from(self.form.segment_bytes) {
+    pub fn put(&mut self, chunk: &WalChunk) -> Result<Lsn> {
+        let number = self.form.segment_of(chunk.at.0);
+        let offset = chunk.at.0 - self.form.segment_start(number);
+        let misplaced = |why| Error::from(WalError::Misplaced { at: chunk.at, why });
+        if chunk.bytes.is_empty() || offset + chunk.bytes.len() as u64 > u64::from(self.form.segment_bytes) {
             return Err(misplaced("it is empty or reaches over the end of a segment"));
         }
-        let segment = Segment { timeline: piece.timeline, number };
+        let segment = Segment { timeline: chunk.timeline, number };
         let path = self.dir.join(segment.file_name(self.form.segment_bytes));
         if !self.segments.iter().any(|(s, _)| *s == segment) {
             let file = OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(&path);
@@ -174,8 +174,8 @@ impl StagedWal {
         let Some((_, file)) = self.segments.iter().find(|(s, _)| *s == segment) else {
             return Err(misplaced("it has no file"));
         };
-        file.write_all_at(&piece.bytes, offset).map_err(Error::file("write", &path))?;
-        Ok(Lsn(piece.at.0 + piece.bytes.len() as u64))
+        file.write_all_at(&chunk.bytes, offset).map_err(Error::file("write", &path))?;
+        Ok(Lsn(chunk.at.0 + chunk.bytes.len() as u64))
     }
 
     /// Checks that what was taken is whole up to `to` on `lineage`, record by record,

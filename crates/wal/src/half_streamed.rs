@@ -9,7 +9,7 @@
 //!
 //! Never removes anything: the file keeps its bytes under another name.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Timeline};
@@ -45,7 +45,7 @@ pub fn set_aside(pgdata: &Path) -> Result<Vec<PathBuf>, WalError> {
         }
     }
     if !moved.is_empty() {
-        File::open(&pg_wal).and_then(|d| d.sync_all()).map_err(WalError::sync(&pg_wal))?;
+        segment::sync(&pg_wal, &[])?;
     }
     Ok(moved)
 }

@@ -18,8 +18,8 @@ pub struct StandbyMinimums {
 
 impl StandbyMinimums {
     /// Each limit, by its name.
-    pub fn of(limit: impl Fn(&str) -> u32) -> StandbyMinimums {
-        StandbyMinimums {
+    pub fn of(limit: impl Fn(&str) -> u32) -> Self {
+        Self {
             max_connections: limit("max_connections"),
             max_worker_processes: limit("max_worker_processes"),
             max_wal_senders: limit("max_wal_senders"),
@@ -30,7 +30,7 @@ impl StandbyMinimums {
 
     /// Whether any limit is lower than in `other`.
     #[must_use]
-    pub fn is_below(&self, other: &StandbyMinimums) -> bool {
+    pub fn is_below(&self, other: &Self) -> bool {
         self.max_connections < other.max_connections
             || self.max_worker_processes < other.max_worker_processes
             || self.max_wal_senders < other.max_wal_senders

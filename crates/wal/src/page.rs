@@ -61,13 +61,13 @@ impl WalFormat {
     /// The form of a server's WAL; `None` where a number is impossible or the
     /// major version unknown.
     #[must_use]
-    pub fn new(major: u32, sysid: u64, page_bytes: u32, segment_bytes: u32) -> Option<WalFormat> {
+    pub fn new(major: u32, sysid: u64, page_bytes: u32, segment_bytes: u32) -> Option<Self> {
         let magic = MAGIC.iter().find(|(m, _)| *m == major)?.1;
         let page_fits =
             page_bytes.is_power_of_two() && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
         let segment_fits = segment_bytes.is_power_of_two()
             && (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes);
-        (page_fits && segment_fits).then_some(WalFormat { magic, sysid, page_bytes, segment_bytes })
+        (page_fits && segment_fits).then_some(Self { magic, sysid, page_bytes, segment_bytes })
     }
 
     /// Where the page that holds `at` begins.

@@ -119,8 +119,8 @@ impl<'a> RecordReader<'a> {
     /// A walk that begins with the record at `start`, or at the first byte of
     /// the page there.
     #[must_use]
-    pub fn new(form: &'a WalFormat, lineage: &'a Lineage, start: Lsn) -> RecordReader<'a> {
-        RecordReader { form, lineage, next: start.0, previous: None }
+    pub fn new(form: &'a WalFormat, lineage: &'a Lineage, start: Lsn) -> Self {
+        Self { form, lineage, next: start.0, previous: None }
     }
 
     /// The next whole record, or what is there instead. Asking again after an
@@ -265,8 +265,8 @@ impl<'a> RecordReader<'a> {
 }
 
 impl PartialRecord {
-    fn new(total: usize) -> PartialRecord {
-        PartialRecord { total, got: 0, header: [0; RECORD_HEADER], crc: 0 }
+    fn new(total: usize) -> Self {
+        Self { total, got: 0, header: [0; RECORD_HEADER], crc: 0 }
     }
 
     /// Takes what belongs to the record off the front of `bytes`; returns how much.

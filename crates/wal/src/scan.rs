@@ -120,17 +120,17 @@ pub fn clean_shutdown(pgdata: &Path) -> Result<Option<CleanShutdown>, WalError> 
 /// # Errors
 /// `History`.
 pub(super) fn candidate_lineages(pg_wal: &Path, control: &ControlFile) -> Result<Vec<Lineage>, WalError> {
-    let mut pasts = vec![history::lineage(pg_wal, control.timeline)?];
+    let mut lineages = vec![history::lineage(pg_wal, control.timeline)?];
     for timeline in history::list(pg_wal)? {
         if timeline > control.timeline {
-            pasts.push(history::lineage(pg_wal, timeline)?);
+            lineages.push(history::lineage(pg_wal, timeline)?);
         }
     }
-    pasts.retain(|p| {
+    lineages.retain(|p| {
         let is_own = p.timeline == control.timeline;
         is_own || (p.owner_of(control.checkpoint) == control.timeline && fits_recovery(p, control))
     });
-    Ok(pasts)
+    Ok(lineages)
 }
 
 /// PostgreSQL refuses a past in which its minimum recovery point lies on
@@ -143,13 +143,13 @@ fn fits_recovery(past: &Lineage, control: &ControlFile) -> bool {
 fn scan_all(pgdata: &Path, control: &ControlFile, from: ScanStart) -> Result<WalEnd, WalError> {
     let pg_wal = pgdata.join("pg_wal");
     let form = control.form()?;
-    let mut pasts = candidate_lineages(&pg_wal, control)?;
+    let mut lineages = candidate_lineages(&pg_wal, control)?;
     // The newest first, and no further than they can tell more: a store that was founded anew
     // leaves more than a hundred timelines out, and each has a history.
-    pasts.sort_by_key(|past| std::cmp::Reverse(past.timeline));
+    lineages.sort_by_key(|past| std::cmp::Reverse(past.timeline));
     let best = |replayed: Option<Lsn>| -> Result<Option<WalEnd>, WalError> {
         let mut best: Option<WalEnd> = None;
-        for past in &pasts {
+        for past in &lineages {
             if best.as_ref().is_some_and(|found| past.timeline < found.timeline) {
                 break;
             }
@@ -175,15 +175,13 @@ pub(super) fn scan_lineage(
     redo: Lsn,
     replayed: Option<Lsn>,
 ) -> Result<Option<WalEnd>, WalError> {
-    let mut view = SegmentReader::new(pg_wal, form, past);
+    let mut pages = SegmentReader::new(pg_wal, form, past);
     let start = match replayed {
-        Some(lsn) => record_before(&mut view, form, past, lsn)?,
+        Some(lsn) => record_before(&mut pages, lsn)?,
         None => Some(redo),
     };
-    match start {
-        Some(start) => walk_on(view, form, past, start, replayed),
-        None => Ok(None),
-    }
+    let Some(start) = start else { return Ok(None) };
+    walk_on(pages, start, replayed)
 }
 
 /// The end of a log that no control file tells of, along one past: walked from a
@@ -199,33 +197,27 @@ pub fn end_near(
     begin: Lsn,
     near: Lsn,
 ) -> Result<Option<WalEnd>, WalError> {
-    let mut view = SegmentReader::new(pg_wal, form, past);
-    let found = if near > begin { record_before(&mut view, form, past, near)? } else { None };
+    let mut pages = SegmentReader::new(pg_wal, form, past);
+    let found = if near > begin { record_before(&mut pages, near)? } else { None };
     let start = match found.filter(|lsn| *lsn >= begin) {
         Some(start) => Some(start),
-        None => first_record(&mut view, form, past, begin)?,
+        None => first_record(&mut pages, begin)?,
     };
-    match start {
-        Some(start) => walk_on(view, form, past, start, None),
-        None => Ok(None),
-    }
+    let Some(start) = start else { return Ok(None) };
+    walk_on(pages, start, None)
 }
 
 /// Start of the first record at or after `begin`, over pages that are believed.
-fn first_record(
-    view: &mut SegmentReader<'_>,
-    form: &WalFormat,
-    past: &Lineage,
-    begin: Lsn,
-) -> Result<Option<Lsn>, WalError> {
+fn first_record(pages: &mut SegmentReader<'_>, begin: Lsn) -> Result<Option<Lsn>, WalError> {
+    let (form, past) = (pages.form, pages.lineage);
     let mut at = form.page_start(begin.0);
     // Bounded by the log on this disk.
     loop {
-        let Some(bytes) = view.page(at)? else { return Ok(None) };
+        let Some(bytes) = pages.page(at)? else { return Ok(None) };
         if page::validate_header(bytes, at, form, past).is_err() {
             return Ok(None);
         }
-        if let Some(start) = first_start(view, form, past, at)? {
+        if let Some(start) = first_start(pages, at)? {
             return Ok(Some(start));
         }
         at += u64::from(form.page_bytes);
@@ -234,20 +226,19 @@ fn first_record(
 
 /// Walks from the record at `start` to the last whole one.
 fn walk_on(
-    mut view: SegmentReader<'_>,
-    form: &WalFormat,
-    past: &Lineage,
+    mut pages: SegmentReader<'_>,
     start: Lsn,
     replayed: Option<Lsn>,
 ) -> Result<Option<WalEnd>, WalError> {
-    let mut walk = RecordReader::new(form, past, start);
+    let (form, past) = (pages.form, pages.lineage);
+    let mut reader = RecordReader::new(form, past, start);
     let mut last: Option<Record> = None;
     // Bounded by the log on this disk: each turn reads at least 24 bytes of it.
     let after = loop {
-        match walk.next(&mut view)? {
+        match reader.next(&mut pages)? {
             // A record across the replayed place: not the log that was replayed.
             Ok(r) if replayed.is_some_and(|lsn| r.start < lsn && lsn < r.end) => return Ok(None),
-            Ok(record) => match abandoned(&view, form, &record) {
+            Ok(record) => match abandoned(&pages, form, &record) {
                 Some(after) => break after,
                 None => last = Some(record),
             },
@@ -260,7 +251,7 @@ fn walk_on(
         record,
         end: record.end,
         after,
-        files: view.files(),
+        files: pages.files(),
     }))
 }
 
@@ -268,24 +259,20 @@ fn walk_on(
 /// beginning in a file of an older one, on a page that begins before it, was abandoned:
 /// its page header can't betray it. Say timeline 2 began at 150, and we hold its history
 /// and timeline 1's file up to 180: our log ends at 180, on timeline 1.
-fn abandoned(view: &SegmentReader<'_>, form: &WalFormat, record: &Record) -> Option<EndReason> {
-    let holder = view.timeline_of(form.segment_of(record.start.0))?;
+fn abandoned(pages: &SegmentReader<'_>, form: &WalFormat, record: &Record) -> Option<EndReason> {
+    let holder = pages.timeline_of(form.segment_of(record.start.0))?;
     (holder < record.timeline).then_some(EndReason::Page(BadPage::Timeline(holder)))
 }
 
 /// Start of a whole record that ends at or before `lsn`, by the first record of
 /// the nearest page that has one.
-fn record_before(
-    view: &mut SegmentReader<'_>,
-    form: &WalFormat,
-    past: &Lineage,
-    lsn: Lsn,
-) -> Result<Option<Lsn>, WalError> {
+fn record_before(pages: &mut SegmentReader<'_>, lsn: Lsn) -> Result<Option<Lsn>, WalError> {
+    let (form, past) = (pages.form, pages.lineage);
     let mut page_at = form.page_start(lsn.0.saturating_sub(1));
     let floor = page_at.saturating_sub(BACK_BYTES_MAX);
     while page_at >= floor {
-        if let Some(start) = first_start(view, form, past, page_at)? {
-            let record = RecordReader::new(form, past, start).next(view)?;
+        if let Some(start) = first_start(pages, page_at)? {
+            let record = RecordReader::new(form, past, start).next(pages)?;
             if record.is_ok_and(|r| r.end <= lsn) {
                 return Ok(Some(start));
             }
@@ -297,13 +284,9 @@ fn record_before(
 }
 
 /// Where the first record on the page at `page_at` would begin.
-fn first_start(
-    view: &mut SegmentReader<'_>,
-    form: &WalFormat,
-    past: &Lineage,
-    page_at: u64,
-) -> Result<Option<Lsn>, WalError> {
-    let Some(bytes) = view.page(page_at)? else { return Ok(None) };
+fn first_start(pages: &mut SegmentReader<'_>, page_at: u64) -> Result<Option<Lsn>, WalError> {
+    let (form, past) = (pages.form, pages.lineage);
+    let Some(bytes) = pages.page(page_at)? else { return Ok(None) };
     let Ok(head) = page::validate_header(bytes, page_at, form, past) else { return Ok(None) };
     let inside = if head.continued { u64::from(head.remaining).next_multiple_of(8) } else { 0 };
     let offset = head.bytes as u64 + inside;

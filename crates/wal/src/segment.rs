@@ -40,7 +40,7 @@ impl Segment {
 
     /// The segment that a file is called by; `None` for any other name.
     #[must_use]
-    pub fn from_file_name(name: &str, segment_bytes: u32) -> Option<Segment> {
+    pub fn from_file_name(name: &str, segment_bytes: u32) -> Option<Self> {
         let upper_hex = |b: u8| b.is_ascii_digit() || (b'A'..=b'F').contains(&b);
         if name.len() != 24 || !name.bytes().all(upper_hex) {
             return None;
@@ -48,7 +48,7 @@ impl Segment {
         let part = |at: usize| u32::from_str_radix(name.get(at..at + 8)?, 16).ok();
         let per_4gb = (1_u64 << 32) / u64::from(segment_bytes);
         let (high, low) = (u64::from(part(8)?), u64::from(part(16)?));
-        (low < per_4gb).then_some(Segment { timeline: Timeline(part(0)?), number: high * per_4gb + low })
+        (low < per_4gb).then_some(Self { timeline: Timeline(part(0)?), number: high * per_4gb + low })
     }
 }
 
@@ -85,8 +85,8 @@ pub fn holders(lineage: &Lineage, form: &WalFormat, number: u64) -> Vec<Segment>
 /// Pages of the log as one past sees it.
 pub struct SegmentReader<'a> {
     pg_wal: &'a Path,
-    form: &'a WalFormat,
-    lineage: &'a Lineage,
+    pub(crate) form: &'a WalFormat,
+    pub(crate) lineage: &'a Lineage,
     open: Option<(u64, Option<(File, PathBuf)>)>,
     window: Vec<u8>,
     window_at: Option<u64>,
@@ -96,16 +96,8 @@ pub struct SegmentReader<'a> {
 impl<'a> SegmentReader<'a> {
     /// The log in `pg_wal` as `lineage` sees it.
     #[must_use]
-    pub fn new(pg_wal: &'a Path, form: &'a WalFormat, lineage: &'a Lineage) -> SegmentReader<'a> {
-        SegmentReader {
-            pg_wal,
-            form,
-            lineage,
-            open: None,
-            window: Vec::new(),
-            window_at: None,
-            used: Vec::new(),
-        }
+    pub fn new(pg_wal: &'a Path, form: &'a WalFormat, lineage: &'a Lineage) -> Self {
+        Self { pg_wal, form, lineage, open: None, window: Vec::new(), window_at: None, used: Vec::new() }
     }
 
     /// The files that pages came from, in the order of first use.

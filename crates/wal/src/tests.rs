@@ -26,8 +26,8 @@ struct TestWalWriter {
 }
 
 impl TestWalWriter {
-    fn new(timeline: u32) -> TestWalWriter {
-        TestWalWriter { bytes: Vec::new(), timeline, previous: 0 }
+    fn new(timeline: u32) -> Self {
+        Self { bytes: Vec::new(), timeline, previous: 0 }
     }
 
     fn at(&self) -> u64 {

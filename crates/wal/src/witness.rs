@@ -79,26 +79,19 @@ impl WitnessStore {
     ///
     /// # Errors
     /// `Os`, `Invalid`.
-    pub fn open(dir: &Path, owner: RunAs) -> Result<Option<WitnessStore>> {
+    pub fn open(dir: &Path, owner: RunAs) -> Result<Option<Self>> {
         let Some(text) = durable::read_if_there(&dir.join(ORIGIN))? else { return Ok(None) };
         let origin: WalOrigin = serde_json::from_slice(&text)
             .map_err(|e| Error::Invalid(format!("{} is damaged: {e}", dir.join(ORIGIN).display())))?;
         let form = origin.form()?;
-        Ok(Some(WitnessStore {
-            dir: dir.to_owned(),
-            owner,
-            origin,
-            form,
-            open: None,
-            doubted: Cell::new(false),
-        }))
+        Ok(Some(Self { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) }))
     }
 
     /// Throws away what is in `dir` and begins at `origin`.
     ///
     /// # Errors
     /// `Os`, `Invalid`.
-    pub fn create(dir: &Path, owner: RunAs, origin: WalOrigin) -> Result<WitnessStore> {
+    pub fn create(dir: &Path, owner: RunAs, origin: WalOrigin) -> Result<Self> {
         let form = origin.form()?;
         // Without it, nothing else in there counts.
         durable::remove(&dir.join(ORIGIN))?;
@@ -107,8 +100,7 @@ impl WitnessStore {
         }
         durable::make_dir(dir, 0o700, owner)?;
         durable::sync_dir(dir.parent().unwrap_or(dir))?;
-        let store =
-            WitnessStore { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) };
+        let store = Self { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) };
         store.write_origin().map(|()| store)
     }
 
@@ -182,12 +174,12 @@ impl WitnessStore {
     /// The pasts that lead through the place where our part begins.
     fn candidate_lineages(&self) -> Result<Vec<Lineage>> {
         let own = Timeline(self.origin.timeline);
-        let mut pasts = vec![self.lineage(own)?];
+        let mut lineages = vec![self.lineage(own)?];
         for timeline in history::list(&self.dir)?.into_iter().filter(|t| *t != own) {
-            pasts.push(self.lineage(timeline)?);
+            lineages.push(self.lineage(timeline)?);
         }
-        pasts.retain(|p| p.contains(own));
-        Ok(pasts)
+        lineages.retain(|p| p.contains(own));
+        Ok(lineages)
     }
 
     /// Start of the last segment that `past` leads to without a gap.

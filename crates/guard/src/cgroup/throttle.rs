@@ -41,18 +41,18 @@ enum ThrottleTarget {
 /// # Errors
 /// Why it can't be done here.
 pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<DiskThrottle, String> {
-    let slow = DiskThrottle { device: device(pgdata)?, target: target(postmaster)? };
+    let throttle = DiskThrottle { device: device(pgdata)?, target: target(postmaster)? };
     let wrong = |path: &Path, e: std::io::Error| format!("{}: {e}", path.display());
-    match &slow.target {
+    match &throttle.target {
         ThrottleTarget::Own(group) => {
             let path = group.join(LIMITS.1);
-            let limit = format!("{} wiops={WRITES_A_SECOND}", slow.device);
+            let limit = format!("{} wiops={WRITES_A_SECOND}", throttle.device);
             fs::write(&path, limit).map_err(|e| wrong(&path, e))?;
         }
         ThrottleTarget::Beside { group, .. } => {
             fs::create_dir_all(group).map_err(|e| wrong(group, e))?;
             let path = group.join(LIMITS.0);
-            let limited = fs::write(&path, format!("{} {WRITES_A_SECOND}", slow.device));
+            let limited = fs::write(&path, format!("{} {WRITES_A_SECOND}", throttle.device));
             if let Err(why) = limited {
                 let _ = fs::remove_dir(group);
                 return Err(wrong(&path, why));
@@ -60,7 +60,7 @@ pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<DiskThrottle
             move_to(group, pids);
         }
     }
-    Ok(slow)
+    Ok(throttle)
 }
 
 impl DiskThrottle {

@@ -55,14 +55,14 @@ pub fn add(interface: &str, net: IpNet, seconds: u32) -> Result<()> {
     // Not preferred: whatever this host sends by itself has another sender.
     let times = [0, seconds, 0, 0].iter().flat_map(|t: &u32| t.to_ne_bytes()).collect::<Vec<u8>>();
     let more = [attribute(LIFETIME, &times), attribute(FLAGS, &NO_CHECK.to_ne_bytes())].concat();
-    probe(NEW_ADDRESS, MAKE, &[about(interface, net)?, more].concat())
+    change_address(NEW_ADDRESS, MAKE, &[about(interface, net)?, more].concat())
 }
 
 /// Takes it away; nothing is wrong where it is not there.
 pub fn remove(interface: &str, net: IpNet) -> Result<()> {
     let gone =
         |e: &Error| [Errno::EADDRNOTAVAIL, Errno::ENODEV].iter().any(|n| e.raw_os_error() == Some(*n as i32));
-    match about(interface, net).and_then(|message| probe(DELETE_ADDRESS, REQUEST, &message)) {
+    match about(interface, net).and_then(|message| change_address(DELETE_ADDRESS, REQUEST, &message)) {
         Err(why) if !gone(&why) => Err(why),
         _ => Ok(()),
     }
@@ -111,7 +111,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     [length.to_ne_bytes().as_slice(), &kind.to_ne_bytes(), value].concat()
 }
 
-fn probe(kind: u16, how: u16, body: &[u8]) -> Result<()> {
+fn change_address(kind: u16, how: u16, body: &[u8]) -> Result<()> {
     let line = netlink_request(kind, how, body)?;
     let mut answer = vec![0; ANSWER_BYTES];
     let length = recv(line.as_raw_fd(), &mut answer, MsgFlags::empty())?;
@@ -173,7 +173,7 @@ pub struct Segment {
 impl Segment {
     /// # Errors
     /// There is no such interface, it has no card, or we may not.
-    pub fn open(interface: &str, ip: IpAddr) -> Result<Segment> {
+    pub fn open(interface: &str, ip: IpAddr) -> Result<Self> {
         let missing = || Error::new(ErrorKind::NotFound, "there is no Ethernet interface of that name");
         let beyond = |flags: InterfaceFlags| !flags.contains(InterfaceFlags::IFF_LOOPBACK);
         let mut all = getifaddrs()?.filter(|i| i.interface_name == interface && beyond(i.flags));
@@ -184,7 +184,7 @@ impl Segment {
             (rustix::net::AddressFamily::PACKET, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK);
         let line = socket_with(family, SocketType::RAW, flags, carries)?;
         bind(line.as_raw_fd(), &link)?;
-        Ok(Segment { line, card })
+        Ok(Self { line, card })
     }
 
     /// Tells everybody that it is ours.

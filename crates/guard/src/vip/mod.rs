@@ -119,23 +119,23 @@ impl VipHandle {
     ///
     /// # Errors
     /// The system has no thread left.
-    pub fn keep(floating: Option<VipConfig>, until_ms: u64) -> std::io::Result<VipHandle> {
+    pub fn keep(config: Option<VipConfig>, until_ms: u64) -> std::io::Result<Self> {
         let shared = Arc::new(SharedLease { until_ms: until_ms.into(), over: false.into() });
-        let manager = floating.map(|floating| VipManager::new(floating, shared.clone()));
+        let manager = config.map(|config| VipManager::new(config, shared.clone()));
         let begin =
             |manager: VipManager| std::thread::Builder::new().name("address".into()).spawn(|| manager.run());
-        Ok(VipHandle { thread: manager.map(begin).transpose()?, shared })
+        Ok(Self { thread: manager.map(begin).transpose()?, shared })
     }
 
     /// They are this host's for so long.
     ///
     /// # Errors
     /// There are none.
-    pub fn hold(&self, hold: &VipLease) -> Result<(), String> {
+    pub fn hold(&self, lease: &VipLease) -> Result<(), String> {
         self.thread.as_ref().ok_or("this guard was started without a virtual address")?;
         // The word of before is good as long as it lasts: it ended with any server that ended.
-        if hold.are_free || left_ms(&self.shared).is_some() {
-            self.set_expiry(hold.until_ms);
+        if lease.are_free || left_ms(&self.shared).is_some() {
+            self.set_expiry(lease.until_ms);
         }
         Ok(())
     }
@@ -184,10 +184,10 @@ struct VipManager {
 }
 
 impl VipManager {
-    fn new(floating: VipConfig, shared: Arc<SharedLease>) -> VipManager {
+    fn new(config: VipConfig, shared: Arc<SharedLease>) -> Self {
         let vip = |net| Vip { net, held: None, again: Instant::now() };
-        let vips = floating.addresses.into_iter().map(vip).collect();
-        VipManager { interface: floating.interface, vips, shared }
+        let vips = config.addresses.into_iter().map(vip).collect();
+        Self { interface: config.interface, vips, shared }
     }
 
     fn run(mut self) {

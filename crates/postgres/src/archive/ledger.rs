@@ -67,11 +67,11 @@ impl ArchiveLedger {
     }
 
     /// `None` if archiving is off or nothing is known.
-    pub fn load(dir: &NodeDir) -> Option<ArchiveLedger> {
+    pub fn load(dir: &NodeDir) -> Option<Self> {
         serde_json::from_slice(&durable::read_if_there(&dir.dir().join(LEDGER)).ok()??).ok()
     }
 
-    pub fn store(ledger: Option<&ArchiveLedger>, dir: &NodeDir, owner: RunAs) -> Result<()> {
+    pub fn store(ledger: Option<&Self>, dir: &NodeDir, owner: RunAs) -> Result<()> {
         let path = dir.dir().join(LEDGER);
         let Some(ledger) = ledger else { return Ok(durable::remove(&path).map(drop)?) };
         Ok(durable::replace(&path, &serde_json::to_vec(ledger).unwrap_or_default(), owner)?)

@@ -62,14 +62,14 @@ pub struct Archiver {
 
 impl Archiver {
     /// Reads what the previous agent recorded.
-    pub(crate) fn load(pg: Arc<Instance>) -> Archiver {
+    pub(crate) fn load(pg: Arc<Instance>) -> Self {
         let dir = &pg.site.dir;
         let state = ArchiverState {
             ledger: ArchiveLedger::load(dir),
             gaps: gap_warning(dir),
             ..ArchiverState::default()
         };
-        Archiver { pg, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
+        Self { pg, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 
     /// Whether the server archives only while it is the primary.

@@ -23,10 +23,10 @@ pub struct WalDir {
 }
 
 impl WalDir {
-    pub fn of(dir: &NodeDir, timeline: Timeline) -> Result<WalDir> {
+    pub fn of(dir: &NodeDir, timeline: Timeline) -> Result<Self> {
         let (pgdata, pg_wal) = (dir.pgdata(), dir.conf("pg_wal"));
         let (form, lineage) = (ControlFile::read(&pgdata)?.form()?, history::lineage(&pg_wal, timeline)?);
-        Ok(WalDir { pg_wal, form, lineage })
+        Ok(Self { pg_wal, form, lineage })
     }
 
     /// The first segment whose file belongs to this timeline.

@@ -37,8 +37,8 @@ struct Activity {
 
 impl Watchdog {
     /// Allows `limit` without progress.
-    pub fn new(limit: Duration) -> Watchdog {
-        Watchdog { limit, output_bytes: AtomicU64::new(0), waiting: AtomicBool::new(false) }
+    pub fn new(limit: Duration) -> Self {
+        Self { limit, output_bytes: AtomicU64::new(0), waiting: AtomicBool::new(false) }
     }
 
     /// Records the size of the program's output, which a daemon may write on its behalf.

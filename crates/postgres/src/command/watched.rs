@@ -39,7 +39,7 @@ pub async fn run(
     sys::die_with_parent(&mut command, Signal::SIGKILL);
     command.process_group(0).stdout(writer.try_clone().map_err(failed)?).stderr(writer);
     let mut child = tokio::process::Command::from(command).spawn().map_err(failed)?;
-    let mut unfinished =
+    let mut group_guard =
         ProcessGroupGuard(child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw));
     let mut last = VecDeque::new();
     let mut reading = Box::pin(async {
@@ -63,14 +63,14 @@ pub async fn run(
     };
     let status = tokio::select! {
         status = ended => status,
-        () = watchdog.stalled(unfinished.0.map_or(0, Pid::as_raw)) => {
+        () = watchdog.stalled(group_guard.0.map_or(0, Pid::as_raw)) => {
             let why = format!("it made no progress for {:?} and was killed", watchdog.limit);
             return Err(Error::ProgramFailed { program: name, why });
         }
     };
     drop(reading);
     let status = status.map_err(failed)?;
-    unfinished.0 = None;
+    group_guard.0 = None;
     if status.success() {
         return Ok(());
     }

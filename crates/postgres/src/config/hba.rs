@@ -65,8 +65,8 @@ impl AuthFileKind {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            AuthFileKind::Hba => "pg_hba.conf",
-            AuthFileKind::Ident => "pg_ident.conf",
+            Self::Hba => "pg_hba.conf",
+            Self::Ident => "pg_ident.conf",
         }
     }
 
@@ -75,7 +75,7 @@ impl AuthFileKind {
     /// # Errors
     /// The reason. It does not quote the line, which may hold a password.
     pub fn fits(self, line: &str) -> std::result::Result<(), &'static str> {
-        let is_trust = |rule: &ServerHbaRule| self == AuthFileKind::Hba && rule.method == "trust";
+        let is_trust = |rule: &ServerHbaRule| self == Self::Hba && rule.method == "trust";
         let texts = |list: &[HbaToken]| list.iter().map(|word| word.text.clone()).collect::<Vec<_>>();
         let too_open = || {
             let rule = ServerHbaRule::parse(line).filter(is_trust)?;
@@ -108,7 +108,7 @@ impl AuthFileKind {
             Some("it would take the next line with it")
         } else if is_include(line) || fields.iter().flatten().any(is_file) {
             Some("it names a file, which would differ from member to member")
-        } else if self == AuthFileKind::Ident && first == MAP {
+        } else if self == Self::Ident && first == MAP {
             Some("the map 'tanist' says who acts for Tanist itself; take another name")
         } else {
             None
@@ -132,7 +132,7 @@ pub struct ServerHbaRule {
 impl ServerHbaRule {
     /// `None` for a comment, an include directive, and a line without a known type and method.
     #[must_use]
-    pub fn parse(line: &str) -> Option<ServerHbaRule> {
+    pub fn parse(line: &str) -> Option<Self> {
         let mut fields = split(line).into_iter().peekable();
         let kind = fields.next()?.pop()?.text;
         let (databases, users) = (fields.next()?, fields.next()?);
@@ -148,13 +148,13 @@ impl ServerHbaRule {
         let is_rule = KINDS.contains(&kind.as_str())
             && METHODS.split(' ').any(|known| known == method)
             && !address.iter().any(|word| word.text.contains('='));
-        is_rule.then_some(ServerHbaRule { kind, databases, users, address, method, options })
+        is_rule.then_some(Self { kind, databases, users, address, method, options })
     }
 
     /// Whether this rule certainly matches every client that the line `other` matches.
     #[must_use]
     pub fn covers(&self, other: &str) -> bool {
-        let Some(other) = ServerHbaRule::parse(other) else { return false };
+        let Some(other) = Self::parse(other) else { return false };
         let has_all = |list: &[HbaToken]| list.iter().any(|word| is_keyword(word, "all"));
         // The keyword `all` does not match physical replication.
         let has_database = |name: &HbaToken| {

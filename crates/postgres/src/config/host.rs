@@ -27,12 +27,12 @@ pub struct HostCapabilities {
 impl HostCapabilities {
     /// Of the data directory `pgdata`, as it is now.
     #[must_use]
-    pub fn of(pgdata: &Path) -> HostCapabilities {
+    pub fn of(pgdata: &Path) -> Self {
         let kind = file_system(pgdata);
         let copy_on_write = kind.is_some_and(|k| [BTRFS, ZFS].contains(&k));
         let kernel = nix::sys::utsname::uname().ok();
         let told = kernel.and_then(|u| syncfs_reports_errors(u.release().to_str()?)).unwrap_or(false);
-        HostCapabilities { copy_on_write, syncfs_tells: told && is_all_synced(pgdata) }
+        Self { copy_on_write, syncfs_tells: told && is_all_synced(pgdata) }
     }
 }
 

@@ -21,8 +21,8 @@ const STREAM_TIMEOUT: &str = "5s";
 /// Startup options of a member's replication connection. They end the walsender of a vanished member, which
 /// holds that member's slot, without affecting other walsenders. PostgreSQL 11 has no such per-session setting.
 #[must_use]
-pub fn walsender_options(differences: &VersionFeatures) -> Option<String> {
-    differences.settings_of_12.then(|| format!("-c wal_sender_timeout={STREAM_TIMEOUT}"))
+pub fn walsender_options(features: &VersionFeatures) -> Option<String> {
+    features.settings_of_12.then(|| format!("-c wal_sender_timeout={STREAM_TIMEOUT}"))
 }
 
 /// Forced only during recovery, where they govern the member's own walreceiver. On a primary they govern
@@ -38,7 +38,7 @@ pub const IN_RECOVERY: [(&str, &str); 3] = [
 #[must_use]
 pub fn defaults(
     config: &ServerConfig,
-    differences: &VersionFeatures,
+    features: &VersionFeatures,
     host: HostCapabilities,
 ) -> Vec<(String, String)> {
     let mut lines = vec![
@@ -55,22 +55,22 @@ pub fn defaults(
         ("wal_level", "replica"),
         ("password_encryption", "scram-sha-256"),
     ];
-    if differences.settings_of_12 {
+    if features.settings_of_12 {
         lines.push(("ssl_min_protocol_version", "TLSv1.2"));
     } else {
         // Members can't ask for it per connection; see `walsender_options`.
         lines.push(("wal_sender_timeout", STREAM_TIMEOUT));
     }
-    if host.syncfs_tells && differences.init_sync_method {
+    if host.syncfs_tells && features.init_sync_method {
         // After a crash every file is made durable first: by opening each, a big directory
         // takes minutes before it recovers at all.
         lines.push(("recovery_init_sync_method", "syncfs"));
     }
-    if host.copy_on_write && differences.settings_of_12 {
+    if host.copy_on_write && features.settings_of_12 {
         // There, writing a segment twice only writes it to two places.
         lines.extend([("wal_init_zero", "off"), ("wal_recycle", "off")]);
     }
-    if differences.wal_limits {
+    if features.wal_limits {
         // Enough for a rewind without the archive, and a bound to what a lost member may hold.
         lines.extend([("wal_keep_size", "128MB"), ("max_slot_wal_keep_size", "4GB")]);
     } else {
@@ -83,7 +83,7 @@ pub fn defaults(
 
 /// What nobody else may set: `defaults` and cluster-wide parameters come before it.
 #[must_use]
-pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &VersionFeatures) -> Vec<(String, String)> {
+pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -> Vec<(String, String)> {
     let fixed = ON_COMMAND_LINE.iter().chain(&INSISTED);
     let mut lines: Vec<_> = fixed.map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let mut set = |name: &str, value: String| lines.push((name.to_string(), value));
@@ -96,17 +96,17 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &VersionFeatures
     for (name, floor) in raised(config) {
         set(name, floor.to_string());
     }
-    if differences.standby_signal {
+    if features.standby_signal {
         set("recovery_target_timeline", "latest".to_string());
         set("recovery_min_apply_delay", format!("{}s", config.delay_s));
-        if differences.trigger_file && config.promotion == Promotion::TriggerFile {
+        if features.trigger_file && config.promotion == Promotion::TriggerFile {
             set("promote_trigger_file", TRIGGER_FILE.to_string());
         }
     }
-    if differences.allow_alter_system {
+    if features.allow_alter_system {
         set("allow_alter_system", "off".to_string());
     }
-    if config.has_copied_slots(differences) || dir.shared_slots().next().is_some() {
+    if config.has_copied_slots(features) || dir.shared_slots().next().is_some() {
         // Or the leader would clean away what the copies on its standbys still read.
         set("hot_standby_feedback", "on".to_string());
     }

@@ -64,7 +64,7 @@ pub struct Upstream {
 impl Upstream {
     /// The value of `primary_conninfo`. Holds no secret.
     #[must_use]
-    pub fn conninfo(&self, dir: &NodeDir, differences: &VersionFeatures) -> String {
+    pub fn conninfo(&self, dir: &NodeDir, features: &VersionFeatures) -> String {
         let (user, name) = match &self.link_role {
             Some(role) => (role.clone(), format!("standby cluster: {}", self.me.node)),
             None => (REPLICATION.to_string(), self.me.to_string()),
@@ -78,14 +78,14 @@ impl Upstream {
             ("connect_timeout", CONNECT_TIMEOUT_S.to_string()),
         ];
         pairs.extend(KEEPALIVES.map(|(name, value)| (name, value.to_string())));
-        if differences.settings_of_12 {
+        if features.settings_of_12 {
             // Only libpq 12 and newer knows these. Asking for GSS encryption would lose time.
             pairs.push(("tcp_user_timeout", TCP_USER_TIMEOUT_MS.to_string()));
             pairs.push(("gssencmode", "disable".to_string()));
         }
-        pairs.extend(walsender_options(differences).map(|options| ("options", options)));
+        pairs.extend(walsender_options(features).map(|options| ("options", options)));
         // Where the leader's slots are read; the stream itself takes no notice of it.
-        pairs.extend(differences.failover_slots.then(|| ("dbname", "postgres".to_string())));
+        pairs.extend(features.failover_slots.then(|| ("dbname", "postgres".to_string())));
         pairs.extend(self.transport.pairs());
         conninfo(&pairs)
     }
@@ -100,8 +100,8 @@ impl Transport {
     #[must_use]
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         match self {
-            Transport::Plain => vec![("sslmode", "disable".to_string())],
-            Transport::Tls { ca } => {
+            Self::Plain => vec![("sslmode", "disable".to_string())],
+            Self::Tls { ca } => {
                 vec![("sslmode", "verify-ca".to_string()), ("sslrootcert", ca.display().to_string())]
             }
         }
@@ -115,19 +115,19 @@ impl Transport {
 pub fn write(
     dir: &NodeDir,
     upstream: Option<&Upstream>,
-    differences: &VersionFeatures,
+    features: &VersionFeatures,
     owner: RunAs,
 ) -> Result<bool> {
-    let text = text_for(dir, upstream, differences);
-    Ok(durable::replace_if_other(&dir.conf(file_name(differences)), text.as_bytes(), owner)?)
+    let text = text_for(dir, upstream, features);
+    Ok(durable::replace_if_other(&dir.conf(file_name(features)), text.as_bytes(), owner)?)
 }
 
 /// Whether `write` would change nothing.
 ///
 /// # Errors
 /// `Os`.
-pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> Result<bool> {
-    Ok(durable::text_if_there(&dir.conf(file_name(differences)))? == text_for(dir, upstream, differences))
+pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, features: &VersionFeatures) -> Result<bool> {
+    Ok(durable::text_if_there(&dir.conf(file_name(features)))? == text_for(dir, upstream, features))
 }
 
 /// Whether `recovery.conf` delays replay by `delay_s`: 11 shows none of that file in `pg_settings`.
@@ -140,20 +140,20 @@ pub fn has_delay(dir: &NodeDir, delay_s: u32) -> Result<bool> {
 
 /// The file that makes a server start as a standby, and that its promotion takes away.
 #[must_use]
-pub fn standby_file(differences: &VersionFeatures) -> &'static str {
-    if differences.standby_signal { "standby.signal" } else { RECOVERY_CONF }
+pub fn standby_file(features: &VersionFeatures) -> &'static str {
+    if features.standby_signal { "standby.signal" } else { RECOVERY_CONF }
 }
 
 /// Has the next start be one of a standby. An upstream that is on disk stays.
 ///
 /// # Errors
 /// `Os`.
-pub fn make_standby(dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<()> {
-    if differences.standby_signal {
-        durable::replace_if_other(&dir.conf(standby_file(differences)), b"", owner)?;
+pub fn make_standby(dir: &NodeDir, features: &VersionFeatures, owner: RunAs) -> Result<()> {
+    if features.standby_signal {
+        durable::replace_if_other(&dir.conf(standby_file(features)), b"", owner)?;
     }
-    if !dir.conf(file_name(differences)).exists() || is_promoted(dir, differences) {
-        write(dir, None, differences, owner)?;
+    if !dir.conf(file_name(features)).exists() || is_promoted(dir, features) {
+        write(dir, None, features, owner)?;
     }
     Ok(())
 }
@@ -166,19 +166,19 @@ const PROMOTED: &str = "# This server was promoted. Whoever starts it next start
 ///
 /// # Errors
 /// `Os`.
-pub fn make_standby_again(dir: &NodeDir, differences: &VersionFeatures, owner: RunAs) -> Result<()> {
-    let file = dir.conf(standby_file(differences));
+pub fn make_standby_again(dir: &NodeDir, features: &VersionFeatures, owner: RunAs) -> Result<()> {
+    let file = dir.conf(standby_file(features));
     if file.exists() {
         return Ok(());
     }
-    let settings = if differences.standby_signal { String::new() } else { text_for(dir, None, differences) };
+    let settings = if features.standby_signal { String::new() } else { text_for(dir, None, features) };
     Ok(durable::replace(&file, format!("{PROMOTED}{settings}").as_bytes(), owner)?)
 }
 
 /// Whether the server has left recovery since the last `make_standby`.
 #[must_use]
-pub fn is_promoted(dir: &NodeDir, differences: &VersionFeatures) -> bool {
-    let text = durable::read_if_there(&dir.conf(standby_file(differences)));
+pub fn is_promoted(dir: &NodeDir, features: &VersionFeatures) -> bool {
+    let text = durable::read_if_there(&dir.conf(standby_file(features)));
     text.is_ok_and(|text| text.is_none_or(|text| text.starts_with(PROMOTED.as_bytes())))
 }
 
@@ -186,24 +186,24 @@ pub fn is_promoted(dir: &NodeDir, differences: &VersionFeatures) -> bool {
 ///
 /// # Errors
 /// `Os`.
-pub fn term_on_disk(dir: &NodeDir, differences: &VersionFeatures) -> Result<Option<Term>> {
-    let text = durable::text_if_there(&dir.conf(file_name(differences)))?;
+pub fn term_on_disk(dir: &NodeDir, features: &VersionFeatures) -> Result<Option<Term>> {
+    let text = durable::text_if_there(&dir.conf(file_name(features)))?;
     Ok(text.split('\'').find_map(term_of_passfile))
 }
 
 /// On 11 this file also is what makes the server a standby.
-fn file_name(differences: &VersionFeatures) -> &'static str {
-    if differences.standby_signal { UPSTREAM_CONF } else { RECOVERY_CONF }
+fn file_name(features: &VersionFeatures) -> &'static str {
+    if features.standby_signal { UPSTREAM_CONF } else { RECOVERY_CONF }
 }
 
 /// PostgreSQL 11's file.
 pub const RECOVERY_CONF: &str = "recovery.conf";
 
-fn text_for(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> String {
-    if differences.standby_signal {
-        render(dir, upstream, differences)
+fn text_for(dir: &NodeDir, upstream: Option<&Upstream>, features: &VersionFeatures) -> String {
+    if features.standby_signal {
+        render(dir, upstream, features)
     } else {
-        render_recovery_conf(dir, upstream, differences)
+        render_recovery_conf(dir, upstream, features)
     }
 }
 
@@ -211,13 +211,13 @@ fn delay_line(delay_s: u32) -> String {
     setting_line("recovery_min_apply_delay", &format!("{delay_s}s"))
 }
 
-fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> String {
-    let conninfo = upstream.map(|u| u.conninfo(dir, differences)).unwrap_or_default();
+fn render(dir: &NodeDir, upstream: Option<&Upstream>, features: &VersionFeatures) -> String {
+    let conninfo = upstream.map(|u| u.conninfo(dir, features)).unwrap_or_default();
     let mut text = setting_line("primary_conninfo", &conninfo);
     text.push_str(&setting_line("primary_slot_name", &upstream.and_then(Upstream::slot).unwrap_or_default()));
     // Asked for the next segment and for each history at a promotion: it must be instant.
     text.push_str(&setting_line("restore_command", ""));
-    if differences.failover_slots {
+    if features.failover_slots {
         // Here, as it goes with the upstream: without one the server would complain each minute.
         let syncs = upstream.is_some_and(|u| u.syncs_slots);
         text.push_str(&setting_line("sync_replication_slots", if syncs { "on" } else { "off" }));
@@ -225,14 +225,14 @@ fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatu
     text
 }
 
-fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, differences: &VersionFeatures) -> String {
+fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, features: &VersionFeatures) -> String {
     let mut text = setting_line("standby_mode", "on");
     text.push_str(&setting_line("recovery_target_timeline", "latest"));
     // Whichever way of promotion is chosen: naming it later would take a restart.
     text.push_str(&setting_line("trigger_file", TRIGGER_FILE));
     if let Some(upstream) = upstream {
         text.push_str(&delay_line(upstream.delay_s));
-        text.push_str(&setting_line("primary_conninfo", &upstream.conninfo(dir, differences)));
+        text.push_str(&setting_line("primary_conninfo", &upstream.conninfo(dir, features)));
         text.extend(upstream.slot().map(|slot| setting_line("primary_slot_name", &slot)));
     }
     text

@@ -33,8 +33,8 @@ pub struct FailureTracker {
 }
 
 impl FailureTracker {
-    pub(crate) fn new(pg: Arc<Instance>) -> FailureTracker {
-        FailureTracker { pg, last: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, last: Mutex::default() }
     }
 
     /// Why a start failed.

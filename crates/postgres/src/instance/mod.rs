@@ -72,8 +72,8 @@ pub struct Instance {
 }
 
 impl Instance {
-    pub(crate) fn new(site: ServerEnvironment, config: ServerConfig) -> Instance {
-        Instance {
+    pub(crate) fn new(site: ServerEnvironment, config: ServerConfig) -> Self {
+        Self {
             site,
             maintenance: tokio::sync::Mutex::default(),
             config: Mutex::new(config),
@@ -150,7 +150,7 @@ impl Instance {
     /// A checkpoint, completed.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn checkpoint(&self) -> Result<()> {
         let sql = self.sql().await?;
         self.await_checkpointer(sql.run("checkpoint", "CHECKPOINT"), |_| ()).await
@@ -159,7 +159,7 @@ impl Instance {
     /// Makes a shutdown quick: what a first checkpoint leaves dirty, a second takes.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn prepare(&self, tell: impl Fn(Progress)) -> Result<()> {
         let sql = self.sql().await?;
         let twice = async {

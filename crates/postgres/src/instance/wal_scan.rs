@@ -31,8 +31,8 @@ pub struct WalScanner {
 }
 
 impl WalScanner {
-    pub(crate) fn new(pg: Arc<Instance>, last_seen: Arc<LastSeen>) -> WalScanner {
-        WalScanner {
+    pub(crate) fn new(pg: Arc<Instance>, last_seen: Arc<LastSeen>) -> Self {
+        Self {
             pg,
             last_seen,
             last: Mutex::default(),

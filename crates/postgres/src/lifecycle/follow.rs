@@ -38,9 +38,9 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(sources: Arc<SourceConnector>, lifecycle: Arc<Lifecycle>) -> Follower {
+    pub(crate) fn new(sources: Arc<SourceConnector>, lifecycle: Arc<Lifecycle>) -> Self {
         let (pg, scanner, sync) = (lifecycle.pg.clone(), lifecycle.scanner.clone(), lifecycle.sync.clone());
-        Follower { pg, scanner, sync, sources, lifecycle, feeding: Mutex::default() }
+        Self { pg, scanner, sync, sources, lifecycle, feeding: Mutex::default() }
     }
 
     /// C-5: cuts the ack path for good. The credential goes first, so that a
@@ -51,10 +51,10 @@ impl Follower {
     /// # Errors
     /// `AckPathStays`, `Os`, `Guard`.
     pub async fn cut(&self) -> Result<()> {
-        if !self.pg.has_data() {
-            return self.pg.remove_credentials(None);
-        }
         self.pg.remove_credentials(None)?;
+        if !self.pg.has_data() {
+            return Ok(());
+        }
         // Without the credential nothing more comes from the archive; what is under way is waited for.
         drop(self.feeding.lock());
         self.lifecycle.set_upstream(None).await?;
@@ -96,7 +96,7 @@ impl Follower {
         self.cut_off_torn_record(term).await?;
         let (host, port) = split_address(address)?;
         let (password, link_role, transport) = match self.sources.access_to(address) {
-            Some(access) => (access.password, Some(access.source.role), access.transport),
+            Some(credentials) => (credentials.password, Some(credentials.source.role), credentials.transport),
             None => (self.pg.site.secrets.shown().replication, None, self.pg.site.transport.clone()),
         };
         let credential = password.passfile_line(link_role.as_deref().unwrap_or(REPLICATION));
@@ -191,8 +191,8 @@ impl Follower {
     /// `Os`.
     pub async fn renew_credential(&self) -> Result<()> {
         let (dir, secrets) = (self.pg.site.dir.clone(), self.pg.site.secrets.clone());
-        let differences = self.pg.differences();
-        off_loop(move || match upstream::term_on_disk(&dir, differences)? {
+        let features = self.pg.differences();
+        off_loop(move || match upstream::term_on_disk(&dir, features)? {
             Some(term) => {
                 write_over(&dir.passfile(term), &secrets.shown().replication.passfile_line(REPLICATION))
             }

@@ -47,17 +47,17 @@ impl Lifecycle {
         }
         let _held = self.settings.lock_files().await;
         self.wait_for_data_dir().await;
-        let (owner, differences) = (pg.site.run_as, pg.differences());
-        config.install(&pg.site.dir, differences, owner)?;
+        let (owner, features) = (pg.site.run_as, pg.differences());
+        config.install(&pg.site.dir, features, owner)?;
         self.scanner.forget_stopped_end();
         // PostgreSQL has no standby in single-user mode. Every start of ours puts the file back first.
-        durable::remove(&pg.site.dir.conf(upstream::standby_file(differences)))?;
+        durable::remove(&pg.site.dir.conf(upstream::standby_file(features)))?;
         let mut args = vec!["--single".to_string(), "-D".into(), pgdata.display().to_string()];
         let always = ON_COMMAND_LINE.iter().chain(&ALONE);
         args.extend(always.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]));
         args.push("postgres".to_string());
         let ran = run("postgres", pg.program("postgres", &args)).await;
-        upstream::make_standby(&pg.site.dir, differences, owner)?;
+        upstream::make_standby(&pg.site.dir, features, owner)?;
         ran?;
         tracing::info!(from = ?control.limits, to = ?wished, "limits were lowered in the log");
         Ok(true)

@@ -45,8 +45,8 @@ pub struct Promoter {
 }
 
 impl Promoter {
-    pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Promoter {
-        Promoter { pg: lifecycle.pg.clone(), lifecycle }
+    pub(crate) fn new(lifecycle: Arc<Lifecycle>) -> Self {
+        Self { pg: lifecycle.pg.clone(), lifecycle }
     }
 
     /// Promotes: replay everything, put the rule in force, ask `validate` with
@@ -55,27 +55,27 @@ impl Promoter {
     ///
     /// # Errors
     /// `CalledOff`, `ReplayBehind`, `PromotionLate`, `WrongTimeline`, `WrongHistory`.
-    pub async fn promote<F, W>(&self, order: PromoteParams, validate: F) -> Result<()>
+    pub async fn promote<F, W>(&self, params: PromoteParams, validate: F) -> Result<()>
     where
         F: FnOnce(u64) -> W,
         W: Future<Output = Result<()>>,
     {
         let log = self.log_to_promote().await?;
         let sql = self.replay_everything(log.end).await?;
-        let way = self.promotion_method().await?;
+        let method = self.promotion_method().await?;
         let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
-        timelines::complete(&pg_wal, &log.lineage, order.timeline, self.pg.site.run_as)?;
-        let sql = self.offer_rule(sql, &order.rule).await?;
+        timelines::complete(&pg_wal, &log.lineage, params.timeline, self.pg.site.run_as)?;
+        let sql = self.offer_rule(sql, &params.rule).await?;
         if let Err(why) = validate(self.next_xid(sql.as_ref()).await).await {
             timelines::remove_dangling(&pg_wal)?;
             self.lifecycle.sync.write_names(&self.pg.site.dir, None)?;
             return Err(why);
         }
-        self.request_promotion(way, sql.as_ref()).await?;
+        self.request_promotion(method, sql.as_ref()).await?;
         self.wait_promoted(sql).await?;
-        let verified = self.verify(order.timeline, &log);
+        let verified = self.verify(params.timeline, &log);
         match &verified {
-            Ok(()) => self.fill_between(order.timeline),
+            Ok(()) => self.fill_between(params.timeline),
             Err(_) => self.lifecycle.kill_tree().await?,
         }
         verified
@@ -246,21 +246,21 @@ impl Promoter {
     /// another: a preference never stands in the way of a failover.
     async fn promotion_method(&self) -> Result<PromotionMethod> {
         let programs = &self.pg.site.programs;
-        let way = offered(self.pg.config().promotion, programs).unwrap_or_else(|| usual(programs));
-        if way == PromotionMethod::TriggerFile {
+        let method = offered(self.pg.config().promotion, programs).unwrap_or_else(|| usual(programs));
+        if method == PromotionMethod::TriggerFile {
             // It may have been chosen a moment ago, and the server not know the file's name yet.
             self.lifecycle.settings.keep_configured(false).await?;
         }
-        Ok(way)
+        Ok(method)
     }
 
     /// Tells the server to leave recovery. Without a connection, or where the function fails, it is
     /// sent the file and the signal that `pg_promote()` and `pg_ctl` both use.
-    async fn request_promotion(&self, way: PromotionMethod, sql: Option<&SqlConnection>) -> Result<()> {
+    async fn request_promotion(&self, method: PromotionMethod, sql: Option<&SqlConnection>) -> Result<()> {
         let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
-        tracing::info!(?way, "the server is promoted");
+        tracing::info!(way = ?method, "the server is promoted");
         let Some(sql) = sql else { return self.signal_promotion().await };
-        match way {
+        match method {
             PromotionMethod::Function => match sql.rows("be promoted", "SELECT pg_promote(false)").await {
                 Ok(_) => Ok(()),
                 Err(_) => self.signal_promotion().await,

@@ -64,8 +64,8 @@ impl Lifecycle {
         settings: Arc<ConfigManager>,
         sync: Arc<SyncStandbys>,
         slot_copies: Arc<SlotCopies>,
-    ) -> Lifecycle {
-        Lifecycle { pg, failures, last_seen, scanner, settings, sync, slot_copies, data_dir: Arc::default() }
+    ) -> Self {
+        Self { pg, failures, last_seen, scanner, settings, sync, slot_copies, data_dir: Arc::default() }
     }
 
     /// Writes everything that a start relies on: a standby, cut off, whose
@@ -271,11 +271,11 @@ impl Lifecycle {
     /// *before* the file changes: so the file always tells what a running one streams from, also
     /// to the successor of an agent that died in between, and asking twice stops nothing.
     pub(crate) async fn set_upstream(&self, to: Option<&Upstream>) -> Result<()> {
-        let (dir, differences) = (&self.pg.site.dir, self.pg.differences());
-        if !differences.upstream_reloads && !upstream::is_on_disk(dir, to, differences)? {
+        let (dir, features) = (&self.pg.site.dir, self.pg.differences());
+        if !features.upstream_reloads && !upstream::is_on_disk(dir, to, features)? {
             self.stop().await?;
         }
-        upstream::write(dir, to, differences, self.pg.site.run_as).map(drop)
+        upstream::write(dir, to, features, self.pg.site.run_as).map(drop)
     }
 
     /// Stops the server for a new leader that it can't come to, and cuts off what it
@@ -308,8 +308,8 @@ impl Lifecycle {
     ///
     /// # Errors
     /// As `StagedWal::finish`.
-    pub async fn put_in_place(&self, stage: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
-        let put = self.change_data_dir(move || Ok(stage.finish(&lineage, to)?)).await;
+    pub async fn put_in_place(&self, staged: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
+        let put = self.change_data_dir(move || Ok(staged.finish(&lineage, to)?)).await;
         // Also after a failure: part of it may be there.
         self.scanner.forget_stopped_end();
         put

@@ -157,12 +157,12 @@ const OWN: &str = "UNION ALL SELECT '', datcollversion, pg_database_collation_ac
 ///
 /// # Errors
 /// As `SqlConnection::connect`: nothing is known then.
-pub async fn ask(dir: &NodeDir, port: u16, differences: &VersionFeatures) -> Result<DiagnosticsResult> {
+pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result<DiagnosticsResult> {
     let began = Instant::now();
     let sql = SqlConnection::connect(dir, port).await?;
     let mut found = DiagnosticsResult::default();
-    for (about, question) in QUERIES {
-        match object(&sql, question, began).await {
+    for (about, query) in QUERIES {
+        match object(&sql, query, began).await {
             Ok(facts) => found.facts.extend(facts),
             Err(why) => found.failed.push((about.to_string(), why.to_string())),
         }
@@ -173,10 +173,10 @@ pub async fn ask(dir: &NodeDir, port: u16, differences: &VersionFeatures) -> Res
         Vec::new()
     });
     let names: Vec<&str> = rows.iter().filter_map(|row| row.get(0)).collect();
-    let question = DATABASE.replace("OWN", if differences.database_collation { OWN } else { "" });
+    let query = DATABASE.replace("OWN", if features.database_collation { OWN } else { "" });
     let mut databases = Vec::new();
     for name in names.iter().take(DATABASES_MAX) {
-        match database(dir, port, name, &question, began).await {
+        match database(dir, port, name, &query, began).await {
             Ok(facts) => databases.push(Value::Object(facts)),
             Err(why) => found.failed.push((format!("database {name}"), why.to_string())),
         }
@@ -193,16 +193,16 @@ async fn database(
     dir: &NodeDir,
     port: u16,
     name: &str,
-    question: &str,
+    query: &str,
     began: Instant,
 ) -> Result<Map<String, Value>> {
     let connecting = tokio::time::timeout(left(began), SqlConnection::connect_to(dir, port, name)).await;
     let sql = connecting.map_err(|_| Error::Hung { what: "connect", limit: LIMIT })??;
-    object(&sql, question, began).await
+    object(&sql, query, began).await
 }
 
-async fn object(sql: &SqlConnection, question: &str, began: Instant) -> Result<Map<String, Value>> {
-    let rows = sql.rows_within("examine itself", question, left(began)).await?;
+async fn object(sql: &SqlConnection, query: &str, began: Instant) -> Result<Map<String, Value>> {
+    let rows = sql.rows_within("examine itself", query, left(began)).await?;
     let text = rows.first().and_then(|row| row.get(0)).unwrap_or("{}");
     serde_json::from_str(text).map_err(|e| Error::BadAnswer(e.to_string()))
 }

@@ -122,8 +122,8 @@ pub struct Prober {
 }
 
 impl Prober {
-    pub(crate) fn new(pg: Arc<Instance>, parts: ProbedParts) -> Prober {
-        Prober {
+    pub(crate) fn new(pg: Arc<Instance>, parts: ProbedParts) -> Self {
+        Self {
             recovery: RecoveryProgress::new(pg.clone()),
             pg,
             parts,
@@ -197,13 +197,13 @@ impl Prober {
     }
 
     async fn ask(&self, kept: &mut Option<SqlConnection>) -> Result<ProbeResult> {
-        let differences = self.pg.differences();
+        let features = self.pg.differences();
         kept.take_if(|sql| sql.is_closed());
         if kept.is_none() {
             let sql = self.pg.sql().await?;
             // Planned once: views as these take ten times as long to plan as to read.
             sql.prepare("tanist_one", ONE).await?;
-            let reply_time = if differences.reply_time { "r.reply_time" } else { "NULL::timestamptz" };
+            let reply_time = if features.reply_time { "r.reply_time" } else { "NULL::timestamptz" };
             sql.prepare("tanist_standbys", &STANDBYS.replace("{reply_time}", reply_time)).await?;
             sql.prepare("tanist_pending", PENDING).await?;
             self.parts.pending.look_for_pending();
@@ -222,9 +222,8 @@ impl Prober {
             );
             sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({pid})")).await?;
         }
-        self.parts
-            .pacer
-            .pace(standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid")).collect());
+        let copy_senders = standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid"));
+        self.parts.pacer.pace(copy_senders.collect());
         let asked = if text(row, "standby") == Some("t") {
             self.standby(row).await
         } else {
@@ -240,7 +239,7 @@ impl Prober {
             self.parts.pending.pending_restart(sql).await?;
         probe.server.unsynced_slots = self.parts.failover_slots.unsynced();
         probe.server.pending_restart.extend(self.parts.slot_copies.uncopied_slots());
-        let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
+        let by_recovery_conf = !features.standby_signal && probe.server.streaming.is_some();
         if by_recovery_conf
             && upstream::has_delay(&self.pg.site.dir, self.pg.config().delay_s).is_ok_and(|has| !has)
         {
@@ -338,7 +337,7 @@ impl Prober {
     /// probe's connection, which also works when the connection table is full.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn end_recovery_conflicts(&self) -> Result<usize> {
         let kept = self.probing.lock().await;
         let Some(sql) = kept.as_ref() else { return Ok(0) };

@@ -22,9 +22,9 @@ struct RecoveryTracker {
 }
 
 impl RecoveryTracker {
-    fn of(postmaster: u32) -> RecoveryTracker {
+    fn of(postmaster: u32) -> Self {
         let (startup, checkpointer) = (Activity::of(Worker::Startup), Activity::of(Worker::Checkpointer));
-        RecoveryTracker { postmaster, startup, checkpointer, positions: None }
+        Self { postmaster, startup, checkpointer, positions: None }
     }
 }
 
@@ -35,8 +35,8 @@ pub struct RecoveryProgress {
 }
 
 impl RecoveryProgress {
-    pub fn new(pg: Arc<Instance>) -> RecoveryProgress {
-        RecoveryProgress { pg, recovery: Mutex::default() }
+    pub fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, recovery: Mutex::default() }
     }
 
     /// Fills in `work` for a server that is advancing through its own WAL or shutting down, and

@@ -3,7 +3,7 @@
 //! Asked in a conversation of its own: neither the probe nor an action ever waits for it.
 //!
 //! One question, one answer: the server itself writes the JSON that people read
-//! (`api::vitals::TestServer`), so no figure is named a third time between the two.
+//! (`api::node_stats::ServerStats`), so no figure is named a third time between the two.
 
 use std::time::Duration;
 
@@ -95,10 +95,10 @@ impl StatsReader {
         self.0.is_closed()
     }
 
-    /// The server's figures now, as the JSON of `api::vitals::TestServer`.
+    /// The server's figures now, as the JSON of `api::node_stats::ServerStats`.
     ///
     /// # Errors
-    /// `Hung`, `Unreachable`, `SqlConnection`; it is of no more use then.
+    /// `Hung`, `Unreachable`, `Sql`; it is of no more use then.
     pub async fn read(&self) -> Result<String> {
         let rows = self.0.rows("tell its figures", "EXECUTE tanist_vitals").await?;
         let said = rows.first().and_then(|row| text(row, "vitals")).map(ToString::to_string);
@@ -108,7 +108,7 @@ impl StatsReader {
 
 /// The question, as a server of this version understands it.
 #[must_use]
-pub fn question(differences: &VersionFeatures) -> String {
-    let wal_status = if differences.wal_limits { "coalesce(s.wal_status, '')" } else { "''" };
+pub fn question(features: &VersionFeatures) -> String {
+    let wal_status = if features.wal_limits { "coalesce(s.wal_status, '')" } else { "''" };
     STATS_QUERY.replace("{wal_status}", wal_status)
 }

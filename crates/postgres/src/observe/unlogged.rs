@@ -72,7 +72,7 @@ impl UnloggedReport {
 /// Searches the primary of `dir`. Databases that are not reached within `limit` count as unchecked.
 ///
 /// # Errors
-/// `SqlConnection` and its kin, if the databases cannot be listed.
+/// `Sql` and its kin, if the databases cannot be listed.
 pub async fn find(dir: &NodeDir, port: u16, limit: Duration) -> Result<UnloggedReport> {
     let (deadline, mut found) = (Instant::now() + limit, UnloggedReport::default());
     let names = SqlConnection::connect(dir, port).await?.value("list its databases", DATABASES).await?;

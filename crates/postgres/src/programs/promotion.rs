@@ -37,5 +37,5 @@ pub fn offered(chosen: Promotion, programs: &Programs) -> Option<PromotionMethod
 
 pub fn usual(programs: &Programs) -> PromotionMethod {
     let direct = [Promotion::PgPromote, Promotion::PgCtl];
-    direct.into_iter().find_map(|way| offered(way, programs)).unwrap_or(PromotionMethod::TriggerFile)
+    direct.into_iter().find_map(|choice| offered(choice, programs)).unwrap_or(PromotionMethod::TriggerFile)
 }

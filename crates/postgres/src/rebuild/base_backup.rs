@@ -18,20 +18,20 @@ use crate::replication::pacing::APPLICATION;
 impl Rebuilder {
     pub(super) async fn full_backup(
         &self,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let mappings = plan.spaces.iter().map(|s| mapping(&s.theirs, &s.fresh()));
         let args = mappings.chain(plan.volumes.waldir_option()).collect();
-        self.base_backup(order, &self.pg.site.dir.pgdata_new(), args, tell).await
+        self.base_backup(params, &self.pg.site.dir.pgdata_new(), args, tell).await
     }
 
     /// The older backup is only read, so it serves again.
     pub(super) async fn incremental_backup(
         &self,
         base: &str,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         spaces: &[Tablespace],
         tell: &impl Fn(Progress),
     ) -> Result<()> {
@@ -42,7 +42,7 @@ impl Rebuilder {
         let increment = self.increment();
         let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.theirs, &s.increment())).collect();
         args.push(format!("--incremental={base}/backup_manifest"));
-        self.base_backup(order, &increment, args, tell).await?;
+        self.base_backup(params, &increment, args, tell).await?;
         tell(progress("clone", None, "pg_combinebackup runs"));
         let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.increment(), &s.fresh())).collect();
         args.push(format!("--output={}", self.pg.site.dir.pgdata_new().display()));
@@ -66,7 +66,7 @@ impl Rebuilder {
 
     async fn base_backup(
         &self,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         into: &Path,
         mut args: Vec<String>,
         tell: &impl Fn(Progress),
@@ -74,19 +74,19 @@ impl Rebuilder {
         args.extend([
             format!(
                 "--dbname={} application_name={APPLICATION}",
-                self.sources.replication_source(order.address)?
+                self.sources.replication_source(params.address)?
             ),
             format!("--pgdata={}", into.display()),
         ]);
         // In another cluster we have none, and `pg_basebackup` makes a temporary one.
-        if self.sources.access_to(order.address).is_none() {
+        if self.sources.access_to(params.address).is_none() {
             args.push(format!("--slot={}", self.pg.me()?.slot_name()));
         }
         args.extend(
             ["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(String::from),
         );
-        if order.rate_mb > 0 {
-            args.push(format!("--max-rate={}M", order.rate_mb));
+        if params.rate_mb > 0 {
+            args.push(format!("--max-rate={}M", params.rate_mb));
         }
         let watchdog = Watchdog::new(STALL_LIMIT);
         let takes = |line: &str| {

@@ -44,10 +44,10 @@ impl Rebuilder {
     ///
     /// # Errors
     /// `Archive`; why one of the two servers could not be asked.
-    pub async fn catch_up(&self, term: Term, order: CloneParams<'_>, tell: impl Fn(Progress)) -> Result<()> {
+    pub async fn catch_up(&self, term: Term, params: CloneParams<'_>, tell: impl Fn(Progress)) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         let form = ControlFile::read(&pgdata)?.form()?;
-        let remote = self.remote_wal(order, &pgdata, &form).await?;
+        let remote = self.remote_wal(params, &pgdata, &form).await?;
         let mut own = self.scanner.wal_end().await?;
         let first = form.segment_of(own.end.0);
         let far_ahead = own.end.bytes_past(own.replay) >= AHEAD_BYTES_MAX;
@@ -56,9 +56,9 @@ impl Rebuilder {
         }
         self.follower.while_following(term, || remote.install_histories(&pgdata, self.pg.site.run_as))?;
         for number in first..remote.oldest {
-            let name = match self.fetch_segment(order.replica, &pgdata, &remote.lineage, &form, number).await
+            let name = match self.fetch_segment(params.replica, &pgdata, &remote.lineage, &form, number).await
             {
-                Err(why) if self.is_by_archive(order) => {
+                Err(why) if self.is_by_archive(params) => {
                     tracing::debug!(%why, "the archive ends here for now");
                     return Ok(());
                 }
@@ -75,7 +75,7 @@ impl Rebuilder {
             own = self.scanner.wal_end_from(Some(before)).await?;
             if own.end > before {
                 let percent = u8::try_from((number - first) * 100 / (remote.oldest - first)).ok();
-                let percent = percent.filter(|_| !self.is_by_archive(order));
+                let percent = percent.filter(|_| !self.is_by_archive(params));
                 tell(progress(FROM_ARCHIVE, percent, &format!("{name} fetched")));
             } else if form.segment_start(number).saturating_sub(before.0) > AHEAD_BYTES_MAX {
                 return Err(Error::Archive { file: name, why: format!("no whole record follows {before}") });
@@ -95,15 +95,15 @@ impl Rebuilder {
         fresh: &Path,
         from: Lsn,
         remote: &RemoteWal,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let form = ControlFile::read(fresh)?.form()?;
         let mut next = form.segment_of(from.0);
         let mut ended = Error::BadCopy(format!("the leader has the WAL from {from} on no more"));
         // Also what the leader has still: its next checkpoint may remove that.
-        while order.replica.has_archive() && next <= remote.newest {
-            match self.fetch_segment(order.replica, fresh, &remote.lineage, &form, next).await {
+        while params.replica.has_archive() && next <= remote.newest {
+            match self.fetch_segment(params.replica, fresh, &remote.lineage, &form, next).await {
                 Ok(name) => {
                     put(fresh, &name)?;
                     self.mark_archived(fresh, &name)?;
@@ -116,11 +116,11 @@ impl Rebuilder {
                 }
             }
         }
-        let oldest = if self.is_by_archive(order) {
+        let oldest = if self.is_by_archive(params) {
             // With no server to go on from, any WAL is a beginning.
             form.segment_of(from.0) + 1
         } else {
-            self.remote_wal(order, fresh, &form).await?.oldest
+            self.remote_wal(params, fresh, &form).await?.oldest
         };
         if next < oldest { Err(ended) } else { Ok(()) }
     }
@@ -173,32 +173,34 @@ impl Rebuilder {
 
     pub(super) async fn remote_wal(
         &self,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         pgdata: &Path,
         form: &WalFormat,
     ) -> Result<RemoteWal> {
-        if self.is_by_archive(order) {
-            return self.archived_wal(order, pgdata).await;
+        if self.is_by_archive(params) {
+            return self.archived_wal(params, pgdata).await;
         }
-        let files = self.sources.query_remote(order.address, FILES).await?;
-        RemoteWal::of(files, order.address, order.timeline, form)
+        let files = self.sources.query_remote(params.address, FILES).await?;
+        RemoteWal::of(files, params.address, params.timeline, form)
     }
 
     /// Whether the archive is all that can be had of the cluster that ours follows.
-    fn is_by_archive(&self, order: CloneParams<'_>) -> bool {
-        order.timeline == Timeline(0) && self.sources.access_to(order.address).is_some()
+    fn is_by_archive(&self, params: CloneParams<'_>) -> bool {
+        params.timeline == Timeline(0) && self.sources.access_to(params.address).is_some()
     }
 
     /// The newest timeline that was opened, of those whose histories follow that of `pgdata` without a gap,
     /// as PostgreSQL looks for them. Where its WAL ends is found by asking for it.
-    async fn archived_wal(&self, order: CloneParams<'_>, pgdata: &Path) -> Result<RemoteWal> {
+    async fn archived_wal(&self, params: CloneParams<'_>, pgdata: &Path) -> Result<RemoteWal> {
         let (own, pg_wal) = (ControlFile::read(pgdata)?.timeline, pgdata.join("pg_wal"));
         let (mut lineage, mut histories) = (history::lineage(&pg_wal, own)?, Vec::new());
         for timeline in (own.0..own.0.saturating_add(HISTORIES_MAX)).map(Timeline) {
             let name = history::file_name(timeline);
             let mut path = pg_wal.join(&name);
             if !path.exists() {
-                let Ok(fetched) = fetch(&self.pg, order.replica, pgdata, &name, FETCHED).await else { break };
+                let Ok(fetched) = fetch(&self.pg, params.replica, pgdata, &name, FETCHED).await else {
+                    break;
+                };
                 path = fetched;
             }
             let text = durable::text_if_there(&path)?;

@@ -56,17 +56,17 @@ impl Rebuilder {
     /// Fills `pgdata_new`; the error is that of the last method.
     pub(super) async fn make_copy(
         &self,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let mut made = Err(Error::BadCopy("no method is configured".to_string()));
         let from_leader = [CloneMethod::Basebackup];
         let methods =
-            if order.is_needed && self.pg.has_data() { &from_leader[..] } else { &order.replica.methods };
+            if params.is_needed && self.pg.has_data() { &from_leader[..] } else { &params.replica.methods };
         for method in methods {
             tell(progress("clone", Some(0), &format!("{} begins", method.as_ref())));
-            made = self.copy_by(method, order, plan, tell).await;
+            made = self.copy_by(method, params, plan, tell).await;
             let Err(why) = &made else {
                 tracing::info!("the copy was made by the method {}", method.as_ref());
                 break;
@@ -80,31 +80,31 @@ impl Rebuilder {
     async fn copy_by(
         &self,
         method: &CloneMethod,
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let (fresh, spaces) = (self.pg.site.dir.pgdata_new(), &plan.spaces);
         match method {
-            CloneMethod::Basebackup => self.full_backup(order, plan, tell).await?,
-            CloneMethod::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
+            CloneMethod::Basebackup => self.full_backup(params, plan, tell).await?,
+            CloneMethod::Incremental(base) => self.incremental_backup(base, params, spaces, tell).await?,
             CloneMethod::Pgbackrest(words) => {
                 let mut words = words.clone();
                 words.extend([format!("--pg1-path={}", fresh.display()), "--type=standby".to_string()]);
                 words.extend(spaces.iter().map(|s| format!("--tablespace-map={}", s.by_oid())));
                 words.push("restore".to_string());
-                self.restore("pgbackrest", &words, order, plan, tell).await?;
+                self.restore("pgbackrest", &words, params, plan, tell).await?;
             }
-            CloneMethod::Command(words) => self.restore("replica.command", words, order, plan, tell).await?,
+            CloneMethod::Command(words) => self.restore("replica.command", words, params, plan, tell).await?,
         }
         let found = ControlFile::read(&fresh)?.sysid;
-        if order.sysid != 0 && found != order.sysid {
-            return Err(Error::WrongSystem { pgdata: fresh, found, expected: order.sysid });
+        if params.sysid != 0 && found != params.sysid {
+            return Err(Error::WrongSystem { pgdata: fresh, found, expected: params.sysid });
         }
         self.change_volumes(&plan.volumes, Volumes::relocate_wal).await?;
         match method {
             CloneMethod::Basebackup | CloneMethod::Incremental(_) => Ok(()),
-            CloneMethod::Pgbackrest(_) | CloneMethod::Command(_) => self.complete(&fresh, order, tell).await,
+            CloneMethod::Pgbackrest(_) | CloneMethod::Command(_) => self.complete(&fresh, params, tell).await,
         }
     }
 
@@ -113,7 +113,7 @@ impl Rebuilder {
         &self,
         name: &'static str,
         words: &[String],
-        order: CloneParams<'_>,
+        params: CloneParams<'_>,
         plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
@@ -125,10 +125,10 @@ impl Rebuilder {
         command
             .env("PGDATA", &fresh)
             .env("TANIST_NAME", self.pg.config().node)
-            .env("TANIST_SOURCE", self.sources.replication_source(order.address)?)
+            .env("TANIST_SOURCE", self.sources.replication_source(params.address)?)
             .env("TANIST_TABLESPACES", spaces.iter().map(Tablespace::by_oid).collect::<Vec<_>>().join("\n"));
         let folders = spaces.iter().map(Tablespace::fresh).chain([fresh]).collect();
-        let (watchdog, limit) = (Watchdog::new(STALL_LIMIT), order.replica.limit);
+        let (watchdog, limit) = (Watchdog::new(STALL_LIMIT), params.replica.limit);
         tokio::select! {
             ended = watched::run(name, command, &watchdog, |_| false) => ended,
             () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
@@ -140,7 +140,7 @@ impl Rebuilder {
     }
 
     /// Makes a restored directory one that can follow the leader, or says why it can't be.
-    async fn complete(&self, fresh: &Path, order: CloneParams<'_>, tell: &impl Fn(Progress)) -> Result<()> {
+    async fn complete(&self, fresh: &Path, params: CloneParams<'_>, tell: &impl Fn(Progress)) -> Result<()> {
         for name in NOT_OURS {
             durable::remove(&fresh.join(name))?;
         }
@@ -149,7 +149,7 @@ impl Rebuilder {
             owner.with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, owner))?;
         }
         let control = ControlFile::read(fresh)?;
-        let remote = self.remote_wal(order, fresh, &control.form()?).await?;
+        let remote = self.remote_wal(params, fresh, &control.form()?).await?;
         let label = durable::text_if_there(&fresh.join("backup_label"))?;
         let pgdata = fresh.to_owned();
         // Most backups come without WAL.
@@ -162,7 +162,7 @@ impl Rebuilder {
         }
         remote.install_histories(fresh, self.pg.site.run_as)?;
         let from = own.map(|own| own.end).or_else(|| backup_start(&label)).unwrap_or(control.redo);
-        self.fetch_for_copy(fresh, from, &remote, order, tell).await?;
+        self.fetch_for_copy(fresh, from, &remote, params, tell).await?;
         // A program of the operator's need not have made anything durable.
         let args = ["--sync-only".to_string(), format!("--pgdata={}", fresh.display())];
         watched::run_quiet("initdb", self.pg.program("initdb", &args), STALL_LIMIT).await

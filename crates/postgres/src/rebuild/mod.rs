@@ -50,9 +50,9 @@ impl Rebuilder {
         sources: Arc<SourceConnector>,
         lifecycle: Arc<Lifecycle>,
         follower: Arc<Follower>,
-    ) -> Rebuilder {
+    ) -> Self {
         let (pg, scanner) = (lifecycle.pg.clone(), lifecycle.scanner.clone());
-        Rebuilder { pg, scanner, sources, lifecycle, follower }
+        Self { pg, scanner, sources, lifecycle, follower }
     }
 
     /// Rewinds our directory to the history of the leader at `address`, which
@@ -89,15 +89,15 @@ impl Rebuilder {
     }
 
     /// Re-clones the data directory. The server is stopped only after the storage checks have passed, and
-    /// the old copy stays until the new one is complete, unless `order.may_discard` had to be used.
+    /// the old copy stays until the new one is complete, unless `params.may_discard` had to be used.
     ///
     /// # Errors
     /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `NoRoom`, `BadVolume`, `Os`.
-    pub async fn copy_from(&self, order: CloneParams<'_>, tell: impl Fn(Progress)) -> Result<u64> {
-        let plan = self.plan_copy(order, self.settled_volumes().await?).await?;
+    pub async fn copy_from(&self, params: CloneParams<'_>, tell: impl Fn(Progress)) -> Result<u64> {
+        let plan = self.plan_copy(params, self.settled_volumes().await?).await?;
         self.lifecycle.stop().await?;
         self.prepare_copy(&plan).await?;
-        self.make_copy(order, &plan, &tell).await?;
+        self.make_copy(params, &plan, &tell).await?;
         upstream::make_standby(&self.pg.site.dir.being_made(), self.pg.differences(), self.pg.site.run_as)?;
         tell(progress("clone", Some(100), "replacing the old data directory"));
         self.install_copy(&plan).await?;
@@ -108,10 +108,8 @@ impl Rebuilder {
     fn after_rebuild(&self, pgdata: &Path) -> Result<u64> {
         self.scanner.forget_stopped_end();
         self.scanner.forget_scans();
-        if let Ok(slots) = fs::read_dir(pgdata.join("pg_replslot")) {
-            for slot in slots.flatten() {
-                remove_tree(&slot.path())?;
-            }
+        for slot in fs::read_dir(pgdata.join("pg_replslot")).into_iter().flatten().flatten() {
+            remove_tree(&slot.path())?;
         }
         upstream::write(&self.pg.site.dir, None, self.pg.differences(), self.pg.site.run_as)?;
         self.lifecycle.prepare_directory(&self.pg.site.dir)?;

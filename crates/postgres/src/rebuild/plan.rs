@@ -18,7 +18,7 @@ pub struct ClonePlan {
     pub(super) spaces: Vec<Tablespace>,
     /// The size of the database; 0 if the primary could not be asked.
     pub(super) bytes: u64,
-    fit: ClonePlacement,
+    placement: ClonePlacement,
 }
 
 impl Rebuilder {
@@ -34,10 +34,10 @@ impl Rebuilder {
         may_discard: bool,
     ) -> Result<Option<Error>> {
         let (timeline, sysid, rate_mb, is_needed) = (Timeline(0), 0, 0, false);
-        let order = CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
+        let params = CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
         let checked = match Volumes::of(&self.pg.site.dir, self.pg.site.run_as) {
             Ok(volumes) if address.is_empty() || volumes.is_interrupted() => Ok(()),
-            Ok(volumes) => self.plan_copy(order, volumes).await.map(drop),
+            Ok(volumes) => self.plan_copy(params, volumes).await.map(drop),
             Err(why) => Err(why),
         };
         match checked {
@@ -57,10 +57,10 @@ impl Rebuilder {
         Volumes::of(&self.pg.site.dir, self.pg.site.run_as)
     }
 
-    pub(super) async fn plan_copy(&self, order: CloneParams<'_>, volumes: Volumes) -> Result<ClonePlan> {
+    pub(super) async fn plan_copy(&self, params: CloneParams<'_>, volumes: Volumes) -> Result<ClonePlan> {
         let (spaces, sizes) = tokio::join!(
-            tablespaces::locate(&self.pg, &self.sources, order),
-            self.sources.query_remote::<Sizes>(order.address, SIZES)
+            tablespaces::locate(&self.pg, &self.sources, params),
+            self.sources.query_remote::<Sizes>(params.address, SIZES)
         );
         let spaces = spaces?;
         let sizes = match sizes {
@@ -68,7 +68,7 @@ impl Rebuilder {
             // A backup can be restored without the primary.
             Err(why) => {
                 tracing::warn!(%why, "free space is not checked: the size of the database is unknown");
-                return Ok(ClonePlan { volumes, spaces, bytes: 0, fit: ClonePlacement::Beside });
+                return Ok(ClonePlan { volumes, spaces, bytes: 0, placement: ClonePlacement::Beside });
             }
         };
         let (dir, size) = (&self.pg.site.dir, |oid: &str| sizes.get(oid).copied().unwrap_or(0));
@@ -83,20 +83,20 @@ impl Rebuilder {
             None => data.bytes += WAL_BYTES_MIN,
         }
         parts.insert(0, data);
-        let may_discard = order.may_discard;
-        let fit = off_loop(move || space::check(&parts, may_discard)).await?;
-        if fit != ClonePlacement::Beside {
+        let may_discard = params.may_discard;
+        let placement = off_loop(move || space::check(&parts, may_discard)).await?;
+        if placement != ClonePlacement::Beside {
             // Whatever keeps this member from streaming may keep it from being copied as well.
-            self.sources.try_replication(order.address).await?;
+            self.sources.try_replication(params.address).await?;
         }
-        Ok(ClonePlan { volumes, spaces, bytes: sizes.values().sum(), fit })
+        Ok(ClonePlan { volumes, spaces, bytes: sizes.values().sum(), placement })
     }
 
     /// Frees the space that the plan counts on. The server must be stopped.
     pub(super) async fn prepare_copy(&self, plan: &ClonePlan) -> Result<()> {
         self.lifecycle.wait_for_data_dir().await;
         self.clear_copy(plan)?;
-        if plan.fit == ClonePlacement::Beside {
+        if plan.placement == ClonePlacement::Beside {
             return Ok(());
         }
         tracing::warn!("there is no room for two copies, so the old data directory is deleted first");

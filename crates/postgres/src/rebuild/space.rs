@@ -64,7 +64,7 @@ pub fn check(parts: &[ClonePart], may_discard: bool) -> Result<ClonePlacement> {
         let device = fs::metadata(path).map_err(Error::file("read", path))?.dev();
         by_device.entry(device).or_insert((path, Vec::new())).1.push(part);
     }
-    let mut fit = ClonePlacement::Beside;
+    let mut placement = ClonePlacement::Beside;
     for (path, parts) in by_device.into_values() {
         // ZFS and Btrfs may compress, so file sizes do not say how much space the files take.
         if HostCapabilities::of(path).copy_on_write {
@@ -73,10 +73,11 @@ pub fn check(parts: &[ClonePart], may_discard: bool) -> Result<ClonePlacement> {
         let stat = rustix::fs::statvfs(path).map_err(|e| Error::file("read", path)(e.into()))?;
         // Some FUSE file systems report no sizes at all.
         if stat.f_blocks > 0 {
-            fit = fit.max(fit_on(path, stat.f_bavail.saturating_mul(stat.f_frsize), &parts, may_discard)?);
+            let free = stat.f_bavail.saturating_mul(stat.f_frsize);
+            placement = placement.max(fit_on(path, free, &parts, may_discard)?);
         }
     }
-    Ok(fit)
+    Ok(placement)
 }
 
 /// `path` itself, or the closest directory above it that exists.

@@ -49,18 +49,19 @@ impl Tablespace {
 pub async fn locate(
     pg: &Instance,
     sources: &SourceConnector,
-    order: CloneParams<'_>,
+    params: CloneParams<'_>,
 ) -> Result<Vec<Tablespace>> {
-    let rows: Vec<(String, String, PathBuf, String)> = match sources.query_remote(order.address, LIST).await {
+    let rows: Vec<(String, String, PathBuf, String)> = match sources.query_remote(params.address, LIST).await
+    {
         Ok(rows) => rows,
         // Most databases have none, and no method writes into a folder that is in use.
-        Err(why) if order.replica.tablespaces.is_empty() => {
+        Err(why) if params.replica.tablespaces.is_empty() => {
             tracing::info!(%why, "the leader's tablespaces are not known");
             Vec::new()
         }
         Err(why) => return Err(why),
     };
-    let same_host = os::is_loopback(&split_address(order.address)?.0);
+    let same_host = os::is_loopback(&split_address(params.address)?.0);
     // An earlier release leaves the second behind when its agent dies between two renames.
     let had =
         [tablespace_links(&pg.site.dir.pgdata()), tablespace_links(&pg.site.dir.dir().join("pgdata.old"))]
@@ -68,7 +69,7 @@ pub async fn locate(
     let mut all = Vec::new();
     for (oid, name, theirs, version) in rows {
         let before = had.iter().find(|(link, _)| link.ends_with(&oid)).map(|(_, to)| to.clone());
-        let configured = order.replica.tablespaces.get(&name).map(PathBuf::from);
+        let configured = params.replica.tablespaces.get(&name).map(PathBuf::from);
         let ours = configured.or(before).unwrap_or_else(|| theirs.clone());
         let linked = had.iter().any(|(_, to)| *to == ours) && !(same_host && ours == theirs);
         if !linked && ours.join(&version).exists() {

@@ -43,7 +43,7 @@ impl Volumes {
     ///
     /// # Errors
     /// `BadVolume`, `Os`.
-    pub fn of(dir: &NodeDir, owner: RunAs) -> Result<Volumes> {
+    pub fn of(dir: &NodeDir, owner: RunAs) -> Result<Self> {
         let pgdata = dir.pgdata();
         if is_volume(&pgdata) {
             if !pgdata.is_symlink() {
@@ -67,7 +67,7 @@ impl Volumes {
             require_writable(&pg_wal, owner)?;
             wal = Some(real_path(&pg_wal)?);
         }
-        Ok(Volumes { pgdata, staging: dir.pgdata_new(), wal, owner })
+        Ok(Self { pgdata, staging: dir.pgdata_new(), wal, owner })
     }
 
     /// Where the WAL of a new copy is staged, if the WAL has its own volume.

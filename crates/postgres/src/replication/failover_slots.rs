@@ -29,8 +29,8 @@ pub struct FailoverSlots {
 }
 
 impl FailoverSlots {
-    pub(crate) fn new(pg: Arc<Instance>) -> FailoverSlots {
-        FailoverSlots { pg, unsynced: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, unsynced: Mutex::default() }
     }
 
     /// The names of the slots that our server, as a leader, wants copied.

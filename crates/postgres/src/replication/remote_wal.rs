@@ -33,12 +33,7 @@ pub struct RemoteWal {
 
 impl RemoteWal {
     /// Of the server at `address`, which is on `timeline` and has these files.
-    pub fn of(
-        files: RemoteWalFiles,
-        address: &str,
-        timeline: Timeline,
-        form: &WalFormat,
-    ) -> Result<RemoteWal> {
+    pub fn of(files: RemoteWalFiles, address: &str, timeline: Timeline, form: &WalFormat) -> Result<Self> {
         let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
         let history = |(name, text): (String, Option<String>)| {
             Some((Timeline(u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?), text?))
@@ -50,7 +45,7 @@ impl RemoteWal {
         };
         let lineage = history::parse(timeline, text.as_bytes())?;
         let (oldest, newest) = unbroken(&names, &lineage, form);
-        Ok(RemoteWal { lineage, oldest, newest, histories })
+        Ok(Self { lineage, oldest, newest, histories })
     }
 
     /// Gives `pgdata` the history files that it lacks, as a walreceiver would.

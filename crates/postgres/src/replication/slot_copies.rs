@@ -79,14 +79,14 @@ pub struct SlotCopies {
 }
 
 impl SlotCopies {
-    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> SlotCopies {
-        SlotCopies { pg, settings, uncopied: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> Self {
+        Self { pg, settings, uncopied: Mutex::default() }
     }
 
     /// The logical slots of our server as a leader. They are marked, to be kept as copies once it follows.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
+    /// `Sql` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
     pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
         let sql = self.pg.sql().await?;
         if !sql.rows("tell its role", STANDBY).await?.is_empty() {
@@ -110,7 +110,7 @@ impl SlotCopies {
     /// which are to be made at the next restart.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin, of one copy; the others were seen to.
+    /// `Sql` and its kin, of one copy; the others were seen to.
     pub async fn keep_slot_copies(&self, originals: &[LogicalSlot]) -> Result<()> {
         let sql = self.pg.sql().await?;
         let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
@@ -184,7 +184,7 @@ impl SlotCopies {
     /// originals, of a standby the copies that can be used.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn slot_names(&self) -> Result<Vec<String>> {
         let question = if self.pg.differences().failover_slots { FAILOVER_NAMES } else { NAMES };
         self.pg.sql().await?.column("list its logical slots", question).await

@@ -34,7 +34,7 @@ const XMIN_AGE_MAX: i64 = 10_000_000;
 /// the WAL that the others need and no more.
 ///
 /// # Errors
-/// `SqlConnection` and its kin.
+/// `Sql` and its kin.
 pub async fn keep_slots(pg: &Instance, archiver: &Archiver, wanted: &SlotNeed) -> Result<()> {
     let mut kept = pg.maintenance.lock().await;
     // Taken out: one that is broken off or fails is closed, and not asked again.

@@ -6,6 +6,7 @@
 //! Never makes a slot there: the source's disk must not depend on a line between two sites.
 
 use std::path::{Path, PathBuf};
+use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,12 +59,12 @@ impl SourceCredentials {
 pub struct SourceConnector {
     pg: Arc<Instance>,
     /// The credentials for the cluster that ours follows.
-    access: Mutex<Option<SourceCredentials>>,
+    credentials: Mutex<Option<SourceCredentials>>,
 }
 
 impl SourceConnector {
-    pub(crate) fn new(pg: Arc<Instance>) -> SourceConnector {
-        SourceConnector { pg, access: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, credentials: Mutex::default() }
     }
 
     /// Writes the files for logins at `source`, under a `name` that nobody else writes at the same time.
@@ -80,20 +81,20 @@ impl SourceConnector {
     }
 
     /// From now on an action that is given one of that source's addresses logs in so.
-    pub fn set_access(&self, access: Option<SourceCredentials>) {
-        *self.access.lock() = access;
+    pub fn set_access(&self, credentials: Option<SourceCredentials>) {
+        *self.credentials.lock() = credentials;
     }
 
     /// `None` for a server of our own cluster.
     pub(crate) fn access_to(&self, address: &str) -> Option<SourceCredentials> {
-        let access = self.access.lock().clone();
-        access.filter(|a| a.source.proxies.iter().chain(&a.source.servers).any(|known| known == address))
+        let credentials = self.credentials.lock().clone();
+        credentials.filter(|a| a.source.proxies.iter().chain(&a.source.servers).any(|known| known == address))
     }
 
-    fn conninfo_of(&self, access: &SourceCredentials, address: &str) -> Result<String> {
-        let ((host, port), differences) = (split_address(address)?, self.pg.differences());
-        let SourceCredentials { source, passfile, transport, .. } = access;
-        Ok(source_conninfo(&host, port, &source.role, passfile, differences, transport) + " dbname=postgres")
+    fn conninfo_of(&self, credentials: &SourceCredentials, address: &str) -> Result<String> {
+        let ((host, port), features) = (split_address(address)?, self.pg.differences());
+        let SourceCredentials { source, passfile, transport, .. } = credentials;
+        Ok(source_conninfo(&host, port, &source.role, passfile, features, transport) + " dbname=postgres")
     }
 
     /// What the server at or behind `address` says. Asked on a replication connection: only there a standby
@@ -101,20 +102,16 @@ impl SourceConnector {
     ///
     /// # Errors
     /// `ProgramFailed` where it can't be asked, `BadAnswer`.
-    pub async fn probe_source(&self, access: &SourceCredentials, address: &str) -> Result<SourceServer> {
-        let conninfo = self.conninfo_of(access, address)? + " replication=database";
+    pub async fn probe_source(&self, credentials: &SourceCredentials, address: &str) -> Result<SourceServer> {
+        let conninfo = self.conninfo_of(credentials, address)? + " replication=database";
         let query = format!(
             "SELECT json_build_array(NOT pg_is_in_recovery(), (pg_control_checkpoint()).timeline_id, \
              (pg_control_init()).bytes_per_wal_segment, nullif(current_setting('{NOTICE}', true), '')::json, \
              EXISTS (SELECT FROM pg_stat_wal_receiver), ({FILES}))"
         );
-        let args = ["-XqAtw", "-d", &conninfo, "-c", "IDENTIFY_SYSTEM", "-c", &query].map(String::from);
-        let asked = tokio::time::timeout(LOOK_LIMIT, run("psql", self.pg.program("psql", &args))).await;
-        let late = |_| Error::ProgramFailed {
-            program: "psql",
-            why: format!("{address} did not answer in {LOOK_LIMIT:?}"),
-        };
-        let said = String::from_utf8_lossy(&asked.map_err(late)??.stdout).into_owned();
+        let asked = self.psql(&conninfo, &["IDENTIFY_SYSTEM", &query], LOOK_LIMIT).await;
+        let said = String::from_utf8_lossy(&asked.ok_or_else(|| no_answer(address, LOOK_LIMIT))??.stdout)
+            .into_owned();
         parse_source_probe(&said, address)
             .ok_or_else(|| Error::BadAnswer(format!("{address} told no history")))
     }
@@ -122,34 +119,37 @@ impl SourceConnector {
     /// The answer to a query that gives one JSON value. It is run by `psql` as the role of `pg_rewind`.
     pub(crate) async fn query_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
         let source = self.rewind_source(address)?;
-        let args = ["-XqAtw", "-d", &source, "-c", query].map(String::from);
-        let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.pg.program("psql", &args))).await;
+        let asked = self.psql(&source, &[query], ANSWER_LIMIT).await;
         let failed = |why: String| Error::ProgramFailed { program: "psql", why };
-        let output = asked.map_err(|_| failed(format!("{address} did not answer in {ANSWER_LIMIT:?}")))??;
+        let output = asked.ok_or_else(|| no_answer(address, ANSWER_LIMIT))??;
         serde_json::from_slice(&output.stdout).map_err(|e| failed(e.to_string()))
     }
 
     /// Fails unless the server at `address` admits a replication connection, as a base backup needs one.
     pub(crate) async fn try_replication(&self, address: &str) -> Result<()> {
         let source = format!("{} replication=true", self.replication_source(address)?);
-        let args = ["-XqAtw", "-d", &source, "-c", "IDENTIFY_SYSTEM"].map(String::from);
-        let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.pg.program("psql", &args))).await;
-        asked
-            .map_err(|_| Error::Hung { what: "accept a replication connection", limit: ANSWER_LIMIT })?
-            .map(drop)
+        let late = Error::Hung { what: "accept a replication connection", limit: ANSWER_LIMIT };
+        self.psql(&source, &["IDENTIFY_SYSTEM"], ANSWER_LIMIT).await.ok_or(late)?.map(drop)
+    }
+
+    /// Runs `queries` in one session; `None` if `limit` passes first.
+    async fn psql(&self, conninfo: &str, queries: &[&str], limit: Duration) -> Option<Result<Output>> {
+        let mut args = ["-XqAtw", "-d", conninfo].map(String::from).to_vec();
+        args.extend(queries.iter().flat_map(|query| ["-c", *query].map(String::from)));
+        tokio::time::timeout(limit, run("psql", self.pg.program("psql", &args))).await.ok()
     }
 
     /// How a program of PostgreSQL's reaches a leader: no secret in it.
     fn source(&self, address: &str, role: &str, password: &Password) -> Result<String> {
-        if let Some(access) = self.access_to(address) {
-            return self.conninfo_of(&access, address);
+        if let Some(credentials) = self.access_to(address) {
+            return self.conninfo_of(&credentials, address);
         }
         let (host, port) = split_address(address)?;
         let passfile = self.pg.site.dir.secrets().join(format!("{role}.passfile"));
         durable::replace_if_other(&passfile, password.passfile_line(role).as_bytes(), self.pg.site.run_as)?;
-        let differences = self.pg.differences();
-        let source = source_conninfo(&host, port, role, &passfile, differences, &self.pg.site.transport);
-        Ok(format!("{source} {}", session_options(differences)))
+        let features = self.pg.differences();
+        let source = source_conninfo(&host, port, role, &passfile, features, &self.pg.site.transport);
+        Ok(format!("{source} {}", session_options(features)))
     }
 
     pub(crate) fn replication_source(&self, address: &str) -> Result<String> {
@@ -161,27 +161,21 @@ impl SourceConnector {
     }
 }
 
+fn no_answer(address: &str, limit: Duration) -> Error {
+    Error::ProgramFailed { program: "psql", why: format!("{address} did not answer in {limit:?}") }
+}
+
 /// Of `IDENTIFY_SYSTEM`'s row, and the JSON after it.
 fn parse_source_probe(said: &str, address: &str) -> Option<SourceServer> {
     let (identity, json) = said.split_once('\n')?;
     let mut columns = identity.split('|');
     let (sysid, timeline) = (columns.next()?.parse().ok()?, Timeline(columns.next()?.parse().ok()?));
     let end = columns.next()?.parse().ok()?;
-    let (primary, checkpoint, segment_bytes, notice, streams, files): (
-        _,
-        Timeline,
-        u32,
-        _,
-        _,
-        RemoteWalFiles,
-    ) = serde_json::from_str(json).ok()?;
+    let (primary, checkpoint, segment_bytes, notice, streams, files) =
+        serde_json::from_str::<(_, Timeline, u32, _, _, RemoteWalFiles)>(json).ok()?;
     // Only names of files are judged by it.
-    let form = segment_bytes.is_power_of_two().then_some(WalFormat {
-        magic: 0,
-        sysid,
-        page_bytes: 0,
-        segment_bytes,
-    })?;
+    let form = WalFormat { magic: 0, sysid, page_bytes: 0, segment_bytes };
+    let form = segment_bytes.is_power_of_two().then_some(form)?;
     let wal = RemoteWal::of(files, address, timeline, &form).ok()?;
     let (address, oldest) = (address.to_string(), Lsn(form.segment_start(wal.oldest)));
     Some(SourceServer {
@@ -212,7 +206,7 @@ fn source_conninfo(
     port: u16,
     role: &str,
     passfile: &Path,
-    differences: &VersionFeatures,
+    features: &VersionFeatures,
     transport: &Transport,
 ) -> String {
     let mut pairs = vec![
@@ -225,7 +219,7 @@ fn source_conninfo(
     // A program that only reads notices by nothing else that the host has vanished.
     pairs.extend(KEEPALIVES.map(|(name, value)| (name, value.to_string())));
     // The program's own libpq reads this, and may be as old as the server.
-    pairs.extend(differences.settings_of_12.then(|| ("gssencmode", "disable".to_string())));
+    pairs.extend(features.settings_of_12.then(|| ("gssencmode", "disable".to_string())));
     if role == REWIND {
         pairs.push(("dbname", "postgres".to_string()));
     }
@@ -234,9 +228,9 @@ fn source_conninfo(
 }
 
 /// Keeps the primary's own timeouts, however short, from ending a copy whose disk or network stalls.
-fn session_options(differences: &VersionFeatures) -> String {
+fn session_options(features: &VersionFeatures) -> String {
     let mut options = "-c statement_timeout=0".to_string();
-    if differences.settings_of_12 {
+    if features.settings_of_12 {
         options += &format!(" -c tcp_user_timeout=0 -c wal_sender_timeout={}s", STALL_LIMIT.as_secs());
     }
     conninfo(&[("options", options)])

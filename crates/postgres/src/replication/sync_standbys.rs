@@ -52,8 +52,8 @@ pub struct SyncStandbys {
 }
 
 impl SyncStandbys {
-    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> SyncStandbys {
-        SyncStandbys { pg, settings, in_force: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> Self {
+        Self { pg, settings, in_force: Mutex::default() }
     }
 
     /// C6: a record that k members of the rule have flushed. Gives its end.

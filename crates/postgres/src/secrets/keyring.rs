@@ -28,8 +28,8 @@ struct KeyringState {
 impl Keyring {
     /// With these alone.
     #[must_use]
-    pub fn new(used: Secrets) -> Keyring {
-        Keyring(Arc::new(Mutex::new(KeyringState { used, other: None, shows_other: false })))
+    pub fn new(used: Secrets) -> Self {
+        Self(Arc::new(Mutex::new(KeyringState { used, other: None, shows_other: false })))
     }
 
     /// What our roles are to have where our server leads.
@@ -41,15 +41,15 @@ impl Keyring {
     /// The same, and those before or after them.
     #[must_use]
     pub fn both(&self) -> (Secrets, Option<Secrets>) {
-        let ring = self.0.lock();
-        (ring.used.clone(), ring.other.clone())
+        let keyring = self.0.lock();
+        (keyring.used.clone(), keyring.other.clone())
     }
 
     /// What a leader is shown.
     #[must_use]
     pub fn shown(&self) -> Secrets {
-        let ring = self.0.lock();
-        ring.other.as_ref().filter(|_| ring.shows_other).unwrap_or(&ring.used).clone()
+        let keyring = self.0.lock();
+        keyring.other.as_ref().filter(|_| keyring.shows_other).unwrap_or(&keyring.used).clone()
     }
 
     /// Uses `used` from now on, also towards a leader.
@@ -70,12 +70,12 @@ mod tests {
     #[test]
     fn a_leader_is_shown_what_it_has() {
         let [one, two] = std::array::from_fn(|_| Secrets::generate().unwrap());
-        let ring = Keyring::new(one.clone());
-        ring.show_other(true);
-        assert_eq!(ring.shown(), one, "there is no other");
-        ring.replace(two.clone(), Some(one.clone()));
-        assert_eq!((ring.used(), ring.shown()), (two.clone(), two.clone()));
-        ring.show_other(true);
-        assert_eq!((ring.used(), ring.shown()), (two, one));
+        let keyring = Keyring::new(one.clone());
+        keyring.show_other(true);
+        assert_eq!(keyring.shown(), one, "there is no other");
+        keyring.replace(two.clone(), Some(one.clone()));
+        assert_eq!((keyring.used(), keyring.shown()), (two.clone(), two.clone()));
+        keyring.show_other(true);
+        assert_eq!((keyring.used(), keyring.shown()), (two, one));
     }
 }

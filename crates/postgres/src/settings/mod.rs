@@ -38,8 +38,8 @@ pub struct ConfigManager {
 }
 
 impl ConfigManager {
-    pub(crate) fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> ConfigManager {
-        ConfigManager {
+    pub(crate) fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Self {
+        Self {
             pg,
             pending,
             files: tokio::sync::Mutex::default(),
@@ -60,9 +60,9 @@ impl ConfigManager {
             return Ok(());
         }
         let (config, dir) = (self.pg.config(), self.pg.site.dir.clone());
-        let (differences, owner) = (self.pg.differences(), self.pg.site.run_as);
+        let (features, owner) = (self.pg.differences(), self.pg.site.run_as);
         // Without the floor of a start: PostgreSQL then says itself what waits for the next.
-        let changed = off_loop(move || config.install(&dir, differences, owner)).await?;
+        let changed = off_loop(move || config.install(&dir, features, owner)).await?;
         drop(held);
         self.access_owed.store(false, Ordering::Release);
         if changed || again {

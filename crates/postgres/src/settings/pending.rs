@@ -39,8 +39,8 @@ pub struct PendingRestart {
 }
 
 impl PendingRestart {
-    pub fn new(pg: Arc<Instance>) -> PendingRestart {
-        PendingRestart { pg, known: Mutex::default() }
+    pub fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, known: Mutex::default() }
     }
 
     /// A reload has begun: what waits may be different from now on.

@@ -57,14 +57,14 @@ pub struct Roles {
 }
 
 impl Roles {
-    pub(crate) fn new(pg: Arc<Instance>) -> Roles {
-        Roles { pg, turn: tokio::sync::Mutex::default(), written: Mutex::default() }
+    pub(crate) fn new(pg: Arc<Instance>) -> Self {
+        Self { pg, turn: tokio::sync::Mutex::default(), written: Mutex::default() }
     }
 
     /// Makes or refreshes the roles, without waiting for a standby; only on a server that was promoted.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn ensure_roles(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.write_roles(&self.pg.sql().await?).await
@@ -74,7 +74,7 @@ impl Roles {
     /// Returns whether it does.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn settle_roles(&self) -> Result<bool> {
         let _turn = self.turn.lock().await;
         let sql = self.pg.sql().await?;
@@ -112,7 +112,7 @@ impl Roles {
     /// Whose the superuser's password is.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn superuser(&self) -> Result<SuperuserStatus> {
         let sql = self.pg.sql().await?;
         let ours = made(self.pg.site.secrets.used().superuser, verifier(&sql, SUPERUSER).await?).await?;
@@ -127,7 +127,7 @@ impl Roles {
     /// there were.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn terminate_foreign_sessions(&self, members: &[MemberId], superusers: bool) -> Result<usize> {
         let slots: Vec<String> = members.iter().map(|m| literal(&m.slot_name())).collect();
         let end = format!(
@@ -141,7 +141,7 @@ impl Roles {
     /// Restores Tanist's objects if they differ from what was last written. Only for a primary.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn repair_objects(&self) -> Result<()> {
         let mut kept = self.pg.maintenance.lock().await;
         let sql = match kept.take().filter(|sql| !sql.is_closed()) {
@@ -195,7 +195,7 @@ impl Roles {
     /// already, and stays as it is.
     ///
     /// # Errors
-    /// `SqlConnection` and its kin.
+    /// `Sql` and its kin.
     pub async fn make_link_role(&self, role: &str, verifier: &str, renew: bool) -> Result<bool> {
         if !roles::is_of_a_link(role) {
             return Err(Error::BadAnswer(format!("'{role}' is no role of a link")));

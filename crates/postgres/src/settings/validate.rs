@@ -76,23 +76,23 @@ impl ConfigManager {
         let asked = ServerConfig { floor: StandbyMinimums::default(), ..asked };
         let now = self.pg.config();
         let changed = changed(&now.parameters, &asked.parameters);
-        let mut judgement = Validation::default();
+        let mut validation = Validation::default();
         let mut plain = BTreeMap::new();
         for name in &changed {
             match self.plain_value(&asked, name).await {
                 Ok(value) => drop(plain.insert(name.clone(), value)),
-                Err(why @ Error::BadParameter { .. }) => judgement.refused.push(why.to_string()),
+                Err(why @ Error::BadParameter { .. }) => validation.refused.push(why.to_string()),
                 Err(why) => return Err(why),
             }
         }
         let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
-        if !changed.is_empty() && judgement.refused.is_empty() {
+        if !changed.is_empty() && validation.refused.is_empty() {
             let why = try_to_start(&self.pg, &all).await?;
             let why = why.map(|why| format!("TAN0409: a server could not start with them: {why}"));
-            judgement.refused.extend(why);
+            validation.refused.extend(why);
         }
-        if !judgement.refused.is_empty() {
-            return Ok(judgement);
+        if !validation.refused.is_empty() {
+            return Ok(validation);
         }
         let libraries =
             OF_SESSIONS.iter().any(|(n, _)| changed.iter().any(|c| c == n) && all.contains_key(*n));
@@ -101,14 +101,14 @@ impl ConfigManager {
             Ok(sql) => sql,
             Err(why) if libraries || access => return Err(why),
             // Nothing waits for the restart of one that does not run.
-            Err(_) => return Ok(judgement),
+            Err(_) => return Ok(validation),
         };
         if libraries {
             let folder = sql.value("tell where its libraries are", LIBRARIES).await?;
-            judgement.refused.extend(missing_libraries(&all, &folder));
+            validation.refused.extend(missing_libraries(&all, &folder));
         }
         if access {
-            judgement.refused.extend(self.validate_access(&sql, &asked).await?);
+            validation.refused.extend(self.validate_access(&sql, &asked).await?);
         }
         // What waits already is no news, and waits all the same.
         for name in self.pending.known_pending().into_iter().filter(|name| !changed.contains(name)) {
@@ -119,8 +119,8 @@ impl ConfigManager {
         for (name, value) in LIMITS.iter().filter_map(|name| all.get_key_value(*name)) {
             plain.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        judgement.restart = waiting(&sql, &plain).await?;
-        Ok(judgement)
+        validation.restart = waiting(&sql, &plain).await?;
+        Ok(validation)
     }
 
     /// A parameter as PostgreSQL would show it in its own unit; empty for one that is as built, or
@@ -141,11 +141,11 @@ impl ConfigManager {
         self.access_owed.store(true, Ordering::Release);
         let (dir, owner) = (self.pg.site.dir.clone(), self.pg.site.run_as);
         let candidate = asked.clone();
-        let differences = self.pg.differences();
-        let texts = candidate.access(differences, owner).map(|(_, text)| text);
+        let features = self.pg.differences();
+        let texts = candidate.access(features, owner).map(|(_, text)| text);
         let put = {
             let dir = dir.clone();
-            off_loop(move || candidate.install_access(&dir, differences, owner)).await
+            off_loop(move || candidate.install_access(&dir, features, owner)).await
         };
         let read = async {
             put?;
@@ -155,11 +155,11 @@ impl ConfigManager {
         };
         let refused: Result<Vec<String>> = read.await;
         let now = self.pg.config();
-        off_loop(move || now.install_access(&dir, differences, owner)).await?;
+        off_loop(move || now.install_access(&dir, features, owner)).await?;
         self.access_owed.store(false, Ordering::Release);
         drop(held);
         // Somebody may have had the server reload just then.
-        self.reload_owed.store(true, Ordering::Release);
+        self.owe_reload();
         self.reload_if_owed().await?;
         refused
     }

@@ -36,9 +36,9 @@ pub async fn init_store<S: DuplexStream, F: Future<Output = Result<S>>>(
 ) -> Result<WitnessStore> {
     let name = upstream.me.to_string();
     let asking = async {
-        let mut leader =
-            ReplicationConnection::login(connect().await?, &upstream.secrets.shown().replication, &name, "")
-                .await?;
+        let stream = connect().await?;
+        let password = upstream.secrets.shown().replication;
+        let mut leader = ReplicationConnection::login(stream, &password, &name, "").await?;
         let system = leader.identify().await?;
         let origin = newest_origin(&mut leader, system).await?;
         let lineage = leaders_lineage(&mut leader, system).await?;

@@ -1,6 +1,6 @@
 //! Streams WAL from the leader to a witness, which keeps it without running a server (protocol (g)).
 //!
-//! The [`WalReceiver`] acts as a walreceiver: it has its own slot and name, writes to a [`wal::witness::Store`]
+//! The [`WalReceiver`] acts as a walreceiver: it has its own slot and name, writes to a [`wal::witness::WitnessStore`]
 //! and acknowledges what it has fsynced.
 
 mod init;

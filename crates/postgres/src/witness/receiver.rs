@@ -112,7 +112,7 @@ impl WalReceiver {
         end: Option<WalPosition>,
         upstream: WitnessUpstream,
         connect: impl Fn() -> F + Send + 'static,
-    ) -> Result<WalReceiver> {
+    ) -> Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let (give, back) = oneshot::channel();
         let (term, shared) = (upstream.term, Arc::new(SharedReceiverState::default()));
@@ -124,11 +124,11 @@ impl WalReceiver {
         let work = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             if let Ok(runtime) = runtime {
-                let mut job = ReceiverTask { store: &mut store, upstream, shared: &theirs };
+                let mut task = ReceiverTask { store: &mut store, upstream, shared: &theirs };
                 runtime.block_on(async {
                     tokio::select! {
                         _ = stopped => {}
-                        () = job.run(async || connect().await) => {}
+                        () = task.run(async || connect().await) => {}
                     }
                 });
             }
@@ -136,7 +136,7 @@ impl WalReceiver {
         };
         let spawned = std::thread::Builder::new().name("wal-receiver".to_string()).spawn(work);
         let thread = spawned.map_err(Error::file("start", "a thread"))?;
-        Ok(WalReceiver { term, shared, stop: Some(stop), back, thread })
+        Ok(Self { term, shared, stop: Some(stop), back, thread })
     }
 
     /// The term of the leader it receives from.
@@ -230,8 +230,8 @@ impl ReceiverTask<'_> {
         connect: &impl AsyncFn() -> Result<S>,
     ) -> Result<EndOfTimeline> {
         let name = self.upstream.me.to_string();
-        let differences = Version(self.store.origin().major.saturating_mul(10_000)).differences()?;
-        let options = walsender_options(differences).unwrap_or_default();
+        let features = Version(self.store.origin().major.saturating_mul(10_000)).differences()?;
+        let options = walsender_options(features).unwrap_or_default();
         let asking = async {
             let password = self.upstream.secrets.shown().replication;
             let mut leader =
@@ -247,12 +247,12 @@ impl ReceiverTask<'_> {
         let late = Error::Hung { what: "answer the WAL witness", limit: CONNECT_LIMIT };
         let (mut leader, system) = timeout(CONNECT_LIMIT, asking).await.map_err(|_| late)??;
         loop {
-            let leg = self.stream_start(&self.store.lineage(system.timeline)?)?;
+            let start = self.stream_start(&self.store.lineage(system.timeline)?)?;
             let slot = self.upstream.me.slot_name();
-            if !leader.start(&slot, leg.timeline, leg.at).await? {
-                return Ok(EndOfTimeline(format!("timeline {} has no WAL at {}", leg.timeline, leg.at)));
+            if !leader.start(&slot, start.timeline, start.at).await? {
+                return Ok(EndOfTimeline(format!("timeline {} has no WAL at {}", start.timeline, start.at)));
             }
-            self.stream(&mut leader, leg).await?;
+            self.stream(&mut leader, start).await?;
             leader.finish().await?;
         }
     }
@@ -297,13 +297,13 @@ impl ReceiverTask<'_> {
     async fn stream(
         &mut self,
         leader: &mut ReplicationConnection<impl DuplexStream>,
-        leg: StreamStart,
+        start: StreamStart,
     ) -> Result<()> {
-        let lineage = self.store.lineage(leg.timeline)?;
-        let (mut written, mut flushed) = (leg.at, leg.at);
+        let lineage = self.store.lineage(start.timeline)?;
+        let (mut written, mut flushed) = (start.at, start.at);
         let mut heard = Instant::now();
         let mut said = Instant::now();
-        self.shared.update(|s| (s.lineage, s.flushed) = (lineage, leg.at));
+        self.shared.update(|s| (s.lineage, s.flushed) = (lineage, start.at));
         leader.acknowledge(flushed, true).await?;
         loop {
             let wait = STATUS.saturating_sub(said.elapsed());
@@ -315,7 +315,7 @@ impl ReceiverTask<'_> {
                     if at != written {
                         return Err(Error::BadAnswer(format!("WAL at {at} came where {written} was due")));
                     }
-                    self.store.write(leg.timeline, at, &bytes)?;
+                    self.store.write(start.timeline, at, &bytes)?;
                     written = Lsn(written.0 + bytes.len() as u64);
                 }
                 Ok(Err(why)) => return Err(why),
@@ -325,7 +325,7 @@ impl ReceiverTask<'_> {
                 Err(_) => {
                     leader.acknowledge(flushed, true).await?;
                     said = Instant::now();
-                    self.prune_wal(leg.timeline)?;
+                    self.prune_wal(start.timeline)?;
                     continue;
                 }
             }
@@ -388,11 +388,11 @@ mod tests {
         let ancestors = vec![branch(2, at(5, 100)), branch(3, at(5, 400)), branch(4, at(8, 0))];
         let leader = Lineage { ancestors, timeline: Timeline(5) };
         let after = |t, end| stream_start_after(Timeline(t), end, &leader, &form);
-        let leg = |t, at| StreamStart { timeline: Timeline(t), at };
-        assert_eq!(after(2, at(3, 9)), leg(2, at(3, 9)));
-        assert_eq!(after(2, at(5, 50)), leg(4, at(5, 0)), "left in this segment, and so was 3");
-        assert_eq!(after(4, at(7, 1)), leg(4, at(7, 1)));
-        assert_eq!(after(4, at(8, 0)), leg(5, at(8, 0)));
-        assert_eq!(after(5, at(9, 5)), leg(5, at(9, 5)));
+        let start = |t, at| StreamStart { timeline: Timeline(t), at };
+        assert_eq!(after(2, at(3, 9)), start(2, at(3, 9)));
+        assert_eq!(after(2, at(5, 50)), start(4, at(5, 0)), "left in this segment, and so was 3");
+        assert_eq!(after(4, at(7, 1)), start(4, at(7, 1)));
+        assert_eq!(after(4, at(8, 0)), start(5, at(8, 0)));
+        assert_eq!(after(5, at(9, 5)), start(5, at(9, 5)));
     }
 }

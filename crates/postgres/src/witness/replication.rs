@@ -82,12 +82,7 @@ impl<S: DuplexStream> ReplicationConnection<S> {
     ///
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
-    pub async fn login(
-        stream: S,
-        password: &Password,
-        name: &str,
-        options: &str,
-    ) -> Result<ReplicationConnection<S>> {
+    pub async fn login(stream: S, password: &Password, name: &str, options: &str) -> Result<Self> {
         let parameters = [
             ("user", REPLICATION),
             ("replication", "true"),
@@ -95,7 +90,7 @@ impl<S: DuplexStream> ReplicationConnection<S> {
             ("client_encoding", "UTF8"),
             ("options", options),
         ];
-        ReplicationConnection::login_with(stream, password, parameters).await
+        Self::login_with(stream, password, parameters).await
     }
 
     /// Logs in with other parameters, to see whether that can be done.
@@ -106,8 +101,8 @@ impl<S: DuplexStream> ReplicationConnection<S> {
         stream: S,
         password: &Password,
         parameters: [(&str, &str); N],
-    ) -> Result<ReplicationConnection<S>> {
-        let mut it = ReplicationConnection { stream, input: BytesMut::with_capacity(READ_BYTES) };
+    ) -> Result<Self> {
+        let mut it = Self { stream, input: BytesMut::with_capacity(READ_BYTES) };
         it.send_message(|out| frontend::startup_message(parameters, out)).await?;
         let mut scram: Option<ScramSha256> = None;
         for _ in 0..LOGIN_MESSAGES_MAX {

@@ -36,11 +36,11 @@ impl Prober {
             return ProbeResult { server: self.starting(postmaster_pid), ..ProbeResult::default() };
         }
         let last = last.unwrap_or_default();
-        let differences = self.pg.differences();
+        let features = self.pg.differences();
         // Without a file descriptor the file tells nothing, and only a promotion puts a rule in force.
         let unreadable =
-            durable::read_if_there(&self.pg.site.dir.conf(upstream::standby_file(differences))).is_err();
-        let promoted = upstream::is_promoted(&self.pg.site.dir, differences)
+            durable::read_if_there(&self.pg.site.dir.conf(upstream::standby_file(features))).is_err();
+        let promoted = upstream::is_promoted(&self.pg.site.dir, features)
             || (unreadable && self.parts.sync.rule_in_force().is_some());
         let mut server = if last.state == ServerState::Primary {
             last
