@@ -62,16 +62,16 @@ pub(crate) async fn observe(me: NodeId, store: Store, shared: Arc<SharedSnapshot
 
 impl Observer {
     async fn run(self: Arc<Self>) {
-        let (mut tasks, mut clocks) = (BTreeMap::new(), ObserverTimers::default());
+        let (mut tasks, mut timers) = (BTreeMap::new(), ObserverTimers::default());
         let (mut stepping, mut waiting) = (None::<JoinHandle<()>>, None);
         let mut turned = Instant::now();
         loop {
             sleep(TURN).await;
             let snapshot = self.shared.aged();
-            let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) else { continue };
-            self.keep_tasks(&panel, &mut tasks);
-            let ages = clocks.read(&panel);
-            let decided = decide(&panel, &self.me, ages);
+            let Some(observers) = Observers::of(&snapshot.state, &snapshot.reports) else { continue };
+            self.keep_tasks(&observers, &mut tasks);
+            let ages = timers.read(&observers);
+            let decided = decide(&observers, &self.me, ages);
             let waited = std::mem::replace(&mut waiting, decided.clone().err());
             if let Some(why) = waiting.as_ref().filter(|_| waited != waiting) {
                 tracing::warn!("waits {why}");
@@ -80,18 +80,18 @@ impl Observer {
             let sightings =
                 self.watches.lock().iter_mut().map(|(name, w)| (name.clone(), w.sighting(passed))).collect();
             self.shared.observe(
-                FleetObservation { term: panel.state.ctl.term, sightings, waiting: waiting.clone() },
+                FleetObservation { term: observers.state.ctl.term, sightings, waiting: waiting.clone() },
                 ages,
             );
-            let step = decided.ok().flatten().or_else(|| self.survey(&panel));
+            let step = decided.ok().flatten().or_else(|| self.survey(&observers));
             if let Some(step) = step.filter(|_| stepping.as_ref().is_none_or(JoinHandle::is_finished)) {
                 stepping = Some(tokio::spawn(self.clone().take(snapshot.state.revision, step)));
             }
         }
     }
 
-    fn keep_tasks(self: &Arc<Self>, panel: &Observers<'_>, tasks: &mut BTreeMap<NodeId, JoinSet<()>>) {
-        let all = &panel.fleet.instances;
+    fn keep_tasks(self: &Arc<Self>, observers: &Observers<'_>, tasks: &mut BTreeMap<NodeId, JoinSet<()>>) {
+        let all = &observers.fleet.instances;
         tasks.retain(|name, _| all.contains_key(name));
         self.watches.lock().retain(|name, _| all.contains_key(name));
         for name in all.keys() {
@@ -107,11 +107,11 @@ impl Observer {
     }
 
     /// By one observer: two whose descriptions are of different ages would undo each other's.
-    fn survey(&self, panel: &Observers<'_>) -> Option<FleetChange> {
-        let primary = &panel.fleet.primary;
-        reconcile::is_ours(panel, &self.me, primary).then(|| {
+    fn survey(&self, observers: &Observers<'_>) -> Option<FleetChange> {
+        let primary = &observers.fleet.primary;
+        reconcile::is_ours(observers, &self.me, primary).then(|| {
             let listed = self.watch(primary, |w| w.listed.clone());
-            reconcile::survey(panel, &self.described(), &listed)
+            reconcile::survey(observers, &self.described(), &listed)
         })?
     }
 
@@ -148,8 +148,8 @@ struct ObserverTimers {
 }
 
 impl ObserverTimers {
-    fn read(&mut self, panel: &Observers<'_>) -> Ages {
-        let (ctl, fleet) = (&panel.state.ctl, panel.fleet);
+    fn read(&mut self, observers: &Observers<'_>) -> Ages {
+        let (ctl, fleet) = (&observers.state.ctl, observers.fleet);
         let closed = age(&mut self.closed, (fleet.opened, ctl.phase == Phase::Open));
         Ages {
             closed: if ctl.phase == Phase::Open { 0 } else { closed },

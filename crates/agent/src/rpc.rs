@@ -76,7 +76,7 @@ pub enum PeerCall {
 pub enum SecretsCall {
     /// What it knows: a `SecretsState`.
     Standing,
-    /// Whose the superuser's password is: a `Superuser`.
+    /// Whose the superuser's password is: a `SuperuserStatus`.
     Superuser,
     /// Offer a set that it has to another member, if that one is as it was `seen`: `true`.
     Hand {
@@ -111,7 +111,7 @@ pub enum StandbyCall {
     Lack,
     /// Keep this password of a link: `true`.
     Keep(String),
-    /// Look at this source now, with this password: a `Look`.
+    /// Look at this source now, with this password: a `SourceProbe`.
     Look(Box<Source>, String),
     /// Of the leader: whether it made the role of a link.
     Role {
@@ -127,7 +127,7 @@ pub enum StandbyCall {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StorageCall {
-    /// How far the WAL is known to be archived: a `postgres::Archived`, or `null`.
+    /// How far the WAL is known to be archived: a `postgres::ArchivePosition`, or `null`.
     Archived,
     /// Why a new copy of the database could not be stored, with the error code; or `null`.
     CheckCopy {
@@ -136,7 +136,7 @@ pub enum StorageCall {
         /// The old copy may be deleted first.
         may_discard: bool,
     },
-    /// Of the primary: a `postgres::unlogged::Unlogged`.
+    /// Of the primary: a `postgres::unlogged::UnloggedReport`.
     UnloggedTables,
 }
 

@@ -51,8 +51,6 @@ pub const SNAPSHOT_EVERY: Duration = Duration::from_millis(50);
 pub struct Channels {
     /// From probes, actions and submissions.
     pub events: mpsc::UnboundedReceiver<ControllerEvent>,
-    /// To the same, for submissions made here.
-    pub events_tx: mpsc::UnboundedSender<ControllerEvent>,
     pub state: watch::Receiver<Arc<ClusterState>>,
     /// Asks for a look at the leader's PostgreSQL.
     pub look: Arc<Notify>,
@@ -84,8 +82,8 @@ pub struct Agent {
 impl Agent {
     /// An agent with everything it needs.
     #[must_use]
-    pub fn new(controller: Controller, context: ActionContext) -> Agent {
-        Agent {
+    pub fn new(controller: Controller, context: ActionContext) -> Self {
+        Self {
             controller,
             executor: Executor::new(context.clone()),
             me: context.view.me(),
@@ -171,7 +169,7 @@ impl Agent {
             if let Err(why) = block_in_place(|| self.context.durable_state.persist(|v| v.member = Some(id))) {
                 tracing::error!(%why, "our seat can't be written down");
             }
-            self.step(ControllerEvent::Vows(Box::new(self.context.durable_state.current())), channels);
+            self.step(self.context.election_state_event(), channels);
         }
         ControllerEvent::State(state)
     }
@@ -181,7 +179,7 @@ impl Agent {
             let state = self.context.view.state();
             if state.ctl.leader.as_ref() == Some(&report.member) {
                 self.led = clock::now();
-                // One that hears nobody yet is not counted as heard (`InstanceWatch::on_leader_report`): should it fall silent
+                // One that hears nobody yet is not counted as heard (`on_leader_report`): should it fall silent
                 // again, what its server said meanwhile is all that speaks for it.
                 if report.hears.contains_key(&self.me) || report.up_ms >= state.settings.timing.suspicion_ms {
                     self.assured = self.led;
@@ -195,9 +193,7 @@ impl Agent {
     fn carry_out(&mut self, effects: Effects, channels: &Channels) {
         if let Some(term) = effects.promise {
             match block_in_place(|| self.context.durable_state.persist(|v| v.promise = v.promise.max(term))) {
-                Ok(()) => {
-                    self.step(ControllerEvent::Vows(Box::new(self.context.durable_state.current())), channels)
-                }
+                Ok(()) => self.step(self.context.election_state_event(), channels),
                 Err(why) => tracing::error!(%why, "a promise can't be written down"),
             }
         }
@@ -206,7 +202,7 @@ impl Agent {
             self.executor.begin(action);
         }
         if let Some(change) = effects.submit {
-            self.submit(change, channels);
+            self.submit(change);
         }
         for lease in effects.leases {
             self.context.routing.give(lease);
@@ -217,8 +213,8 @@ impl Agent {
         }
     }
 
-    fn submit(&self, change: Change, channels: &Channels) {
-        let (store, events) = (self.context.store.clone(), channels.events_tx.clone());
+    fn submit(&self, change: Change) {
+        let (store, events) = (self.context.store.clone(), self.context.events.clone());
         let command = Command { at_ms: clock::unix_ms(), by: self.me.clone(), change };
         tokio::spawn(async move {
             let answer = tokio::time::timeout(SUBMIT_LIMIT, store.submit(command.clone())).await;

@@ -89,7 +89,7 @@ pub(crate) struct StandbyCluster {
 impl StandbyCluster {
     /// The answer to a member's question.
     pub async fn answer(self, from: NodeId, asked: StandbyCall) -> Result<Value, String> {
-        let (state, local) = (self.shared.snapshot().state.clone(), &self.local);
+        let (state, local) = (self.shared.state(), &self.local);
         let member =
             state.members.get(&from).filter(|m| m.has_membership()).ok_or("the asker is no member")?;
         let text = |e: postgres::Error| e.to_string();
@@ -134,7 +134,7 @@ impl StandbyCluster {
             if self.kind == Kind::Data {
                 tokio::select! {
                     look = probe_in_phase(&self.local, follows, proxy.take()) => {
-                        proxy = look.as_ref().ok().map(|sight| sight.address.clone());
+                        proxy = look.as_ref().ok().map(|server| server.address.clone());
                         let _ = events.send(ControllerEvent::Looked(state.ctl.term, Box::new(look)));
                     }
                     _ = agreed.wait_for(|s| s.ctl.term != state.ctl.term || s.standby().is_none()) => {}
@@ -184,9 +184,9 @@ async fn probe_again(local: &Arc<LocalServer>, source: &Source, before: Option<S
     let access =
         local.sources.access("source-look", source, &password(local, source)?).map_err(|e| e.to_string())?;
     if let Some(proxy) = before.filter(|address| source.proxies.contains(address))
-        && let Ok(sight) = probe_at(local, &access, source.sysid, &proxy).await
+        && let Ok(server) = probe_at(local, &access, source.sysid, &proxy).await
     {
-        return Ok(sight);
+        return Ok(server);
     }
     probe_all(local, &access, source).await
 }
@@ -201,7 +201,9 @@ async fn probe_all(local: &Arc<LocalServer>, access: &SourceCredentials, source:
     }
     while let Some(look) = asked.join_next().await {
         match look.map_err(|e| e.to_string())? {
-            (Ok(sight), _) if sight.primary && source.proxies.contains(&sight.address) => return Ok(sight),
+            (Ok(server), _) if server.primary && source.proxies.contains(&server.address) => {
+                return Ok(server);
+            }
             (look, address) => drop(looks.insert(address, look)),
         }
     }
@@ -215,8 +217,8 @@ pub(crate) async fn probe_at(
     address: &str,
 ) -> SourceProbe {
     match local.sources.probe_source(access, address).await {
-        Ok(sight) if sight.sysid == sysid => Ok(sight),
-        Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),
+        Ok(server) if server.sysid == sysid => Ok(server),
+        Ok(server) => Err(format!("{address} has another database, with system identifier {}", server.sysid)),
         Err(postgres::Error::ProgramFailed { why, .. }) => {
             let line = why.split("; ").find(|line| line.contains("FATAL")).or(why.split("; ").next());
             Err(line.unwrap_or_default().trim_start_matches("psql: error: ").to_string())

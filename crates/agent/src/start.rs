@@ -73,7 +73,7 @@ pub async fn run(
 ) -> Result<(), StartError> {
     let identity = own_identity(&config)?;
     let secret_store = Arc::new(SecretStore::open(&config)?);
-    let wal = wal_witness(&config, &identity, &secret_store.keyring)?;
+    let wal = wal_witness(&config, &identity, &secret_store.keyring);
     let (guard, news) = Guard::connect(&guard_socket(&config)).await?;
     let local = Arc::new(local_server(&config, guard, &secret_store.keyring)?);
     let (guard_tx, guard_rx) = watch::channel(None);
@@ -86,16 +86,16 @@ pub async fn run(
     let (events_tx, events) = mpsc::unbounded_channel();
     let shared = Arc::new(SharedSnapshot::default());
     shared.set_subscribers(subscribers.clone());
-    let (store, wire, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
+    let (store, inbox, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
     let dispatcher =
         dispatcher(&config, (identity, secret_store), &local, &peers, &shared, &runtime, check_proxy);
-    spawn_sync_tasks(&config, &dispatcher, &peers, (&store, &shared));
+    spawn_sync_tasks(&dispatcher, &store);
     runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events_tx.clone()));
     stamp::watch(&config, &local, (&store, &shared), &events_tx, &runtime);
     let (known, asked) = ((store.clone(), shared.clone()), dispatcher.clone());
-    tokio::spawn(listener::to_peers(incoming, wire, known, config.clone(), asked, events_tx.clone()));
-    spawn_membership_tasks(&config, &peers, (&store, &shared), &local, &runtime);
+    tokio::spawn(listener::to_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
+    spawn_membership_tasks(&dispatcher, &store);
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
     let guard = local.site().guard.clone();
     let handler = ShutdownHandler::new(&config.name, &guard, &store, &peers, &shared);
@@ -124,7 +124,7 @@ pub async fn run(
         vips: VipLeaseSender::begin(&config, &guard),
         store: store.clone(),
         view,
-        events: events_tx.clone(),
+        events: events_tx,
         runtime,
     };
     let agent = Agent::new(Controller::new(facts(&config, &context.durable_state)), context);
@@ -132,7 +132,7 @@ pub async fn run(
     // What is agreed at the start is news as well: nothing may follow it, as where a store was
     // founded anew or its log is folded.
     state.mark_changed();
-    agent.run(Channels { events, events_tx, state, look, again, read, asks, guard: guard_tx }).await;
+    agent.run(Channels { events, state, look, again, read, asks, guard: guard_tx }).await;
     match store.health().unfit {
         Some(why) => Err(leave_cluster(&config, &guard, &store, why).await),
         None => Ok(()),
@@ -178,13 +178,9 @@ fn dispatcher(
 }
 
 /// Starts the tasks that keep certificates, passwords, settings and slots up to date.
-fn spawn_sync_tasks(
-    config: &HostConfig,
-    dispatcher: &Dispatcher,
-    peers: &Peers,
-    (store, shared): (&Store, &Arc<SharedSnapshot>),
-) {
+fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
     let Dispatcher { local, certificates, secrets, runtime, .. } = dispatcher;
+    let CertificateManager { config, peers, shared, .. } = &**certificates;
     runtime.spawn(certificates.clone().keep());
     runtime.spawn(secrets.clone().keep());
     if config.kind == Kind::Data {
@@ -196,13 +192,9 @@ fn spawn_sync_tasks(
 }
 
 /// Starts the tasks that admit hosts, follow the membership, observe RDS and export incidents and traces.
-fn spawn_membership_tasks(
-    config: &HostConfig,
-    peers: &Peers,
-    (store, shared): (&Store, &Arc<SharedSnapshot>),
-    local: &Arc<LocalServer>,
-    runtime: &Handle,
-) {
+fn spawn_membership_tasks(dispatcher: &Dispatcher, store: &Store) {
+    let Dispatcher { local, certificates, runtime, .. } = dispatcher;
+    let CertificateManager { config, peers, shared, .. } = &**certificates;
     if let Some(guests) = peers.take_join_requests() {
         tokio::spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone()));
     }
@@ -232,17 +224,10 @@ fn watch_server(
     DiskWatch::begin(config.data_dir.clone(), view.clone())
 }
 
-fn wal_witness(
-    config: &HostConfig,
-    identity: &Identity,
-    secrets: &Keyring,
-) -> Result<Option<Arc<WalWitness>>, StartError> {
-    if config.kind != Kind::WalWitness {
-        return Ok(None);
-    }
+fn wal_witness(config: &HostConfig, identity: &Identity, secrets: &Keyring) -> Option<Arc<WalWitness>> {
     let bytes_max = config.wal_max_mb.saturating_mul(1 << 20);
-    let local = WalWitness::new(wal_dir(config), identity.clone(), secrets.clone(), bytes_max);
-    Ok(Some(Arc::new(local)))
+    (config.kind == Kind::WalWitness)
+        .then(|| Arc::new(WalWitness::new(wal_dir(config), identity.clone(), secrets.clone(), bytes_max)))
 }
 
 fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<LocalServer, StartError> {

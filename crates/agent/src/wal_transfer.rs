@@ -100,7 +100,7 @@ pub async fn fetch(
     progress: impl Fn(Lsn),
 ) -> postgres::Result<()> {
     let site = local.site();
-    let mut stage = StagedWal::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
+    let mut staged = StagedWal::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: range.timeline };
     let (WalResponse::Histories(histories), _) = ask(peers, address, range, WalRequest::Histories).await?
     else {
@@ -111,23 +111,23 @@ pub async fn fetch(
             lineage = history::parse(timeline, &text)?;
         }
         if timeline > ours {
-            stage.put_history(timeline, text)?;
+            staged.put_history(timeline, text)?;
         }
     }
-    let mut at = stage.first();
+    let mut at = staged.first();
     // Each turn brings at least a byte, or is the last.
     while at < range.to {
         let bytes_max = u32::try_from(range.to.bytes_past(at)).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX);
         let request = WalRequest::Bytes { timeline: range.timeline, at, bytes_max };
         match ask(peers, address, range, request).await? {
             (WalResponse::Bytes { timeline, at: start }, bytes) if start == at => {
-                at = stage.put(&WalChunk { timeline, at, bytes: bytes.to_vec() })?;
+                at = staged.put(&WalChunk { timeline, at, bytes: bytes.to_vec() })?;
                 progress(at);
             }
             _ => return Err(unasked()),
         }
     }
-    local.lifecycle.put_in_place(stage, lineage, range.to).await
+    local.lifecycle.put_in_place(staged, lineage, range.to).await
 }
 
 async fn ask(

@@ -76,16 +76,16 @@ impl ActionContext {
 
     /// Where the archive does not help, the standby is stranded and copied anew, as without one.
     pub(crate) async fn catch_up(&self, term: Term, address: &str) {
-        let order = self.copy_order(address);
+        let params = self.copy_order(address);
         // Read after the timeline, which is then known to be that of the term that we have promised.
         if self.view.state().ctl.term != term {
             return;
         }
-        self.catch_up_from_archive(term, order).await;
+        self.catch_up_from_archive(term, params).await;
     }
 
-    pub(crate) async fn catch_up_from_archive(&self, term: Term, order: CloneParams<'_>) {
-        if let Err(why) = self.local.rebuilder.catch_up(term, order, |p| self.report_progress(p)).await {
+    pub(crate) async fn catch_up_from_archive(&self, term: Term, params: CloneParams<'_>) {
+        if let Err(why) = self.local.rebuilder.catch_up(term, params, |p| self.report_progress(p)).await {
             tracing::warn!(%why, "the standby could not catch up from the WAL archive");
         }
     }

@@ -65,8 +65,8 @@ impl ActionContext {
         self.send_event(ControllerEvent::Progress(Some(progress)));
     }
 
-    pub(crate) fn report_election_state(&self) {
-        self.send_event(ControllerEvent::Vows(Box::new(self.durable_state.current())));
+    pub(crate) fn election_state_event(&self) -> ControllerEvent {
+        ControllerEvent::Vows(Box::new(self.durable_state.current()))
     }
 
     /// The mark is on disk before `work` changes the first byte: a directory that was left half made is
@@ -80,7 +80,7 @@ impl ActionContext {
     ) -> Result<()> {
         let before = self.durable_state.current().rebuilding;
         self.persist(|v| v.rebuilding = Some(how))?;
-        self.report_election_state();
+        self.send_event(self.election_state_event());
         match work.await {
             Ok(sysid) => self.persist(|v| (v.rebuilding, v.sysid) = (None, sysid)),
             Err(why) if harmless(&why) => self.persist(|v| v.rebuilding = before).and(Err(why)),
@@ -90,11 +90,11 @@ impl ActionContext {
 
     /// Attaching is itself a promise: to that term, and to having attached (O-8).
     pub(crate) fn promise_to_follow(&self, term: Term) -> Result<()> {
-        let vows = self.durable_state.current();
-        if vows.promise > term {
+        let current = self.durable_state.current();
+        if current.promise > term {
             return Err(cancelled_error("a later term is promised"));
         }
-        if vows.promise < term || vows.attached < term {
+        if current.promise < term || current.attached < term {
             self.persist(|v| {
                 v.promise = v.promise.max(term);
                 v.attached = v.attached.max(term);

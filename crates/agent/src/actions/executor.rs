@@ -49,10 +49,10 @@ pub struct Executor {
 impl Executor {
     /// Nothing under way. Starts the task that tracks the WAL archive.
     #[must_use]
-    pub fn new(context: ActionContext) -> Executor {
+    pub fn new(context: ActionContext) -> Self {
         let ActionContext { runtime, local, shared, view, .. } = &context;
         runtime.spawn(keep_position(local.clone(), shared.clone(), view.me()));
-        Executor { context, running: None }
+        Self { context, running: None }
     }
 
     /// Begins `action`, breaking off what runs.
@@ -71,24 +71,22 @@ impl Executor {
             if failover::retry::is_rebuild(&action) {
                 context.local.failures.note_rebuild(outcome.as_ref().err());
             }
-            let setback = |e: Error| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
-            context.report_outcome(action, outcome.map_err(setback)).await;
+            let to_error = |e: Error| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
+            context.report_outcome(action, outcome.map_err(to_error)).await;
         }));
     }
 }
 
 impl ActionContext {
     async fn report_outcome(&self, action: Action, outcome: std::result::Result<ActionOutcome, ActionError>) {
-        self.report_election_state();
+        self.send_event(self.election_state_event());
         match &self.wal {
             Some(wal) => self.send_event(ControllerEvent::Probed(Box::new(wal.probe().await.0), None)),
             None => {
                 let deliver = |probe| {
                     let probe = self.view.name_upstream(probe);
-                    self.send_event(ControllerEvent::Probed(
-                        Box::new(probe.server),
-                        probe.leading.map(Box::new),
-                    ));
+                    let leading = probe.leading.map(Box::new);
+                    self.send_event(ControllerEvent::Probed(Box::new(probe.server), leading));
                 };
                 self.local.prober.probe_in_order(deliver).await;
             }
@@ -278,7 +276,7 @@ impl ActionContext {
             v.promise = v.promise.max(term);
             v.last_rule_seen = Some((term, *sub, rule.clone()));
         })?;
-        let order = PromoteParams { timeline: *timeline, rule: rule.clone() };
+        let params = PromoteParams { timeline: *timeline, rule: rule.clone() };
         let (durable_state, store, me) = (self.durable_state.clone(), self.store.clone(), self.view.me());
         let local = self.local.clone();
         let validate = move |next_xid: u64| async move {
@@ -294,7 +292,7 @@ impl ActionContext {
             let until = began + failover::fencing::first_reach(&state);
             Ok(local.site().guard.arm(Some(clock::boot_ms(until))).await?)
         };
-        self.local.promoter.promote(order, validate).await
+        self.local.promoter.promote(params, validate).await
     }
 
     /// Asks the operator's hook. One that refuses has us resign, which lets others be elected. Where

@@ -39,16 +39,16 @@ enum HookRole {
 }
 
 impl HookRole {
-    fn of(state: &ClusterState, me: &NodeId) -> HookRole {
+    fn of(state: &ClusterState, me: &NodeId) -> Self {
         let leads = state.ctl.phase == Phase::Open && state.is_led_by(me);
-        if leads { HookRole::Primary } else { HookRole::Replica }
+        if leads { Self::Primary } else { Self::Replica }
     }
 }
 
 impl HookRunner {
     /// Those of this host, which are told of each role from now on.
     #[must_use]
-    pub fn begin(config: &HostConfig, store: &Store) -> HookRunner {
+    pub fn begin(config: &HostConfig, store: &Store) -> Self {
         let port = config.postgres.as_ref().map_or(0, |p| p.port);
         let fixed = Arc::new([
             ("TANIST_CLUSTER", config.cluster.clone().into()),
@@ -56,7 +56,7 @@ impl HookRunner {
             ("PGDATA", pgdata(config).into()),
             ("PGPORT", port.to_string().into()),
         ]);
-        let hooks = HookRunner { config: config.hooks.clone(), me: config.name.clone(), fixed };
+        let hooks = Self { config: config.hooks.clone(), me: config.name.clone(), fixed };
         tokio::spawn(hooks.clone().follow(store.clone()));
         hooks
     }

@@ -70,8 +70,8 @@ pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
 
 impl RoutePublisher {
     #[must_use]
-    pub fn new(view: ClusterView, shared: Arc<SharedSnapshot>, subscribers: Subscribers) -> RoutePublisher {
-        RoutePublisher { view, shared, subscribers, published: Mutex::default() }
+    pub fn new(view: ClusterView, shared: Arc<SharedSnapshot>, subscribers: Subscribers) -> Self {
+        Self { view, shared, subscribers, published: Mutex::default() }
     }
 
     /// Tells what is agreed now, and what everybody last said.

@@ -49,7 +49,7 @@ impl ShutdownHandler {
         shared: &Arc<SharedSnapshot>,
     ) -> Self {
         let (me, guard, store) = (me.clone(), guard.clone(), store.clone());
-        ShutdownHandler { me, guard, store, peers: peers.clone(), shared: shared.clone() }
+        Self { me, guard, store, peers: peers.clone(), shared: shared.clone() }
     }
 
     /// Takes `Stopping` out of the guard's events. Any other event triggers a probe through `probe`.
@@ -88,8 +88,8 @@ impl ShutdownHandler {
         let (mut shutdown, mut served) = (Shutdown::default(), Instant::now());
         loop {
             let snapshot = self.shared.aged();
-            let scene = snapshot.forecast_input();
-            let step = shutdown.step(scene, &self.me, clock::now(), clock::unix_ms());
+            let input = snapshot.forecast_input();
+            let step = shutdown.step(input, &self.me, clock::now(), clock::unix_ms());
             let status = snapshot.status();
             if status.writable || status.source.is_some() || !matches!(step, ShutdownStep::Stop(_)) {
                 served = Instant::now();

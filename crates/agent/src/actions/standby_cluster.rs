@@ -11,7 +11,7 @@ use super::context::ActionContext;
 use crate::standby_cluster::{password, probe_at};
 
 impl ActionContext {
-    pub(crate) async fn track(&self, term: Term, address: &str, deed: FollowAction) -> Result<()> {
+    pub(crate) async fn track(&self, term: Term, address: &str, action: FollowAction) -> Result<()> {
         let state = self.view.state();
         let follows = state.standby().filter(|_| state.ctl.term == term);
         let source = &follows.ok_or_else(|| Error::CalledOff("the term has ended".into()))?.source;
@@ -19,7 +19,7 @@ impl ActionContext {
         let access = self.local.sources.access("source", source, &password)?;
         self.local.sources.set_access(Some(access.clone()));
         self.promise_to_follow(term)?;
-        match deed {
+        match action {
             FollowAction::Stream => self.stream(term, &access, address).await,
             FollowAction::Restart => {
                 self.local.lifecycle.stop_and_cut_off().await?;
@@ -46,9 +46,9 @@ impl ActionContext {
         probe_at(&self.local, access, self.view.state().sysid, address).await.map_err(Error::CalledOff)
     }
 
-    fn order<'a>(&'a self, address: &'a str, sight: Option<SourceServer>) -> CloneParams<'a> {
+    fn order<'a>(&'a self, address: &'a str, server: Option<SourceServer>) -> CloneParams<'a> {
         CloneParams {
-            timeline: sight.map_or(Timeline(0), |s| s.lineage.timeline),
+            timeline: server.map_or(Timeline(0), |s| s.lineage.timeline),
             ..self.copy_order(address)
         }
     }

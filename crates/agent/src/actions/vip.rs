@@ -32,14 +32,14 @@ pub struct VipLeaseSender {
 impl VipLeaseSender {
     /// As the host's configuration has them; most have none.
     #[must_use]
-    pub fn begin(config: &HostConfig, guard: &Guard) -> VipLeaseSender {
+    pub fn begin(config: &HostConfig, guard: &Guard) -> Self {
         let all: Arc<[IpAddr]> =
             config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.0.addr())).collect();
         let hold = watch::Sender::new(None);
         if !all.is_empty() {
             tokio::spawn(renew_lease(guard.clone(), hold.subscribe()));
         }
-        VipLeaseSender { all, hold }
+        Self { all, hold }
     }
 
     #[must_use]

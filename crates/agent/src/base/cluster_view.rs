@@ -17,8 +17,8 @@ pub struct ClusterView {
 
 impl ClusterView {
     #[must_use]
-    pub fn new(me: NodeId) -> ClusterView {
-        ClusterView { me, state: Arc::default() }
+    pub fn new(me: NodeId) -> Self {
+        Self { me, state: Arc::default() }
     }
 
     #[must_use]

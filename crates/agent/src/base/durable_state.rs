@@ -25,14 +25,14 @@ impl DurableState {
     ///
     /// # Errors
     /// As `StateFile::open`.
-    pub fn open(path: &Path) -> Result<DurableState, DurableStateError> {
-        Ok(DurableState(Mutex::new(StateFile::open(path)?)))
+    pub fn open(path: &Path) -> Result<Self, DurableStateError> {
+        Ok(Self(Mutex::new(StateFile::open(path)?)))
     }
 
     /// What is promised, on disk.
     #[must_use]
     pub fn current(&self) -> ElectionState {
-        self.0.lock().vows.clone()
+        self.0.lock().state.clone()
     }
 
     /// Changes the promises; returns once that is on disk.
@@ -41,12 +41,12 @@ impl DurableState {
     /// As `StateFile::write`; nothing is then promised anew.
     pub fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<(), DurableStateError> {
         let mut file = self.0.lock();
-        let mut vows = file.vows.clone();
-        change(&mut vows);
-        if vows == file.vows {
+        let mut state = file.state.clone();
+        change(&mut state);
+        if state == file.state {
             return Ok(());
         }
-        file.write(vows)
+        file.write(state)
     }
 }
 
@@ -61,7 +61,7 @@ struct StateFile {
     path: PathBuf,
     file: File,
     seq: u64,
-    vows: ElectionState,
+    state: ElectionState,
 }
 
 /// What may go wrong with the file.
@@ -98,7 +98,7 @@ impl StateFile {
     ///
     /// # Errors
     /// `Io`, `Damaged` when neither slot can be trusted, or `Foreign`.
-    pub fn open(path: &Path) -> Result<StateFile, DurableStateError> {
+    pub fn open(path: &Path) -> Result<Self, DurableStateError> {
         let io = |source| DurableStateError::Io { path: path.to_owned(), source };
         let fresh = !path.exists();
         let mut options = OpenOptions::new();
@@ -106,7 +106,7 @@ impl StateFile {
         let file = options.open(path).map_err(io)?;
         if fresh || file.metadata().map_err(io)?.len() == 0 {
             file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0).map_err(io)?;
-            let mut made = StateFile { path: path.to_owned(), file, seq: 0, vows: ElectionState::default() };
+            let mut made = Self { path: path.to_owned(), file, seq: 0, state: ElectionState::default() };
             made.write(ElectionState::default())?;
             path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all()).map_err(io)?;
             return Ok(made);
@@ -116,24 +116,24 @@ impl StateFile {
         // Never the older ones instead: these were spoken.
         let foreign =
             |e: serde_json::Error| DurableStateError::Foreign { path: path.to_owned(), why: e.to_string() };
-        let vows = serde_json::from_slice(&body).map_err(foreign)?;
-        Ok(StateFile { path: path.to_owned(), file, seq, vows })
+        let state = serde_json::from_slice(&body).map_err(foreign)?;
+        Ok(Self { path: path.to_owned(), file, seq, state })
     }
 
-    /// Promises `current` instead; returns once that is on disk.
+    /// Promises `state` instead; returns once that is on disk.
     ///
     /// # Errors
     /// `Io`; the older promises then stand, here and on disk.
-    pub fn write(&mut self, vows: ElectionState) -> Result<(), DurableStateError> {
+    pub fn write(&mut self, state: ElectionState) -> Result<(), DurableStateError> {
         let io = |source| DurableStateError::Io { path: self.path.clone(), source };
-        let body = serde_json::to_vec(&vows).map_err(|e| io(e.into()))?;
+        let body = serde_json::to_vec(&state).map_err(|e| io(e.into()))?;
         if body.len() > SLOT_BYTES - HEADER_BYTES {
             return Err(DurableStateError::TooLarge(body.len()));
         }
         let seq = self.seq + 1;
         write_slot(&self.file, seq, &body).map_err(io)?;
         self.file.sync_data().map_err(io)?;
-        (self.seq, self.vows) = (seq, vows);
+        (self.seq, self.state) = (seq, state);
         Ok(())
     }
 }
@@ -177,9 +177,9 @@ mod tests {
         file.write(promised(4)).unwrap();
         file.write(promised(5)).unwrap();
         let newest = file.seq % 2 * SLOT_BYTES as u64;
-        assert_eq!(StateFile::open(&path).unwrap().vows, promised(5));
+        assert_eq!(StateFile::open(&path).unwrap().state, promised(5));
         file.file.write_all_at(&[0xFF; 40], newest + 10).unwrap();
-        assert_eq!(StateFile::open(&path).unwrap().vows, promised(4));
+        assert_eq!(StateFile::open(&path).unwrap().state, promised(4));
         file.file.write_all_at(&[0; 2 * SLOT_BYTES], 0).unwrap();
         assert!(matches!(StateFile::open(&path), Err(DurableStateError::Damaged(_))));
     }

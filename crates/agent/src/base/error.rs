@@ -65,13 +65,13 @@ pub enum StartError {
 }
 
 impl From<os::Error> for StartError {
-    fn from(e: os::Error) -> StartError {
-        StartError::Postgres(e.into())
+    fn from(e: os::Error) -> Self {
+        Self::Postgres(e.into())
     }
 }
 
 impl From<guard::client::Error> for StartError {
-    fn from(e: guard::client::Error) -> StartError {
-        StartError::Postgres(e.into())
+    fn from(e: guard::client::Error) -> Self {
+        Self::Postgres(e.into())
     }
 }

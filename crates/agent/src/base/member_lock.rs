@@ -14,8 +14,8 @@ pub(crate) struct MemberLock {
 }
 
 impl MemberLock {
-    pub const fn new(limit: Duration) -> MemberLock {
-        MemberLock { held: Mutex::new(None), limit }
+    pub const fn new(limit: Duration) -> Self {
+        Self { held: Mutex::new(None), limit }
     }
 
     /// It is the turn of `who` from now on.

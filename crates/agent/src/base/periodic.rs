@@ -33,7 +33,7 @@ impl PeriodicSchedule {
         }
     }
 
-    /// Begins a round, if the heartbeat that follows in `heartbeat_interval` would be too late for it. The first begins
+    /// Begins a round, if the heartbeat that follows in `beat` would be too late for it. The first begins
     /// none: the agent has heard nobody yet.
     pub fn on_heartbeat(&self, now: Time, beat: Duration) {
         let mut began = self.began.lock();

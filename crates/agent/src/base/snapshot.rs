@@ -96,6 +96,12 @@ impl SharedSnapshot {
         self.snapshot.borrow().clone()
     }
 
+    /// The cluster state of the newest snapshot.
+    #[must_use]
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.snapshot.borrow().state.clone()
+    }
+
     /// Tells of each new snapshot: on every change, and with every heartbeat.
     #[must_use]
     pub fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {

@@ -24,10 +24,10 @@ pub(crate) struct Timer {
 }
 
 impl Timer {
-    pub fn new() -> Timer {
+    pub fn new() -> Self {
         let fd = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
         // It is read as a pipe is.
-        Timer { fd: fd.ok().and_then(|fd| Receiver::from_owned_fd_unchecked(fd).ok()), set: None }
+        Self { fd: fd.ok().and_then(|fd| Receiver::from_owned_fd_unchecked(fd).ok()), set: None }
     }
 
     /// May be cancelled.

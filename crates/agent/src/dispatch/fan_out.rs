@@ -80,7 +80,7 @@ pub(crate) async fn snapshot_with_missing_slots(
     dispatcher: &Dispatcher,
     shared: &SharedSnapshot,
 ) -> Snapshot {
-    let state = shared.snapshot().state.clone();
+    let state = shared.state();
     let mut has: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
     if is_logical(&state.settings.parameters) {
         let (snapshot, mut asked) = (shared.aged(), JoinSet::new());

@@ -23,7 +23,7 @@ use crate::wal_transfer;
 /// Serves them until the agent ends. What takes a while is answered beside the others.
 pub(crate) async fn to_peers(
     mut incoming: mpsc::Receiver<peers::IncomingMessage>,
-    wire: Option<RaftInbox>,
+    inbox: Option<RaftInbox>,
     (store, shared): (Store, Arc<SharedSnapshot>),
     config: HostConfig,
     dispatcher: Dispatcher,
@@ -37,8 +37,8 @@ pub(crate) async fn to_peers(
         let (shared, config) = (shared.clone(), config.clone());
         match message.kind {
             MessageKind::Raft => {
-                if let Some(wire) = &wire {
-                    wire.deliver(from, body);
+                if let Some(inbox) = &inbox {
+                    inbox.deliver(from, body);
                 }
             }
             MessageKind::Report => reports.take(&from, &body),
@@ -49,8 +49,7 @@ pub(crate) async fn to_peers(
                 });
             }
             MessageKind::Wal => reply(message.answer, async move {
-                let state = shared.snapshot().state.clone();
-                wal_transfer::answer(config, &state, &from, &body).await
+                wal_transfer::answer(config, &shared.state(), &from, &body).await
             }),
             MessageKind::Call => {
                 let dispatcher = dispatcher.clone();

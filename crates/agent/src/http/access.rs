@@ -153,15 +153,15 @@ struct PresentedToken {
 }
 
 impl PresentedToken {
-    fn of(headers: &HeaderMap) -> Option<PresentedToken> {
+    fn of(headers: &HeaderMap) -> Option<Self> {
         let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
-            return Some(PresentedToken { token: value.to_string(), is_basic: false });
+            return Some(Self { token: value.to_string(), is_basic: false });
         }
         let pair =
             BASE64_STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let token = String::from_utf8(pair).ok()?.split_once(':')?.1.to_string();
-        Some(PresentedToken { token, is_basic: true })
+        Some(Self { token, is_basic: true })
     }
 }
 

@@ -32,14 +32,14 @@ struct LoadedCredentials {
 }
 
 impl ApiCredentials {
-    pub fn load(identity: Identity, config: ApiAccess) -> Arc<ApiCredentials> {
-        let credentials = ApiCredentials { identity, config, loaded: RwLock::default() };
+    pub fn load(identity: Identity, config: ApiAccess) -> Arc<Self> {
+        let credentials = Self { identity, config, loaded: RwLock::default() };
         credentials.reload();
         Arc::new(credentials)
     }
 
     /// Reads the files again and again, if there are any.
-    pub async fn follow(self: Arc<ApiCredentials>) {
+    pub async fn follow(self: Arc<Self>) {
         while self.config.cert.is_some() || self.config.read_token_file.is_some() {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let credentials = self.clone();
@@ -47,7 +47,7 @@ impl ApiCredentials {
         }
     }
 
-    pub fn acceptor(self: &Arc<ApiCredentials>) -> Result<TlsAcceptor, rustls::Error> {
+    pub fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, rustls::Error> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         Ok(TlsAcceptor::from(Arc::new(builder.with_no_client_auth().with_cert_resolver(self.clone()))))

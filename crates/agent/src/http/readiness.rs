@@ -45,9 +45,9 @@ async fn catch_up(api: &ApiState) {
 
 /// Whether every member has told of its server, `me` too, and none knows a newer state.
 fn has_all_reports(snapshot: &Snapshot, me: &NodeId) -> bool {
-    let mut seated = snapshot.state.members.iter().filter(|(_, m)| m.has_membership());
+    let mut members = snapshot.state.members.iter().filter(|(_, m)| m.has_membership());
     snapshot.reports.contains_key(me)
-        && seated.all(|(node, member)| {
+        && members.all(|(node, member)| {
             snapshot.reports.get(node).is_some_and(|(report, _)| {
                 let told = member.kind == Kind::Witness || report.server.is_some();
                 // A leader's new agent proves the commit rule again, and calls it unwritable until then.

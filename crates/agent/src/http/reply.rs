@@ -49,6 +49,9 @@ pub fn unreadable(error: &impl ToString) -> String {
 
 pub(super) type HttpResult<T = Response> = Result<T, Response>;
 
+/// The result of a mutating request.
+pub(super) type CommandResult = HttpResult<CommandOutcome>;
+
 pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8], advice: &str) -> Result<T, Response> {
     serde_json::from_slice(bytes).map_err(|e| bad_request(&unreadable(&e), advice))
 }

@@ -81,12 +81,12 @@ pub type AdmitResponse = Result<AdmitGrant, String>;
 
 /// Answers guests until the agent ends.
 pub(crate) async fn serve(
-    mut guests: mpsc::Receiver<PendingJoin>,
+    mut requests: mpsc::Receiver<PendingJoin>,
     config: HostConfig,
     store: Store,
     shared: Arc<SharedSnapshot>,
 ) {
-    while let Some(PendingJoin { question, answer }) = guests.recv().await {
+    while let Some(PendingJoin { question, answer }) = requests.recv().await {
         let (config, store, shared) = (config.clone(), store.clone(), shared.clone());
         tokio::spawn(async move {
             let said = match serde_json::from_slice::<AdmitRequest>(&question) {
@@ -135,14 +135,14 @@ async fn admit_host(
     if !asked.renews || moves(&snapshot.state, asked) {
         must_be_reached(config, &snapshot.state, asked, kind).await?;
     }
-    let mut welcome = prepare(config, &snapshot.state, asked, kind)?;
+    let mut grant = prepare(config, &snapshot.state, asked, kind)?;
     // From here on the token is used up, whether or not the answer arrives.
     match store.submit(command).await {
         Ok(_) => {}
         Err(store::SubmitError::Refused(why)) => return Err(refused(why)),
         Err(why) => return Err(why.to_string()),
     }
-    welcome.agents = agents(&snapshot.state, name);
+    grant.agents = agents(&snapshot.state, name);
     let tags = snapshot.state.members.get(name).map(|m| m.tags.clone()).unwrap_or_default();
     if !asked.zone.is_empty() && asked.zone != tags.zone {
         let change = Change::SetTags { node: name.clone(), tags: Tags { zone: asked.zone.clone(), ..tags } };
@@ -152,7 +152,7 @@ async fn admit_host(
         }
     }
     tracing::info!(%name, address = %asked.addresses.peers, "a host was let in by its token");
-    Ok(welcome)
+    Ok(grant)
 }
 
 /// Whether the token would send the others elsewhere for this member.

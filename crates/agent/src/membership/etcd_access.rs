@@ -27,7 +27,7 @@ impl EtcdAccess {
     ///
     /// # Errors
     /// A file can't be read.
-    pub fn read(store: Option<&StoreSection>) -> Result<Option<EtcdAccess>, String> {
+    pub fn read(store: Option<&StoreSection>) -> Result<Option<Self>, String> {
         let Some(store) = store.filter(|s| s.kind == StoreKind::Etcd) else { return Ok(None) };
         let read = |file: &Option<PathBuf>| {
             let text = |path: &PathBuf| {
@@ -36,7 +36,7 @@ impl EtcdAccess {
             };
             file.as_ref().map(text).transpose()
         };
-        Ok(Some(EtcdAccess {
+        Ok(Some(Self {
             endpoints: store.endpoints.clone(),
             prefix: store.prefix.clone(),
             user: store.user.clone(),

@@ -44,9 +44,9 @@ impl ForceNewStoreError {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            ForceNewStoreError::Majority => "TAN0654",
-            ForceNewStoreError::Disagrees { .. } => "TAN0657",
-            ForceNewStoreError::Disk(_) => "TAN0658",
+            Self::Majority => "TAN0654",
+            Self::Disagrees { .. } => "TAN0657",
+            Self::Disk(_) => "TAN0658",
         }
     }
 }
@@ -71,7 +71,7 @@ pub async fn create_store(
     config: &HostConfig,
     peers: &Peers,
     store: &Store,
-    founding: &NewStoreForecast,
+    forecast: &NewStoreForecast,
 ) -> Result<(), ForceNewStoreError> {
     let me = &config.name;
     let disagrees = |node: &NodeId| {
@@ -79,8 +79,8 @@ pub async fn create_store(
         move |why| ForceNewStoreError::Disagrees { node, why }
     };
     agree(me).map_err(disagrees(me))?;
-    for node in founding.survivors.iter().filter(|n| *n != me) {
-        let address = founding.state.members.get(node).map(|m| m.addresses.peers.clone()).unwrap_or_default();
+    for node in forecast.survivors.iter().filter(|n| *n != me) {
+        let address = forecast.state.members.get(node).map(|m| m.addresses.peers.clone()).unwrap_or_default();
         let call = PeerCall::Follow { founder: me.clone() };
         rpc::call_agent::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
     }
@@ -90,11 +90,11 @@ pub async fn create_store(
     }
     if config.etcd().is_some() {
         // All hear of it there, and go on with their lives.
-        return store.force_new_store(founding.state.clone()).await.map_err(ForceNewStoreError::Disk);
+        return store.force_new_store(forecast.state.clone()).await.map_err(ForceNewStoreError::Disk);
     }
     let dir = paths::store_dir(config);
-    prepare(&dir, config, &founding.state, store.health().applied).map_err(ForceNewStoreError::Disk)?;
-    let generation = founding.state.store.generation;
+    prepare(&dir, config, &forecast.state, store.health().applied).map_err(ForceNewStoreError::Disk)?;
+    let generation = forecast.state.store.generation;
     tracing::warn!(generation, "the store is founded anew, as an operator asked; this agent begins anew");
     tokio::spawn(async {
         tokio::time::sleep(EXIT_DELAY).await;

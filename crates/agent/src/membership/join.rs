@@ -58,7 +58,7 @@ pub async fn request_join(
     config: &HostConfig,
     peers: &Peers,
     nonce: u64,
-    kept: &RetiredStore,
+    retired: &RetiredStore,
 ) -> (Member, ClusterState) {
     let (mut told, mut pause) = (String::new(), RETRY_INTERVAL.0);
     let request = JoinRequest {
@@ -67,12 +67,12 @@ pub async fn request_join(
         nonce,
         had: 0,
         level: build::level(),
-        store: kept.store,
-        life: kept.life,
+        store: retired.store,
+        life: retired.life,
     };
     let agents = config.agents_to_ask();
     loop {
-        for address in agents.iter().chain(&kept.others) {
+        for address in agents.iter().chain(&retired.others) {
             match ask_one(config, peers, address, &request).await {
                 Ok(member) => return member,
                 // The same answer again is no news.

@@ -62,13 +62,15 @@ pub(crate) fn open(
             false => to.send(&m.to, MessageKind::Raft, m.body),
         };
         let start = stamp::check_store(config, start);
-        let (store, wire) = embedded::open(dir, &config.cluster, &start, say, build::level())?;
-        return Ok((store, Some(wire)));
+        let (store, inbox) = embedded::open(dir, &config.cluster, &start, say, build::level())?;
+        return Ok((store, Some(inbox)));
     };
     let start = match start {
         RaftStartMode::Again | RaftStartMode::Restored => etcd::EtcdStartMode::Again,
         RaftStartMode::Bootstrap => etcd::EtcdStartMode::Claim(random_number()),
-        RaftStartMode::Join(seat) => etcd::EtcdStartMode::Join(*seat, Box::new(told.unwrap_or_default())),
+        RaftStartMode::Join(raft_id) => {
+            etcd::EtcdStartMode::Join(*raft_id, Box::new(told.unwrap_or_default()))
+        }
     };
     let who = (config.cluster.as_str(), &config.name);
     etcd::open(&access(configured), dir, who, &start, build::level()).map(|store| (store, None))

@@ -36,9 +36,9 @@ pub struct ReportFilter {
 impl ReportFilter {
     /// For the agent of this host.
     #[must_use]
-    pub fn new(config: &HostConfig, store: Store, guard: Guard) -> ReportFilter {
+    pub fn new(config: &HostConfig, store: Store, guard: Guard) -> Self {
         let config = Arc::new(config.clone());
-        ReportFilter { config, store, guard, leaves: Arc::default(), killed_ms: Arc::default() }
+        Self { config, store, guard, leaves: Arc::default(), killed_ms: Arc::default() }
     }
 
     /// Whether `report` is of our store, and so of any meaning here.
@@ -90,13 +90,13 @@ impl ReportFilter {
             from = %report.member.node, %theirs, %ours,
             "TAN0212: the store was founded anew without this node; its server is killed, and it asks for a seat there"
         );
-        let kept = RetiredStore::from(&self.config, state);
+        let retired = RetiredStore::from(&self.config, state);
         let (dir, guard) = (paths::store_dir(&self.config), self.guard.clone());
         tokio::spawn(async move {
             if let Err(why) = guard.kill_tree().await {
                 tracing::error!(%why, "the server of a store that was given up can't be killed");
             }
-            if let Err(why) = kept.retire(&dir) {
+            if let Err(why) = retired.retire(&dir) {
                 tracing::error!(%why, "a store that was given up can't be set aside");
             }
             // Tried again from the start where it failed.

@@ -25,16 +25,16 @@ pub struct RetiredStore {
 impl RetiredStore {
     /// What the store at `dir`, which is not there any more, left behind.
     #[must_use]
-    pub fn of(dir: &Path) -> RetiredStore {
+    pub fn of(dir: &Path) -> Self {
         let text = std::fs::read(aside(dir).join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    pub fn from(config: &HostConfig, state: &ClusterState) -> RetiredStore {
+    pub fn from(config: &HostConfig, state: &ClusterState) -> Self {
         let others = state.members.iter().filter(|(n, _)| **n != config.name);
         let others = others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect();
         let life = state.members.get(&config.name).map_or(0, |m| m.incarnation);
-        RetiredStore { store: state.store, life, others }
+        Self { store: state.store, life, others }
     }
 
     /// Sets a store aside whose promises can't be believed, for a new life among the same members.
@@ -42,7 +42,7 @@ impl RetiredStore {
     /// # Errors
     /// What the disk said.
     pub(crate) fn retire_for_rejoin(config: &HostConfig, state: &ClusterState) -> Result<(), String> {
-        RetiredStore { life: 0, ..RetiredStore::from(config, state) }.retire(&paths::store_dir(config))
+        Self { life: 0, ..Self::from(config, state) }.retire(&paths::store_dir(config))
     }
 
     /// Writes this into the store in `dir`, and sets that store aside.
@@ -116,12 +116,12 @@ mod tests {
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(dir.join("vows"), "promised").unwrap();
         assert_eq!(RetiredStore::of(&dir), RetiredStore::default());
-        let kept =
+        let retired =
             RetiredStore { store: StoreId { generation: 1, id: 5 }, life: 3, others: vec!["a:1".into()] };
-        kept.write(&dir).unwrap();
+        retired.write(&dir).unwrap();
         retire(&dir).unwrap();
-        assert_eq!(RetiredStore::of(&dir), kept);
-        kept.restore_promises(&dir).unwrap();
+        assert_eq!(RetiredStore::of(&dir), retired);
+        retired.restore_promises(&dir).unwrap();
         assert_eq!(std::fs::read(dir.join("vows")).unwrap(), b"promised");
         RetiredStore::forget(&dir);
         assert_eq!(RetiredStore::of(&dir), RetiredStore::default());

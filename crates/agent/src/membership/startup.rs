@@ -29,32 +29,32 @@ pub(crate) async fn open_or_join(
     let dir = paths::store_dir(config);
     // Each wait for the disk lets other tasks go on: the guard kills an agent that is silent for a second.
     block_in_place(|| force_new_store::settle(&dir)).map_err(StartError::Store)?;
-    let (vows, kept) = (dir.join("vows"), RetiredStore::of(&dir));
+    let (state_file, retired) = (dir.join("vows"), RetiredStore::of(&dir));
     let mut told = None;
     let start = match block_in_place(|| bootstrap::known_start(config)).map_err(StartError::Store)? {
         Some(start) => start,
-        None if config.agents_to_ask().is_empty() && kept.others.is_empty() => {
+        None if config.agents_to_ask().is_empty() && retired.others.is_empty() => {
             return Err(StartError::NobodyToAsk);
         }
         None => {
             // Promises of a life that is over must not be mistaken for ours, and
             // what has no seat has no server.
-            let _ = std::fs::remove_file(&vows);
+            let _ = std::fs::remove_file(&state_file);
             guard.kill_tree().await?;
-            let (member, state) = join::request_join(config, peers, random_number(), &kept).await;
-            if kept.life > 0 && member.incarnation == kept.life {
-                kept.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
+            let (member, state) = join::request_join(config, peers, random_number(), &retired).await;
+            if retired.life > 0 && member.incarnation == retired.life {
+                retired.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
             }
             peers.set_peers(&others(&state, &config.name, &[]));
             told = Some(state);
             RaftStartMode::Join(member.raft_id)
         }
     };
-    if start == RaftStartMode::Again && !vows.exists() {
-        return Err(durable_state::DurableStateError::Damaged(vows).into());
+    if start == RaftStartMode::Again && !state_file.exists() {
+        return Err(durable_state::DurableStateError::Damaged(state_file).into());
     }
-    let durable_state = Arc::new(block_in_place(|| DurableState::open(&vows))?);
-    let (store, wire) = match block_in_place(|| open_store::open(config, &dir, &start, told, peers)) {
+    let durable_state = Arc::new(block_in_place(|| DurableState::open(&state_file))?);
+    let (store, inbox) = match block_in_place(|| open_store::open(config, &dir, &start, told, peers)) {
         Ok(opened) => opened,
         Err(why) => return Err(out_of_service(guard, why).await),
     };
@@ -63,7 +63,7 @@ pub(crate) async fn open_or_join(
         let (config, store) = (config.clone(), store.clone());
         tokio::spawn(async move { bootstrap::claim(&config, &store).await });
     }
-    Ok((store, wire, durable_state))
+    Ok((store, inbox, durable_state))
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.

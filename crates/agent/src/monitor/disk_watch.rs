@@ -32,8 +32,8 @@ pub struct DiskWatch {
 impl DiskWatch {
     /// Starts the thread. `dir` is the node's own directory, which has the promises, too.
     #[must_use]
-    pub fn begin(dir: PathBuf, view: ClusterView) -> Arc<DiskWatch> {
-        let this = Arc::new(DiskWatch::default());
+    pub fn begin(dir: PathBuf, view: ClusterView) -> Arc<Self> {
+        let this = Arc::new(Self::default());
         let watch = this.clone();
         let thread = std::thread::Builder::new().name("disk".into()).spawn(move || {
             loop {

@@ -63,7 +63,7 @@ fn written_at(path: &Path) -> Option<(u64, u64, SystemTime)> {
 struct FileWatch(rustix::fd::OwnedFd);
 
 impl FileWatch {
-    fn begin(dir: &Path, files: &[impl AsRef<Path>]) -> Option<FileWatch> {
+    fn begin(dir: &Path, files: &[impl AsRef<Path>]) -> Option<Self> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let renames = WatchFlags::MOVED_TO | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
         inotify::add_watch(&fd, dir, renames | WatchFlags::CREATE).ok()?;
@@ -71,7 +71,7 @@ impl FileWatch {
         for file in files {
             let _ = inotify::add_watch(&fd, file.as_ref(), WatchFlags::CLOSE_WRITE);
         }
-        Some(FileWatch(fd))
+        Some(Self(fd))
     }
 
     /// Waits until it tells of something, or for `LOOK`; whether it did not.

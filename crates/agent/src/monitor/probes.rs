@@ -78,9 +78,8 @@ fn deliver(probe: ProbeResult, events: &EventSender) -> Option<ProbeResult> {
         events.send(ControllerEvent::LeaderAlive(Duration::from_millis(ms))).ok()?;
     }
     events.send(ControllerEvent::Hung(probe.hung)).ok()?;
-    events
-        .send(ControllerEvent::Probed(Box::new(probe.server.clone()), probe.leading.clone().map(Box::new)))
-        .ok()?;
+    let leading = probe.leading.clone().map(Box::new);
+    events.send(ControllerEvent::Probed(Box::new(probe.server.clone()), leading)).ok()?;
     Some(probe)
 }
 

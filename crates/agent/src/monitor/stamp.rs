@@ -65,10 +65,8 @@ pub(crate) fn watch(
     let known = (store.clone(), shared.clone());
     runtime.spawn(watch_wal(config.clone(), local.clone(), known, events.clone()));
     if !store.is_external() {
-        runtime.spawn(watch_store(
-            StampedFiles::of(config, &store_dir(config), RunAs::current()),
-            store.clone(),
-        ));
+        let files = StampedFiles::of(config, &store_dir(config), RunAs::current());
+        runtime.spawn(watch_store(files, store.clone()));
     }
 }
 
@@ -150,12 +148,12 @@ struct Stamp {
 
 impl Stamp {
     /// Continues from the record of the previous agent. `running`: the server is already up.
-    fn open(files: StampedFiles, running: bool) -> Stamp {
+    fn open(files: StampedFiles, running: bool) -> Self {
         let identity = files.identity().ok().flatten();
         // A server that runs without a stamp was started by a version that kept none.
         let trust = if running && identity.is_none() { WalTrust::Verified } else { WalTrust::Unverified };
         let record = files.read_record().unwrap_or(StampRecord { identity, trust });
-        let mut stamp = Stamp { files, record };
+        let mut stamp = Self { files, record };
         stamp.check();
         if let Err(why) = stamp.files.write_record(stamp.record) {
             tracing::warn!(
@@ -205,14 +203,10 @@ impl Stamp {
 }
 
 impl StampedFiles {
-    fn of(config: &HostConfig, dir: &Path, owner: RunAs) -> StampedFiles {
+    fn of(config: &HostConfig, dir: &Path, owner: RunAs) -> Self {
         let key = Sha256::digest(format!("{} {} {}", config.cluster, config.name, dir.display()));
         let name = hex::encode(&key[..12]);
-        StampedFiles {
-            stamp: dir.join(STAMP),
-            record: format!("{SHARED_MEMORY}/tanist-stamp-{name}").into(),
-            owner,
-        }
+        Self { stamp: dir.join(STAMP), record: format!("{SHARED_MEMORY}/tanist-stamp-{name}").into(), owner }
     }
 
     fn identity(&self) -> io::Result<Option<(u64, i64, i64)>> {

@@ -40,7 +40,7 @@ impl Observer {
         let is_wanted = || {
             let snapshot = self.shared.aged();
             let is_back = Observers::of(&snapshot.state, &snapshot.reports)
-                .is_some_and(|panel| panel.writes(&fleet.primary));
+                .is_some_and(|observers| observers.writes(&fleet.primary));
             is_ours(&self.store.state()) && (state.ctl.asked || !is_back)
         };
         let order = RdsRequest { id: candidate.id.clone(), deed: RdsAction::Promote(days) };
@@ -64,10 +64,11 @@ impl Observer {
             if snapshot.state.ctl.phase != Phase::Elected {
                 self.record_error(&name, "promotion", None);
             }
-            let panel = Observers::of(&snapshot.state, &snapshot.reports)
+            let observers = Observers::of(&snapshot.state, &snapshot.reports)
                 .filter(|p| reconcile::is_ours(p, &self.me, &name));
-            let due =
-                panel.map(|panel| reconcile::orders(&panel, &self.described(), &name)).unwrap_or_default();
+            let due = observers
+                .map(|observers| reconcile::orders(&observers, &self.described(), &name))
+                .unwrap_or_default();
             given.retain(|(_, answer, at)| at.elapsed() < if answer.is_ok() { AGAIN.0 } else { AGAIN.1 });
             let refusal = due.iter().find_map(|order| answer_to(order, &given)?.clone().err());
             let Some(order) = next_order(&due, &given) else {

@@ -86,10 +86,8 @@ impl InstanceWatch {
 
     /// RDS's, if it is of late.
     pub fn description(&self) -> Option<&InstanceDescription> {
-        self.described
-            .as_ref()
-            .filter(|(.., at)| ms(at.elapsed()) < REACH_MS)
-            .map(|(description, ..)| description)
+        let (description, _, at) = self.described.as_ref()?;
+        (ms(at.elapsed()) < REACH_MS).then_some(description)
     }
 }
 
@@ -270,9 +268,9 @@ impl Observer {
             Some(events) => {
                 let is_recent = |event: &RdsEvent, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
                 (
-                    RecoveryEvent::current(events, |event| &event.message).is_some_and(|(stage, event)| {
-                        stage.is_in_progress() || is_recent(event, AFTER_FAILOVER_MS)
-                    }),
+                    RecoveryEvent::current(events, |event| &event.message).is_some_and(
+                        |(recovery, event)| recovery.is_in_progress() || is_recent(event, AFTER_FAILOVER_MS),
+                    ),
                     events.iter().any(|event| event.is_shutdown() && is_recent(event, ms(silent + SHUTDOWN))),
                 )
             }

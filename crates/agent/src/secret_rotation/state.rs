@@ -32,16 +32,16 @@ impl std::fmt::Debug for SecretSet {
 
 impl SecretSet {
     #[must_use]
-    pub fn new(secrets: &Secrets, token: &str) -> SecretSet {
-        SecretSet { passwords: secrets.reveal(), token: token.to_string() }
+    pub fn new(secrets: &Secrets, token: &str) -> Self {
+        Self { passwords: secrets.reveal(), token: token.to_string() }
     }
 
     /// A fresh one; the superuser's password is that of `keep`, if any.
     ///
     /// # Errors
     /// Without randomness.
-    pub fn generate(keep: Option<&SecretSet>) -> Done<SecretSet> {
-        let mut new = SecretSet::new(&Secrets::generate()?, Password::generate()?.reveal());
+    pub fn generate(keep: Option<&Self>) -> Done<Self> {
+        let mut new = Self::new(&Secrets::generate()?, Password::generate()?.reveal());
         if let Some(keep) = keep {
             new.passwords[0].clone_from(&keep.passwords[0]);
         }
@@ -106,7 +106,7 @@ impl SecretsState {
     /// The newer set, if there is one.
     #[must_use]
     pub fn next(&self) -> Option<&SetDigest> {
-        self.other.as_ref().filter(|(_, newer)| *newer).map(|(print, _)| print)
+        self.other.as_ref().filter(|(_, newer)| *newer).map(|(digest, _)| digest)
     }
 
     /// Whether an older one is good still.
@@ -116,13 +116,13 @@ impl SecretsState {
     }
 
     fn older(&self) -> Option<&SetDigest> {
-        self.other.as_ref().filter(|(_, newer)| !newer).map(|(print, _)| print)
+        self.other.as_ref().filter(|(_, newer)| !newer).map(|(digest, _)| digest)
     }
 
-    /// Whether it has `fingerprint`, and has it for no old one.
+    /// Whether it has `digest`, and has it for no old one.
     #[must_use]
-    pub fn is_ready_for(&self, print: &SetDigest) -> bool {
-        self.uses == *print || self.next() == Some(print)
+    pub fn is_ready_for(&self, digest: &SetDigest) -> bool {
+        self.uses == *digest || self.next() == Some(digest)
     }
 
     /// Whether secrets were replaced without it, seen from what the `leader` knows: while they are
@@ -131,18 +131,18 @@ impl SecretsState {
     /// Say db3 is offered new ones, and dies. It is taken out, the others go on and forget the old
     /// ones, and it is let in again: it knows what the leader uses, but uses what nobody else takes.
     #[must_use]
-    pub fn has_missed(&self, leader: &SecretsState) -> bool {
+    pub fn has_missed(&self, leader: &Self) -> bool {
         !self.knows(&leader.uses) || !leader.knows(&self.uses)
     }
 
     /// Whether old ones are good here that the `leader` has forgotten. Passes by itself for who takes part.
     #[must_use]
-    pub fn takes_forgotten(&self, leader: &SecretsState) -> bool {
+    pub fn takes_forgotten(&self, leader: &Self) -> bool {
         self.older().is_some_and(|old| !leader.knows(old))
     }
 
-    fn knows(&self, print: &SetDigest) -> bool {
-        self.uses == *print || self.other.as_ref().is_some_and(|(other, _)| other == print)
+    fn knows(&self, digest: &SetDigest) -> bool {
+        self.uses == *digest || self.other.as_ref().is_some_and(|(other, _)| other == digest)
     }
 }
 
@@ -161,42 +161,42 @@ impl KnownSecrets {
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn offered(&self, set: SecretSet, seen: &SecretsState) -> Result<KnownSecrets, String> {
-        let standing = self.to_state();
-        if standing.is_ready_for(&set.fingerprint()) {
+    pub fn offered(&self, set: SecretSet, seen: &SecretsState) -> Result<Self, String> {
+        let state = self.to_state();
+        if state.is_ready_for(&set.fingerprint()) {
             return Ok(self.clone());
         }
         // The old one has not been forgotten yet, and may be all that somebody has.
-        if standing != *seen || standing.takes_older() {
+        if state != *seen || state.takes_older() {
             return Err(CHANGED.to_string());
         }
-        Ok(KnownSecrets { used: self.used.clone(), other: Some(AlternateSet { set, newer: true }) })
+        Ok(Self { used: self.used.clone(), other: Some(AlternateSet { set, newer: true }) })
     }
 
-    /// Using `fingerprint`, and knowing what was in use.
+    /// Using `digest`, and knowing what was in use.
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn using(&self, print: &SetDigest) -> Result<KnownSecrets, String> {
+    pub fn using(&self, digest: &SetDigest) -> Result<Self, String> {
         match &self.other {
-            _ if self.used.fingerprint() == *print => Ok(self.clone()),
-            Some(AlternateSet { set, newer: true }) if set.fingerprint() == *print => {
+            _ if self.used.fingerprint() == *digest => Ok(self.clone()),
+            Some(AlternateSet { set, newer: true }) if set.fingerprint() == *digest => {
                 let old = AlternateSet { set: self.used.clone(), newer: false };
-                Ok(KnownSecrets { used: set.clone(), other: Some(old) })
+                Ok(Self { used: set.clone(), other: Some(old) })
             }
             Some(_) | None => Err(CHANGED.to_string()),
         }
     }
 
-    /// Knowing nothing older than `fingerprint`, which it must use.
+    /// Knowing nothing older than `digest`, which it must use.
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn forgetting(&self, print: &SetDigest) -> Result<KnownSecrets, String> {
-        if self.used.fingerprint() != *print {
+    pub fn forgetting(&self, digest: &SetDigest) -> Result<Self, String> {
+        if self.used.fingerprint() != *digest {
             return Err(CHANGED.to_string());
         }
-        Ok(KnownSecrets { used: self.used.clone(), other: self.other.clone().filter(|o| o.newer) })
+        Ok(Self { used: self.used.clone(), other: self.other.clone().filter(|o| o.newer) })
     }
 }
 

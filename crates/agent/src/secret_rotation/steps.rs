@@ -130,18 +130,18 @@ mod tests {
         let name = |i: usize| NodeId::new(&format!("n{i}")).unwrap();
         let first = SecretSet::generate(None).unwrap();
         for seed in 0..60 {
-            let mut dice = TestRng(seed);
+            let mut rng = TestRng(seed);
             let known = KnownSecrets { used: first.clone(), other: None };
             let mut members: TestMembers = (0..3).map(|i| (name(i), known.clone())).collect();
             let mut operators = [TestOperator::default(), TestOperator::default()];
             for _ in 0..120 {
-                let who = dice.roll(2);
+                let who = rng.roll(2);
                 let operator = &mut operators[who];
-                if operator.is_empty() || dice.roll(12) == 0 {
+                if operator.is_empty() || rng.roll(12) == 0 {
                     *operator = look(&members, &name(who));
                     continue;
                 }
-                let (to, call) = operator.remove(dice.roll(operator.len()));
+                let (to, call) = operator.remove(rng.roll(operator.len()));
                 if !hear(members.get_mut(&to).unwrap(), call) {
                     operator.clear();
                 }

@@ -139,7 +139,7 @@ impl CertificateManager {
     }
 
     async fn ask_others(&self, call: PeerCall, mut why: String) -> Result<String, String> {
-        let state = self.shared.snapshot().state.clone();
+        let state = self.shared.state();
         let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_membership());
         for (node, member) in others.filter(|(_, m)| state.signs(m.kind)) {
             match call_agent(&self.peers, &member.addresses.peers, &call).await {

@@ -44,7 +44,7 @@ impl SecretStore {
     ///
     /// # Errors
     /// `NoSecrets`, `Token` where the token is of no use, `Postgres`.
-    pub fn open(config: &HostConfig) -> Result<SecretStore, StartError> {
+    pub fn open(config: &HostConfig) -> Result<Self, StartError> {
         let dir = server_dir(config)?.secrets();
         let kept = durable::read_if_there(&between(config))?;
         let known = match kept.and_then(|text| serde_json::from_slice::<KnownSecrets>(&text).ok()) {
@@ -61,7 +61,7 @@ impl SecretStore {
         let keyring = Keyring::new(known.used.secrets()?);
         keyring.replace(known.used.secrets()?, other(&known)?);
         let config = config.clone();
-        Ok(SecretStore { config, known: RwLock::new(Arc::new(known)), keyring })
+        Ok(Self { config, known: RwLock::new(Arc::new(known)), keyring })
     }
 
     pub fn known(&self) -> Arc<KnownSecrets> {
@@ -190,7 +190,7 @@ impl SecretManager {
         if *to == self.config().name {
             return Box::pin(self.change(to, &asked)).await;
         }
-        let state = self.shared.snapshot().state.clone();
+        let state = self.shared.state();
         let member =
             state.members.get(to).filter(|m| m.has_membership()).ok_or("it is no member any more")?;
         call_agent::<bool>(&self.peers, &member.addresses.peers, &PeerCall::Secrets(asked)).await.map(drop)
@@ -232,9 +232,9 @@ impl SecretManager {
             return Err("its server does not lead yet".to_string());
         }
         // Whoever leads next has them as well: nobody knows the old ones then that may be in its roles.
-        let state = self.shared.snapshot().state.clone();
-        for standing in &state.rules {
-            self.local.sync.barrier(&standing.rule, SETTLED).await.map_err(text)?;
+        let state = self.shared.state();
+        for active in &state.rules {
+            self.local.sync.barrier(&active.rule, SETTLED).await.map_err(text)?;
         }
         Ok(())
     }
@@ -244,7 +244,7 @@ impl SecretManager {
         if self.config().kind != Kind::Data {
             return;
         }
-        let state = self.shared.snapshot().state.clone();
+        let state = self.shared.state();
         let members: Vec<_> = state.members.keys().filter_map(|n| state.member_id(n)).collect();
         match self.local.roles.terminate_foreign_sessions(&members, superusers).await {
             Ok(0) => {}

@@ -63,7 +63,7 @@ impl JoinToken {
 impl FromStr for JoinToken {
     type Err = InvalidToken;
 
-    fn from_str(text: &str) -> Result<JoinToken, InvalidToken> {
+    fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let text = text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX).ok_or(InvalidToken)?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| InvalidToken)?;
         let (bytes, sum) = bytes.split_last_chunk::<4>().ok_or(InvalidToken)?;

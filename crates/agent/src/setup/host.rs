@@ -135,8 +135,8 @@ pub enum HostError {
 }
 
 impl From<os::Error> for HostError {
-    fn from(e: os::Error) -> HostError {
-        HostError::Postgres(e.into())
+    fn from(e: os::Error) -> Self {
+        Self::Postgres(e.into())
     }
 }
 
@@ -152,8 +152,8 @@ pub(crate) struct SharedFiles {
 ///
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
-pub fn init(place: &HostLayout, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
-    create_cluster(place, cluster, (name, Kind::Data), b"", None)
+pub fn init(layout: &HostLayout, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
+    create_cluster(layout, cluster, (name, Kind::Data), b"", None)
 }
 
 /// A new standby cluster of one, which follows where `link` leads.
@@ -161,7 +161,7 @@ pub fn init(place: &HostLayout, cluster: &str, name: &NodeId) -> Result<PathBuf,
 /// # Errors
 /// As `init`.
 pub fn init_standby(
-    place: &HostLayout,
+    layout: &HostLayout,
     cluster: &str,
     name: &NodeId,
     link: &StandbyLink,
@@ -171,7 +171,7 @@ pub fn init_standby(
             "it leads to '{cluster}'; give this one another name, with --cluster"
         )));
     }
-    let ours = Programs::find(place.pg_bin.as_ref().ok_or(HostError::NoPostgres)?)?.version.major();
+    let ours = Programs::find(layout.pg_bin.as_ref().ok_or(HostError::NoPostgres)?)?.version.major();
     if ours != link.major {
         let why = format!(
             "it leads to PostgreSQL {}, and this is {ours}; --pg-bin names other programs",
@@ -180,7 +180,7 @@ pub fn init_standby(
         return Err(HostError::Link(why));
     }
     let first = serde_json::to_vec(link).map_err(|e| HostError::Link(e.to_string()))?;
-    create_cluster(place, cluster, (name, Kind::Data), &first, None)
+    create_cluster(layout, cluster, (name, Kind::Data), &first, None)
 }
 
 /// A new cluster of one observer, for `fleet`; where its configuration is.
@@ -188,52 +188,47 @@ pub fn init_standby(
 /// # Errors
 /// As `init`.
 pub fn init_over_rds(
-    place: &HostLayout,
+    layout: &HostLayout,
     cluster: &str,
     name: &NodeId,
     fleet: &Fleet,
 ) -> Result<PathBuf, HostError> {
-    create_cluster(
-        place,
-        cluster,
-        (name, Kind::Witness),
-        &serde_json::to_vec(fleet).unwrap_or_default(),
-        None,
-    )
+    let first = serde_json::to_vec(fleet).unwrap_or_default();
+    create_cluster(layout, cluster, (name, Kind::Witness), &first, None)
 }
 
 /// With `first` as the cluster's first settings or its fleet, while somebody else still listens on the port `taken`.
 fn create_cluster(
-    place: &HostLayout,
+    layout: &HostLayout,
     cluster: &str,
     (name, kind): (&NodeId, Kind),
     first: &[u8],
     taken: Option<u16>,
 ) -> Result<PathBuf, HostError> {
-    place.must_be_free()?;
-    let mut config = place.config(cluster, name, kind)?;
-    config.bootstrap = Some(place.data_dir.join("bootstrap"));
-    let etcd = EtcdAccess::read(place.store.as_ref()).map_err(HostError::Refused)?;
-    config.store = etcd.as_ref().map(|e| e.configured(&place.dir));
+    layout.must_be_free()?;
+    let mut config = layout.config(cluster, name, kind)?;
+    config.bootstrap = Some(layout.data_dir.join("bootstrap"));
+    let etcd = EtcdAccess::read(layout.store.as_ref()).map_err(HostError::Refused)?;
+    config.store = etcd.as_ref().map(|e| e.configured(&layout.dir));
     drop(bind_ports(&config, taken)?);
-    etcd::must_have_room(place.store.as_ref(), cluster)?;
+    etcd::must_have_room(layout.store.as_ref(), cluster)?;
     let authority = CertificateAuthority::create(cluster)?;
     let (key, request) = certs::request(name)?;
-    let certificate = authority.answer(name, std::slice::from_ref(&place.address), &request)?;
-    let common = SharedFiles {
+    let certificate = authority.answer(name, std::slice::from_ref(&layout.address), &request)?;
+    let files = SharedFiles {
         authorities: TrustStore::parse(authority.certificate(), authority.key())?,
         secrets: Secrets::generate()?,
         api_token: Password::generate()?.reveal().to_string(),
         etcd,
     };
-    settle(&config, &place.dir, &common, (&certificate, &key), first)
+    settle(&config, &layout.dir, &files, (&certificate, &key), first)
 }
 
 /// Writes it all down. The configuration comes last: where it is, everything is.
 fn settle(
     config: &HostConfig,
     dir: &Path,
-    common: &SharedFiles,
+    files: &SharedFiles,
     (certificate, key): (&str, &str),
     first: &[u8],
 ) -> Result<PathBuf, HostError> {
@@ -243,13 +238,13 @@ fn settle(
     home.create(server)?;
     // Of a life that ended while secrets were being replaced: it would come before the new ones.
     durable::remove(&secrets::between(config))?;
-    common.secrets.store(&home.secrets(), server)?;
-    common.authorities.save(&config.tls.ca)?;
+    files.secrets.store(&home.secrets(), server)?;
+    files.authorities.save(&config.tls.ca)?;
     certs::save_pair(&config.tls.cert, &config.tls.key, certificate, key)?;
-    if let Some(etcd) = &common.etcd {
+    if let Some(etcd) = &files.etcd {
         etcd.write(dir)?;
     }
-    durable::replace(&config.token_file, format!("{}\n", common.api_token).as_bytes(), own)?;
+    durable::replace(&config.token_file, format!("{}\n", files.api_token).as_bytes(), own)?;
     if let Some(bootstrap) = &config.bootstrap {
         durable::replace(bootstrap, first, own)?;
     }
@@ -282,7 +277,7 @@ mod tests {
     use crate::secret_rotation::state::{KnownSecrets, SecretSet};
     use std::os::unix::fs::PermissionsExt;
 
-    pub(crate) fn place(at: &Path) -> HostLayout {
+    pub(crate) fn layout(at: &Path) -> HostLayout {
         let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let ports = Ports { api: free(), peers: free(), postgres: free(), write: free(), read: free() };
         HostLayout {
@@ -302,27 +297,27 @@ mod tests {
     #[test]
     fn a_host_is_set_up_once_and_its_secrets_are_its_own() {
         let at = tempfile::tempdir_in("/var/tmp").unwrap();
-        let (place, name) = (place(at.path()), NodeId::new("db1").unwrap());
-        let path = init(&place, "shop", &name).unwrap();
+        let (layout, name) = (layout(at.path()), NodeId::new("db1").unwrap());
+        let path = init(&layout, "shop", &name).unwrap();
         let config = HostConfig::load(&path).unwrap();
         assert_eq!((config.cluster.as_str(), &config.name), ("shop", &name));
         peers::Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key).unwrap();
         for secret in ["ca.key", "node.key", "token"] {
-            let mode = std::fs::metadata(place.dir.join(secret)).unwrap().permissions().mode();
+            let mode = std::fs::metadata(layout.dir.join(secret)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{secret}");
         }
-        let again = init(&place, "other", &name).unwrap_err().to_string();
+        let again = init(&layout, "other", &name).unwrap_err().to_string();
         assert!(again.starts_with("TAN0036"), "{again}");
     }
 
     #[test]
     fn secrets_of_an_earlier_life_do_not_come_before_the_new_ones() {
         let at = tempfile::tempdir_in("/var/tmp").unwrap();
-        let place = place(at.path());
+        let layout = layout(at.path());
         let earlier = KnownSecrets { used: SecretSet::generate(None).unwrap(), other: None };
-        std::fs::create_dir(&place.dir).unwrap();
-        std::fs::write(place.dir.join("secrets.between"), serde_json::to_vec(&earlier).unwrap()).unwrap();
-        let path = init(&place, "shop", &NodeId::new("db1").unwrap()).unwrap();
+        std::fs::create_dir(&layout.dir).unwrap();
+        std::fs::write(layout.dir.join("secrets.between"), serde_json::to_vec(&earlier).unwrap()).unwrap();
+        let path = init(&layout, "shop", &NodeId::new("db1").unwrap()).unwrap();
         let secret_store = secrets::SecretStore::open(&HostConfig::load(&path).unwrap()).unwrap();
         assert_ne!(*secret_store.known(), earlier);
     }
@@ -334,8 +329,8 @@ mod tests {
         for address in
             ["192.0.2.1", "2001:db8::1", "no.such.host.invalid", "a b", "0.0.0.0", "localhost:5432"]
         {
-            let place = HostLayout { address: address.into(), ..place(at.path()) };
-            let why = init(&place, "shop", &name).unwrap_err().to_string();
+            let layout = HostLayout { address: address.into(), ..layout(at.path()) };
+            let why = init(&layout, "shop", &name).unwrap_err().to_string();
             assert!(why.starts_with("TAN0037"), "{why}");
         }
         assert_eq!(std::fs::read_dir(at.path()).unwrap().count(), 0);

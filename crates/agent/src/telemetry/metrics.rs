@@ -22,7 +22,7 @@ pub struct MetricsInput<'a> {
     /// What is agreed, and what everybody last said.
     pub snapshot: &'a Snapshot,
     /// What was measured here.
-    pub vitals: &'a NodeStats,
+    pub stats: &'a NodeStats,
     /// How clients of the proxies fare that follow this agent.
     pub proxies: &'a [ProxyStatus],
 }
@@ -31,17 +31,17 @@ impl MetricsInput<'_> {
     /// A witness has none that could be up.
     fn has_server(&self) -> bool {
         let mut members = self.snapshot.state.members.iter();
-        members.find(|(n, _)| n.as_str() == self.vitals.node).is_none_or(|(_, m)| m.kind == Kind::Data)
+        members.find(|(n, _)| n.as_str() == self.stats.node).is_none_or(|(_, m)| m.kind == Kind::Data)
     }
 }
 
 #[must_use]
-pub fn page(scene: &MetricsInput<'_>, form: MetricsFormat) -> String {
-    let labels = [("cluster", scene.cluster), ("node", scene.vitals.node.as_str())];
+pub fn page(input: &MetricsInput<'_>, form: MetricsFormat) -> String {
+    let labels = [("cluster", input.cluster), ("node", input.stats.node.as_str())];
     let mut page = MetricsPage::new("tanist_", form, &labels);
-    cluster_state::write(&mut page, scene);
-    leader_changes::write(&mut page, &scene.snapshot.state);
-    host::write(&mut page, scene.vitals, scene.has_server());
+    cluster_state::write(&mut page, input);
+    leader_changes::write(&mut page, &input.snapshot.state);
+    host::write(&mut page, input.stats, input.has_server());
     page.end()
 }
 

@@ -31,7 +31,7 @@ pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<SharedSnapshot>)
             continue;
         }
         shared.proxy_troubles.set(&me, &proxies);
-        let state = shared.snapshot().state.clone();
+        let state = shared.state();
         for (_, member) in state.members.iter().filter(|(node, m)| **node != me && m.has_membership()) {
             let (peers, address) = (peers.clone(), member.addresses.peers.clone());
             let call = PeerCall::TroubledProxies(proxies.clone());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api::node_stats::{DiskStats, NodeStats, ProcessStats, ServerStats, StoreStats as StoreVitals};
+use api::node_stats::{DiskStats, NodeStats, ProcessStats, ServerStats, StoreStats};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
 use host_config::HostConfig;
@@ -49,7 +49,7 @@ pub struct StatsCollector {
     store: Store,
     started_ms: u64,
     last: Mutex<Option<CachedStats>>,
-    gauge: Mutex<Option<StatsReader>>,
+    reader: Mutex<Option<StatsReader>>,
     /// A look at the disk is under way, which may take for ever.
     looking: Arc<AtomicBool>,
     size: Arc<CachedSize>,
@@ -58,7 +58,7 @@ pub struct StatsCollector {
 struct CachedStats {
     began: Instant,
     done: Instant,
-    vitals: Arc<NodeStats>,
+    stats: Arc<NodeStats>,
 }
 
 /// The size of all databases as last seen.
@@ -77,15 +77,15 @@ impl StatsCollector {
         local: Arc<LocalServer>,
         shared: Arc<SharedSnapshot>,
         store: Store,
-    ) -> StatsCollector {
-        StatsCollector {
+    ) -> Self {
+        Self {
             config: config.clone(),
             local,
             shared,
             store,
             started_ms: started_ms(),
             last: Mutex::default(),
-            gauge: Mutex::default(),
+            reader: Mutex::default(),
             looking: Arc::default(),
             size: Arc::default(),
         }
@@ -98,7 +98,7 @@ impl StatsCollector {
         }
         loop {
             sleep(READY_EVERY).await;
-            if self.gauge.lock().await.as_ref().is_none_or(StatsReader::is_closed) {
+            if self.reader.lock().await.as_ref().is_none_or(StatsReader::is_closed) {
                 let _ = timeout(SERVER_LIMIT, self.ask()).await;
             }
         }
@@ -111,12 +111,12 @@ impl StatsCollector {
         // Whoever waited while it was made takes it, however long that took: or those
         // who ask together of a server that hangs would wait one after the other.
         if let Some(m) = last.as_ref().filter(|m| m.began.elapsed() < FRESH || came <= m.done) {
-            return m.vitals.clone();
+            return m.stats.clone();
         }
         let began = Instant::now();
-        let vitals = Arc::new(self.measure().await);
-        *last = Some(CachedStats { began, done: Instant::now(), vitals: vitals.clone() });
-        vitals
+        let stats = Arc::new(self.measure().await);
+        *last = Some(CachedStats { began, done: Instant::now(), stats: stats.clone() });
+        stats
     }
 
     async fn measure(&self) -> NodeStats {
@@ -136,32 +136,32 @@ impl StatsCollector {
             return None;
         }
         let mut server = timeout(SERVER_LIMIT, self.ask()).await.ok().flatten()?;
-        let state = self.shared.snapshot().state.clone();
+        let state = self.shared.state();
         server.streams.iter_mut().for_each(|s| s.name = member_name(&s.name, &state));
         server.database_bytes = self.database_bytes();
         Some(server)
     }
 
     async fn ask(&self) -> Option<ServerStats> {
-        let mut kept = self.gauge.lock().await;
+        let mut kept = self.reader.lock().await;
         // Taken out: one that fails or is given up is closed, and not asked again.
         let said = match kept.take() {
-            Some(gauge) => gauge.read().await.ok().map(|said| (gauge, said)),
+            Some(reader) => reader.read().await.ok().map(|said| (reader, said)),
             None => None,
         };
         // What was kept may be of a server that has ended since.
-        let (gauge, said) = match said {
+        let (reader, said) = match said {
             Some(said) => said,
             None => {
-                let gauge = stats::gauge(&self.local.pg).await.ok()?;
-                let said = gauge.read().await.ok()?;
-                (gauge, said)
+                let reader = stats::gauge(&self.local.pg).await.ok()?;
+                let said = reader.read().await.ok()?;
+                (reader, said)
             }
         };
         let read = serde_json::from_str(&said);
         let server: ServerStats =
             read.inspect_err(|why| tracing::warn!(%why, "the server's figures can't be read")).ok()?;
-        *kept = (server.sessions + ROOM <= server.sessions_max).then_some(gauge);
+        *kept = (server.sessions + ROOM <= server.sessions_max).then_some(reader);
         Some(server)
     }
 
@@ -219,10 +219,10 @@ fn member_name(application: &str, state: &ClusterState) -> String {
     member.map_or_else(|| application.to_string(), |id| id.node.to_string())
 }
 
-fn store_stats(health: &StoreStatus, state: &ClusterState) -> StoreVitals {
+fn store_stats(health: &StoreStatus, state: &ClusterState) -> StoreStats {
     let name = |id: &u64| state.members.iter().find(|(_, m)| m.raft_id == *id).map(|(n, _)| n.to_string());
     let elsewhere = (health.leader == store::ELSEWHERE).then(|| "etcd".to_string());
-    StoreVitals {
+    StoreStats {
         leader: elsewhere.or_else(|| name(&health.leader)),
         voters: health.voters.iter().map(|id| name(id).unwrap_or_else(|| format!("#{id}"))).collect(),
         applied: health.applied,

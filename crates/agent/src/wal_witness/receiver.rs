@@ -48,8 +48,8 @@ enum WalState {
 impl WalWitness {
     /// A witness that keeps its WAL in `dir`.
     #[must_use]
-    pub fn new(dir: PathBuf, identity: Identity, secrets: Keyring, bytes_max: u64) -> WalWitness {
-        WalWitness { dir, identity, secrets, bytes_max, wal: Mutex::new(WalState::Unread) }
+    pub fn new(dir: PathBuf, identity: Identity, secrets: Keyring, bytes_max: u64) -> Self {
+        Self { dir, identity, secrets, bytes_max, wal: Mutex::new(WalState::Unread) }
     }
 
     /// The report, and the time since the primary last sent anything. Unreadable WAL shows in the report.

@@ -81,13 +81,13 @@ mod tests {
     fn snapshot(all: &[(&str, Kind, MemberState, Option<u64>)]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let mut state = ClusterState::default();
-        for (name, kind, standing, end) in all {
+        for (name, kind, membership, end) in all {
             let node = NodeId::new(name).unwrap();
             let member = Member {
                 incarnation: 1,
                 raft_id: 1,
                 kind: *kind,
-                state: standing.clone(),
+                state: membership.clone(),
                 ..Member::default()
             };
             state.members.insert(node.clone(), member);

@@ -66,21 +66,21 @@ struct HealthQuery {
 }
 
 impl HealthQuery {
-    fn of(query: Option<&str>) -> HealthQuery {
-        let mut asked = HealthQuery::default();
-        for pair in query.unwrap_or_default().split('&') {
+    fn of(text: Option<&str>) -> Self {
+        let mut query = Self::default();
+        for pair in text.unwrap_or_default().split('&') {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             match name {
-                "lag" => asked.lag = bytes(value),
-                "mode" => asked.received = value == "write",
-                "replication_state" => asked.streaming = value == "streaming",
+                "lag" => query.lag = bytes(value),
+                "mode" => query.received = value == "write",
+                "replication_state" => query.streaming = value == "streaming",
                 _ => {
                     let tag = name.strip_prefix("tag_").map(|tag| (tag.to_string(), value.to_string()));
-                    asked.tags.extend(tag);
+                    query.tags.extend(tag);
                 }
             }
         }
-        asked
+        query
     }
 }
 
@@ -100,51 +100,46 @@ fn bytes(text: &str) -> Option<u64> {
 }
 
 pub(super) async fn answer(api: ApiState, check: HealthCheck, query: Option<String>) -> Response {
-    let local_node = LocalNode::of(&api);
-    let well = passes(&local_node, check, &HealthQuery::of(query.as_deref()));
+    let node = LocalNode::of(&api);
+    let well = passes(&node, check, &HealthQuery::of(query.as_deref()));
     let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(document(&api, &local_node))).into_response()
+    (status, Json(document(&api, &node))).into_response()
 }
 
-fn passes(local_node: &LocalNode, check: HealthCheck, asked: &HealthQuery) -> bool {
-    let near = || asked.lag.is_none_or(|most| local_node.lag(asked.received).is_some_and(|lag| lag <= most));
-    let replica = || local_node.is_replica() && near() && (!asked.streaming || local_node.streams());
-    let acknowledges = |all: &[SyncRole]| all.contains(&local_node.waits_for(&local_node.name));
+fn passes(node: &LocalNode, check: HealthCheck, query: &HealthQuery) -> bool {
+    let near = || query.lag.is_none_or(|most| node.lag(query.received).is_some_and(|lag| lag <= most));
+    let replica = || node.is_replica() && near() && (!query.streaming || node.streams());
+    let acknowledges = |all: &[SyncRole]| all.contains(&node.waits_for(&node.name));
     let well = match check {
         // Which of its tags a leader has matters to nobody who writes.
-        HealthCheck::Primary => return local_node.is_primary(),
+        HealthCheck::Primary => return node.is_primary(),
         HealthCheck::StandbyLeader => return false,
-        HealthCheck::Liveness => return local_node.snapshot.is_live(),
+        HealthCheck::Liveness => return node.snapshot.is_live(),
         HealthCheck::Readiness => {
-            let most = asked.lag.unwrap_or(READY_LAG_MAX);
-            let ready = || {
-                local_node.runs()
-                    && local_node.streams()
-                    && local_node.lag(asked.received).is_some_and(|l| l <= most)
-            };
-            return local_node.is_primary() || ready();
+            let most = query.lag.unwrap_or(READY_LAG_MAX);
+            let ready =
+                || node.runs() && node.streams() && node.lag(query.received).is_some_and(|l| l <= most);
+            return node.is_primary() || ready();
         }
         HealthCheck::Replica => replica(),
-        HealthCheck::ReadOnly => local_node.is_primary() || replica(),
+        HealthCheck::ReadOnly => node.is_primary() || replica(),
         HealthCheck::Sync => acknowledges(&[SyncRole::Always]) && replica(),
-        HealthCheck::ReadOnlySync => {
-            local_node.is_primary() || acknowledges(&[SyncRole::Always]) && replica()
-        }
+        HealthCheck::ReadOnlySync => node.is_primary() || acknowledges(&[SyncRole::Always]) && replica(),
         HealthCheck::Quorum => acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica(),
         HealthCheck::ReadOnlyQuorum => {
-            local_node.is_primary() || acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica()
+            node.is_primary() || acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica()
         }
         HealthCheck::Async => acknowledges(&[SyncRole::Never]) && replica(),
-        HealthCheck::Health => local_node.runs(),
+        HealthCheck::Health => node.runs(),
     };
-    well && has_tags(local_node, &asked.tags)
+    well && has_tags(node, &query.tags)
 }
 
-fn has_tags(local_node: &LocalNode, asked: &BTreeMap<String, String>) -> bool {
-    let own = local_node.member().map(tags).unwrap_or_default();
+fn has_tags(node: &LocalNode, query: &BTreeMap<String, String>) -> bool {
+    let own = node.member().map(tags).unwrap_or_default();
     let text =
         |name: &String| own.get(name).map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_string));
-    asked.iter().all(|(name, value)| text(name).as_ref() == Some(value))
+    query.iter().all(|(name, value)| text(name).as_ref() == Some(value))
 }
 
 #[cfg(test)]
@@ -153,9 +148,9 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_besides_is_read_as_patroni_reads_it() {
-        let asked = HealthQuery::of(Some("lag=16MB&mode=write&tag_zone=west&other=1"));
+        let query = HealthQuery::of(Some("lag=16MB&mode=write&tag_zone=west&other=1"));
         let tags = BTreeMap::from([("zone".to_string(), "west".to_string())]);
-        assert_eq!(asked, HealthQuery { lag: Some(16 << 20), received: true, streaming: false, tags });
+        assert_eq!(query, HealthQuery { lag: Some(16 << 20), received: true, streaming: false, tags });
         assert_eq!(HealthQuery::of(Some("lag=much")), HealthQuery::default());
         assert_eq!(HealthQuery::of(None), HealthQuery::default());
         assert_eq!((bytes("1048576"), bytes("99999999999TB")), (Some(1 << 20), None));

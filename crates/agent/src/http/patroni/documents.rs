@@ -51,15 +51,15 @@ pub(super) async fn patroni(State(api): State<ApiState>) -> Response {
 }
 
 /// This node.
-pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
-    let snapshot = &local_node.snapshot;
-    let server = local_node.server().cloned().unwrap_or_default();
+pub(super) fn document(api: &ApiState, local: &LocalNode) -> Value {
+    let snapshot = &local.snapshot;
+    let server = local.server().cloned().unwrap_or_default();
     let primary = server.state == ServerState::Primary;
     let mut all = Map::new();
     let mut say = |name: &str, value: Value| all.insert(name.to_string(), value);
-    say("state", json!(state(local_node.report.as_ref())));
+    say("state", json!(state(local.report.as_ref())));
     say("role", json!(if primary { "primary" } else { "replica" }));
-    if local_node.server().is_some() && local_node.runs() {
+    if local.server().is_some() && local.runs() {
         say("postmaster_start_time", started(api));
         say("server_version", json!(server.version));
         say("timeline", json!(server.lineage.timeline.0));
@@ -74,17 +74,17 @@ pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
         };
         say("xlog", xlog);
     }
-    if local_node.streams() {
+    if local.streams() {
         say("replication_state", json!("streaming"));
     }
-    if !primary && local_node.runs() {
-        match local_node.waits_for(&local_node.name) {
+    if !primary && local.runs() {
+        match local.waits_for(&local.name) {
             SyncRole::Always => drop(say("sync_standby", json!(true))),
             SyncRole::Among => drop(say("quorum_standby", json!(true))),
             SyncRole::Never => {}
         }
     }
-    let standbys = standbys(local_node);
+    let standbys = standbys(local);
     if !standbys.is_empty() {
         say("replication", json!(standbys));
     }
@@ -97,7 +97,7 @@ pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
     if api.store.health().leader != 0 {
         say("dcs_last_seen", json!(clock::unix_ms() / 1000));
     }
-    if let Some(tags) = local_node.member().map(tags).filter(|tags| !tags.is_empty()) {
+    if let Some(tags) = local.member().map(tags).filter(|tags| !tags.is_empty()) {
         say("tags", json!(tags));
     }
     if !server.pending_restart.is_empty() {
@@ -107,7 +107,7 @@ pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
         say("database_system_identifier", json!(server.sysid.to_string()));
     }
     let (version, scope) = (env!("CARGO_PKG_VERSION"), &snapshot.state.cluster);
-    say("patroni", json!({ "version": version, "scope": scope, "name": local_node.name.as_str() }));
+    say("patroni", json!({ "version": version, "scope": scope, "name": local.name.as_str() }));
     Value::Object(all)
 }
 
@@ -119,13 +119,12 @@ fn started(api: &ApiState) -> Value {
 }
 
 /// Who streams from this server, as far as a leader knows.
-fn standbys(local_node: &LocalNode) -> Vec<Value> {
-    let leading = local_node.report.as_ref().and_then(|r| r.leading.as_ref());
+fn standbys(local: &LocalNode) -> Vec<Value> {
+    let leading = local.report.as_ref().and_then(|r| r.leading.as_ref());
     let streaming = leading.into_iter().flat_map(|l| &l.standbys).filter(|s| s.streaming);
     let one = |s: &cluster::report::StandbyProgress| {
-        let address =
-            local_node.snapshot.state.members.get(&s.member.node).map(|m| m.addresses.postgres.as_str());
-        let sync = local_node.waits_for(&s.member.node);
+        let address = local.snapshot.state.members.get(&s.member.node).map(|m| m.addresses.postgres.as_str());
+        let sync = local.waits_for(&s.member.node);
         json!({
             "usename": "tanist_replication", "application_name": s.member.node.as_str(),
             "client_addr": address.and_then(host_and_port).map(|(host, _)| host), "state": "streaming",
@@ -139,10 +138,10 @@ fn standbys(local_node: &LocalNode) -> Vec<Value> {
 /// Everybody with a database.
 pub(super) async fn cluster(State(api): State<ApiState>) -> Response {
     let snapshot = api.shared.aged();
-    let local_node = LocalNode { snapshot: snapshot.clone(), report: None, name: api.config.name.clone() };
+    let local = LocalNode { snapshot: snapshot.clone(), report: None, name: api.config.name.clone() };
     let agreed = &snapshot.state;
     let with_data = agreed.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_membership());
-    let members: Vec<Value> = with_data.map(|(node, m)| member(&local_node, node, m)).collect();
+    let members: Vec<Value> = with_data.map(|(node, m)| member(&local, node, m)).collect();
     let mut all = json!({ "members": members, "scope": agreed.cluster });
     if agreed.ctl.paused {
         all["pause"] = json!(true);
@@ -159,15 +158,15 @@ pub(super) async fn cluster(State(api): State<ApiState>) -> Response {
     Json(all).into_response()
 }
 
-fn member(local_node: &LocalNode, node: &NodeId, m: &Member) -> Value {
-    let snapshot = &local_node.snapshot;
+fn member(local: &LocalNode, node: &NodeId, m: &Member) -> Value {
+    let snapshot = &local.snapshot;
     let fresh =
         |(report, age): &(Report, u64)| (*age < api::status::REPORT_AGE_MS_MAX).then(|| report.clone());
     let report = snapshot.reports.get(node).and_then(fresh);
     let server = report.as_ref().and_then(|r| r.server.as_ref());
     let leads = snapshot.state.is_led_by(node) && snapshot.state.ctl.phase == cluster::state::Phase::Open;
     let streams = server.is_some_and(|s| s.streaming.is_some());
-    let role = match local_node.waits_for(node) {
+    let role = match local.waits_for(node) {
         _ if leads => "leader",
         SyncRole::Always => "sync_standby",
         SyncRole::Among => "quorum_standby",

@@ -29,11 +29,11 @@ pub(super) enum SyncRole {
 }
 
 impl LocalNode {
-    pub fn of(api: &ApiState) -> LocalNode {
+    pub fn of(api: &ApiState) -> Self {
         let snapshot = api.shared.snapshot();
         let report = snapshot.reports.get(&api.config.name).map(|(r, _)| r.clone());
         let report = report.map(|r| readable(api.config.kind, r));
-        LocalNode { snapshot, report, name: api.config.name.clone() }
+        Self { snapshot, report, name: api.config.name.clone() }
     }
 
     pub fn server(&self) -> Option<&ServerReport> {

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use api::certificates::{HostCertificate, MemberCertificates, ProxyCertificate, RotateCertificatesBody};
-use api::requests::CommandOutcome;
 use axum::response::Response;
 use cluster::NodeId;
 use peers::certs::CertificateAuthority;
@@ -19,7 +18,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, conflict, done, parse_node};
+use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, parse_node};
 use crate::rpc::PeerCall;
 use crate::security::certificates::{self, ROTATION_LIMIT};
 
@@ -28,7 +27,7 @@ async fn call_all<T: DeserializeOwned>(
     api: &ApiState,
     call: &PeerCall,
 ) -> BTreeMap<NodeId, Result<T, String>> {
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let mut all = BTreeMap::new();
     for node in state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node) {
         all.insert(node.clone(), api.dispatcher.call_member(&state, node, call).await);
@@ -57,7 +56,7 @@ pub(crate) async fn show_certificates(api: ApiState, _: Request) -> HttpResult<M
 pub(crate) async fn rotate_certificates(
     api: ApiState,
     request: Request<RotateCertificatesBody>,
-) -> HttpResult<CommandOutcome> {
+) -> CommandResult {
     let asked = request.body()?;
     // Nothing begins while somebody is away who would miss it.
     require_all(&api, &PeerCall::Here).await?;
@@ -68,10 +67,10 @@ pub(crate) async fn rotate_certificates(
 
 /// Rotates while every member lets nobody else. They are asked in one order, so of two the first
 /// member refuses one before that has taken anything.
-async fn rotate_exclusively(api: &ApiState, asked: &RotateCertificatesBody) -> HttpResult<CommandOutcome> {
+async fn rotate_exclusively(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult {
     static HERE: Mutex<()> = Mutex::const_new(());
     let _here = HERE.try_lock().map_err(|_| not_now("this agent is rotating them already"))?;
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let rotated = timeout(ROTATION_LIMIT / 2, async {
         for node in state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node) {
             let agreed = api.dispatcher.call_member::<bool>(&state, node, &PeerCall::BeginRotation).await;
@@ -89,7 +88,7 @@ fn not_now(why: &str) -> Response {
     conflict("TAN0660", &what, "Nobody is shut out; look at 'tanist certs show', and ask again")
 }
 
-async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> HttpResult<CommandOutcome> {
+async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult {
     let state = &api.shared.snapshot().state;
     if !asked.authority && !asked.finish {
         require_all(api, &PeerCall::Renew { by: None }).await?;
@@ -159,7 +158,7 @@ pub(crate) async fn proxy_certificate(
     let all = TrustStore::load(&api.config.tls.ca).map_err(failed)?;
     let signer = all.signer(&print).ok_or_else(|| cannot_sign(certificates::no_key(&api.config.name)))?;
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let agents = state.members.values().filter(|m| m.has_membership()).map(|m| m.addresses.peers.clone());
     let server_tls = api.dispatcher.local.pg.config().tls.is_some();
     tracing::info!(proxy = %Principal::Proxy(name), "a certificate was given out");

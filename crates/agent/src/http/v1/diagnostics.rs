@@ -74,7 +74,7 @@ async fn examine(api: ApiState) -> Option<Diagnostics> {
         let lines = api.shared.snapshot().state.settings.hba.clone();
         parts.push(spawn_check("its PostgreSQL", own_server(config(), postgres, lines)));
     }
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     // Until a standby cluster is promoted, its roles have the source's passwords.
     for (member, address) in others(&state, &api.config).into_iter().filter(|_| state.standby().is_none()) {
         let what = format!("logins at {}", member.node);

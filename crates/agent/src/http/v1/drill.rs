@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::base::paths;
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, conflict, done, problem};
+use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, problem};
 
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(crate) struct DrillStatus(Mutex<Option<ActiveDrill>>);
 
 #[derive(Debug)]
 struct ActiveDrill {
-    notice: DrillProgress,
+    progress: DrillProgress,
     at: Instant,
     /// What the claim came with. A drill may reach one agent by two addresses, and is no rival of its own.
     claimant: Option<String>,
@@ -37,33 +37,31 @@ struct ActiveDrill {
 impl DrillStatus {
     /// The running drill, if there is one.
     pub(crate) fn read(&self) -> Option<DrillProgress> {
-        self.lock().as_ref().map(|pinned| pinned.notice.clone())
+        self.lock().as_ref().map(|active| active.progress.clone())
     }
 
-    /// Pins `notice` unless another drill runs; else gives that one's plan.
-    fn claim(&self, notice: DrillProgress, claimant: String) -> Result<(), String> {
-        let (mut pinned, claimant) = (self.lock(), Some(claimant));
-        if let Some(other) = pinned.as_ref().filter(|p| p.notice.verdict.is_none() && p.claimant != claimant)
+    /// Pins `progress` unless another drill runs; else gives that one's plan.
+    fn claim(&self, progress: DrillProgress, claimant: String) -> Result<(), String> {
+        let (mut active, claimant) = (self.lock(), Some(claimant));
+        if let Some(other) =
+            active.as_ref().filter(|p| p.progress.verdict.is_none() && p.claimant != claimant)
         {
-            return Err(other.notice.plan.clone());
+            return Err(other.progress.plan.clone());
         }
-        *pinned = Some(ActiveDrill { notice, at: Instant::now(), claimant });
+        *active = Some(ActiveDrill { progress, at: Instant::now(), claimant });
         Ok(())
     }
 
     /// Without what is too old.
     fn lock(&self) -> MutexGuard<'_, Option<ActiveDrill>> {
-        let mut pinned = self.0.lock();
-        pinned.take_if(|pinned| pinned.at.elapsed() >= NOTICE_AGE_MAX);
-        pinned
+        let mut active = self.0.lock();
+        active.take_if(|active| active.at.elapsed() >= NOTICE_AGE_MAX);
+        active
     }
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(crate) async fn claim_drill(
-    api: ApiState,
-    request: Request<DrillProgress>,
-) -> HttpResult<CommandOutcome> {
+pub(crate) async fn claim_drill(api: ApiState, request: Request<DrillProgress>) -> CommandResult {
     let claimant = request.head.uri.query().unwrap_or_default().to_string();
     api.drill.claim(request.required_body(NOTICE_ADVICE)?, claimant).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
@@ -76,20 +74,17 @@ pub(crate) async fn show_drill(api: ApiState, _: Request) -> HttpResult<Option<D
     Ok(api.drill.read())
 }
 
-pub(crate) async fn report_drill(
-    api: ApiState,
-    request: Request<DrillProgress>,
-) -> HttpResult<CommandOutcome> {
-    let notice = request.required_body(NOTICE_ADVICE)?;
+pub(crate) async fn report_drill(api: ApiState, request: Request<DrillProgress>) -> CommandResult {
+    let progress = request.required_body(NOTICE_ADVICE)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if api.config.allow_drills {
-        let _ = api.guard.drill(notice.verdict.is_none()).await;
+        let _ = api.guard.drill(progress.verdict.is_none()).await;
     }
-    *api.drill.lock() = Some(ActiveDrill { notice, at: Instant::now(), claimant: None });
+    *api.drill.lock() = Some(ActiveDrill { progress, at: Instant::now(), claimant: None });
     Ok(CommandOutcome::default())
 }
 
-pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> CommandResult {
     allowed(&api)?;
     let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
     let asked = request.required_body(advice)?;
@@ -159,12 +154,12 @@ mod tests {
 
     #[test]
     fn a_drill_keeps_others_out_until_it_is_over() {
-        let (drill, notice) =
+        let (drill, progress) =
             (DrillStatus::default(), DrillProgress { plan: "node".into(), ..DrillProgress::default() });
-        let claims = ["a", "b", "a"].map(|by| drill.claim(notice.clone(), by.into()));
+        let claims = ["a", "b", "a"].map(|by| drill.claim(progress.clone(), by.into()));
         assert_eq!(claims, [Ok(()), Err("node".into()), Ok(())]);
-        drill.lock().as_mut().unwrap().notice.verdict = Some("pass".into());
-        assert_eq!(drill.claim(notice, "b".into()), Ok(()));
+        drill.lock().as_mut().unwrap().progress.verdict = Some("pass".into());
+        assert_eq!(drill.claim(progress, "b".into()), Ok(()));
     }
 
     #[test]

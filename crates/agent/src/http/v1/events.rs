@@ -66,7 +66,7 @@ struct LastSent {
     drill: Option<Option<DrillProgress>>,
     /// The newest event of history that they know.
     revision: u64,
-    vitals: Option<Bytes>,
+    stats: Option<Bytes>,
 }
 
 pub(crate) async fn events(api: ApiState, request: Request) -> HttpResult<Reply<EventStream>> {
@@ -127,7 +127,7 @@ async fn publish_loop(api: ApiState) {
 
 /// The vitals of every member that answers in time.
 async fn gather(api: &ApiState) -> BTreeMap<String, NodeStats> {
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let mut asked = JoinSet::new();
     for (node, member) in state.members.iter().filter(|(_, m)| m.state != MemberState::Removed) {
         let name = node.to_string();
@@ -144,8 +144,8 @@ async fn gather(api: &ApiState) -> BTreeMap<String, NodeStats> {
             ..Client::of(format!("http://{}", member.addresses.api))
         };
         asked.spawn(async move {
-            let vitals = timeout(STATS_TIMEOUT, client.call(endpoints::vitals())).await;
-            vitals.ok()?.ok().map(|v| (name, v))
+            let stats = timeout(STATS_TIMEOUT, client.call(endpoints::vitals())).await;
+            stats.ok()?.ok().map(|v| (name, v))
         });
     }
     let mut all = BTreeMap::new();
@@ -158,44 +158,44 @@ async fn gather(api: &ApiState) -> BTreeMap<String, NodeStats> {
 impl EventSubscribers {
     /// Lets a watcher in and tells it what the others know; says whether somebody must begin to tell.
     fn join(&self, api: &ApiState, watcher: mpsc::Sender<Bytes>) -> Option<bool> {
-        let mut told = self.0.lock();
-        told.watchers.retain(|w| !w.is_closed());
-        if told.watchers.len() >= WATCHERS_MAX {
+        let mut sent = self.0.lock();
+        sent.watchers.retain(|w| !w.is_closed());
+        if sent.watchers.len() >= WATCHERS_MAX {
             return None;
         }
-        for event in told.greeting(api) {
+        for event in sent.greeting(api) {
             // The queue is new, and longer than a greeting.
             let _ = watcher.try_send(event);
         }
-        told.watchers.push(watcher);
-        Some(!std::mem::replace(&mut told.telling, true))
+        sent.watchers.push(watcher);
+        Some(!std::mem::replace(&mut sent.telling, true))
     }
 
     /// Tells what changed; false when nobody is there any more.
     fn publish_changes(&self, api: &ApiState, figures: bool) -> bool {
-        let mut told = self.0.lock();
-        told.watchers.retain(|w| !w.is_closed());
-        if told.watchers.is_empty() {
-            *told = LastSent::default();
+        let mut sent = self.0.lock();
+        sent.watchers.retain(|w| !w.is_closed());
+        if sent.watchers.is_empty() {
+            *sent = LastSent::default();
             return false;
         }
         if !api.shared.snapshot().is_live() {
             return true;
         }
-        for event in told.changed_events(api, figures) {
-            told.broadcast(&event);
+        for event in sent.changed_events(api, figures) {
+            sent.broadcast(&event);
         }
         true
     }
 
-    fn publish_stats(&self, api: &ApiState, vitals: &BTreeMap<String, NodeStats>) {
+    fn publish_stats(&self, api: &ApiState, stats: &BTreeMap<String, NodeStats>) {
         if !api.shared.snapshot().is_live() {
             return;
         }
-        let event = event("vitals", vitals);
-        let mut told = self.0.lock();
-        told.broadcast(&event);
-        told.vitals = (!told.watchers.is_empty()).then_some(event);
+        let event = event("vitals", stats);
+        let mut sent = self.0.lock();
+        sent.broadcast(&event);
+        sent.stats = (!sent.watchers.is_empty()).then_some(event);
     }
 }
 
@@ -221,7 +221,7 @@ impl LastSent {
                 .collect();
             all.push(event("history", &known));
         }
-        all.extend(self.vitals.clone());
+        all.extend(self.stats.clone());
         all
     }
 
@@ -329,12 +329,12 @@ mod tests {
     #[test]
     fn who_does_not_read_is_dropped() {
         let (slow, _queue) = mpsc::channel(QUEUE_MAX);
-        let mut told = LastSent { watchers: vec![slow], ..LastSent::default() };
+        let mut sent = LastSent { watchers: vec![slow], ..LastSent::default() };
         for _ in 0..QUEUE_MAX {
-            told.broadcast(&Bytes::from_static(b"x"));
+            sent.broadcast(&Bytes::from_static(b"x"));
         }
-        assert_eq!(told.watchers.len(), 1);
-        told.broadcast(&Bytes::from_static(b"x"));
-        assert!(told.watchers.is_empty());
+        assert_eq!(sent.watchers.len(), 1);
+        sent.broadcast(&Bytes::from_static(b"x"));
+        assert!(sent.watchers.is_empty());
     }
 }

@@ -66,7 +66,7 @@ pub(crate) async fn invite(
 
 /// Members that can answer: ourselves first, if we can.
 fn join_addresses(api: &ApiState) -> Vec<String> {
-    let agreed = api.shared.snapshot().state.clone();
+    let agreed = api.shared.state();
     let mut state = agreed.as_ref().clone();
     state.members.retain(|_, m| agreed.signs(m.kind));
     let own = agreed.signs(api.config.kind).then(|| api.config.addresses().peers);

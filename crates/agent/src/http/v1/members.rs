@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::requests::{CommandOutcome, MemberBody};
+use api::requests::MemberBody;
 use axum::http::StatusCode;
 use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
@@ -13,14 +13,15 @@ use tokio::time::timeout;
 
 use crate::http::ApiState;
 use crate::http::reply::{
-    HttpResult, Request, conflict, done, forecast_refusal, parse_node, problem, require_membership, submit,
+    CommandResult, HttpResult, Request, conflict, done, forecast_refusal, parse_node, problem,
+    require_membership, submit,
 };
 use crate::rpc::{PeerCall, StorageCall};
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> HttpResult<CommandOutcome> {
+pub(crate) async fn reinit(api: ApiState, node: String, _: Request) -> CommandResult {
     let node = parse_node(&node)?;
     require_membership(&api)?;
     let foreseen = forecast::reinit(api.shared.snapshot().forecast_input(), &api.config.name, &node)
@@ -56,7 +57,7 @@ async fn check_storage(api: &ApiState, node: &NodeId) -> HttpResult<()> {
 
 /// The rows that the primary would lose by stopping, for a dry run; `None` if there are none.
 pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let leader = state.ctl.leader.as_ref().filter(|_| state.standby().is_none())?;
     let call = PeerCall::Storage(StorageCall::UnloggedTables);
     let asked = api.dispatcher.call_member::<UnloggedReport>(&state, &leader.node, &call);
@@ -67,7 +68,7 @@ pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
     Some(format!("the rows of {tables}"))
 }
 
-pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> CommandResult {
     let asked = request.required_body("See the handbook")?;
     check_addresses(&asked.registration.addresses)?;
     let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
@@ -114,7 +115,7 @@ pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> HttpResult
     Err(conflict("TAN0661", &what, &advice))
 }
 
-pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> HttpResult<CommandOutcome> {
+pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> CommandResult {
     let node = parse_node(&node)?;
     must_leave_a_majority(&api, &node)?;
     let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;

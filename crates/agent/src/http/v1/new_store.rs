@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::requests::{CommandOutcome, NewStoreBody};
+use api::requests::NewStoreBody;
 use axum::http::StatusCode;
 use cluster::{Lsn, NodeId};
 use failover::forecast::{self, NewStoreError};
@@ -12,13 +12,13 @@ use crate::base::clock;
 use crate::base::random::random_number;
 use crate::base::snapshot::Snapshot;
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, SEE_STATUS, conflict, done, problem};
+use crate::http::reply::{CommandResult, Request, SEE_STATUS, conflict, done, problem};
 use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> CommandResult {
     let asked = request.body()?;
     let snapshot = api.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use api::operations::{MaintenanceBody, RestartBody, ScheduleBody};
-use api::requests::CommandOutcome;
 use axum::http::StatusCode;
 use cluster::command::{Change, Command};
 use cluster::plan::Task;
@@ -15,7 +14,9 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out::{snapshot_with_missing_slots, validate_on_members};
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, done, forecast_refusal, parse_node, problem, submit};
+use crate::http::reply::{
+    CommandResult, HttpResult, Request, done, forecast_refusal, parse_node, problem, submit,
+};
 
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
@@ -23,7 +24,7 @@ fn later(at_ms: Option<u64>) -> Option<u64> {
 }
 
 /// Schedules a task and replies. `end` is the result of [`schedule_end`], or empty.
-async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> HttpResult<CommandOutcome> {
+async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> CommandResult {
     let said = format!("it is planned: {task}");
     let (state, when) = schedule(api, at_ms, task).await?;
     Ok(done(&state, format!("{said} {when}{end}"), false))
@@ -49,7 +50,7 @@ async fn schedule_end(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: T
     Ok(format!("; its end is planned {when}"))
 }
 
-pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> CommandResult {
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = request.body()?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&api, at, Task::Restart { nodes, leader_first, anyway }, "").await;
@@ -88,7 +89,7 @@ async fn a_limit_falls(api: &ApiState) -> bool {
 /// Whether the leader alone is to be restarted, and has a logical slot that every other would lose.
 /// Standbys that are restarted before it take their copies then, if they have replayed as far.
 async fn has_the_only_slot(api: &ApiState, nodes: &BTreeSet<NodeId>) -> bool {
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     if nodes.is_empty() || !nodes.iter().all(|node| state.is_led_by(node)) {
         return false;
     }
@@ -120,12 +121,12 @@ fn describe_restart(state: &ClusterState, turns: &RestartPlan) -> String {
     said
 }
 
-pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> HttpResult<CommandOutcome> {
+pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> CommandResult {
     let state = submit(&api, Change::CancelRestart { why: None }).await?;
     Ok(done(&state, "nobody else is restarted; one that is at it goes on", false))
 }
 
-pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
     let when = request.body()?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Reload, "").await;
@@ -134,7 +135,7 @@ pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> Htt
     Ok(done(&state, "every server reads its configuration again", false))
 }
 
-pub(crate) async fn pause(api: ApiState, request: Request<ScheduleBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn pause(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
     let when = request.body()?;
     if later(when.at_ms).is_none() {
         // What is refused must not leave its end behind.
@@ -150,7 +151,7 @@ pub(crate) async fn pause(api: ApiState, request: Request<ScheduleBody>) -> Http
     Ok(done(&state, format!("automatic failover is paused{end}"), false))
 }
 
-pub(crate) async fn resume(api: ApiState, request: Request<ScheduleBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn resume(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
     let when = request.body()?;
     if let Some(at) = later(when.at_ms) {
         return plan(&api, at, Task::Resume, "").await;
@@ -163,7 +164,7 @@ pub(crate) async fn maintenance(
     api: ApiState,
     node: String,
     request: Request<MaintenanceBody>,
-) -> HttpResult<CommandOutcome> {
+) -> CommandResult {
     let (node, asked) = (parse_node(&node)?, request.body()?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
@@ -204,7 +205,7 @@ async fn needs_switchover(api: &ApiState, node: &NodeId, on: bool) -> Result<boo
     Ok(false)
 }
 
-pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> HttpResult<CommandOutcome> {
+pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> CommandResult {
     let known = id.parse().map_err(|_| {
         let (code, what) = (CommandRefusal::NoSuchPlan(0).code(), format!("'{id}' is no number of a plan"));
         problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists them")

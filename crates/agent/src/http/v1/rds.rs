@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::endpoints::Endpoint;
-use api::requests::{CommandOutcome, FailoverBody};
+use api::requests::FailoverBody;
 use axum::extract::{self, State};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -14,7 +14,7 @@ use cluster::state::Phase;
 use cluster::{ClusterState, CommandRefusal, Term};
 
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, conflict, done, submit};
+use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, submit};
 
 /// Of one verb, while other steps come between.
 const TRIES_MAX: u32 = 4;
@@ -36,21 +36,21 @@ pub(crate) async fn refuse_others(
 
 pub(crate) async fn fail_over(
     api: &ApiState,
-    panel: &Observers<'_>,
+    observers: &Observers<'_>,
     asked: FailoverBody,
-) -> HttpResult<CommandOutcome> {
-    let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
+) -> CommandResult {
+    let (ctl, old) = (&observers.state.ctl, &observers.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
         return Err(refused(&CommandRefusal::WrongTerm { asked: term, current: ctl.term }));
     }
-    if ctl.phase == Phase::Revoking && panel.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
+    if ctl.phase == Phase::Revoking && observers.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
         if !asked.dry_run {
-            take(api, panel.state, FleetChange::Reinstate).await?;
+            take(api, observers.state, FleetChange::Reinstate).await?;
         }
-        return Ok(done(panel.state, FleetChange::Reinstate.to_string(), asked.dry_run));
+        return Ok(done(observers.state, FleetChange::Reinstate.to_string(), asked.dry_run));
     }
     let any_loss = !asked.accept_loss.is_empty();
-    let forecast = match &panel.fleet.candidate {
+    let forecast = match &observers.fleet.candidate {
         Some(name)
             if ctl.phase == Phase::Elected
                 && (!any_loss || asked.to.as_ref().is_none_or(|to| to == name)) =>
@@ -62,33 +62,28 @@ pub(crate) async fn fail_over(
         _ if asked.accept_loss.iter().any(|name| name != old) => {
             Err(format!("--accept-loss must name the primary, {old}"))
         }
-        _ => failover::rds::forecast(
-            panel,
-            asked.to.as_ref(),
-            any_loss,
-            api.shared.observed().unwrap_or_default().1,
-        ),
+        _ => {
+            let (_, ages) = api.shared.observed().unwrap_or_default();
+            failover::rds::forecast(observers, asked.to.as_ref(), any_loss, ages)
+        }
     };
     let forecast = forecast.map_err(|why| {
         let what = format!("no replica can be promoted: {why}");
         conflict("TAN0922", &what, "Nothing was changed; 'tanist status' shows the replicas")
     })?;
     if asked.dry_run {
-        let waiting = panel.heard.values().find_map(|(seen, _)| seen.waiting.as_ref());
+        let waiting = observers.heard.values().find_map(|(seen, _)| seen.waiting.as_ref());
         let instead = waiting.map_or(String::new(), |why| format!(". Left alone, the observers wait {why}"));
         let said = format!(
             "{forecast}. Clients wait for the minutes that RDS takes. It can't be taken back: {old} is fenced, and new replicas are made, which are billed{instead}"
         );
-        return Ok(done(panel.state, said, true));
+        return Ok(done(observers.state, said, true));
     }
-    let state = take(api, panel.state, FleetChange::Ask { to: asked.to, any_loss }).await?;
+    let state = take(api, observers.state, FleetChange::Ask { to: asked.to, any_loss }).await?;
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(crate) async fn set_rds_policy(
-    api: ApiState,
-    request: Request<cluster::rds::Policy>,
-) -> HttpResult<CommandOutcome> {
+pub(crate) async fn set_rds_policy(api: ApiState, request: Request<cluster::rds::Policy>) -> CommandResult {
     let step = FleetChange::Set(request.body()?);
     let said = step.to_string();
     let state = take(&api, &api.store.state(), step).await?;

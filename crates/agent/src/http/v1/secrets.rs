@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use api::certificates::{ROTATION_INCOMPLETE, RotateSecretsBody};
-use api::requests::CommandOutcome;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
@@ -17,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, conflict, done, refuse};
+use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, refuse};
 use crate::rpc::{PeerCall, SecretsCall};
 use crate::secret_rotation::state::{SecretSet, SecretsState};
 use crate::secret_rotation::steps::{self, MemberStates, RotationStep};
@@ -27,17 +26,14 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) async fn rotate_secrets(
-    api: ApiState,
-    request: Request<RotateSecretsBody>,
-) -> HttpResult<CommandOutcome> {
+pub(crate) async fn rotate_secrets(api: ApiState, request: Request<RotateSecretsBody>) -> CommandResult {
     let asked = request.body()?;
     // A task of its own: a client that goes away breaks no step off.
     let replaced = tokio::spawn(async move { replace(&api, &asked).await }).await;
     replaced.unwrap_or_else(|why| Err(incomplete(&why.to_string())))
 }
 
-async fn replace(api: &ApiState, asked: &RotateSecretsBody) -> HttpResult<CommandOutcome> {
+async fn replace(api: &ApiState, asked: &RotateSecretsBody) -> CommandResult {
     let (all, away) = member_states(api).await;
     if steps::next(&all) == RotationStep::Make {
         // Who is away now would know no password afterwards that is good.
@@ -82,7 +78,7 @@ async fn member_states(api: &ApiState) -> (MemberStates, Option<String>) {
     let (mut all, mut away) = (MemberStates::new(), Vec::new());
     for (node, said) in call_each::<SecretsState>(api, to_all_members(api, &SecretsCall::Standing)).await {
         match said {
-            Ok(standing) => drop(all.insert(node, standing)),
+            Ok(state) => drop(all.insert(node, state)),
             Err(why) => away.push(format!("{node}: {why}")),
         }
     }
@@ -91,7 +87,7 @@ async fn member_states(api: &ApiState) -> (MemberStates, Option<String>) {
 
 /// One step by everybody who has not gone it; true when none is left.
 async fn round(api: &ApiState) -> Result<bool, String> {
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let (all, away) = member_states(api).await;
     if let Some(why) = away {
         return Err(why);
@@ -133,7 +129,7 @@ async fn call_each<T: DeserializeOwned + Send + 'static>(
     api: &ApiState,
     asked: Vec<(NodeId, SecretsCall)>,
 ) -> Vec<(NodeId, Result<T, String>)> {
-    let (mut all, state) = (JoinSet::new(), api.shared.snapshot().state.clone());
+    let (mut all, state) = (JoinSet::new(), api.shared.state());
     for (node, asked) in asked {
         let (dispatcher, state) = (api.dispatcher.clone(), state.clone());
         all.spawn(async move {
@@ -149,7 +145,7 @@ fn to_all(nodes: Vec<NodeId>, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)>
 }
 
 fn to_all_members(api: &ApiState, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let all = state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node.clone());
     to_all(all.collect(), asked)
 }
@@ -165,12 +161,9 @@ fn not_now(what: &str, advice: &str) -> Response {
 /// Makes a new set, known to this member alone, if nothing speaks against it.
 async fn begin(api: &ApiState, asked: &RotateSecretsBody) -> HttpResult<()> {
     let snapshot = api.shared.aged();
-    let believed = api
-        .dispatcher
-        .certificates
-        .host_certificate()
-        .map_err(|why| not_now(&why, "Look at the agent's log"))?;
-    if believed.believed.len() > 1 {
+    let failed = |why: String| not_now(&why, "Look at the agent's log");
+    let certificate = api.dispatcher.certificates.host_certificate().map_err(failed)?;
+    if certificate.believed.len() > 1 {
         let what = "the old authority is believed still, so who has its key could read the new passwords";
         return Err(not_now(what, "Finish that first: 'tanist certs rotate --finish'"));
     }
@@ -182,7 +175,6 @@ async fn begin(api: &ApiState, asked: &RotateSecretsBody) -> HttpResult<()> {
         return Err(not_now("nobody leads", "'tanist status' shows why"));
     };
     let keeps = asked.keep_superuser || !is_superuser_ours(api, leader).await?;
-    let failed = |why: String| not_now(&why, "Look at the agent's log");
     let known = api.secret_store().known();
     let set = SecretSet::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
     let offer = SecretsCall::Offer { set, seen: known.to_state() };

@@ -53,11 +53,8 @@ fn proxies_pending(api: &ApiState, settings: &Settings) -> BTreeMap<String, Stri
         let why = if is_outdated { Some(OUTDATED.to_string()) } else { proxy.settings_pending };
         Some((proxy.name, why?))
     };
-    api.shared
-        .proxy_statuses_of(|who| matches!(who, Principal::Node(_)))
-        .into_iter()
-        .filter_map(pending)
-        .collect()
+    let proxies = api.shared.proxy_statuses_of(|who| matches!(who, Principal::Node(_)));
+    proxies.into_iter().filter_map(pending).collect()
 }
 
 /// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
@@ -103,7 +100,7 @@ pub(crate) async fn change(
         let what = "these settings were read without the token, so some values are missing";
         return Err(problem(StatusCode::BAD_REQUEST, "TAN0628", what, "Read them again with the token"));
     }
-    let before = api.shared.snapshot().state.clone();
+    let before = api.shared.state();
     let proxy_restart = check_proxy(api, &before.settings, &mut settings)
         .map_err(|why| conflict("TAN0630", &format!("invalid proxy settings: {why}"), UNCHANGED))?;
     let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
@@ -112,11 +109,12 @@ pub(crate) async fn change(
     before
         .apply(&command)
         .map_err(|why| conflict(why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED))?;
-    let judged = validate_on_members(&api.dispatcher, &before, &settings).await;
+    let validation = validate_on_members(&api.dispatcher, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
-    accepted(&judged, &settings, were_in_force)?;
+    accepted(&validation, &settings, were_in_force)?;
     let after = if dry_run { before.clone() } else { submit(api, change).await? };
-    let mut taken = SettingsOutcome { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
+    let mut taken =
+        SettingsOutcome { proxy_restart, ..taken(&before, &after, &settings, validation, dry_run) };
     if before.settings.proxy != settings.proxy {
         let outdated = proxies_pending(api, &settings).into_iter().filter(|(_, why)| why == OUTDATED);
         taken.remarks.extend(outdated.map(|(node, why)| format!("Proxy of {node}: {why} (TAN0631).")));
@@ -142,16 +140,16 @@ fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec
 
 /// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
 /// is open also then: it may be the newer ones that keep every server from answering.
-fn accepted(judged: &SettingsValidation, settings: &Settings, were_in_force: bool) -> HttpResult<()> {
-    if judged.answered == 0 && !were_in_force {
-        let why = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).join("; ");
+fn accepted(validation: &SettingsValidation, settings: &Settings, were_in_force: bool) -> HttpResult<()> {
+    if validation.answered == 0 && !were_in_force {
+        let why = validation.unasked.iter().map(|(node, why)| format!("{node}: {why}")).join("; ");
         let what = scrubbed(format!("no PostgreSQL could be asked whether it takes them ({why})"), settings);
         return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0629", &what, UNCHANGED));
     }
-    let Some((first, _)) = judged.refused.first_key_value() else { return Ok(()) };
+    let Some((first, _)) = validation.refused.first_key_value() else { return Ok(()) };
     let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
     let plain = |why: &str| why.strip_prefix(code).map_or(why, |w| w.trim_start_matches(": ")).to_string();
-    let mut all = judged.refused.iter().map(|(why, nodes)| {
+    let mut all = validation.refused.iter().map(|(why, nodes)| {
         format!("{} (says {})", plain(why), nodes.iter().map(NodeId::as_str).sorted().join(", "))
     });
     Err(conflict(code, &scrubbed(all.join("; "), settings), UNCHANGED))
@@ -172,10 +170,10 @@ fn taken(
     before: &ClusterState,
     after: &ClusterState,
     settings: &Settings,
-    judged: SettingsValidation,
+    validation: SettingsValidation,
     dry_run: bool,
 ) -> SettingsOutcome {
-    let restart = judged
+    let restart = validation
         .restart
         .iter()
         .map(|(name, (from, to))| match redact::is_secret_parameter(name) {
@@ -188,17 +186,15 @@ fn taken(
     } else {
         format!("the settings of revision {} are in force", after.settings_since)
     };
+    let unasked =
+        validation.unasked.into_iter().map(|(node, why)| (node.to_string(), scrubbed(why, settings)));
     SettingsOutcome {
         said,
         changes: before.settings.differences(settings).iter().map(|l| redact::difference(l)).collect(),
         restart,
         proxy_restart: Vec::new(),
         remarks: remarks(before, settings),
-        unasked: judged
-            .unasked
-            .into_iter()
-            .map(|(node, why)| (node.to_string(), scrubbed(why, settings)))
-            .collect(),
+        unasked: unasked.collect(),
         since: after.settings_since,
         dry_run,
     }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::requests::CommandOutcome;
 use api::standby::{FollowBody, LOSS_NOT_ACCEPTED, LinkBody, PromoteBody, StandbyLink};
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -24,7 +23,7 @@ use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, conflict, done, refuse, submit};
+use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, refuse, submit};
 use crate::rpc::{PeerCall, StandbyCall};
 use crate::security::server_tls;
 use crate::standby_cluster;
@@ -42,7 +41,7 @@ fn no_link(why: impl std::fmt::Display) -> Response {
 
 pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> HttpResult<StandbyLink> {
     let asked = request.body()?;
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     if api.config.kind != Kind::Data {
         return Err(no_link("this is a witness; ask on a host with a database"));
     }
@@ -113,7 +112,7 @@ fn describe(
     standby_cluster::check(&link).map(|()| link)
 }
 
-pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> CommandResult {
     let FollowBody { link, rewind, force, dry_run } = request.body()?;
     let snapshot = api.shared.aged();
     let (state, source) = (&snapshot.state, &link.source);
@@ -133,7 +132,7 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     let look = probe_source(&api, state, source, &link.password).await?;
     let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
     let cost = match look {
-        Ok(sight) => forecast::follow(snapshot.forecast_input(), source, &sight, rewind, force)
+        Ok(server) => forecast::follow(snapshot.forecast_input(), source, &server, rewind, force)
             .map_err(standby_refusal)?,
         Err(_) if force => "whether their histories agree is not known".to_string(),
         Err(why) => {
@@ -153,9 +152,9 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     Ok(done(&*submit(&api, change).await?, said, false))
 }
 
-pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> CommandResult {
     let asked = request.body()?;
-    let state = api.shared.snapshot().state.clone();
+    let state = api.shared.state();
     let look = match state.standby() {
         Some(follows) => {
             let password = standby_cluster::password(&api.dispatcher.local, &follows.source);

@@ -16,15 +16,9 @@ pub(crate) async fn vitals(api: ApiState, _: Request) -> HttpResult<NodeStats> {
 }
 
 pub(crate) async fn metrics(State(api): State<ApiState>, headers: HeaderMap) -> Response {
-    let vitals = api.stats.node_stats().await;
+    let stats = api.stats.node_stats().await;
     let form = MetricsFormat::wanted(headers.get(ACCEPT).and_then(|v| v.to_str().ok()));
-    let snapshot = api.shared.aged();
-    let proxies = api.shared.proxy_statuses();
-    let scene = MetricsInput {
-        cluster: &api.config.cluster,
-        snapshot: &snapshot,
-        vitals: &vitals,
-        proxies: &proxies,
-    };
-    ([(CONTENT_TYPE, form.content_type())], page(&scene, form)).into_response()
+    let (snapshot, proxies) = (&api.shared.aged(), &api.shared.proxy_statuses());
+    let input = MetricsInput { cluster: &api.config.cluster, snapshot, stats: &stats, proxies };
+    ([(CONTENT_TYPE, form.content_type())], page(&input, form)).into_response()
 }

@@ -1,6 +1,6 @@
 //! Changes of the leader on request: switchover and manual failover.
 
-use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
+use api::requests::{FailoverBody, SwitchoverBody};
 use cluster::Term;
 use cluster::command::{Change, Command};
 use cluster::rds::Observers;
@@ -11,13 +11,11 @@ use crate::base::clock;
 use crate::dispatch::fan_out;
 use crate::http::ApiState;
 use crate::http::reply::{
-    HttpResult, Request, SEE_STATUS, conflict, done, forecast_refusal, require_membership, submit,
+    CommandResult, HttpResult, Request, SEE_STATUS, conflict, done, forecast_refusal, require_membership,
+    submit,
 };
 
-pub(crate) async fn switchover(
-    api: ApiState,
-    request: Request<SwitchoverBody>,
-) -> HttpResult<CommandOutcome> {
+pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> CommandResult {
     require_membership(&api)?;
     let asked = request.body()?;
     let whom = forecast_switchover(&api, &asked).await?;
@@ -49,19 +47,19 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
     judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
 }
 
-pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> HttpResult<CommandOutcome> {
+pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> CommandResult {
     let state = submit(&api, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
     Ok(done(&state, "the switchover was called off", false))
 }
 
 /// The request may name the term that it is meant to end, so that a repetition
 /// of it finds another term and ends nothing.
-pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> HttpResult<CommandOutcome> {
+pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> CommandResult {
     require_membership(&api)?;
     let asked = request.body()?;
     let snapshot = api.shared.snapshot();
-    if let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) {
-        return super::rds::fail_over(&api, &panel, asked).await;
+    if let Some(observers) = Observers::of(&snapshot.state, &snapshot.reports) {
+        return super::rds::fail_over(&api, &observers, asked).await;
     }
     let asked_for = FailoverRequest {
         by: api.config.name.clone(),

@@ -1,17 +1,13 @@
 //! What a member may do: its tags, changed one by one.
 
-use api::requests::{CommandOutcome, TagsBody};
+use api::requests::TagsBody;
 use cluster::command::Change;
 
 use super::members::must_leave_a_majority;
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, bad_name, done, parse_node, submit};
+use crate::http::reply::{CommandResult, Request, bad_name, done, parse_node, submit};
 
-pub(crate) async fn set_tags(
-    api: ApiState,
-    node: String,
-    request: Request<TagsBody>,
-) -> HttpResult<CommandOutcome> {
+pub(crate) async fn set_tags(api: ApiState, node: String, request: Request<TagsBody>) -> CommandResult {
     let (node, asked) = (parse_node(&node)?, request.body()?);
     let old = api.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
     let tags = asked.onto(&old).map_err(bad_name)?;

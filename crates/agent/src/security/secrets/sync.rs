@@ -41,7 +41,7 @@ impl SecretManager {
 
     /// Whether what we have is known to be good. The `first` time we may have been away.
     async fn look(&self, first: bool) -> Result<bool, String> {
-        let state = self.shared.snapshot().state.clone();
+        let state = self.shared.state();
         let Some(leader) = state.ctl.leader.as_ref().map(|l| l.node.clone()) else { return Ok(false) };
         if leader == self.config().name {
             return self.local.roles.settle_roles().await.map_err(|e| e.to_string());

@@ -89,13 +89,12 @@ impl RunningServer {
     ///
     /// # Errors
     /// `NotToTake`.
-    pub fn check(&self, place: &HostLayout) -> Result<(), HostError> {
+    pub fn check(&self, layout: &HostLayout) -> Result<(), HostError> {
         let no = |why: String| no(&self.pgdata, why);
-        let programs = Programs::find(&self.bin).map_err(|e| no(e.to_string()))?;
-        if programs.differences.major < MAJOR_MIN {
+        let major = Programs::find(&self.bin).map_err(|e| no(e.to_string()))?.differences.major;
+        if major < MAJOR_MIN {
             return Err(no(format!(
-                "it is of version {}, and whole clusters run on {MAJOR_MIN} and newer",
-                programs.differences.major
+                "it is of version {major}, and whole clusters run on {MAJOR_MIN} and newer"
             )));
         }
         if self.wal_level == "minimal" {
@@ -112,27 +111,27 @@ impl RunningServer {
                 "{name} runs here and would start or replace it: pause it and end it first"
             )));
         }
-        let destination = place.data_dir.join("pgdata");
+        let destination = layout.data_dir.join("pgdata");
         if destination.symlink_metadata().is_ok() {
             return Err(no(format!(
                 "its data can't be moved to '{}', which exists already",
                 destination.display()
             )));
         }
-        can_move(&self.pgdata, &place.data_dir).map_err(|why| {
+        can_move(&self.pgdata, &layout.data_dir).map_err(|why| {
             let beside = self.pgdata.with_file_name("tanist");
             no(format!(
                 "its data can't be moved to '{}' ({why}), and nothing is copied; give a folder beside it, such as --data-dir {}",
-                place.data_dir.display(),
+                layout.data_dir.display(),
                 beside.display()
             ))
         })
     }
 
-    fn place(&self, place: &HostLayout) -> HostLayout {
-        let mut place = place.clone();
-        (place.pg_bin, place.ports.postgres) = (Some(self.bin.clone()), self.port);
-        place
+    fn layout(&self, layout: &HostLayout) -> HostLayout {
+        let mut layout = layout.clone();
+        (layout.pg_bin, layout.ports.postgres) = (Some(self.bin.clone()), self.port);
+        layout
     }
 
     /// Stops it, and puts its directory where this host's server has its own.
@@ -180,8 +179,8 @@ impl RunningServer {
             let (Some(name), Ok(text)) = (file.file_name(), fs::read(file)) else { continue };
             durable::replace(&before.join(name), &text, server)?;
         }
-        let place = self.pgdata.as_os_str().as_encoded_bytes();
-        Ok(durable::replace(&before.join("pgdata"), place, server)?)
+        let origin = self.pgdata.as_os_str().as_encoded_bytes();
+        Ok(durable::replace(&before.join("pgdata"), origin, server)?)
     }
 }
 
@@ -191,7 +190,7 @@ impl RunningServer {
 /// In one sentence; `HalfTaken` where it was begun.
 pub fn adopt(
     running: &RunningServer,
-    place: &HostLayout,
+    layout: &HostLayout,
     cluster: &str,
     name: &NodeId,
     first: &Settings,
@@ -200,11 +199,11 @@ pub fn adopt(
         let why = "it is a standby: adopt its primary first, and then join this one with --pgdata";
         return Err(no(&running.pgdata, why));
     }
-    running.check(place)?;
+    running.check(layout)?;
     let first = serde_json::to_vec(first).unwrap_or_default();
     let path =
-        create_cluster(&running.place(place), cluster, (name, Kind::Data), &first, Some(running.port))?;
-    running.take(&place.data_dir)?;
+        create_cluster(&running.layout(layout), cluster, (name, Kind::Data), &first, Some(running.port))?;
+    running.take(&layout.data_dir)?;
     Ok(path)
 }
 
@@ -214,7 +213,7 @@ pub fn adopt(
 /// In one sentence; `HalfTaken` where it was begun.
 pub async fn join(
     running: &RunningServer,
-    place: &HostLayout,
+    layout: &HostLayout,
     token: &JoinToken,
 ) -> Result<(HostConfig, PathBuf), HostError> {
     if !running.standby {
@@ -223,9 +222,9 @@ pub async fn join(
             "it takes writes: only a standby of the cluster's database can join it",
         ));
     }
-    running.check(place)?;
+    running.check(layout)?;
     let sysid = ControlFile::read(&running.pgdata).map_err(|e| no(&running.pgdata, e.to_string()))?.sysid;
-    let joined = join_beside(&running.place(place), token, Some((running.port, sysid))).await?;
-    running.take(&place.data_dir)?;
+    let joined = join_beside(&running.layout(layout), token, Some((running.port, sysid))).await?;
+    running.take(&layout.data_dir)?;
     Ok(joined)
 }

@@ -19,21 +19,21 @@ use crate::security::token::JoinToken;
 ///
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
-pub async fn join(place: &HostLayout, token: &JoinToken) -> Result<(HostConfig, PathBuf), HostError> {
-    join_beside(place, token, None).await
+pub async fn join(layout: &HostLayout, token: &JoinToken) -> Result<(HostConfig, PathBuf), HostError> {
+    join_beside(layout, token, None).await
 }
 
 /// The same with the data of a server that still listens on the port of `brings`: the cluster's own, by
 /// its system identifier.
 pub(super) async fn join_beside(
-    place: &HostLayout,
+    layout: &HostLayout,
     token: &JoinToken,
     brings: Option<(u16, u64)>,
 ) -> Result<(HostConfig, PathBuf), HostError> {
-    place.must_be_free()?;
+    layout.must_be_free()?;
     // What it is to be is told with the welcome: until then it listens as a server would, if it can be one.
-    let kind = if place.pg_bin.is_some() { Kind::Data } else { Kind::Witness };
-    let foreseen = place.config(&token.cluster, &token.name, kind)?;
+    let kind = if layout.pg_bin.is_some() { Kind::Data } else { Kind::Witness };
+    let foreseen = layout.config(&token.cluster, &token.name, kind)?;
     let open = bind_ports(&foreseen, brings.map(|(port, _)| port))?;
     let (key, request) = certs::request(&token.name)?;
     let mut addresses = foreseen.addresses();
@@ -41,17 +41,17 @@ pub(super) async fn join_beside(
         addresses.postgres = String::new();
     }
     let brings = brings.map_or(0, |(_, sysid)| sysid);
-    let zone = place.zone.clone();
+    let zone = layout.zone.clone();
     let asked = AdmitRequest { zone, ..application(token, request, addresses, brings) };
-    let welcome = ask(token, asked).await?;
+    let grant = ask(token, asked).await?;
     drop(open);
-    let mut config = place.config(&token.cluster, &token.name, welcome.kind)?;
-    config.join = welcome.agents.clone();
-    config.store = welcome.etcd.as_ref().map(|e| e.configured(&place.dir));
-    let secrets = Secrets::revealed(&welcome.passwords)?;
-    let authorities = TrustStore::parse(&welcome.authorities, &welcome.keys)?;
-    let common = SharedFiles { authorities, secrets, api_token: welcome.api_token, etcd: welcome.etcd };
-    let path = settle(&config, &place.dir, &common, (&welcome.certificate, &key), b"")?;
+    let mut config = layout.config(&token.cluster, &token.name, grant.kind)?;
+    config.join = grant.agents.clone();
+    config.store = grant.etcd.as_ref().map(|e| e.configured(&layout.dir));
+    let secrets = Secrets::revealed(&grant.passwords)?;
+    let authorities = TrustStore::parse(&grant.authorities, &grant.keys)?;
+    let files = SharedFiles { authorities, secrets, api_token: grant.api_token, etcd: grant.etcd };
+    let path = settle(&config, &layout.dir, &files, (&grant.certificate, &key), b"")?;
     Ok((config, path))
 }
 
@@ -82,10 +82,10 @@ pub async fn renew(dir: &Path, token: &JoinToken) -> Result<NodeId, HostError> {
     }
     let asked = AdmitRequest { renews: true, ..application(token, request, config.addresses(), brings) };
     let open = bind_free_ports(&config);
-    let welcome = ask(token, asked).await?;
+    let grant = ask(token, asked).await?;
     drop(open);
-    TrustStore::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
-    certs::save_pair(&config.tls.cert, &config.tls.key, &welcome.certificate, &key)?;
+    TrustStore::parse(&grant.authorities, &grant.keys)?.save(&config.tls.ca)?;
+    certs::save_pair(&config.tls.cert, &config.tls.key, &grant.certificate, &key)?;
     Ok(config.name)
 }
 
@@ -108,7 +108,7 @@ async fn ask(token: &JoinToken, asked: AdmitRequest) -> Result<AdmitGrant, HostE
             }
         };
         match serde_json::from_slice::<AdmitResponse>(&answer) {
-            Ok(Ok(welcome)) => return Ok(welcome),
+            Ok(Ok(grant)) => return Ok(grant),
             // That one can't sign; another can.
             Ok(Err(why)) if why.starts_with("TAN0641") => silent.push(why),
             Ok(Err(why)) => return Err(HostError::Refused(why)),

@@ -26,8 +26,8 @@ pub struct Ports {
 }
 
 impl Default for Ports {
-    fn default() -> Ports {
-        Ports { api: 8008, peers: 8009, postgres: 5432, write: 6432, read: 6433 }
+    fn default() -> Self {
+        Self { api: 8008, peers: 8009, postgres: 5432, write: 6432, read: 6433 }
     }
 }
 

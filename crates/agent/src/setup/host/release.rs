@@ -43,11 +43,7 @@ impl HostRelease {
     ///
     /// # Errors
     /// `NotToRelease`.
-    pub async fn inspect(
-        host: &HostConfig,
-        config: &Path,
-        to: Option<&Path>,
-    ) -> Result<HostRelease, HostError> {
+    pub async fn inspect(host: &HostConfig, config: &Path, to: Option<&Path>) -> Result<Self, HostError> {
         let lock = host.data_dir.join(LOCK_FILE);
         let pid = fs::read_to_string(&lock).unwrap_or_default();
         let guard = pid.trim().parse().ok().and_then(Pid::from_raw).filter(|_| is_held(&lock));
@@ -58,7 +54,7 @@ impl HostRelease {
             Some(server) => Some(UnmanagedServer::inspect(host, server, to, under_systemd).await?),
             None => None,
         };
-        Ok(HostRelease { server, config: config.to_owned(), lock, guard, under_systemd })
+        Ok(Self { server, config: config.to_owned(), lock, guard, under_systemd })
     }
 
     /// Ends Tanist here. Its configuration goes first, so that no supervisor brings it back.

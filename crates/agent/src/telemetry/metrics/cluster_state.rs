@@ -8,18 +8,18 @@ use api::status::{MemberStatus, Status};
 use super::{MetricsInput, seconds, states};
 use crate::base::snapshot::Snapshot;
 
-pub(super) fn write(page: &mut MetricsPage, scene: &MetricsInput<'_>) {
-    let snapshot = scene.snapshot;
+pub(super) fn write(page: &mut MetricsPage, input: &MetricsInput<'_>) {
+    let snapshot = input.snapshot;
     let status = snapshot.status();
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
-    control(page, &status, &scene.vitals.node);
+    control(page, &status, &input.stats.node);
     outlook(page, &status);
-    members(page, &status, snapshot, &scene.vitals.node);
+    members(page, &status, snapshot, &input.stats.node);
     page.family("problem", "gauge", "1 for each problem that 'tanist status' shows, by its code.");
     let codes: std::collections::BTreeSet<&str> = status.problems.iter().map(|p| p.code.as_str()).collect();
     codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));
-    proxies(page, scene.proxies);
+    proxies(page, input.proxies);
 }
 
 fn proxies(page: &mut MetricsPage, all: &[ProxyStatus]) {

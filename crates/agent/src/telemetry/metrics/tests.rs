@@ -70,7 +70,7 @@ fn snapshot() -> Snapshot {
     Snapshot { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Snapshot::default() }
 }
 
-fn vitals() -> NodeStats {
+fn stats() -> NodeStats {
     let stream = |name: &str, flush_lag_bytes| ReplicationStats {
         name: name.to_string(),
         state: "streaming".to_string(),
@@ -92,17 +92,17 @@ fn vitals() -> NodeStats {
 fn whole(form: MetricsFormat) -> String {
     let proxy =
         ProxyStatus { name: "app1".into(), clients: 40, held: 12, wait_ms: 300, ..Default::default() };
-    let scene = MetricsInput { cluster: "shop", snapshot: &snapshot(), vitals: &vitals(), proxies: &[proxy] };
-    page(&scene, form)
+    let input = MetricsInput { cluster: "shop", snapshot: &snapshot(), stats: &stats(), proxies: &[proxy] };
+    page(&input, form)
 }
 
 #[test]
 fn a_witness_misses_no_server() {
     let mut snapshot = snapshot();
     let up = |snapshot: &Snapshot| {
-        let vitals = NodeStats { node: "n3".to_string(), ..NodeStats::default() };
+        let stats = NodeStats { node: "n3".to_string(), ..NodeStats::default() };
         let text = page(
-            &MetricsInput { cluster: "shop", snapshot, vitals: &vitals, proxies: &[] },
+            &MetricsInput { cluster: "shop", snapshot, stats: &stats, proxies: &[] },
             MetricsFormat::Text,
         );
         text.lines().find_map(|l| l.strip_prefix("tanist_postgres_up")).map(|l| l.ends_with(" 1"))

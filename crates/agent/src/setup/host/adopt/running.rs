@@ -116,7 +116,7 @@ impl RunningServer {
     ///
     /// # Errors
     /// `NotToTake`.
-    pub fn look(pgdata: &Path) -> Result<RunningServer, HostError> {
+    pub fn look(pgdata: &Path) -> Result<Self, HostError> {
         // Behind a link may be another disk.
         let pgdata = fs::canonicalize(pgdata).map_err(|e| no(pgdata, e.to_string()))?;
         let no = |why: &str| no(&pgdata, why);
@@ -134,18 +134,18 @@ impl RunningServer {
         let bin = bin.ok_or_else(|| no("the process that its postmaster.pid names does not run"))?;
         let port = line(3).parse().map_err(|_| no("its postmaster.pid names no port"))?;
         let (pgdata, socket) = (pgdata.clone(), line(4));
-        let place = RunningServer { pgdata, bin, port, socket, ..RunningServer::default() };
+        let place = Self { pgdata, bin, port, socket, ..Self::default() };
         let answer = place.ask(FACTS_QUERY).map_err(|why| {
             no(&format!("it can't be asked as the superuser 'postgres' through its socket ({why})"))
         })?;
-        let said: RunningServer = serde_json::from_str(answer.trim()).map_err(|e| no(&e.to_string()))?;
-        Ok(RunningServer { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
+        let said: Self = serde_json::from_str(answer.trim()).map_err(|e| no(&e.to_string()))?;
+        Ok(Self { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
     }
 
     /// Describes the unlogged tables whose rows adoption would discard; `None` if there are none.
     ///
     /// # Errors
-    /// `UnloggedReport` if there are some and `discard` is not set; `NotToTake`.
+    /// `Unlogged` if there are some and `discard` is not set; `NotToTake`.
     pub fn unlogged_tables(&self, discard: bool) -> Result<Option<String>, HostError> {
         if self.standby {
             return Ok(None);
@@ -195,12 +195,8 @@ impl RunningServer {
         }
         first.hba = self.rules(hba::AuthFileKind::Hba, &self.hba_file, &mut left)?;
         first.ident = self.rules(hba::AuthFileKind::Ident, &self.ident_file, &mut left)?;
-        if first
-            .hba
-            .iter()
-            .filter_map(|line| hba::ServerHbaRule::parse(line))
-            .any(|rule| rule.needs_certificate())
-        {
+        let mut rules = first.hba.iter().filter_map(|line| hba::ServerHbaRule::parse(line));
+        if rules.any(|rule| rule.needs_certificate()) {
             left.push(format!("the CA for client certificates: {}", hba::CLIENT_CERTIFICATES));
         }
         Ok((first, left))

@@ -74,7 +74,7 @@ pub struct UnmanagedServer {
     home: NodeDir,
     server: PostgresSection,
     owner: RunAs,
-    said: ServerFacts,
+    facts: ServerFacts,
     role: [Option<Vec<u8>>; 3],
 }
 
@@ -84,7 +84,7 @@ impl UnmanagedServer {
         server: &PostgresSection,
         to: Option<&Path>,
         under_systemd: bool,
-    ) -> Result<UnmanagedServer, HostError> {
+    ) -> Result<Self, HostError> {
         let no = HostError::NotToRelease;
         let home = paths::server_dir(host)?;
         let role = role(&home);
@@ -92,15 +92,16 @@ impl UnmanagedServer {
             SqlConnection::connect(&home, server.port).await?.value("its settings", FACTS_QUERY).await
         };
         let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;
-        let mut said: ServerFacts = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
+        let mut facts: ServerFacts = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
         let major = Programs::find(&server.bin_dir)?.differences.major;
         if major < OLDEST_MAJOR {
             return Err(no(format!(
                 "it has PostgreSQL {major}, and a release needs {OLDEST_MAJOR} or newer"
             )));
         }
-        if said.standby {
-            said.idle_slots
+        if facts.standby {
+            facts
+                .idle_slots
                 .extend(home.shared_slots().filter_map(|s| Some(s.file_name()?.to_str()?.to_string())));
         }
         let before = fs::read_to_string(host.data_dir.join("before/pgdata"));
@@ -114,7 +115,7 @@ impl UnmanagedServer {
         let conf = if debian { format!("/etc/postgresql/{major}/{name}").into() } else { pgdata.clone() };
         let instance = debian.then(|| format!("{major}-{name}"));
         let (server, owner) = (server.clone(), RunAs::for_server()?);
-        let plain = UnmanagedServer { pgdata, conf, instance, home, server, owner, said, role };
+        let plain = Self { pgdata, conf, instance, home, server, owner, facts, role };
         plain.check(to.is_some()).map_err(no)?;
         plain.files()?;
         Ok(plain)
@@ -122,10 +123,10 @@ impl UnmanagedServer {
 
     /// Refuses what would otherwise be found out with the server stopped.
     fn check(&self, is_named: bool) -> Result<(), String> {
-        if self.said.standby && !self.said.streams {
+        if self.facts.standby && !self.facts.streams {
             return Err("its server does not stream: wait until it does".into());
         }
-        if self.said.unapplied {
+        if self.facts.unapplied {
             return Err("a setting waits for a restart: 'tanist restart' first".into());
         }
         let other = |why: &str| {
@@ -151,7 +152,7 @@ impl UnmanagedServer {
     /// Whether it follows another.
     #[must_use]
     pub fn is_standby(&self) -> bool {
-        self.said.standby
+        self.facts.standby
     }
 
     /// The unit that starts it at a boot, if there is one.
@@ -185,11 +186,11 @@ impl UnmanagedServer {
                 .map_err(postgres::Error::file("read", path))
         };
         let at = |name: &str| self.conf.join(name).display().to_string();
-        let (mut settings, mut files) = (self.said.settings.clone(), Vec::new());
+        let (mut settings, mut files) = (self.facts.settings.clone(), Vec::new());
         settings.retain(|name, _| !FOR_AN_AGENT.contains(&name.as_str()));
-        for (name, _) in IN_RECOVERY.into_iter().filter(|_| self.said.standby) {
+        for (name, _) in IN_RECOVERY.into_iter().filter(|_| self.facts.standby) {
             settings.remove(name);
-            settings.extend(self.said.earlier.get(name).map(|value| (name.to_string(), value.clone())));
+            settings.extend(self.facts.earlier.get(name).map(|value| (name.to_string(), value.clone())));
         }
         let tls =
             [("ssl_cert_file", "server.crt"), ("ssl_key_file", "server.key"), ("ssl_ca_file", "root.crt")];
@@ -199,7 +200,7 @@ impl UnmanagedServer {
                 *path = at(name);
             }
         }
-        if !self.said.standby {
+        if !self.facts.standby {
             settings.retain(|name, _| !name.starts_with("primary_"));
         }
         if let Some(upstream) = settings.get_mut("primary_conninfo") {
@@ -263,7 +264,7 @@ impl UnmanagedServer {
             durable::replace(&self.conf.join(name), text.as_bytes(), self.owner)?;
         }
         // In this order: a directory without `tanist.conf` is fit to be started (TAN0844).
-        let mut stale = Vec::from_iter((!self.said.standby).then_some("standby.signal"));
+        let mut stale = Vec::from_iter((!self.facts.standby).then_some("standby.signal"));
         stale.extend([MAIN_CONF, SYNC_CONF, UPSTREAM_CONF]);
         if self.instance.is_some() {
             // Debian's psql reads the port there, for any user.
@@ -308,7 +309,7 @@ impl UnmanagedServer {
         }
         let drop_slot =
             |name: &String| ask(&format!("SELECT pg_drop_replication_slot({})", literal(name))).map(drop);
-        self.said.idle_slots.iter().try_for_each(drop_slot)
+        self.facts.idle_slots.iter().try_for_each(drop_slot)
     }
 }
 
