@@ -34,8 +34,8 @@ pub struct RaftTiming {
 }
 
 impl Default for RaftTiming {
-    fn default() -> RaftTiming {
-        RaftTiming { heartbeat: 2, election: 7, no_op: 800 }
+    fn default() -> Self {
+        Self { heartbeat: 2, election: 7, no_op: 800 }
     }
 }
 
@@ -43,7 +43,7 @@ impl Default for RaftTiming {
 pub struct RaftMachine {
     raw: RawNode<MemoryLog>,
     ready: Option<Ready>,
-    tuning: RaftTiming,
+    timing: RaftTiming,
     ticks: usize,
     forgot: bool,
     /// `Message::held`. Everybody passes it on, so it outlives leaders, and restarts of one member at a time.
@@ -68,9 +68,9 @@ pub struct ReadId {
 }
 
 impl ReadId {
-    fn from_context(context: &[u8]) -> Option<ReadId> {
+    fn from_context(context: &[u8]) -> Option<Self> {
         let (boot, rest) = context.split_first_chunk()?;
-        Some(ReadId { boot: u64::from_le_bytes(*boot), number: u64::from_le_bytes(*rest.first_chunk()?) })
+        Some(Self { boot: u64::from_le_bytes(*boot), number: u64::from_le_bytes(*rest.first_chunk()?) })
     }
 }
 
@@ -120,11 +120,11 @@ impl RaftMachine {
     ///
     /// # Errors
     /// When the library refuses the log.
-    pub fn new(id: u64, log: MemoryLog, tuning: RaftTiming) -> Result<RaftMachine, DropReason> {
+    pub fn new(id: u64, log: MemoryLog, timing: RaftTiming) -> Result<Self, DropReason> {
         let config = Config {
             id,
-            election_tick: tuning.election,
-            heartbeat_tick: tuning.heartbeat,
+            election_tick: timing.election,
+            heartbeat_tick: timing.heartbeat,
             pre_vote: true,
             check_quorum: true,
             applied: log.snapshot.index,
@@ -133,10 +133,10 @@ impl RaftMachine {
             ..Config::default()
         };
         let raw = RawNode::new(&config, log, &Logger::root(Discard, o!())).map_err(dropped)?;
-        Ok(RaftMachine {
+        Ok(Self {
             raw,
             ready: None,
-            tuning,
+            timing,
             ticks: 0,
             forgot: false,
             held: BTreeMap::new(),
@@ -185,7 +185,7 @@ impl RaftMachine {
         self.loss_accepted = self.loss_accepted.saturating_sub(1);
         self.awaits_operator = self.awaits_operator.saturating_sub(1);
         self.ticks = self.ticks.wrapping_add(1);
-        if self.ticks.is_multiple_of(self.tuning.no_op) && self.leads() {
+        if self.ticks.is_multiple_of(self.timing.no_op) && self.leads() {
             // Dropped only in a hand-over, after which the new leader adds one.
             let _ = self.propose(Vec::new());
         }
@@ -422,11 +422,8 @@ impl RaftMachine {
     #[must_use]
     pub fn is_caught_up(&self, id: u64) -> bool {
         let last = self.raw.raft.raft_log.last_index();
-        self.raw
-            .raft
-            .prs()
-            .get(id)
-            .is_some_and(|p| p.recent_active && p.matched + 16 >= last && p.matched > 0)
+        let progress = self.raw.raft.prs().get(id);
+        progress.is_some_and(|p| p.recent_active && p.matched + 16 >= last && p.matched > 0)
     }
 }
 

@@ -98,13 +98,13 @@ impl Message {
 }
 
 impl Entry {
-    pub(crate) fn from_raft(e: &eraftpb::Entry) -> Entry {
+    pub(crate) fn from_raft(e: &eraftpb::Entry) -> Self {
         let kind = match e.get_entry_type() {
             eraftpb::EntryType::EntryNormal => 0,
             eraftpb::EntryType::EntryConfChange => 1,
             eraftpb::EntryType::EntryConfChangeV2 => 2,
         };
-        Entry { kind, term: e.term, index: e.index, data: e.data.to_vec(), context: e.context.to_vec() }
+        Self { kind, term: e.term, index: e.index, data: e.data.to_vec(), context: e.context.to_vec() }
     }
 
     pub(crate) fn to_raft(&self) -> eraftpb::Entry {
@@ -122,8 +122,8 @@ impl Entry {
 }
 
 impl HardState {
-    pub(crate) fn from_raft(h: &eraftpb::HardState) -> HardState {
-        HardState { term: h.term, vote: h.vote, commit: h.commit }
+    pub(crate) fn from_raft(h: &eraftpb::HardState) -> Self {
+        Self { term: h.term, vote: h.vote, commit: h.commit }
     }
 
     pub(crate) fn to_raft(self) -> eraftpb::HardState {
@@ -134,8 +134,8 @@ impl HardState {
 }
 
 impl Voters {
-    pub(crate) fn from_raft(c: &eraftpb::ConfState) -> Voters {
-        Voters { voters: c.voters.clone(), learners: c.learners.clone() }
+    pub(crate) fn from_raft(c: &eraftpb::ConfState) -> Self {
+        Self { voters: c.voters.clone(), learners: c.learners.clone() }
     }
 
     pub(crate) fn to_raft(&self) -> eraftpb::ConfState {
@@ -148,9 +148,9 @@ impl Voters {
 }
 
 impl Snapshot {
-    pub(crate) fn from_raft(s: &eraftpb::Snapshot) -> Snapshot {
+    pub(crate) fn from_raft(s: &eraftpb::Snapshot) -> Self {
         let meta = s.get_metadata();
-        Snapshot {
+        Self {
             data: s.data.to_vec(),
             index: meta.index,
             term: meta.term,
@@ -168,9 +168,9 @@ impl Snapshot {
 }
 
 impl Message {
-    pub(crate) fn from_raft(m: &eraftpb::Message, held: Vec<(u64, u64)>) -> Message {
+    pub(crate) fn from_raft(m: &eraftpb::Message, held: Vec<(u64, u64)>) -> Self {
         let snapshot = m.has_snapshot().then(|| Snapshot::from_raft(m.get_snapshot()));
-        Message {
+        Self {
             kind: m.get_msg_type() as i32,
             to: m.to,
             from: m.from,

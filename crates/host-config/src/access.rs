@@ -22,7 +22,7 @@ impl ApiAccess {
     /// Whether nothing is set. The table is then not written, so that older versions can read the file.
     #[must_use]
     pub fn is_default(&self) -> bool {
-        *self == ApiAccess::default()
+        *self == Self::default()
     }
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {

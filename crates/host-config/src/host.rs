@@ -76,7 +76,7 @@ pub struct HostConfig {
     #[serde(default)]
     pub hooks: Hooks,
     /// How our copy of the database is made, and how the WAL archive is read.
-    #[serde(default, skip_serializing_if = "Replica::is_default")]
+    #[serde(default, skip_serializing_if = "ReplicaSection::is_default")]
     pub replica: ReplicaSection,
     /// Addresses that this host has while its server leads; none without it.
     pub virtual_ip: Option<VirtualIp>,
@@ -144,15 +144,8 @@ pub struct ProxyPorts {
 }
 
 impl Default for ProxyPorts {
-    fn default() -> ProxyPorts {
-        ProxyPorts {
-            enabled: true,
-            write_port: 6432,
-            read_port: 6433,
-            listen: loopback(),
-            cert: None,
-            key: None,
-        }
+    fn default() -> Self {
+        Self { enabled: true, write_port: 6432, read_port: 6433, listen: loopback(), cert: None, key: None }
     }
 }
 
@@ -169,8 +162,8 @@ pub struct Hooks {
 }
 
 impl Default for Hooks {
-    fn default() -> Hooks {
-        Hooks { on_role_change: Vec::new(), pre_promote: Vec::new(), limit_s: 30 }
+    fn default() -> Self {
+        Self { on_role_change: Vec::new(), pre_promote: Vec::new(), limit_s: 30 }
     }
 }
 
@@ -251,14 +244,14 @@ pub enum ConfigError {
 impl ConfigError {
     /// `Unreadable`.
     #[must_use]
-    pub fn unreadable(path: &Path, why: &std::io::Error) -> ConfigError {
-        ConfigError::Unreadable { path: path.to_owned(), why: why.to_string() }
+    pub fn unreadable(path: &Path, why: &std::io::Error) -> Self {
+        Self::Unreadable { path: path.to_owned(), why: why.to_string() }
     }
 
     /// `Wrong`.
     #[must_use]
-    pub fn wrong(path: &Path, why: impl Into<String>) -> ConfigError {
-        ConfigError::Wrong { path: path.to_owned(), why: why.into() }
+    pub fn wrong(path: &Path, why: impl Into<String>) -> Self {
+        Self::Wrong { path: path.to_owned(), why: why.into() }
     }
 }
 
@@ -267,11 +260,10 @@ impl HostConfig {
     ///
     /// # Errors
     /// `Unreadable` or `Wrong`, in one sentence.
-    pub fn load(path: &Path) -> Result<HostConfig, ConfigError> {
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = text_file::read(path).map_err(|e| ConfigError::unreadable(path, &e))?;
         let wrong = |why: String| ConfigError::wrong(path, why);
-        let config: HostConfig =
-            toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
+        let config: Self = toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
         config.check().map_err(wrong)?;
         Ok(config)
     }

@@ -52,8 +52,8 @@ pub struct ReplicaSection {
 }
 
 impl Default for ReplicaSection {
-    fn default() -> ReplicaSection {
-        ReplicaSection {
+    fn default() -> Self {
+        Self {
             methods: [ReplicaMethod::Basebackup].into(),
             pgbackrest: Vec::new(),
             command: Vec::new(),
@@ -69,7 +69,7 @@ impl ReplicaSection {
     /// Whether it says nothing but the defaults.
     #[must_use]
     pub fn is_default(&self) -> bool {
-        *self == ReplicaSection::default()
+        *self == Self::default()
     }
 
     /// Whether this host can read a WAL archive.

@@ -54,12 +54,12 @@ fn prefix() -> String {
 /// `embedded`, or `etcd=URL[,URL…]`, as verbs take it.
 impl std::str::FromStr for StoreSection {
     type Err = String;
-    fn from_str(text: &str) -> Result<StoreSection, String> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let store = match text.split_once('=') {
-            None if text == "embedded" => StoreSection { prefix: prefix(), ..StoreSection::default() },
+            None if text == "embedded" => Self { prefix: prefix(), ..Self::default() },
             Some(("etcd", urls)) => {
                 let endpoints = urls.split(',').map(|u| u.trim().trim_end_matches('/').to_string()).collect();
-                StoreSection { kind: StoreKind::Etcd, endpoints, prefix: prefix(), ..StoreSection::default() }
+                Self { kind: StoreKind::Etcd, endpoints, prefix: prefix(), ..Self::default() }
             }
             _ => return Err("it is neither 'embedded' nor 'etcd=http://host:2379'".to_string()),
         };

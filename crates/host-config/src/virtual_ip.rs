@@ -23,17 +23,17 @@ pub struct VipAddress(pub IpNet);
 
 impl TryFrom<String> for VipAddress {
     type Error = String;
-    fn try_from(text: String) -> Result<VipAddress, String> {
+    fn try_from(text: String) -> Result<Self, String> {
         // `IpNet::from_str` would accept octets with leading zeros, which other tools read as octal.
         let net =
             text.split_once('/').and_then(|(ip, bits)| IpNet::new(ip.parse().ok()?, bits.parse().ok()?).ok());
-        let net = net.filter(|net| net.prefix_len() > 0).map(VipAddress);
+        let net = net.filter(|net| net.prefix_len() > 0).map(Self);
         net.ok_or_else(|| format!("'{text}' is no address with its network, such as 10.0.0.100/24"))
     }
 }
 
 impl From<VipAddress> for String {
-    fn from(net: VipAddress) -> String {
+    fn from(net: VipAddress) -> Self {
         net.0.to_string()
     }
 }

@@ -33,8 +33,8 @@ pub struct ConnectionPermit {
 impl Admission {
     /// Allows `max` connections at a time.
     #[must_use]
-    pub fn new(max: usize) -> Admission {
-        Admission { open: Arc::default(), max }
+    pub fn new(max: usize) -> Self {
+        Self { open: Arc::default(), max }
     }
 
     /// A place for a new connection; `None` if all places are held by protected ones.

@@ -51,13 +51,13 @@ pub struct IssuedCertificate {
     pub key: String,
 }
 
-/// Good from a day ago on, for `life`.
-fn set_validity(params: &mut CertificateParams, life: Duration) {
+/// Good from a day ago on, for `validity`.
+fn set_validity(params: &mut CertificateParams, validity: Duration) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     // Whole seconds are all that a certificate can say.
     let at = |t: Duration| epoch + Duration::from_secs(t.as_secs());
-    (params.not_before, params.not_after) = (at(now.saturating_sub(BEFORE)), at(now + life));
+    (params.not_before, params.not_after) = (at(now.saturating_sub(BEFORE)), at(now + validity));
 }
 
 /// A new key, and the request to sign it: both PEM. The key never leaves its host.
@@ -75,15 +75,15 @@ pub fn request(node: &NodeId) -> Result<(String, String), PeersError> {
 impl CertificateAuthority {
     /// One that was read from elsewhere.
     #[must_use]
-    pub fn new(certificate: String, key: String) -> CertificateAuthority {
-        CertificateAuthority { certificate, key }
+    pub fn new(certificate: String, key: String) -> Self {
+        Self { certificate, key }
     }
 
     /// Makes a new authority for `cluster`.
     ///
     /// # Errors
     /// When the library can't make one.
-    pub fn create(cluster: &str) -> Result<CertificateAuthority, PeersError> {
+    pub fn create(cluster: &str) -> Result<Self, PeersError> {
         let key = KeyPair::generate().map_err(material_error)?;
         let mut params = CertificateParams::new(Vec::<String>::new()).map_err(material_error)?;
         // Each has a name of its own: certificates name by it who signed them.
@@ -93,7 +93,7 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(material_error)?.pem();
-        Ok(CertificateAuthority { certificate, key: key.serialize_pem() })
+        Ok(Self { certificate, key: key.serialize_pem() })
     }
 
     /// Its certificate, PEM: what every node must have.

@@ -36,7 +36,7 @@ const PIGGYBACK_MAX: usize = 8;
 pub(crate) struct PeerConnection {
     pub address: String,
     queue: mpsc::Sender<Frame>,
-    along: Arc<Mutex<PiggybackQueue>>,
+    piggyback: Arc<Mutex<PiggybackQueue>>,
     task: JoinHandle<()>,
 }
 
@@ -48,20 +48,20 @@ struct PiggybackQueue {
 
 impl PiggybackQueue {
     /// We speak now: everything that waited goes with it.
-    fn take_frames(this: &Mutex<PiggybackQueue>) -> Vec<Frame> {
-        let mut along = this.lock();
-        along.spoke = Instant::now();
-        std::mem::take(&mut along.frames)
+    fn take_frames(this: &Mutex<Self>) -> Vec<Frame> {
+        let mut piggyback = this.lock();
+        piggyback.spoke = Instant::now();
+        std::mem::take(&mut piggyback.frames)
     }
 }
 
 impl PeerConnection {
-    pub fn open(identity: &Identity, node: &NodeId, address: &str) -> PeerConnection {
+    pub fn open(identity: &Identity, node: &NodeId, address: &str) -> Self {
         let (queue, rx) = mpsc::channel(QUEUE_MAX);
-        let along = Arc::new(Mutex::new(PiggybackQueue { frames: Vec::new(), spoke: Instant::now() }));
+        let piggyback = Arc::new(Mutex::new(PiggybackQueue { frames: Vec::new(), spoke: Instant::now() }));
         let (identity, node, at) = (identity.clone(), node.clone(), address.to_string());
-        let task = tokio::spawn(keep_connected(identity, node, at, (rx, along.clone())));
-        PeerConnection { address: address.to_string(), queue, along, task }
+        let task = tokio::spawn(keep_connected(identity, node, at, (rx, piggyback.clone())));
+        Self { address: address.to_string(), queue, piggyback, task }
     }
 
     /// Sends, or drops the message when too many wait.
@@ -72,11 +72,11 @@ impl PeerConnection {
     /// Sends with the next message, or at once where there has been none lately: each write costs
     /// both sides a wake-up.
     pub fn piggyback(&self, frame: Frame) {
-        let mut along = self.along.lock();
-        if along.spoke.elapsed() < PIGGYBACK_WINDOW && along.frames.len() < PIGGYBACK_MAX {
-            along.frames.push(frame);
+        let mut piggyback = self.piggyback.lock();
+        if piggyback.spoke.elapsed() < PIGGYBACK_WINDOW && piggyback.frames.len() < PIGGYBACK_MAX {
+            piggyback.frames.push(frame);
         } else {
-            drop(along);
+            drop(piggyback);
             self.send(frame);
         }
     }
@@ -92,7 +92,7 @@ impl Drop for PeerConnection {
 type SendQueues = (mpsc::Receiver<Frame>, Arc<Mutex<PiggybackQueue>>);
 
 /// Says everything that waits to one peer, connecting again as often as needed.
-async fn keep_connected(identity: Identity, node: NodeId, address: String, mut speaking: SendQueues) {
+async fn keep_connected(identity: Identity, node: NodeId, address: String, mut queues: SendQueues) {
     let mut pause = RECONNECT.0;
     loop {
         let connected = timeout(CONNECT_LIMIT, connect(&identity, &address)).await;
@@ -100,8 +100,8 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut s
             Ok(Ok((mut stream, who))) if who == node => {
                 pause = RECONNECT.0;
                 // What was queued while we were cut off is old news.
-                while speaking.0.try_recv().is_ok() {}
-                send_frames(&mut stream, &mut speaking).await;
+                while queues.0.try_recv().is_ok() {}
+                send_frames(&mut stream, &mut queues).await;
             }
             Ok(Ok((_, who))) => {
                 tracing::warn!(%address, expected = %node, found = %who, "another node answers there")
@@ -112,7 +112,7 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut s
             Ok(Err(why)) => tracing::debug!(%node, %why, "can't connect"),
             Err(_) => tracing::debug!(%node, %address, "connecting took too long"),
         }
-        if speaking.0.is_closed() {
+        if queues.0.is_closed() {
             return;
         }
         tokio::time::sleep(pause).await;
@@ -120,10 +120,14 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut s
     }
 }
 
-async fn send_frames(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), (queue, along): &mut SendQueues) {
+async fn send_frames(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    (queue, piggyback): &mut SendQueues,
+) {
     let mut out = Vec::new();
     while let Some(first) = queue.recv().await {
-        if PiggybackQueue::take_frames(along).iter().any(|frame| frame::append(&mut out, frame).is_err()) {
+        if PiggybackQueue::take_frames(piggyback).iter().any(|frame| frame::append(&mut out, frame).is_err())
+        {
             return;
         }
         // What waits goes with it: each write costs a TLS record and a system call.
@@ -156,8 +160,8 @@ mod tests {
 
     fn connection(spoke: Instant) -> (PeerConnection, mpsc::Receiver<Frame>) {
         let (queue, rx) = mpsc::channel(QUEUE_MAX);
-        let along = Arc::new(Mutex::new(PiggybackQueue { frames: Vec::new(), spoke }));
-        (PeerConnection { address: String::new(), queue, along, task: tokio::spawn(async {}) }, rx)
+        let piggyback = Arc::new(Mutex::new(PiggybackQueue { frames: Vec::new(), spoke }));
+        (PeerConnection { address: String::new(), queue, piggyback, task: tokio::spawn(async {}) }, rx)
     }
 
     fn beat() -> Frame {
@@ -170,12 +174,12 @@ mod tests {
         let (busy, mut rx) = connection(Instant::now() + Duration::from_secs(3600));
         busy.piggyback(beat());
         assert!(rx.try_recv().is_err(), "nobody is woken for it");
-        assert_eq!(PiggybackQueue::take_frames(&busy.along), [beat()]);
+        assert_eq!(PiggybackQueue::take_frames(&busy.piggyback), [beat()]);
         (0..=PIGGYBACK_MAX).for_each(|_| busy.piggyback(beat()));
         assert_eq!(rx.try_recv().ok(), Some(beat()), "a crowd waits for nobody");
 
         let (silent, mut rx) = connection(Instant::now());
-        silent.along.lock().spoke -= PIGGYBACK_WINDOW;
+        silent.piggyback.lock().spoke -= PIGGYBACK_WINDOW;
         silent.piggyback(beat());
         assert_eq!(rx.try_recv().ok(), Some(beat()), "with nobody to go along with");
     }

@@ -56,13 +56,13 @@ pub struct PendingJoin {
 #[derive(Clone)]
 pub(crate) struct JoinQueue {
     places: Arc<Semaphore>,
-    guests: mpsc::Sender<PendingJoin>,
+    joins: mpsc::Sender<PendingJoin>,
 }
 
 impl JoinQueue {
-    pub fn open() -> (JoinQueue, mpsc::Receiver<PendingJoin>) {
-        let (guests, asked) = mpsc::channel(PENDING_JOINS_MAX);
-        (JoinQueue { places: Arc::new(Semaphore::new(PENDING_JOINS_MAX)), guests }, asked)
+    pub fn open() -> (Self, mpsc::Receiver<PendingJoin>) {
+        let (joins, asked) = mpsc::channel(PENDING_JOINS_MAX);
+        (Self { places: Arc::new(Semaphore::new(PENDING_JOINS_MAX)), joins }, asked)
     }
 
     /// Serves one, if there is a place.
@@ -82,7 +82,7 @@ impl JoinQueue {
         let question = read(&mut stream, REQUEST_BYTES_MAX).await.map_err(gone)?;
         let (answer, answered) = oneshot::channel();
         let nobody = || unreachable_at("this agent", "nobody answers here");
-        self.guests.send(PendingJoin { question, answer }).await.map_err(|_| nobody())?;
+        self.joins.send(PendingJoin { question, answer }).await.map_err(|_| nobody())?;
         let answer = answered.await.map_err(|_| nobody())?;
         write(&mut stream, &answer).await.map_err(gone)?;
         stream.shutdown().await.map_err(gone)
@@ -111,7 +111,7 @@ async fn read(from: &mut (impl AsyncRead + Unpin), bytes_max: u64) -> std::io::R
 /// `Unreachable`, `Timeout`, `OtherAuthority`.
 pub async fn ask(address: &str, authority: &CaFingerprint, question: &[u8]) -> Result<Bytes, PeersError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let known = Arc::new(FingerprintVerifier { print: authority.clone(), provider: provider.clone() });
+    let known = Arc::new(FingerprintVerifier { fingerprint: authority.clone(), provider: provider.clone() });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(material_error)?
@@ -135,7 +135,7 @@ pub async fn ask(address: &str, authority: &CaFingerprint, question: &[u8]) -> R
 /// Believes whom an authority with this print has signed; the server shows it.
 #[derive(Debug)]
 struct FingerprintVerifier {
-    print: CaFingerprint,
+    fingerprint: CaFingerprint,
     provider: Arc<rustls::crypto::CryptoProvider>,
 }
 
@@ -149,7 +149,8 @@ impl ServerCertVerifier for FingerprintVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let authority = intermediates.iter().find(|c| ca_fingerprint(c) == self.print).ok_or(unknown)?;
+        let authority =
+            intermediates.iter().find(|c| ca_fingerprint(c) == self.fingerprint).ok_or(unknown)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone());

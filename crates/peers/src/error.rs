@@ -81,7 +81,7 @@ pub(crate) fn of_handshake(peer: &str, why: std::io::Error) -> PeersError {
         }
         Some(Tls::AlertReceived(AlertDescription::UnknownCA)) => PeersError::OtherAuthority { who: ours() },
         // Not ours to list: it is the library's.
-        _ => PeersError::Unreachable { address: peer.to_string(), why: why.to_string() },
+        _ => unreachable_at(peer, why),
     }
 }
 

@@ -49,7 +49,7 @@ impl FrameKind {
     /// Whether an answer is owed to it.
     #[must_use]
     pub fn is_request(self) -> bool {
-        matches!(self, FrameKind::Request | FrameKind::Wal | FrameKind::Verifier | FrameKind::Call)
+        matches!(self, Self::Request | Self::Wal | Self::Verifier | Self::Call)
     }
 }
 

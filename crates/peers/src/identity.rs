@@ -57,8 +57,8 @@ impl Identity {
     /// Reads certificates and key.
     ///
     /// # Errors
-    /// `File` or `TlsMaterial`, in one sentence.
-    pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Identity, PeersError> {
+    /// `File` or `Material`, in one sentence.
+    pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, PeersError> {
         let files = IdentityFiles { ca: ca.into(), certificate: certificate.into(), key: key.into() };
         let material = files.read()?;
         let bearer = bearer_in(&material, certificate)?;
@@ -84,7 +84,7 @@ impl Identity {
             .with_custom_certificate_verifier(Arc::new(newest.clone()))
             .with_client_cert_resolver(Arc::new(newest.clone()));
         let (server, client, welcome) = (Arc::new(believers), Arc::new(client), Arc::new(welcome));
-        Ok(Identity {
+        Ok(Self {
             server,
             database: client.clone(),
             server_ca: None,
@@ -99,7 +99,7 @@ impl Identity {
     /// Also trusts PostgreSQL servers whose certificate the CA in this file has signed.
     ///
     /// # Errors
-    /// `File` or `TlsMaterial`. `refresh` then tries the file again.
+    /// `File` or `Material`. `refresh` then tries the file again.
     pub fn trust_servers_of(&mut self, file: &Path) -> Result<(), PeersError> {
         let ca = Arc::new(ServerCa::new(file));
         let either = EitherCaVerifier(self.newest.clone(), ca.clone());
@@ -167,7 +167,7 @@ fn bearer_in(material: &TlsMaterial, path: &Path) -> Result<Principal, PeersErro
 /// From when and until when the first certificate in the file `path` is good, Unix milliseconds.
 ///
 /// # Errors
-/// `File` or `TlsMaterial`.
+/// `File` or `Material`.
 pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
     validity_of(&chain(path)?[0])
 }
@@ -181,7 +181,7 @@ fn validity_of(certificate: &CertificateDer<'_>) -> Result<(u64, u64), PeersErro
 /// When the first of the certificates in the file `path` ends, Unix milliseconds.
 ///
 /// # Errors
-/// `File` or `TlsMaterial`.
+/// `File` or `Material`.
 pub fn ends_ms(path: &Path) -> Result<u64, PeersError> {
     let all: Vec<_> = chain(path)?.iter().map(validity_of).collect::<Result<_, _>>()?;
     Ok(all.into_iter().map(|(_, until)| until).min().unwrap_or(0))
@@ -201,7 +201,7 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
 /// Reads a certificate chain and its key.
 ///
 /// # Errors
-/// `File`, or `TlsMaterial` if the two do not belong together.
+/// `File`, or `Material` if the two do not belong together.
 pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, PeersError> {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain(certificate)?, read_key(key)?, &provider).map_err(material_error)
@@ -211,7 +211,7 @@ pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, Pee
 /// and is signed by that CA.
 ///
 /// # Errors
-/// `File` or `TlsMaterial`.
+/// `File` or `Material`.
 pub fn check_server_ca(file: &Path, pair: Option<(&PathBuf, &PathBuf)>) -> Result<(), PeersError> {
     let ca = ServerCa::new(file);
     load(&ca)?;

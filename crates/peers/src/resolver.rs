@@ -32,7 +32,7 @@ impl TlsMaterial {
         authorities: Vec<CertificateDer<'static>>,
         own: Vec<CertificateDer<'static>>,
         key: impl Fn() -> Result<PrivateKeyDer<'static>, PeersError>,
-    ) -> Result<TlsMaterial, PeersError> {
+    ) -> Result<Self, PeersError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
         for root in &authorities {
@@ -43,7 +43,7 @@ impl TlsMaterial {
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
         let certified = |chain| CertifiedKey::from_der(chain, key()?, &provider).map_err(material_error);
         let long = own.iter().chain(&authorities).cloned().collect();
-        Ok(TlsMaterial {
+        Ok(Self {
             own: Arc::new(certified(own)?),
             with_authorities: Arc::new(certified(long)?),
             authorities,
@@ -63,8 +63,8 @@ impl TlsMaterial {
 pub(crate) struct CertResolver(Arc<RwLock<Arc<TlsMaterial>>>);
 
 impl CertResolver {
-    pub fn new(material: TlsMaterial) -> CertResolver {
-        CertResolver(Arc::new(RwLock::new(Arc::new(material))))
+    pub fn new(material: TlsMaterial) -> Self {
+        Self(Arc::new(RwLock::new(Arc::new(material))))
     }
 
     fn now(&self) -> Arc<TlsMaterial> {

@@ -26,8 +26,8 @@ pub(crate) struct ServerCa {
 
 impl ServerCa {
     /// Trusts nothing until it is loaded.
-    pub fn new(file: &Path) -> ServerCa {
-        ServerCa { file: file.into(), loaded: RwLock::new((RootCertStore::empty(), Vec::new())) }
+    pub fn new(file: &Path) -> Self {
+        Self { file: file.into(), loaded: RwLock::new((RootCertStore::empty(), Vec::new())) }
     }
 
     /// Only self-signed certificates are roots, because libpq accepts no others.

@@ -1,11 +1,11 @@
 //! Who watches this agent: told everything at once, and again before long.
 //!
 //! Each has a connection of its own and a queue of one: whoever is slow gets the
-//! newest picture when it is ready for one, and misses those between. An agent
+//! newest snapshot when it is ready for one, and misses those between. An agent
 //! whose loop stands still falls silent here too, so that nobody takes an old
-//! picture for a fresh one.
+//! snapshot for a fresh one.
 //!
-//! Never knows what a picture says.
+//! Never knows what a snapshot says.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use crate::identity::Principal;
 
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
-/// A subscriber is told the newest picture at least this often, changed or not.
+/// A subscriber is told the newest snapshot at least this often, changed or not.
 pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
-/// A picture that nobody has confirmed for so long is not told again.
+/// A snapshot that nobody has confirmed for so long is not told again.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(1);
 /// Questions for leases that may wait for this agent to look at them; more are lost, and asked again.
 const LEASE_REQUESTS_MAX: usize = 256;
@@ -59,7 +59,7 @@ struct Inner {
     newest: watch::Sender<Option<RoutesSnapshot>>,
     present: watch::Sender<SubscriberMap>,
     next: AtomicU64,
-    asks: mpsc::Sender<SubscriberLeaseRequest>,
+    lease_requests: mpsc::Sender<SubscriberLeaseRequest>,
     answers: Mutex<BTreeMap<u64, mpsc::Sender<Bytes>>>,
 }
 
@@ -82,8 +82,8 @@ struct RoutesSnapshot {
 
 impl Default for Subscribers {
     /// Those whose questions nobody answers.
-    fn default() -> Subscribers {
-        Subscribers::open().0
+    fn default() -> Self {
+        Self::open().0
     }
 }
 
@@ -105,14 +105,14 @@ impl Drop for SubscriberGuard<'_> {
 impl Subscribers {
     /// Nobody yet, and where their questions for leases will be.
     #[must_use]
-    pub fn open() -> (Subscribers, mpsc::Receiver<SubscriberLeaseRequest>) {
+    pub fn open() -> (Self, mpsc::Receiver<SubscriberLeaseRequest>) {
         let (newest, present) = (watch::Sender::new(None), watch::Sender::new(SubscriberMap::new()));
-        let (asks, asked) = mpsc::channel(LEASE_REQUESTS_MAX);
+        let (lease_requests, asked) = mpsc::channel(LEASE_REQUESTS_MAX);
         let (next, answers) = (AtomicU64::new(0), Mutex::default());
-        (Subscribers(Arc::new(Inner { newest, present, next, asks, answers })), asked)
+        (Self(Arc::new(Inner { newest, present, next, lease_requests, answers })), asked)
     }
 
-    /// The newest picture: told at once if it is urgent, else with the next keep-alive. One that is half due
+    /// The newest snapshot: told at once if it is urgent, else with the next keep-alive. One that is half due
     /// goes now, as the agent is awake anyhow.
     pub fn publish(&self, body: Bytes, urgent: bool) {
         self.0.newest.send_if_modified(|newest| {
@@ -153,13 +153,13 @@ impl Subscribers {
         stream: impl AsyncRead + AsyncWrite,
         who: Principal,
     ) -> Result<(), PeersError> {
-        let registration = self.enter(who)?;
+        let guard = self.enter(who)?;
         let (answer, answers) = mpsc::channel(LEASES_MAX);
-        self.0.answers.lock().insert(registration.number, answer);
+        self.0.answers.lock().insert(guard.number, answer);
         let (mut from, mut to) = tokio::io::split(stream);
         tokio::select! {
             ended = self.send_updates(&mut to, answers) => ended,
-            ended = self.receive_messages(&mut from, registration.number) => ended,
+            ended = self.receive_messages(&mut from, guard.number) => ended,
         }
     }
 
@@ -216,7 +216,8 @@ impl Subscribers {
                 ));
             }
             if frame.kind == FrameKind::LeaseAsk {
-                let _ = self.0.asks.try_send(SubscriberLeaseRequest { from: number, body: frame.body });
+                let _ =
+                    self.0.lease_requests.try_send(SubscriberLeaseRequest { from: number, body: frame.body });
                 continue;
             }
             self.0.present.send_modify(|present| {

@@ -55,8 +55,8 @@ pub async fn subscribe(
     let asked = timeout(CONNECT_LIMIT, asking).await;
     let (who, stream) = asked.map_err(|_| PeersError::Timeout(address.to_string()))??;
     let (from, to) = tokio::io::split(stream);
-    let (hears, says) = (address.to_string(), address.to_string());
-    Ok((who, SubscriptionReader { from, address: hears }, SubscriptionWriter { to, address: says }))
+    let reader = SubscriptionReader { from, address: address.to_string() };
+    Ok((who, reader, SubscriptionWriter { to, address: address.to_string() }))
 }
 
 impl SubscriptionReader {

@@ -63,7 +63,7 @@ pub struct Peers {
     identity: Identity,
     connections: Arc<Mutex<BTreeMap<NodeId, PeerConnection>>>,
     listens_on: SocketAddr,
-    guests: Arc<Mutex<Option<mpsc::Receiver<PendingJoin>>>>,
+    joins: Arc<Mutex<Option<mpsc::Receiver<PendingJoin>>>>,
 }
 
 impl Peers {
@@ -71,7 +71,7 @@ impl Peers {
     ///
     /// # Errors
     /// `Listen`.
-    pub async fn start(config: PeersConfig) -> Result<(Peers, mpsc::Receiver<IncomingMessage>), PeersError> {
+    pub async fn start(config: PeersConfig) -> Result<(Self, mpsc::Receiver<IncomingMessage>), PeersError> {
         let mut listeners = Vec::new();
         for address in config.listen.split(',').map(str::trim) {
             let failed =
@@ -82,24 +82,24 @@ impl Peers {
         // `split` gives one piece at least.
         let listens_on = listeners[0].0;
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
-        let (guest_queue, guests) = JoinQueue::open();
-        let inward = InboundChannels {
+        let (join_queue, joins) = JoinQueue::open();
+        let inbound = InboundChannels {
             tx,
             subscribers: config.subscribers,
             identity: config.identity.clone(),
-            guest_queue,
+            join_queue,
         };
         for (_, listener) in listeners {
-            tokio::spawn(accept(listener, inward.clone()));
+            tokio::spawn(accept(listener, inbound.clone()));
         }
-        let guests = Arc::new(Mutex::new(Some(guests)));
-        Ok((Peers { identity: config.identity, connections: Arc::default(), listens_on, guests }, rx))
+        let joins = Arc::new(Mutex::new(Some(joins)));
+        Ok((Self { identity: config.identity, connections: Arc::default(), listens_on, joins }, rx))
     }
 
     /// Hosts without a certificate that ask something. Once; until then they wait.
     #[must_use]
     pub fn take_join_requests(&self) -> Option<mpsc::Receiver<PendingJoin>> {
-        self.guests.lock().take()
+        self.joins.lock().take()
     }
 
     /// Who we are.
@@ -202,20 +202,20 @@ struct InboundChannels {
     tx: mpsc::Sender<IncomingMessage>,
     subscribers: Subscribers,
     identity: Identity,
-    guest_queue: JoinQueue,
+    join_queue: JoinQueue,
 }
 
-async fn accept(listener: TcpListener, inward: InboundChannels) {
+async fn accept(listener: TcpListener, inbound: InboundChannels) {
     let admission = Admission::new(INCOMING_MAX);
     loop {
         let Ok((socket, from)) = listener.accept().await else {
             tokio::time::sleep(RECONNECT.0).await;
             continue;
         };
-        let Some(slot) = admission.admit().await else { continue };
-        let inward = inward.clone();
+        let Some(permit) = admission.admit().await else { continue };
+        let inbound = inbound.clone();
         tokio::spawn(async move {
-            match slot.hold(serve(socket, inward, &slot)).await.unwrap_or(Ok(())) {
+            match permit.hold(serve(socket, inbound, &permit)).await.unwrap_or(Ok(())) {
                 Ok(()) => {}
                 Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. })) => {
                     throttled_log::warn_untrusted(&from.ip().to_string(), &why);
@@ -229,17 +229,17 @@ async fn accept(listener: TcpListener, inward: InboundChannels) {
 /// The handshake: as a member or a proxy, or as a guest without a certificate, who is served here.
 async fn receive(
     socket: TcpStream,
-    inward: &InboundChannels,
+    inbound: &InboundChannels,
 ) -> std::io::Result<Option<tokio_rustls::server::TlsStream<MeteredStream<TcpStream>>>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), limit_handshake(socket)).await?;
     let is_guest = begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == WELCOME));
     if !is_guest {
-        return begun.into_stream(inward.identity.server.clone()).await.map(established).map(Some);
+        return begun.into_stream(inbound.identity.server.clone()).await.map(established).map(Some);
     }
-    let stream = established(begun.into_stream(inward.identity.welcome.clone()).await?);
-    let guest_queue = inward.guest_queue.clone();
+    let stream = established(begun.into_stream(inbound.identity.welcome.clone()).await?);
+    let join_queue = inbound.join_queue.clone();
     tokio::spawn(async move {
-        if let Err(why) = guest_queue.serve(stream).await {
+        if let Err(why) = join_queue.serve(stream).await {
             tracing::debug!(%why, "a host that asked to be let in was not answered");
         }
     });
@@ -248,12 +248,15 @@ async fn receive(
 
 async fn serve(
     socket: TcpStream,
-    inward: InboundChannels,
-    slot: &ConnectionPermit,
+    inbound: InboundChannels,
+    permit: &ConnectionPermit,
 ) -> Result<(), PeersError> {
+    use FrameKind::{
+        Answer, Call, Drained, Lease, LeaseAsk, Presence, Raft, Report, Request, Routes, Verifier, Wal, Watch,
+    };
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    let accepted = timeout(CONNECT_LIMIT, receive(socket, &inward)).await;
+    let accepted = timeout(CONNECT_LIMIT, receive(socket, &inbound)).await;
     let accepted =
         accepted.map_err(|_| PeersError::Timeout(peer.clone()))?.map_err(|e| of_handshake(&peer, e))?;
     let Some(mut stream) = accepted else { return Ok(()) };
@@ -261,40 +264,26 @@ async fn serve(
     let who = certificate
         .and_then(bearer_of)
         .ok_or_else(|| unreachable_at(&peer, "its certificate names no node and no proxy"))?;
-    slot.touch(true);
+    permit.touch(true);
     let silent = |_| PeersError::Timeout(peer.clone());
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {
-            (_, FrameKind::Watch) => return inward.subscribers.serve(stream, who).await,
-            (
-                _,
-                FrameKind::Routes
-                | FrameKind::Drained
-                | FrameKind::LeaseAsk
-                | FrameKind::Lease
-                | FrameKind::Presence
-                | FrameKind::Answer,
-            ) => {
+            (_, Watch) => return inbound.subscribers.serve(stream, who).await,
+            (_, Routes | Drained | LeaseAsk | Lease | Presence | Answer) => {
                 return Err(PeersError::BadFrame("nobody has asked for that"));
             }
-            (
-                Principal::Proxy(_),
-                FrameKind::Raft | FrameKind::Report | FrameKind::Request | FrameKind::Wal | FrameKind::Call,
-            ) => {
+            (Principal::Proxy(_), Raft | Report | Request | Wal | Call) => {
                 return Err(PeersError::BadFrame("a proxy may subscribe and ask for verifiers, and no more"));
             }
-            (Principal::Proxy(name) | Principal::Node(name), FrameKind::Verifier) => name.clone(),
-            (
-                Principal::Node(node),
-                FrameKind::Raft | FrameKind::Report | FrameKind::Request | FrameKind::Wal | FrameKind::Call,
-            ) => node.clone(),
+            (Principal::Proxy(name) | Principal::Node(name), Verifier) => name.clone(),
+            (Principal::Node(node), Raft | Report | Request | Wal | Call) => node.clone(),
         };
         if frame.kind.is_request() {
-            answer(&mut stream, &from, frame, &inward.tx).await?;
+            answer(&mut stream, &from, frame, &inbound.tx).await?;
             continue;
         }
         let incoming = IncomingMessage { from, kind: frame.kind, body: frame.body, answer: None };
-        if inward.tx.send(incoming).await.is_err() {
+        if inbound.tx.send(incoming).await.is_err() {
             return Ok(());
         }
     }

@@ -63,7 +63,7 @@ impl TrustStore {
     ///
     /// # Errors
     /// `Material`.
-    pub fn parse(certificates: &str, keys: &str) -> Result<TrustStore, PeersError> {
+    pub fn parse(certificates: &str, keys: &str) -> Result<Self, PeersError> {
         let keys: Vec<(Vec<u8>, String)> = sections(keys, "PRIVATE KEY")
             .into_iter()
             .map(|pem| {
@@ -84,17 +84,17 @@ impl TrustStore {
             };
             all.insert(ca_fingerprint(&der), known);
         }
-        Ok(TrustStore(all))
+        Ok(Self(all))
     }
 
     /// Reads the file `ca` and the keys beside it, if there are any.
     ///
     /// # Errors
     /// `File`, `Material`.
-    pub fn load(ca: &Path) -> Result<TrustStore, PeersError> {
+    pub fn load(ca: &Path) -> Result<Self, PeersError> {
         let keys = keys_beside(ca);
         let keys = if keys.exists() { read(&keys)? } else { String::new() };
-        TrustStore::parse(&read(ca)?, &keys)
+        Self::parse(&read(ca)?, &keys)
     }
 
     /// Writes both. A host that has no key gets no file for them.
@@ -125,9 +125,9 @@ impl TrustStore {
 
     /// Those here and those there.
     #[must_use]
-    pub fn with(mut self, others: TrustStore) -> TrustStore {
-        for (print, other) in others.0 {
-            let known = self.0.entry(print).or_insert_with(|| other.clone());
+    pub fn with(mut self, others: Self) -> Self {
+        for (fingerprint, other) in others.0 {
+            let known = self.0.entry(fingerprint).or_insert_with(|| other.clone());
             known.key = known.key.take().or(other.key);
         }
         self
@@ -135,8 +135,8 @@ impl TrustStore {
 
     /// Only the one with this print.
     #[must_use]
-    pub fn only(mut self, print: &str) -> TrustStore {
-        self.0.retain(|p, _| p == print);
+    pub fn only(mut self, fingerprint: &str) -> Self {
+        self.0.retain(|p, _| p == fingerprint);
         self
     }
 
@@ -147,8 +147,8 @@ impl TrustStore {
 
     /// The one with this print, if it can sign here.
     #[must_use]
-    pub fn signer(&self, print: &str) -> Option<CertificateAuthority> {
-        let known = self.0.get(print)?;
+    pub fn signer(&self, fingerprint: &str) -> Option<CertificateAuthority> {
+        let known = self.0.get(fingerprint)?;
         Some(CertificateAuthority::new(known.certificate.clone(), known.key.clone()?))
     }
 
@@ -157,7 +157,7 @@ impl TrustStore {
     pub fn signer_of(&self, certificate: &CertificateDer<'_>) -> Option<CaFingerprint> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
         let signed = |known: &TrustStoreEntry| known.subject == parsed.issuer().as_raw();
-        self.0.iter().find(|(_, known)| signed(known)).map(|(print, _)| print.clone())
+        self.0.iter().find(|(_, known)| signed(known)).map(|(fingerprint, _)| fingerprint.clone())
     }
 }
 

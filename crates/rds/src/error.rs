@@ -48,19 +48,19 @@ impl Error {
     /// Whether the instance or DB cluster does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Error::Refused { code, .. } if is_not_found(code))
+        matches!(self, Self::Refused { code, .. } if is_not_found(code))
     }
 
     /// Whether it was refused for what the instance is busy with.
     #[must_use]
     pub fn is_of_state(&self) -> bool {
-        matches!(self, Error::Refused { code, .. } if code.contains("State"))
+        matches!(self, Self::Refused { code, .. } if code.contains("State"))
     }
 
     /// Whether it would be refused again a minute later.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
-        matches!(self, Error::Refused { .. }) && !self.is_of_state() && !self.is_throttled()
+        matches!(self, Self::Refused { .. }) && !self.is_of_state() && !self.is_throttled()
     }
 
     /// Whether the storage settings of the request can be the reason for the refusal.
@@ -69,13 +69,13 @@ impl Error {
     #[must_use]
     pub fn may_concern_storage(&self) -> bool {
         let words = ["InvalidParameter", "Storage", "Iops"];
-        matches!(self, Error::Refused { code, .. } if words.iter().any(|word| code.contains(word)))
+        matches!(self, Self::Refused { code, .. } if words.iter().any(|word| code.contains(word)))
     }
 
     /// Whether it was refused only because too much is asked.
     #[must_use]
     pub fn is_throttled(&self) -> bool {
-        matches!(self, Error::Refused { code, .. } if is_throttled(code))
+        matches!(self, Self::Refused { code, .. } if is_throttled(code))
     }
 }
 

@@ -78,7 +78,7 @@ impl ProbeLogin {
         policy: &Policy,
         instance: &RdsInstance,
         observer: &str,
-    ) -> Result<ProbeLogin, ProbeError> {
+    ) -> Result<Self, ProbeError> {
         let password = match &policy.password_file {
             Some(file) => {
                 password(file).map_err(|why| format!("the password in '{file}' can't be used: {why}"))
@@ -97,7 +97,7 @@ impl ProbeLogin {
         config.user(&policy.user).dbname(&policy.database).password(password.map_err(ProbeError::Trouble)?);
         config.options("-c search_path=pg_catalog -c synchronous_commit=on");
         let tls = MakeRustlsConnect::new(trusting(policy.ca_file.as_ref()).map_err(ProbeError::Trouble)?);
-        Ok(ProbeLogin { config, tls, limit: Duration::from_millis(policy.gone_after_ms) })
+        Ok(Self { config, tls, limit: Duration::from_millis(policy.gone_after_ms) })
     }
 
     /// Looks the endpoint up anew, and logs in.

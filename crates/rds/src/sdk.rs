@@ -47,7 +47,7 @@ impl Aws {
     ///
     /// # Errors
     /// Only in a build without the SDK.
-    pub async fn load(region: Option<&str>) -> Result<Aws, Error> {
+    pub async fn load(region: Option<&str>) -> Result<Self, Error> {
         let limits = TimeoutConfig::builder().operation_attempt_timeout(LIMITS.0).operation_timeout(LIMITS.1);
         let retries =
             RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX).with_initial_backoff(FIRST_PAUSE);
@@ -57,7 +57,7 @@ impl Aws {
         if let Some(region) = region {
             loader = loader.region(Region::new(region.to_string()));
         }
-        Ok(Aws {
+        Ok(Self {
             config: Arc::new(Box::pin(loader.load()).await),
             clients: Arc::default(),
             credentials: Arc::default(),
@@ -115,10 +115,8 @@ impl Aws {
         let config =
             || aws_sdk_rds::config::Builder::from(&*self.config).region(Region::new(region.to_string()));
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(clients
-            .entry(region.to_string())
-            .or_insert_with(|| aws_sdk_rds::Client::from_conf(config().build()))
-            .clone())
+        let entry = clients.entry(region.to_string());
+        Ok(entry.or_insert_with(|| aws_sdk_rds::Client::from_conf(config().build())).clone())
     }
 }
 

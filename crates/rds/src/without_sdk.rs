@@ -14,7 +14,7 @@ use crate::{CustomMetric, DbCluster, Error, MetricPoint, RdsEvent};
 pub struct Aws(Box<Infallible>);
 
 impl Aws {
-    pub async fn load(_: Option<&str>) -> Result<Aws, Error> {
+    pub async fn load(_: Option<&str>) -> Result<Self, Error> {
         Err(Error::NotBuilt)
     }
 

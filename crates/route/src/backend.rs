@@ -22,7 +22,7 @@ pub(crate) struct PreparedCopy {
     used: u64,
     /// When it was prepared, by `StatementCache::tick`.
     pub parsed: u64,
-    /// The hash of its `Shape`, once that is known.
+    /// The hash of its `StatementShape`, once that is known.
     pub shape: Option<u64>,
     /// `Statement::parsed` of the only statement that it may stand for. It was used under other settings than its
     /// name implies, and PostgreSQL may have analyzed it again under those.
@@ -61,7 +61,7 @@ pub struct Backend {
     pub clean: bool,
     /// Its `connect_query` has made temporary objects, which belong to no client.
     pub has_own_temporary: bool,
-    pub(crate) residue: UntrackedState,
+    pub(crate) untracked: UntrackedState,
     /// The role that `ALTER ROLE` or `ALTER DATABASE` selects at login, if any.
     pub default_role: Option<String>,
     /// Its `search_path` when nothing is set, once that is known.
@@ -78,8 +78,8 @@ pub struct Backend {
 impl Backend {
     /// One that was just opened.
     #[must_use]
-    pub fn new(term: u64, reported: BTreeMap<String, String>, prepared_max: usize) -> Backend {
-        Backend {
+    pub fn new(term: u64, reported: BTreeMap<String, String>, prepared_max: usize) -> Self {
+        Self {
             term,
             timeline: 0,
             on_standby: reports_standby(&reported),
@@ -88,7 +88,7 @@ impl Backend {
             base: None,
             clean: true,
             has_own_temporary: false,
-            residue: UntrackedState::default(),
+            untracked: UntrackedState::default(),
             default_role: None,
             default_search_path: None,
             unnamed: 0,
@@ -143,14 +143,14 @@ impl Backend {
     /// Whether a client may have changed settings in it that are not tracked.
     #[must_use]
     pub fn has_untracked_state(&self) -> bool {
-        self.residue.mark != 0
+        self.untracked.mark != 0
     }
 
     /// DISCARD ALL has run in it.
     pub fn discarded(&mut self) {
         self.forget_prepared();
         self.settings = Arc::default();
-        self.residue = UntrackedState { mark: 0, foreign_sequences: false, ..self.residue };
+        self.untracked = UntrackedState { mark: 0, foreign_sequences: false, ..self.untracked };
     }
 
     /// Statement `id` is there, and can't be used any more.

@@ -32,20 +32,20 @@ pub enum TransactionEnd {
 impl TransactionEnd {
     /// Of a text.
     #[must_use]
-    pub fn of(traits: &StatementTraits) -> TransactionEnd {
+    pub fn of(traits: &StatementTraits) -> Self {
         let alone = !traits.many && !traits.chains;
         match traits.verb {
-            StatementKind::Commit if alone => TransactionEnd::Commit,
-            StatementKind::Rollback if alone => TransactionEnd::Rollback,
-            _ if traits.ends => TransactionEnd::Maybe,
-            _ => TransactionEnd::No,
+            StatementKind::Commit if alone => Self::Commit,
+            StatementKind::Rollback if alone => Self::Rollback,
+            _ if traits.ends => Self::Maybe,
+            _ => Self::No,
         }
     }
 
     /// Of this and what comes after it together.
     #[must_use]
-    pub fn then(self, next: TransactionEnd) -> TransactionEnd {
-        if self == TransactionEnd::No { next } else { TransactionEnd::Maybe }
+    pub fn then(self, next: Self) -> Self {
+        if self == Self::No { next } else { Self::Maybe }
     }
 }
 
@@ -80,7 +80,7 @@ impl Requester {
     /// Whether the client gets the answer.
     #[must_use]
     pub fn is_client(self) -> bool {
-        matches!(self, Requester::Client(_))
+        matches!(self, Self::Client(_))
     }
 }
 
@@ -99,8 +99,8 @@ impl UndoAction {
     /// What the unnamed statement was, if that is what is taken back.
     pub(crate) fn of_unnamed(&mut self) -> Option<&mut Option<Arc<Statement>>> {
         match self {
-            UndoAction::Name(name, old) if name.is_empty() => Some(old),
-            UndoAction::Name(..) | UndoAction::Prepared(_) | UndoAction::Unnamed => None,
+            Self::Name(name, old) if name.is_empty() => Some(old),
+            Self::Name(..) | Self::Prepared(_) | Self::Unnamed => None,
         }
     }
 }
@@ -179,21 +179,16 @@ impl ExpectedReply {
     #[must_use]
     pub fn is_clients(&self) -> bool {
         match self {
-            ExpectedReply::Query(asker) => asker.is_client(),
-            ExpectedReply::Parse { shown, .. }
-            | ExpectedReply::Close { shown, .. }
-            | ExpectedReply::Sync { shown } => *shown,
-            ExpectedReply::Bind { .. }
-            | ExpectedReply::Describe { .. }
-            | ExpectedReply::Execute { .. }
-            | ExpectedReply::Refused(_) => true,
-            ExpectedReply::CopyEnd | ExpectedReply::LocalReply { .. } | ExpectedReply::Shape(_) => false,
+            Self::Query(requester) => requester.is_client(),
+            Self::Parse { shown, .. } | Self::Close { shown, .. } | Self::Sync { shown } => *shown,
+            Self::Bind { .. } | Self::Describe { .. } | Self::Execute { .. } | Self::Refused(_) => true,
+            Self::CopyEnd | Self::LocalReply { .. } | Self::Shape(_) => false,
         }
     }
 
     /// Whether ReadyForQuery is what ends it.
     #[must_use]
     pub fn ends_ready(&self) -> bool {
-        matches!(self, ExpectedReply::Query(_) | ExpectedReply::Sync { .. })
+        matches!(self, Self::Query(_) | Self::Sync { .. })
     }
 }

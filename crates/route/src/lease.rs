@@ -58,7 +58,7 @@ impl Lease {
 /// Who asks, and what it was given.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseHolder {
-    asked: VecDeque<(u64, Time)>,
+    pending: VecDeque<(u64, Time)>,
     seq: u64,
     lease: Lease,
 }
@@ -66,22 +66,22 @@ pub struct LeaseHolder {
 impl LeaseHolder {
     /// A question that is sent now, or later.
     pub fn request(&mut self, now: Time) -> LeaseRequest {
-        if self.asked.len() >= PENDING_REQUESTS_MAX {
-            self.asked.pop_front();
+        if self.pending.len() >= PENDING_REQUESTS_MAX {
+            self.pending.pop_front();
         }
         self.seq += 1;
-        self.asked.push_back((self.seq, now));
+        self.pending.push_back((self.seq, now));
         LeaseRequest { seq: self.seq }
     }
 
     /// An answer. One to a question that was not asked, or long ago, says nothing.
-    pub fn record_grant(&mut self, said: LeaseGrant) {
-        let Some(found) = self.asked.iter().position(|(seq, _)| *seq == said.seq) else { return };
-        let Some((_, sent)) = self.asked.remove(found) else { return };
-        let until = sent + Duration::from_millis(said.valid_ms);
+    pub fn record_grant(&mut self, grant: LeaseGrant) {
+        let Some(found) = self.pending.iter().position(|(seq, _)| *seq == grant.seq) else { return };
+        let Some((_, sent)) = self.pending.remove(found) else { return };
+        let until = sent + Duration::from_millis(grant.valid_ms);
         let held = self.lease;
-        if said.term > held.term || (said.term == held.term && until > held.until) {
-            self.lease = Lease { term: said.term, until };
+        if grant.term > held.term || (grant.term == held.term && until > held.until) {
+            self.lease = Lease { term: grant.term, until };
         }
     }
 
@@ -128,7 +128,7 @@ mod tests {
         holder.record_grant(LeaseGrant { seq: three.seq, term: 3, valid_ms: 300 });
         assert_eq!(holder.lease().term, 4);
         let many = (0..100).map(|_| holder.request(at(200))).collect::<alloc::vec::Vec<_>>();
-        assert_eq!(holder.asked.len(), PENDING_REQUESTS_MAX);
+        assert_eq!(holder.pending.len(), PENDING_REQUESTS_MAX);
         holder.record_grant(LeaseGrant { seq: many[0].seq, term: 9, valid_ms: 300 });
         assert_eq!(holder.lease().term, 4, "it was given up");
     }

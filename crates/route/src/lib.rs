@@ -2,7 +2,7 @@
 //! server is lost. The crate reads no clock or socket, and does not look into a client's rows.
 //!
 //! A [`Session`] is the state machine of one client. The caller passes bytes from the client to [`Session::front`]
-//! and bytes from the server to [`Session::back`]. Both fill an [`SendPlans`], whose two [`SendPlan`]s list what to send each
+//! and bytes from the server to [`Session::back`]. Both fill a [`SendPlans`], whose two [`SendPlan`]s list what to send each
 //! way without copying it. The session says when it needs a server and when that can return to its pool. After
 //! [`Session::lost`] it retries the request, reports an error, or asks the caller for the outcome of a commit.
 //!

@@ -67,9 +67,8 @@ pub struct MergedRoutes {
 impl MergedRoutes {
     /// Whether `other` would route anybody otherwise: ages and lags move all the time.
     #[must_use]
-    pub fn routes_as(&self, other: &MergedRoutes) -> bool {
-        let MergedRoutes { cluster, term, phase, leader, handing_over, paused, members, openings, heard: _ } =
-            self;
+    pub fn routes_as(&self, other: &Self) -> bool {
+        let Self { cluster, term, phase, leader, handing_over, paused, members, openings, heard: _ } = self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
             && (*term, *phase, *handing_over, *paused)
                 == (other.term, other.phase, other.handing_over, other.paused)
@@ -87,27 +86,27 @@ fn place(term: u64, phase: Phase) -> (u64, u8) {
     (term, phase)
 }
 
-fn place_of(word: &AgentRoutes) -> (u64, u8) {
-    place(word.routes.term, word.routes.phase)
+fn place_of(agent: &AgentRoutes) -> (u64, u8) {
+    place(agent.routes.term, agent.routes.phase)
 }
 
 /// What follows from the newest word of each agent, and from what was known `before`.
 #[must_use]
-pub fn merge(words: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> MergedRoutes {
-    let heard = words.iter().map(|(name, word)| (name.clone(), word.age)).collect();
+pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> MergedRoutes {
+    let heard = agents.iter().map(|(name, agent)| (name.clone(), agent.age)).collect();
     let floor = place(before.term, before.phase);
     // Also an old word shows that the term has begun.
-    let top = words.values().map(place_of).max().filter(|top| *top >= floor);
-    let current = |word: &&AgentRoutes| Some(place_of(word)) == top;
-    let fresh = |word: &&AgentRoutes| word.age <= ROUTES_AGE_MAX;
-    let newest = words.values().filter(current).min_by_key(|word| word.age);
+    let top = agents.values().map(place_of).max().filter(|top| *top >= floor);
+    let current = |agent: &&AgentRoutes| Some(place_of(agent)) == top;
+    let fresh = |agent: &&AgentRoutes| agent.age <= ROUTES_AGE_MAX;
+    let newest = agents.values().filter(current).min_by_key(|agent| agent.age);
     let Some(newest) = newest else {
         return MergedRoutes { leader: None, handing_over: false, heard, ..before.clone() };
     };
     let elected = newest.routes.elected();
-    let own = elected.and_then(|leader| words.get(leader)).filter(current);
+    let own = elected.and_then(|leader| agents.get(leader)).filter(current);
     let best = own.filter(fresh).unwrap_or(newest);
-    let leader = leader(words, own, top);
+    let leader = leader(agents, own, top);
     MergedRoutes {
         cluster: best.routes.cluster.clone(),
         term: best.routes.term,
@@ -125,8 +124,9 @@ pub fn merge(words: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> Me
 /// knows the term that was: as where a whole cluster was put back to an older copy. No proof, as
 /// agents that have just started may not have read yet what they agreed to.
 #[must_use]
-pub fn has_regressed(words: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> Option<u64> {
-    let fresh: Vec<u64> = words.values().filter(|w| w.age <= ROUTES_AGE_MAX).map(|w| w.routes.term).collect();
+pub fn has_regressed(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> Option<u64> {
+    let fresh: Vec<u64> =
+        agents.values().filter(|a| a.age <= ROUTES_AGE_MAX).map(|a| a.routes.term).collect();
     let newest = fresh.iter().copied().max().filter(|term| *term < before.term)?;
     (fresh.len() * 2 > before.members.len()).then_some(newest)
 }
@@ -135,19 +135,19 @@ pub fn has_regressed(words: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoute
 /// leader that has said that it resigned the term does not come back in it, however
 /// long ago that was.
 fn leader(
-    words: &BTreeMap<NodeId, AgentRoutes>,
+    agents: &BTreeMap<NodeId, AgentRoutes>,
     own: Option<&AgentRoutes>,
     top: Option<(u64, u8)>,
 ) -> Option<Leader> {
-    let resigned = own.is_some_and(|w| w.routes.phase == Phase::Open && w.routes.leader.is_none());
+    let resigned = own.is_some_and(|a| a.routes.phase == Phase::Open && a.routes.leader.is_none());
     if resigned {
         return None;
     }
-    let current = words.values().filter(|w| Some(place_of(w)) == top && w.age <= ROUTES_AGE_MAX);
-    let mut all = own.filter(|w| w.age <= ROUTES_AGE_MAX).into_iter().chain(current);
-    all.find_map(|w| {
-        let name = w.routes.leader.clone()?;
-        let member = w.routes.members.iter().find(|m| m.name == name)?;
+    let current = agents.values().filter(|a| Some(place_of(a)) == top && a.age <= ROUTES_AGE_MAX);
+    let mut all = own.filter(|a| a.age <= ROUTES_AGE_MAX).into_iter().chain(current);
+    all.find_map(|a| {
+        let name = a.routes.leader.clone()?;
+        let member = a.routes.members.iter().find(|m| m.name == name)?;
         Some(Leader { postgres: member.postgres.clone(), name })
     })
 }
@@ -204,13 +204,13 @@ mod tests {
     }
 
     fn resigned(from: &str, term: u64, leader: &str, age_ms: u64) -> (NodeId, AgentRoutes) {
-        let (name, mut word) = open(from, term, leader, age_ms);
-        word.routes.leader = None;
-        (name, word)
+        let (name, mut agent) = open(from, term, leader, age_ms);
+        agent.routes.leader = None;
+        (name, agent)
     }
 
-    fn merged(words: &[(NodeId, AgentRoutes)], before: &MergedRoutes) -> (u64, Option<String>) {
-        let merged = merge(&words.iter().cloned().collect(), before);
+    fn merged(agents: &[(NodeId, AgentRoutes)], before: &MergedRoutes) -> (u64, Option<String>) {
+        let merged = merge(&agents.iter().cloned().collect(), before);
         (merged.term, merged.leader.map(|l| l.name.to_string()))
     }
 
@@ -221,7 +221,8 @@ mod tests {
     #[test]
     fn a_cluster_that_went_back_is_told_from_a_few_that_lag() {
         let before = merge(&[open("n2", 7, "n2", 0)].into(), &MergedRoutes::default());
-        let back = |words: &[(NodeId, AgentRoutes)]| has_regressed(&words.iter().cloned().collect(), &before);
+        let back =
+            |agents: &[(NodeId, AgentRoutes)]| has_regressed(&agents.iter().cloned().collect(), &before);
         let (one, two) = (open("n1", 2, "n1", 0), open("n2", 3, "n1", 0));
         assert_eq!(back(&[one.clone(), two]), Some(3));
         assert_eq!(back(&[one.clone(), open("n2", 7, "n2", 0)]), None, "one knows it");
@@ -268,8 +269,8 @@ mod tests {
     fn the_leaders_own_agent_is_believed_first() {
         let start = MergedRoutes::default();
         for age in [0, 60_000] {
-            let words = [resigned("n1", 4, "n1", age), open("n2", 4, "n1", 0), open("n3", 4, "n1", 0)];
-            assert_eq!(merged(&words, &start), (4, None), "it resigned {age} ms ago");
+            let agents = [resigned("n1", 4, "n1", age), open("n2", 4, "n1", 0), open("n3", 4, "n1", 0)];
+            assert_eq!(merged(&agents, &start), (4, None), "it resigned {age} ms ago");
         }
         // n2 has heard something else, n1 is there and knows better.
         assert_eq!(merged(&[open("n1", 4, "n1", 200), resigned("n2", 4, "n1", 0)], &start), led(4, "n1"));

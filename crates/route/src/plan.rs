@@ -15,7 +15,7 @@ pub enum OutputChunk {
 /// What goes one way, in its order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SendPlan {
-    pieces: Vec<OutputChunk>,
+    chunks: Vec<OutputChunk>,
     own: Vec<u8>,
 }
 
@@ -23,12 +23,12 @@ impl SendPlan {
     /// Whether nothing is to be sent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.chunks.is_empty()
     }
 
     /// Forgets everything and keeps the memory.
     pub fn clear(&mut self) {
-        self.pieces.clear();
+        self.chunks.clear();
         self.own.clear();
     }
 
@@ -38,9 +38,9 @@ impl SendPlan {
         if range.is_empty() {
             return;
         }
-        match self.pieces.last_mut() {
+        match self.chunks.last_mut() {
             Some(OutputChunk::Pass(last)) if last.end == range.start => last.end = range.end,
-            _ => self.pieces.push(OutputChunk::Pass(range)),
+            _ => self.chunks.push(OutputChunk::Pass(range)),
         }
     }
 
@@ -49,16 +49,16 @@ impl SendPlan {
         let start = self.own.len();
         write(&mut self.own);
         let range = start..self.own.len();
-        match self.pieces.last_mut() {
+        match self.chunks.last_mut() {
             _ if range.is_empty() => {}
             Some(OutputChunk::Made(last)) if last.end == range.start => last.end = range.end,
-            _ => self.pieces.push(OutputChunk::Made(range)),
+            _ => self.chunks.push(OutputChunk::Made(range)),
         }
     }
 
     /// The stretches as bytes, given the buffer that the plan was made from.
     pub fn slices<'a>(&'a self, came_in: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-        self.pieces.iter().map(move |piece| match piece {
+        self.chunks.iter().map(move |chunk| match chunk {
             OutputChunk::Pass(range) => &came_in[range.clone()],
             OutputChunk::Made(range) => &self.own[range.clone()],
         })
@@ -67,7 +67,7 @@ impl SendPlan {
     /// The one stretch, if there is no more than one: the usual case, which needs no gathering.
     #[must_use]
     pub fn single<'a>(&'a self, came_in: &'a [u8]) -> Option<&'a [u8]> {
-        match self.pieces.as_slice() {
+        match self.chunks.as_slice() {
             [OutputChunk::Pass(range)] => Some(&came_in[range.clone()]),
             [OutputChunk::Made(range)] => Some(&self.own[range.clone()]),
             _ => None,

@@ -14,7 +14,7 @@ use crate::sql::{self, Dependence, StatementKind, StatementTraits};
 pub const PARSE_BYTES_MAX: usize = 1 << 20;
 /// Statements that one client may have prepared at a time.
 pub const NAMES_MAX: usize = 10_000;
-/// Statements on the shelf above which those that nobody has any more are put away.
+/// Statements in the cache above which those that nobody has any more are put away.
 const CACHE_SIZE_MIN: usize = 1_000;
 /// What names of ours begin with.
 pub const NAME_PREFIX: &[u8] = b"tanist_";
@@ -55,7 +55,7 @@ pub struct StatementShape {
 
 impl StatementShape {
     /// From the bodies of ParameterDescription and RowDescription.
-    pub(crate) fn new(parameters: Box<[u8]>, rows: Option<&[u8]>) -> StatementShape {
+    pub(crate) fn new(parameters: Box<[u8]>, rows: Option<&[u8]>) -> Self {
         let columns = rows.map(|rows| {
             let mut rest = rows.get(2..).unwrap_or_default();
             let columns = core::iter::from_fn(|| {
@@ -68,7 +68,7 @@ impl StatementShape {
             hash(columns.flatten())
         });
         let hash = hash([&*parameters, &columns.unwrap_or(0).to_be_bytes()]);
-        StatementShape { parameters, columns, hash }
+        Self { parameters, columns, hash }
     }
 }
 
@@ -85,29 +85,25 @@ pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
 impl Statement {
     /// One that has no name on any server.
     #[must_use]
-    pub fn unnamed(tail: &[u8], text: &[u8]) -> Arc<Statement> {
-        Arc::new(Statement::new(tail.into(), sql::classify(text)))
+    pub fn unnamed(tail: &[u8], text: &[u8]) -> Arc<Self> {
+        Arc::new(Self::new(tail.into(), sql::classify(text)))
     }
 
-    pub(crate) fn new(tail: Arc<[u8]>, traits: StatementTraits) -> Statement {
+    pub(crate) fn new(tail: Arc<[u8]>, traits: StatementTraits) -> Self {
         let text_bytes = wire::frame::cstr(&tail).map_or(0, |(text, _)| text.len());
-        Statement { tail, text_bytes, traits, ..Statement::default() }
+        Self { tail, text_bytes, traits, ..Self::default() }
     }
 
     /// Whether PostgreSQL analyzes it at Parse. Utility statements are analyzed when they are executed.
     pub(crate) fn is_analyzed(&self) -> bool {
+        use StatementKind::{
+            Begin, Commit, Copy, Deallocate, Discard, Empty, Other, Rollback, Select, With, Write,
+        };
         match self.traits.verb {
-            StatementKind::Select | StatementKind::With | StatementKind::Write => true,
+            Select | With | Write => true,
             // CALL, EXPLAIN, CREATE TABLE AS or a query in parentheses may have parameters.
-            StatementKind::Other => {
-                self.text().contains(&b'$') || self.text().trim_ascii_start().starts_with(b"(")
-            }
-            StatementKind::Empty
-            | StatementKind::Begin
-            | StatementKind::Commit
-            | StatementKind::Rollback
-            | StatementKind::Copy => false,
-            StatementKind::Deallocate | StatementKind::Discard => false,
+            Other => self.text().contains(&b'$') || self.text().trim_ascii_start().starts_with(b"("),
+            Empty | Begin | Commit | Rollback | Copy | Deallocate | Discard => false,
         }
     }
 
@@ -134,7 +130,7 @@ pub struct StatementName {
 impl StatementName {
     /// The name of statement `id`; empty for 0, the unnamed statement.
     #[must_use]
-    pub fn of(id: u64) -> StatementName {
+    pub fn of(id: u64) -> Self {
         let mut bytes = [0; NAME_BYTES_MAX];
         let (mut start, mut left) = (bytes.len(), id);
         while left > 0 {
@@ -146,7 +142,7 @@ impl StatementName {
             start -= NAME_PREFIX.len();
             bytes[start..][..NAME_PREFIX.len()].copy_from_slice(NAME_PREFIX);
         }
-        StatementName { bytes, start }
+        Self { bytes, start }
     }
 }
 
@@ -170,7 +166,7 @@ impl SharedStatement {
     /// How many statements of clients use it.
     #[must_use]
     pub fn users(&self) -> usize {
-        // The shelf holds it twice: in the key and in the value.
+        // The cache holds it twice: in the key and in the value.
         Arc::strong_count(&self.statement.tail).saturating_sub(2)
     }
 }
@@ -181,7 +177,7 @@ pub struct StatementCache {
     /// By the hash of the settings, and text with types.
     statements: BTreeMap<(u64, Arc<[u8]>), SharedStatement>,
     next: u64,
-    /// Between the numbers given out here: several shelves that share servers begin at different ones.
+    /// Between the numbers given out here: several caches that share servers begin at different ones.
     step: u64,
     tidy_at: usize,
 }
@@ -189,16 +185,11 @@ pub struct StatementCache {
 impl StatementCache {
     /// An empty one, number `index` (from 0) of `of` that share servers.
     #[must_use]
-    pub fn new(index: u64, of: u64) -> StatementCache {
-        StatementCache {
-            statements: BTreeMap::new(),
-            next: index + 1,
-            step: of.max(1),
-            tidy_at: CACHE_SIZE_MIN,
-        }
+    pub fn new(index: u64, of: u64) -> Self {
+        Self { statements: BTreeMap::new(), next: index + 1, step: of.max(1), tidy_at: CACHE_SIZE_MIN }
     }
 
-    /// A number above all earlier ones of this shelf, which no other shelf gives out. Never 0. Such numbers
+    /// A number above all earlier ones of this cache, which no other cache gives out. Never 0. Such numbers
     /// name statements, order Parse messages, and identify a run of code on a server.
     pub(crate) fn tick(&mut self) -> u64 {
         self.next += self.step;

@@ -122,7 +122,7 @@ pub enum CommitResolution {
     Unknown,
 }
 
-/// What became of transaction `xid` that ran in term `transaction_origin` (C-17).
+/// What became of transaction `xid` that ran in term `ran_in` (C-17).
 ///
 /// Say n1 led term 5 and gave out number 7; n2 leads term 6, whose first own number
 /// is 7: what n1 called 7 is lost, and n2 calls something else so. Had n2 begun
@@ -204,7 +204,7 @@ pub fn routes(
         Some(_) => leading.is_none_or(|l| l.handing_over),
         None => false,
     };
-    let seated = state.members.iter().filter(|(_, m)| m.has_membership());
+    let registered = state.members.iter().filter(|(_, m)| m.has_membership());
     let mut routes = Routes {
         cluster: state.cluster.clone(),
         from: me.clone(),
@@ -214,11 +214,11 @@ pub fn routes(
         leader: open.map(|l| l.node.clone()),
         handing_over: (ctl.target.is_some() || state.is_demoting()) && open.is_some_and(leaving),
         paused: ctl.paused,
-        members: seated.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
+        members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
     };
-    if let Some(panel) = Observers::of(state, reports) {
-        rds::complete(&mut routes, &panel);
+    if let Some(observers) = Observers::of(state, reports) {
+        rds::complete(&mut routes, &observers);
     }
     routes
 }
@@ -311,8 +311,8 @@ impl Routes {
 
     /// Whether `other` would route anybody otherwise: lags, which move all the time, don't count.
     #[must_use]
-    pub fn routes_as(&self, other: &Routes) -> bool {
-        let Routes { cluster, from, term, phase, since_ms, leader, handing_over, paused, members, openings } =
+    pub fn routes_as(&self, other: &Self) -> bool {
+        let Self { cluster, from, term, phase, since_ms, leader, handing_over, paused, members, openings } =
             self;
         (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
             && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
@@ -324,7 +324,7 @@ impl Routes {
 impl RouteMember {
     /// All but its lags.
     pub(crate) fn steady(&self) -> impl PartialEq {
-        let RouteMember {
+        let Self {
             name,
             postgres,
             agent,

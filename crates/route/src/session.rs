@@ -104,7 +104,7 @@ pub struct SessionCounters {
 /// The protocol state of one client. It coordinates parts that each own their state.
 #[derive(Debug, Default)]
 pub struct Session {
-    rules: SessionOptions,
+    options: SessionOptions,
     /// The status in the server's last ReadyForQuery.
     transaction: TransactionStatus,
     owed: ReplyQueue,
@@ -139,23 +139,23 @@ impl Session {
     /// One that has just logged in, with the settings of its startup message, and that was told `reported`.
     #[must_use]
     pub fn new(
-        rules: SessionOptions,
+        options: SessionOptions,
         settings: Arc<Settings>,
         reported: Arc<BTreeMap<String, String>>,
-    ) -> Session {
-        Session {
-            rules,
+    ) -> Self {
+        Self {
+            options,
             settings: TrackedSettings::new(settings),
             reported: ReportedParameters::new(reported),
-            ..Session::default()
+            ..Self::default()
         }
     }
 
     /// Sends a simple query of ours, which destroys the server's unnamed statement.
-    fn send_own(&mut self, asker: Requester, query: &[u8], backend: &mut Backend, out: &mut SendPlans) {
+    fn send_own(&mut self, requester: Requester, query: &[u8], backend: &mut Backend, out: &mut SendPlans) {
         backend.unnamed = 0;
         out.to_server.make(|to| wire::front::query(to, query));
-        self.owed.push_back(ExpectedReply::Query(asker));
+        self.owed.push_back(ExpectedReply::Query(requester));
     }
 
     fn replay(&self) -> Replay<'_> {
@@ -165,13 +165,13 @@ impl Session {
     /// How long it keeps its server.
     #[must_use]
     pub fn mode(&self) -> PoolingMode {
-        self.rules.mode
+        self.options.mode
     }
 
     /// Whether the server can be given back: nothing is owed, and nothing is left behind in it.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        self.rules.mode != PoolingMode::Session
+        self.options.mode != PoolingMode::Session
             && self.is_between()
             && self.pins.is_empty()
             && !self.settings.is_stale()
@@ -204,9 +204,9 @@ impl Session {
         )
     }
 
-    /// Whether the server is answering a query that `current_requester` sent.
-    fn is_answering(&self, asker: Requester) -> bool {
-        matches!(self.owed.front(), Some(ExpectedReply::Query(first)) if *first == asker)
+    /// Whether the server is answering a query that `requester` sent.
+    fn is_answering(&self, requester: Requester) -> bool {
+        matches!(self.owed.front(), Some(ExpectedReply::Query(first)) if *first == requester)
     }
 
     /// Whether no transaction is open and no answer is outstanding.
@@ -245,9 +245,9 @@ impl Session {
     }
 
     /// The next request, which has not been sent, is answered with this error.
-    pub fn refuse(&mut self, words: Diagnostic<'_>) {
+    pub fn refuse(&mut self, error: Diagnostic<'_>) {
         self.refusal.clear();
-        words.put(&mut self.refusal);
+        error.put(&mut self.refusal);
     }
 
     /// What may be done with a cancel for what is under way.

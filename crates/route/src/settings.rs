@@ -130,10 +130,8 @@ pub(crate) fn set(out: &mut Vec<u8>, (name, value): (&str, &str), local: bool, m
         for (index, item) in value.split(is_separator).map(str::trim).enumerate() {
             out.extend_from_slice(if index == 0 { b"" } else { b", " });
             let unquoted = item.strip_prefix('"').and_then(|item| item.strip_suffix('"'));
-            literal(
-                out,
-                &unquoted.map_or_else(|| item.to_ascii_lowercase(), |item| item.replace("\"\"", "\"")),
-            );
+            let item = unquoted.map_or_else(|| item.to_ascii_lowercase(), |item| item.replace("\"\"", "\""));
+            literal(out, &item);
         }
     } else {
         literal(out, value);

@@ -92,8 +92,8 @@ pub struct StatementTraits {
 impl StatementTraits {
     /// What must be assumed of a text that was not read completely or reliably.
     #[must_use]
-    pub fn unread(self) -> StatementTraits {
-        StatementTraits { opaque: true, calls: true, block: true, reads_sequence: true, ..self }
+    pub fn unread(self) -> Self {
+        Self { opaque: true, calls: true, block: true, reads_sequence: true, ..self }
     }
 }
 
@@ -112,37 +112,35 @@ pub fn classify(text: &[u8]) -> StatementTraits {
 
 fn read(text: &[u8]) -> StatementTraits {
     let mut traits = StatementTraits::default();
-    let mut sentence = StatementParser::default();
+    let mut parser = StatementParser::default();
     let mut calls = reads::CallFinder::default();
     for token in Tokens::of(text) {
-        if sentence.queries && calls.is_unknown_call(&token) {
+        if parser.queries && calls.is_unknown_call(&token) {
             (traits.calls, traits.opaque) = (true, true);
         }
         match token {
             Token::Symbol(b';') => {
-                sentence = StatementParser {
-                    ended: sentence.ended || sentence.words > 0,
-                    ..StatementParser::default()
-                };
+                let ended = parser.ended || parser.words > 0;
+                parser = StatementParser { ended, ..StatementParser::default() };
             }
-            Token::Word(word) if sentence.passes_over(word) => sentence.words += 1,
+            Token::Word(word) if parser.passes_over(word) => parser.words += 1,
             Token::Word(word) => {
                 let mut lower = [0; WORD_BYTES_MAX];
-                sentence.word(lowercase(word, &mut lower), &mut traits);
+                parser.word(lowercase(word, &mut lower), &mut traits);
             }
             Token::Quoted(name) => {
-                sentence.on_commit.symbol(b'"');
-                sentence.other(&mut traits);
+                parser.on_commit.symbol(b'"');
+                parser.other(&mut traits);
                 traits.name(name.strip_prefix(b"\"").and_then(|n| n.strip_suffix(b"\"")).unwrap_or(name));
             }
             Token::Symbol(symbol) => {
-                sentence.on_commit.symbol(symbol);
-                sentence.other(&mut traits);
+                parser.on_commit.symbol(symbol);
+                parser.other(&mut traits);
             }
             Token::Literal(text) => {
                 traits.backslash |= text.contains(&b'\\');
-                sentence.on_commit.literal(text);
-                sentence.other(&mut traits);
+                parser.on_commit.literal(text);
+                parser.other(&mut traits);
             }
         }
     }
@@ -336,22 +334,17 @@ fn is_atomic(verb: StatementKind, word: &[u8]) -> bool {
 
 /// Whether a statement with this first word runs no code other than the functions that it names.
 fn runs_no_code(verb: StatementKind, word: &[u8]) -> bool {
+    use StatementKind::{
+        Begin, Commit, Copy, Deallocate, Discard, Empty, Other, Rollback, Select, With, Write,
+    };
     match verb {
-        StatementKind::Begin
-        | StatementKind::Commit
-        | StatementKind::Rollback
-        | StatementKind::Select
-        | StatementKind::Deallocate => true,
-        StatementKind::Other => {
+        Begin | Commit | Rollback | Select | Deallocate => true,
+        Other => {
             matches!(word, b"set" | b"reset" | b"show" | b"savepoint" | b"release" | b"lock" | b"close")
                 || matches!(word, b"listen" | b"unlisten" | b"notify")
         }
         // DISCARD changes the result of `lastval`, as code can.
-        StatementKind::Empty
-        | StatementKind::Write
-        | StatementKind::With
-        | StatementKind::Copy
-        | StatementKind::Discard => false,
+        Empty | Write | With | Copy | Discard => false,
     }
 }
 

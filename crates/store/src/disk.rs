@@ -70,7 +70,7 @@ pub enum DiskError {
 
 /// The open file.
 pub struct RaftStorage {
-    /// Closed after a failed write, until the next one has `rewrite_database` the file.
+    /// Closed after a failed write, until the next one has rewritten the file (`rewrite_database`).
     db: Option<Database>,
     path: PathBuf,
 }
@@ -86,7 +86,7 @@ impl RaftStorage {
     ///
     /// # Errors
     /// `Unusable`, `OtherFormat`.
-    pub fn open(dir: &Path) -> Result<RaftStorage, DiskError> {
+    pub fn open(dir: &Path) -> Result<Self, DiskError> {
         let path = dir.join("raft.redb");
         let bad = |why: String| DiskError::Unusable { path: path.clone(), why };
         std::fs::create_dir_all(dir).map_err(|e| bad(e.to_string()))?;
@@ -95,13 +95,13 @@ impl RaftStorage {
         open_private(&path).map_err(|e| bad(e.to_string()))?;
         let db = Database::create(&path).map_err(|e| bad(e.to_string()))?;
         File::open(dir).and_then(|d| d.sync_all()).map_err(|e| bad(e.to_string()))?;
-        let disk = RaftStorage { db: Some(db), path: path.clone() };
-        match disk.get("format").map_err(|e| disk.bad(e))? {
+        let storage = Self { db: Some(db), path: path.clone() };
+        match storage.get("format").map_err(|e| storage.bad(e))? {
             Some(FORMAT) => {}
             Some(found) => return Err(DiskError::OtherFormat { path, found }),
-            None => disk.put("format", &FORMAT).map_err(|e| disk.bad(e))?,
+            None => storage.put("format", &FORMAT).map_err(|e| storage.bad(e))?,
         }
-        Ok(disk)
+        Ok(storage)
     }
 
     fn db(&self) -> Result<&Database, String> {
@@ -133,13 +133,13 @@ impl RaftStorage {
     pub fn begin(&mut self, identity: &LogIdentity, first: Option<&Snapshot>) -> Result<(), DiskError> {
         if let Some(s) = first {
             let hard = HardState { term: s.term, vote: 0, commit: s.index };
-            let step = WriteBatch {
+            let batch = WriteBatch {
                 snapshot: first,
                 hard: Some(&hard),
                 voters: Some(&s.voters),
                 ..WriteBatch::default()
             };
-            self.write(&step).map_err(|e| self.bad(e))?;
+            self.write(&batch).map_err(|e| self.bad(e))?;
         }
         self.put("identity", identity).map_err(|e| self.bad(e))
     }
@@ -171,37 +171,37 @@ impl RaftStorage {
     ///
     /// # Errors
     /// What the disk said, in words; nothing of it then counts, and it may be tried again.
-    pub fn write(&mut self, step: &WriteBatch<'_>) -> Result<(), String> {
+    pub fn write(&mut self, batch: &WriteBatch<'_>) -> Result<(), String> {
         if self.db.is_none() {
             self.db =
                 Some(rewrite_database(&self.path).map_err(|e| format!("it could not be written anew: {e}"))?);
         }
-        let written = self.write_all(step);
+        let written = self.write_all(batch);
         if written.is_err() {
             self.db = None;
         }
         written.map_err(|e| e.to_string())
     }
 
-    fn write_all(&self, step: &WriteBatch<'_>) -> Result<(), Box<dyn Error>> {
+    fn write_all(&self, batch: &WriteBatch<'_>) -> Result<(), Box<dyn Error>> {
         let write = self.db()?.begin_write()?;
         {
             let mut meta = write.open_table(META)?;
             let mut log = write.open_table(LOG)?;
-            if let Some(snapshot) = step.snapshot {
+            if let Some(snapshot) = batch.snapshot {
                 meta.insert("snapshot", postcard::to_allocvec(snapshot)?.as_slice())?;
                 log.retain(|index, _| index > snapshot.index)?;
             }
-            if let Some(first) = step.entries.first() {
+            if let Some(first) = batch.entries.first() {
                 log.retain(|index, _| index < first.index)?;
             }
-            for e in step.entries {
+            for e in batch.entries {
                 log.insert(e.index, postcard::to_allocvec(e)?.as_slice())?;
             }
-            if let Some(hard) = step.hard {
+            if let Some(hard) = batch.hard {
                 meta.insert("hard", postcard::to_allocvec(hard)?.as_slice())?;
             }
-            if let Some(voters) = step.voters {
+            if let Some(voters) = batch.voters {
                 meta.insert("voters", postcard::to_allocvec(voters)?.as_slice())?;
             }
         }
@@ -283,24 +283,24 @@ mod tests {
     #[test]
     fn a_file_that_could_not_be_written_is_mended_by_the_next_write_and_keeps_everything() {
         let dir = tempfile::tempdir().unwrap();
-        let mut disk = RaftStorage::open(dir.path()).unwrap();
+        let mut storage = RaftStorage::open(dir.path()).unwrap();
         let identity = LogIdentity { cluster: "demo".into(), raft_id: 7 };
-        disk.begin(&identity, None).unwrap();
+        storage.begin(&identity, None).unwrap();
         let hard = |term| HardState { term, vote: 7, commit: 0 };
-        disk.write(&WriteBatch { hard: Some(&hard(3)), ..WriteBatch::default() }).unwrap();
+        storage.write(&WriteBatch { hard: Some(&hard(3)), ..WriteBatch::default() }).unwrap();
 
         // What a failed write leaves behind; no room for a copy, then room.
-        disk.db = None;
+        storage.db = None;
         std::fs::create_dir(dir.path().join("raft.redb.new")).unwrap();
         let voters = Voters { voters: vec![7], learners: Vec::new() };
-        let step = WriteBatch { voters: Some(&voters), ..WriteBatch::default() };
-        assert!(disk.write(&step).is_err());
+        let batch = WriteBatch { voters: Some(&voters), ..WriteBatch::default() };
+        assert!(storage.write(&batch).is_err());
         std::fs::remove_dir(dir.path().join("raft.redb.new")).unwrap();
-        disk.write(&step).unwrap();
+        storage.write(&batch).unwrap();
 
-        drop(disk);
-        let disk = RaftStorage::open(dir.path()).unwrap();
-        let log = disk.load().unwrap();
-        assert_eq!((log.hard.term, log.voters, disk.identity().unwrap()), (3, voters, Some(identity)));
+        drop(storage);
+        let storage = RaftStorage::open(dir.path()).unwrap();
+        let log = storage.load().unwrap();
+        assert_eq!((log.hard.term, log.voters, storage.identity().unwrap()), (3, voters, Some(identity)));
     }
 }

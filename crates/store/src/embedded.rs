@@ -84,7 +84,7 @@ pub fn committed_up_to(dir: &Path) -> Result<u64, DiskError> {
 }
 
 /// Opens the store of `cluster` in `dir` for a build of `level`. Messages of other
-/// nodes' stores go into `wire`, ours are given to `say`, which must not wait.
+/// nodes' stores go into `inbox`, ours are given to `say`, which must not wait.
 ///
 /// # Errors
 /// `Unusable`, `OtherCluster` or `Unfit`; nothing is changed then.
@@ -113,20 +113,20 @@ pub fn open(
     if *start == RaftStartMode::Restored {
         machine.abstain();
     }
-    let (asks, asks_rx) = mpsc::unbounded_channel();
+    let (requests, requests_rx) = mpsc::unbounded_channel();
     let (state_tx, state_rx) = watch::channel(state);
     let (health_tx, health) = watch::channel(StoreStatus { id: identity.raft_id, ..StoreStatus::default() });
-    let wire = member::spawn(member::RaftNodeParts {
+    let inbox = member::spawn(member::RaftNodeParts {
         identity,
         codec,
         machine,
         disk,
-        asks: asks_rx,
+        requests: requests_rx,
         state: state_tx,
         health: health_tx,
         say: Box::new(say),
     });
-    Ok((Store { asks, state: state_rx, health, elsewhere: false }, wire))
+    Ok((Store { requests, state: state_rx, health, elsewhere: false }, inbox))
 }
 
 fn begin(

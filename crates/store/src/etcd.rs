@@ -78,14 +78,14 @@ pub fn open(
         local::write(dir, &LocalMembership::new(cluster, number, claim), &value, codec)?;
     }
     let (membership, value) = local::read(dir, cluster, codec)?;
-    let (asks, asks_rx) = mpsc::unbounded_channel();
+    let (requests, requests_rx) = mpsc::unbounded_channel();
     let (state_tx, state) = watch::channel(Arc::new(value.state.clone()));
     let (health_tx, health) = watch::channel(StoreStatus { id: membership.number, ..StoreStatus::default() });
     let client = EtcdClient::new(config, cluster);
     let sync = Arc::new(EtcdSync::new(client, codec, me.clone(), (membership, value), (state_tx, health_tx)));
     let copying = tokio::spawn(persist::run(sync.clone(), dir.to_owned()));
-    tokio::spawn(sync::run(sync, copying, asks_rx));
-    Ok(Store { asks, state, health, elsewhere: true })
+    tokio::spawn(sync::run(sync, copying, requests_rx));
+    Ok(Store { requests, state, health, elsewhere: true })
 }
 
 /// The cluster of that name that etcd holds already, if any; for whoever wants to make one.

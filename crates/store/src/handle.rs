@@ -80,7 +80,7 @@ pub(crate) fn process_number() -> u64 {
 /// A node's handle on the store.
 #[derive(Clone)]
 pub struct Store {
-    pub(crate) asks: mpsc::UnboundedSender<StoreRequest>,
+    pub(crate) requests: mpsc::UnboundedSender<StoreRequest>,
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
     pub(crate) health: watch::Receiver<StoreStatus>,
     pub(crate) elsewhere: bool,
@@ -90,10 +90,10 @@ impl Store {
     /// Asks for a change.
     ///
     /// # Errors
-    /// `CommandRefusal`, `Unknown` or `Down`.
+    /// `Refused`, `Unknown` or `Down`.
     pub async fn submit(&self, command: Command) -> Result<Arc<ClusterState>, SubmitError> {
         let (tx, rx) = oneshot::channel();
-        self.asks.send(StoreRequest::Submit(Box::new(command), tx)).map_err(|_| SubmitError::Down)?;
+        self.requests.send(StoreRequest::Submit(Box::new(command), tx)).map_err(|_| SubmitError::Down)?;
         match tokio::time::timeout(SUBMIT_LIMIT, rx).await {
             Ok(Ok(answer)) => answer,
             // It was taken on, and given up there: as late as it would have been here, or with the store's end.
@@ -107,7 +107,7 @@ impl Store {
     /// `Unknown` when no majority answered in time, or `Down`.
     pub async fn read(&self) -> Result<Arc<ClusterState>, SubmitError> {
         let (tx, rx) = oneshot::channel();
-        self.asks.send(StoreRequest::Read(tx)).map_err(|_| SubmitError::Down)?;
+        self.requests.send(StoreRequest::Read(tx)).map_err(|_| SubmitError::Down)?;
         match tokio::time::timeout(READ_LIMIT, rx).await {
             Ok(Ok(state)) => Ok(state),
             Ok(Err(_)) | Err(_) => Err(SubmitError::Unknown),
@@ -121,7 +121,7 @@ impl Store {
     pub async fn force_new_store(&self, state: ClusterState) -> Result<(), String> {
         let (tx, rx) = oneshot::channel();
         let down = || SubmitError::Down.to_string();
-        self.asks.send(StoreRequest::Found(Box::new(state), tx)).map_err(|_| down())?;
+        self.requests.send(StoreRequest::Found(Box::new(state), tx)).map_err(|_| down())?;
         rx.await.map_err(|_| down())?
     }
 
@@ -135,7 +135,7 @@ impl Store {
     /// be late; members of a group hear of it by themselves.
     pub fn note_revision(&self, revision: u64) {
         if self.elsewhere && self.state.borrow().revision < revision {
-            let _ = self.asks.send(StoreRequest::Hear(revision));
+            let _ = self.requests.send(StoreRequest::Hear(revision));
         }
     }
 

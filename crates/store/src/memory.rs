@@ -10,14 +10,14 @@ use crate::handle::{Store, StoreRequest, StoreStatus, SubmitError};
 /// A store that lives as long as its handles.
 #[must_use]
 pub fn open() -> Store {
-    let (asks, mut rx) = mpsc::unbounded_channel();
+    let (requests, mut rx) = mpsc::unbounded_channel();
     let (state_tx, state) = watch::channel(Arc::new(ClusterState::default()));
     let (_, health) =
         watch::channel(StoreStatus { id: 1, leader: 1, voters: vec![1], ..StoreStatus::default() });
     tokio::spawn(async move {
-        while let Some(ask) = rx.recv().await {
+        while let Some(request) = rx.recv().await {
             let now = state_tx.borrow().clone();
-            match ask {
+            match request {
                 StoreRequest::Submit(command, answer) => {
                     let judged = now.apply(&command).map(Arc::new).map_err(SubmitError::Refused);
                     if let Ok(next) = &judged {
@@ -32,5 +32,5 @@ pub fn open() -> Store {
             }
         }
     });
-    Store { asks, state, health, elsewhere: false }
+    Store { requests, state, health, elsewhere: false }
 }

@@ -58,7 +58,7 @@ pub(crate) struct ProposalHeader {
 #[derive(Serialize, Deserialize)]
 struct Proposal<C> {
     #[serde(flatten)]
-    head: ProposalHeader,
+    header: ProposalHeader,
     command: C,
 }
 
@@ -76,8 +76,8 @@ impl RecordCodec {
     /// A command for the log.
     #[must_use]
     pub fn propose(self, boot: u64, number: u64, command: &Command) -> Vec<u8> {
-        let head = ProposalHeader { boot, number, level: command.change.level() };
-        self.write(&Proposal { head, command })
+        let header = ProposalHeader { boot, number, level: command.change.level() };
+        self.write(&Proposal { header, command })
     }
 
     /// The state for a snapshot.
@@ -132,15 +132,15 @@ impl RecordCodec {
         if entry.is_empty() {
             return Ok(None);
         }
-        let head: ProposalHeader = serde_json::from_slice(entry).map_err(unreadable)?;
+        let header: ProposalHeader = serde_json::from_slice(entry).map_err(unreadable)?;
         let agreed = state.level.max(FIRST_LEVEL);
-        if head.level > agreed {
-            return Ok(Some((head, Err(CommandRefusal::TooNew { level: head.level, agreed }))));
+        if header.level > agreed {
+            return Ok(Some((header, Err(CommandRefusal::TooNew { level: header.level, agreed }))));
         }
         let proposal: Proposal<Command> = serde_json::from_slice(entry).map_err(unreadable)?;
         let judged = state.apply(&proposal.command);
         self.check_level(judged.as_ref().map_or(0, |next| next.level))?;
-        Ok(Some((head, judged)))
+        Ok(Some((header, judged)))
     }
 
     /// Whether `entry` is an operator's failover that accepts a loss.

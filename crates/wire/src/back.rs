@@ -72,11 +72,11 @@ pub enum TransactionStatus {
 impl TransactionStatus {
     /// Reads the body of ReadyForQuery; `None` if it is none.
     #[must_use]
-    pub fn read(body: &[u8]) -> Option<TransactionStatus> {
+    pub fn read(body: &[u8]) -> Option<Self> {
         match body {
-            b"I" => Some(TransactionStatus::Idle),
-            b"T" => Some(TransactionStatus::Open),
-            b"E" => Some(TransactionStatus::Failed),
+            b"I" => Some(Self::Idle),
+            b"T" => Some(Self::Open),
+            b"E" => Some(Self::Failed),
             _ => None,
         }
     }
@@ -85,9 +85,9 @@ impl TransactionStatus {
     #[must_use]
     pub fn byte(self) -> u8 {
         match self {
-            TransactionStatus::Idle => b'I',
-            TransactionStatus::Open => b'T',
-            TransactionStatus::Failed => b'E',
+            Self::Idle => b'I',
+            Self::Open => b'T',
+            Self::Failed => b'E',
         }
     }
 }
@@ -126,32 +126,32 @@ pub struct Diagnostic<'a> {
 impl<'a> Diagnostic<'a> {
     /// An error that ends the statement.
     #[must_use]
-    pub fn error(code: &'a str, message: &'a str) -> Diagnostic<'a> {
-        Diagnostic { severity: Severity::Error, code, message, detail: "", hint: "" }
+    pub fn error(code: &'a str, message: &'a str) -> Self {
+        Self { severity: Severity::Error, code, message, detail: "", hint: "" }
     }
 
     /// An error that ends the connection.
     #[must_use]
-    pub fn fatal(code: &'a str, message: &'a str) -> Diagnostic<'a> {
-        Diagnostic { severity: Severity::Fatal, ..Diagnostic::error(code, message) }
+    pub fn fatal(code: &'a str, message: &'a str) -> Self {
+        Self { severity: Severity::Fatal, ..Self::error(code, message) }
     }
 
     /// A notice, which ends nothing.
     #[must_use]
-    pub fn notice(message: &'a str) -> Diagnostic<'a> {
-        Diagnostic { severity: Severity::Notice, ..Diagnostic::error("00000", message) }
+    pub fn notice(message: &'a str) -> Self {
+        Self { severity: Severity::Notice, ..Self::error("00000", message) }
     }
 
     /// The same with a detail.
     #[must_use]
-    pub fn detail(self, detail: &'a str) -> Diagnostic<'a> {
-        Diagnostic { detail, ..self }
+    pub fn detail(self, detail: &'a str) -> Self {
+        Self { detail, ..self }
     }
 
     /// The same with a hint.
     #[must_use]
-    pub fn hint(self, hint: &'a str) -> Diagnostic<'a> {
-        Diagnostic { hint, ..self }
+    pub fn hint(self, hint: &'a str) -> Self {
+        Self { hint, ..self }
     }
 
     /// The message that `put` appends.
@@ -283,29 +283,29 @@ pub enum Authentication<'a> {
 impl<'a> Authentication<'a> {
     /// Reads the body of a message of type `AUTHENTICATION`; `None` if it is none.
     #[must_use]
-    pub fn read(body: &'a [u8]) -> Option<Authentication<'a>> {
+    pub fn read(body: &'a [u8]) -> Option<Self> {
         let (kind, rest) = int32(body)?;
         Some(match kind {
-            0 => Authentication::Ok,
-            3 => Authentication::Cleartext,
-            5 => Authentication::Md5(rest.try_into().ok()?),
-            10 => Authentication::Sasl(rest),
-            11 => Authentication::SaslContinue(rest),
-            12 => Authentication::SaslFinal(rest),
-            other => Authentication::Other(other),
+            0 => Self::Ok,
+            3 => Self::Cleartext,
+            5 => Self::Md5(rest.try_into().ok()?),
+            10 => Self::Sasl(rest),
+            11 => Self::SaslContinue(rest),
+            12 => Self::SaslFinal(rest),
+            other => Self::Other(other),
         })
     }
 
     /// Appends it.
     pub fn put(self, out: &mut Vec<u8>) {
         let (kind, rest): (i32, &[u8]) = match &self {
-            Authentication::Ok => (0, b""),
-            Authentication::Cleartext => (3, b""),
-            Authentication::Md5(salt) => (5, salt),
-            Authentication::Sasl(rest) => (10, rest),
-            Authentication::SaslContinue(rest) => (11, rest),
-            Authentication::SaslFinal(rest) => (12, rest),
-            Authentication::Other(kind) => (*kind, b""),
+            Self::Ok => (0, b""),
+            Self::Cleartext => (3, b""),
+            Self::Md5(salt) => (5, salt),
+            Self::Sasl(rest) => (10, rest),
+            Self::SaslContinue(rest) => (11, rest),
+            Self::SaslFinal(rest) => (12, rest),
+            Self::Other(kind) => (*kind, b""),
         };
         put::message(out, AUTHENTICATION, |out| {
             out.extend(kind.to_be_bytes());

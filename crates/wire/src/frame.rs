@@ -33,14 +33,14 @@ impl Header {
     /// # Errors
     /// `BadLength` for one below 4 or above what PostgreSQL takes.
     #[inline]
-    pub fn read(bytes: &[u8]) -> Result<Option<Header>, BadLength> {
+    pub fn read(bytes: &[u8]) -> Result<Option<Self>, BadLength> {
         let [tag, a, b, c, d, ..] = *bytes else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]);
         let body_bytes = u64::from(length).wrapping_sub(4);
         if body_bytes > MESSAGE_BYTES_MAX {
             return Err(BadLength { tag, length });
         }
-        Ok(Some(Header { tag, body_bytes }))
+        Ok(Some(Self { tag, body_bytes }))
     }
 
     /// Header and body together.

@@ -51,11 +51,11 @@ pub struct Parse<'a> {
 impl<'a> Parse<'a> {
     /// Reads a whole body; `None` if it is no Parse.
     #[must_use]
-    pub fn read(body: &'a [u8]) -> Option<Parse<'a>> {
+    pub fn read(body: &'a [u8]) -> Option<Self> {
         let (name, tail) = cstr(body)?;
         let (text, types) = cstr(tail)?;
         let (count, types) = types.split_first_chunk::<2>()?;
-        (types.len() == 4 * usize::from(u16::from_be_bytes(*count))).then_some(Parse { name, text, tail })
+        (types.len() == 4 * usize::from(u16::from_be_bytes(*count))).then_some(Self { name, text, tail })
     }
 }
 
@@ -81,10 +81,10 @@ pub struct BindNames<'a> {
 impl<'a> BindNames<'a> {
     /// Reads what there is of a body; `None` while the names are not whole.
     #[must_use]
-    pub fn read(body: &'a [u8]) -> Option<BindNames<'a>> {
+    pub fn read(body: &'a [u8]) -> Option<Self> {
         let (portal, rest) = cstr(body)?;
         let (statement, _) = cstr(rest)?;
-        Some(BindNames { portal, statement, bytes: portal.len() + statement.len() + 2 })
+        Some(Self { portal, statement, bytes: portal.len() + statement.len() + 2 })
     }
 }
 
@@ -113,15 +113,15 @@ pub enum Object<'a> {
 impl<'a> Object<'a> {
     /// Reads the body of a Describe or Close; `None` if it is none.
     #[must_use]
-    pub fn read(body: &'a [u8]) -> Option<Object<'a>> {
+    pub fn read(body: &'a [u8]) -> Option<Self> {
         let (kind, rest) = body.split_first()?;
         let (name, rest) = cstr(rest)?;
         if !rest.is_empty() {
             return None;
         }
         match kind {
-            b'S' => Some(Object::Statement(name)),
-            b'P' => Some(Object::Portal(name)),
+            b'S' => Some(Self::Statement(name)),
+            b'P' => Some(Self::Portal(name)),
             _ => None,
         }
     }

@@ -149,30 +149,30 @@ enum AddressFamily {
 
 impl AddressFamily {
     /// Version and command are halves of one byte, address family and transport of the next.
-    fn of(command: u8, family: u8) -> Result<AddressFamily, MalformedHeader> {
+    fn of(command: u8, family: u8) -> Result<Self, MalformedHeader> {
         match (command, family >> 4, family & 0xf) {
-            (0x20, _, _) => Ok(AddressFamily::Other),
-            (0x21, 1, 1) => Ok(AddressFamily::Tcp4),
-            (0x21, 2, 1) => Ok(AddressFamily::Tcp6),
-            (0x21, 0..=3, 0..=2) => Ok(AddressFamily::Other),
+            (0x20, _, _) => Ok(Self::Other),
+            (0x21, 1, 1) => Ok(Self::Tcp4),
+            (0x21, 2, 1) => Ok(Self::Tcp6),
+            (0x21, 0..=3, 0..=2) => Ok(Self::Other),
             _ => Err(MalformedHeader::Kind),
         }
     }
 
     fn source(&self, block: &[u8]) -> Result<Option<(IpAddr, u16)>, MalformedHeader> {
         match self {
-            AddressFamily::Tcp4 => {
+            Self::Tcp4 => {
                 let &[a, b, c, d, _, _, _, _, high, low, _, _] =
                     block.first_chunk().ok_or(MalformedHeader::Length)?;
                 Ok(Some((Ipv4Addr::new(a, b, c, d).into(), u16::from_be_bytes([high, low]))))
             }
-            AddressFamily::Tcp6 => {
+            Self::Tcp6 => {
                 let addresses: &[u8; 36] = block.first_chunk().ok_or(MalformedHeader::Length)?;
                 let source: &[u8; 16] = addresses.first_chunk().ok_or(MalformedHeader::Length)?;
                 let port = u16::from_be_bytes([addresses[32], addresses[33]]);
                 Ok(Some((Ipv6Addr::from(*source).into(), port)))
             }
-            AddressFamily::Other => Ok(None),
+            Self::Other => Ok(None),
         }
     }
 }

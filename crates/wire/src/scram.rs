@@ -60,14 +60,14 @@ impl Mechanism {
     /// Its name in the protocol.
     pub fn name(self) -> &'static str {
         match self {
-            Mechanism::Plain => "SCRAM-SHA-256",
-            Mechanism::Plus => "SCRAM-SHA-256-PLUS",
+            Self::Plain => "SCRAM-SHA-256",
+            Self::Plus => "SCRAM-SHA-256-PLUS",
         }
     }
 
     /// The mechanism of that name.
-    pub fn from_name(name: &[u8]) -> Option<Mechanism> {
-        [Mechanism::Plain, Mechanism::Plus].into_iter().find(|m| m.name().as_bytes() == name)
+    pub fn from_name(name: &[u8]) -> Option<Self> {
+        [Self::Plain, Self::Plus].into_iter().find(|m| m.name().as_bytes() == name)
     }
 }
 

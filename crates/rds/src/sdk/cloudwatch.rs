@@ -70,9 +70,8 @@ impl Aws {
 
     async fn cloudwatch(&self, region: &str) -> Result<Client, Error> {
         self.credentials().await?;
-        Ok(Client::from_conf(
-            config::Builder::from(&*self.config).region(Region::new(region.to_string())).build(),
-        ))
+        let builder = config::Builder::from(&*self.config).region(Region::new(region.to_string()));
+        Ok(Client::from_conf(builder.build()))
     }
 }
 

@@ -52,10 +52,8 @@ impl Aws {
         let found = page.db_clusters().iter().find(|c| c.db_cluster_identifier() == Some(&id.name));
         let found = found.ok_or_else(|| unlisted(CLUSTERS, "DBClusterNotFoundFault", id))?;
         let members = |writes: bool| {
-            let such = found
-                .db_cluster_members()
-                .iter()
-                .filter(move |m| m.is_cluster_writer.unwrap_or(false) == writes);
+            let all = found.db_cluster_members().iter();
+            let such = all.filter(move |m| m.is_cluster_writer.unwrap_or(false) == writes);
             such.filter_map(|m| m.db_instance_identifier.clone())
         };
         let status = found.status().unwrap_or("unknown").to_string();
@@ -109,6 +107,7 @@ fn description(one: &DbInstance, region: &str) -> InstanceDescription {
     let endpoint = one.endpoint().and_then(|e| Some(format!("{}:{}", e.address()?, e.port()?)));
     let nothing = PendingModifiedValues::builder().build();
     let mut pending = one.pending_modified_values().unwrap_or(&nothing).clone();
+    let replicas = one.read_replica_db_instance_identifiers();
     let trouble = one.status_infos().iter().find(|info| info.normal() == Some(false));
     InstanceDescription {
         instance: RdsInstance {
@@ -129,11 +128,7 @@ fn description(one: &DbInstance, region: &str) -> InstanceDescription {
         pending_other: pending != nothing,
         source: named(one.read_replica_source_db_instance_identifier())
             .map(|id| InstanceId::parse(&id, region)),
-        replicas: one
-            .read_replica_db_instance_identifiers()
-            .iter()
-            .map(|id| InstanceId::parse(id, region))
-            .collect(),
+        replicas: replicas.iter().map(|id| InstanceId::parse(id, region)).collect(),
         replication_trouble: trouble.and_then(|info| named(info.message()).or(named(info.status()))),
         cluster: named(one.db_cluster_identifier()),
         excluded: one.tag_list().iter().any(|tag| {
@@ -147,6 +142,7 @@ fn shape(one: &DbInstance) -> InstanceSpec {
     let mut security_groups: Vec<String> =
         groups.filter_map(|group| named(group.vpc_security_group_id())).collect();
     security_groups.sort();
+    let parameter_groups = one.db_parameter_groups();
     InstanceSpec {
         class: named(one.db_instance_class()),
         zone: named(one.availability_zone()),
@@ -165,10 +161,7 @@ fn shape(one: &DbInstance) -> InstanceSpec {
             iops: one.iops().unwrap_or(0),
             throughput: one.storage_throughput().unwrap_or(0),
         },
-        parameter_group: one
-            .db_parameter_groups()
-            .iter()
-            .find_map(|group| named(group.db_parameter_group_name())),
+        parameter_group: parameter_groups.iter().find_map(|group| named(group.db_parameter_group_name())),
     }
 }
 

@@ -44,7 +44,7 @@ async fn send(rds: &Client, order: &RdsRequest) -> Result<(), Error> {
         // rename would have to wait for them.
         RdsAction::Isolate(group) => modify.vpc_security_group_ids(group),
         RdsAction::Rename(to) => modify.new_db_instance_identifier(to).apply_immediately(true),
-        RdsAction::Create(source, shape) => return create(rds, &order.id, source, shape.clone()).await,
+        RdsAction::Create(source, spec) => return create(rds, &order.id, source, spec.clone()).await,
         RdsAction::Promote(days) => {
             let call = rds.promote_read_replica().db_instance_identifier(name).backup_retention_period(*days);
             return call.send().await.map(drop).map_err(failed("rds:PromoteReadReplica", region));
@@ -72,25 +72,25 @@ async fn send(rds: &Client, order: &RdsRequest) -> Result<(), Error> {
     modify.send().await.map(drop).map_err(failed("rds:ModifyDBInstance", region))
 }
 
-async fn create(rds: &Client, id: &InstanceId, source: &str, shape: InstanceSpec) -> Result<(), Error> {
+async fn create(rds: &Client, id: &InstanceId, source: &str, spec: InstanceSpec) -> Result<(), Error> {
     let given = |value: i32| (value > 0).then_some(value);
     let call = rds
         .create_db_instance_read_replica()
         .db_instance_identifier(&id.name)
         .source_db_instance_identifier(source)
-        .set_db_instance_class(shape.class)
-        .set_availability_zone(shape.zone)
-        .multi_az(shape.multi_az)
-        .set_db_subnet_group_name(shape.subnet_group)
-        .set_vpc_security_group_ids(Some(shape.security_groups).filter(|groups| !groups.is_empty()))
-        .set_kms_key_id(shape.kms_key)
-        .deletion_protection(shape.deletion_protection)
-        .set_storage_type(shape.storage.kind)
-        .set_allocated_storage(given(shape.storage.size_gib))
-        .set_max_allocated_storage(given(shape.storage.limit_gib))
-        .set_iops(given(shape.storage.iops))
-        .set_storage_throughput(given(shape.storage.throughput))
-        .publicly_accessible(shape.publicly_accessible)
-        .enable_iam_database_authentication(shape.iam_authentication);
+        .set_db_instance_class(spec.class)
+        .set_availability_zone(spec.zone)
+        .multi_az(spec.multi_az)
+        .set_db_subnet_group_name(spec.subnet_group)
+        .set_vpc_security_group_ids(Some(spec.security_groups).filter(|groups| !groups.is_empty()))
+        .set_kms_key_id(spec.kms_key)
+        .deletion_protection(spec.deletion_protection)
+        .set_storage_type(spec.storage.kind)
+        .set_allocated_storage(given(spec.storage.size_gib))
+        .set_max_allocated_storage(given(spec.storage.limit_gib))
+        .set_iops(given(spec.storage.iops))
+        .set_storage_throughput(given(spec.storage.throughput))
+        .publicly_accessible(spec.publicly_accessible)
+        .enable_iam_database_authentication(spec.iam_authentication);
     call.send().await.map(drop).map_err(failed("rds:CreateDBInstanceReadReplica", &id.region))
 }

@@ -8,10 +8,10 @@ use cluster::state::Phase;
 use super::{RouteMember, RouteRole, Routes};
 
 /// Adds the instances to `routes`, which has the observers.
-pub(crate) fn complete(routes: &mut Routes, panel: &Observers<'_>) {
-    let (fleet, is_open) = (panel.fleet, routes.phase == Phase::Open);
-    routes.leader = (is_open && panel.vouches()).then(|| fleet.primary.clone());
-    let end = panel.answer(&fleet.primary).map(|(answer, _)| answer.lsn);
+pub(crate) fn complete(routes: &mut Routes, observers: &Observers<'_>) {
+    let (fleet, is_open) = (observers.fleet, routes.phase == Phase::Open);
+    routes.leader = (is_open && observers.vouches()).then(|| fleet.primary.clone());
+    let end = observers.answer(&fleet.primary).map(|(answer, _)| answer.lsn);
     // A candidate is about to be rebooted.
     let is_out = |name| {
         !is_open
@@ -19,7 +19,7 @@ pub(crate) fn complete(routes: &mut Routes, panel: &Observers<'_>) {
                 || routes.phase == Phase::Elected && Some(name) == fleet.candidate.as_ref())
     };
     for (name, instance) in fleet.serving().filter(|(name, _)| !is_out(*name)) {
-        let answer = panel.answer(name).map(|(answer, _)| answer);
+        let answer = observers.answer(name).map(|(answer, _)| answer);
         let follows = answer.filter(|answer| !answer.wrote);
         routes.members.push(RouteMember {
             name: name.clone(),

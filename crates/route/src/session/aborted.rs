@@ -19,7 +19,7 @@ impl Session {
     pub(super) fn aborted_message(
         &mut self,
         message: &Message<'_>,
-        statement_cache: &mut StatementCache,
+        cache: &mut StatementCache,
         out: &mut SendPlans,
     ) -> ClientDisposition {
         let small = message.header.bytes() <= super::client::WHOLE_BYTES_MAX;
@@ -29,7 +29,7 @@ impl Session {
         let body = message.body().unwrap_or_default();
         match message.header.tag {
             front::QUERY => self.aborted_query(body, out),
-            front::PARSE => self.aborted_parse(body, statement_cache, out),
+            front::PARSE => self.aborted_parse(body, cache, out),
             front::BIND => {
                 let statement = BindNames::read(body).and_then(|n| self.statements.get(n.statement).cloned());
                 self.statements.bind(b"", statement.map_or_else(Default::default, |s| s.traits));
@@ -85,7 +85,7 @@ impl Session {
         self.answer_ready(out);
     }
 
-    fn aborted_parse(&mut self, body: &[u8], statement_cache: &mut StatementCache, out: &mut SendPlans) {
+    fn aborted_parse(&mut self, body: &[u8], cache: &mut StatementCache, out: &mut SendPlans) {
         let Some(parse) = Parse::read(body).filter(|p| ends(&sql::classify(p.text))) else {
             return self.aborted_error(out);
         };
@@ -96,7 +96,7 @@ impl Session {
         if parse.name.is_empty() {
             self.statements.replace_unnamed(Some(Statement::unnamed(parse.tail, parse.text)));
         } else {
-            self.statements.set(parse.name.into(), Some(self.new_statement(&parse, statement_cache)));
+            self.statements.set(parse.name.into(), Some(self.new_statement(&parse, cache)));
         }
         out.to_client.make(|to| back::bare(to, back::PARSE_COMPLETE));
     }

@@ -34,19 +34,19 @@ impl Session {
     /// Takes what the client has sent. `backend` is its server, if it has one.
     pub fn front(
         &mut self,
-        statement_cache: &mut StatementCache,
+        cache: &mut StatementCache,
         backend: Option<&mut Backend>,
         buf: &[u8],
         out: &mut SendPlans,
     ) -> ReadProgress {
-        let taken = self.read(statement_cache, backend, buf, out);
+        let taken = self.read(cache, backend, buf, out);
         self.retry.consumed(taken.bytes);
         taken
     }
 
     fn read(
         &mut self,
-        statement_cache: &mut StatementCache,
+        cache: &mut StatementCache,
         mut backend: Option<&mut Backend>,
         buf: &[u8],
         out: &mut SendPlans,
@@ -72,7 +72,7 @@ impl Session {
                 return self.protocol_error(at, &text, out);
             }
             let message = Message { header, bytes, at };
-            match self.message(&message, statement_cache, backend.as_deref_mut(), out) {
+            match self.message(&message, cache, backend.as_deref_mut(), out) {
                 ClientDisposition::Took { bytes, shown } => {
                     self.from_client.begin(header.bytes() - bytes as u64, shown);
                     at += bytes;
@@ -102,7 +102,7 @@ impl Session {
     fn message(
         &mut self,
         message: &Message<'_>,
-        statement_cache: &mut StatementCache,
+        cache: &mut StatementCache,
         backend: Option<&mut Backend>,
         out: &mut SendPlans,
     ) -> ClientDisposition {
@@ -116,7 +116,7 @@ impl Session {
             return dropped(message);
         }
         if self.aborted.is_some() {
-            return self.aborted_message(message, statement_cache, out);
+            return self.aborted_message(message, cache, out);
         }
         if !self.refusal.is_empty() && self.owed.is_empty() {
             return self.refused(message, out);
@@ -131,7 +131,7 @@ impl Session {
         if let Some(error) = self.statements.take_error() {
             self.fail_batch(error, out);
         }
-        let cx = &mut Context { statement_cache, backend, out };
+        let cx = &mut Context { cache, backend, out };
         match message.header.tag {
             front::QUERY => self.query(message, cx),
             front::FUNCTION_CALL => self.call(message, cx),
@@ -224,7 +224,7 @@ impl Session {
     pub(super) fn begin_request(&mut self) {
         if !self.is_busy() {
             self.pipeline.restart();
-            self.retry.begin(self.rules.rides && self.transaction == TransactionStatus::Idle);
+            self.retry.begin(self.options.rides && self.transaction == TransactionStatus::Idle);
             if self.transaction == TransactionStatus::Idle {
                 self.commit.forget_xid();
             }
@@ -268,14 +268,14 @@ impl Session {
         if is_ours {
             traits = StatementTraits { verb: StatementKind::Select, ..StatementTraits::default() };
         }
-        if self.rules.mode == PoolingMode::Statement && traits.verb == StatementKind::Begin {
+        if self.options.mode == PoolingMode::Statement && traits.verb == StatementKind::Begin {
             refuse_block(cx.out);
             return ClientDisposition::Stop(ClientStep::End);
         }
-        if let Some(words) =
+        if let Some(error) =
             self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
         {
-            return self.reject_query(message, words, cx);
+            return self.reject_query(message, error, cx);
         }
         let names = whole.is_some() && sql_prepared::may_name(&traits);
         let busy = !self.owed.is_empty() && !self.pipeline.is_open();
@@ -322,11 +322,11 @@ impl Session {
 
     /// Whether a write that begins now may run in a transaction of the proxy's.
     pub(super) fn may_wrap(&self) -> bool {
-        self.rules.settle_autocommit && self.transaction == TransactionStatus::Idle && self.owed.is_empty()
+        self.options.settle_autocommit && self.transaction == TransactionStatus::Idle && self.owed.is_empty()
     }
 
     pub(super) fn request_xid(&mut self, in_batch: bool, out: &mut SendPlans) {
-        let enabled = self.rules.settle_commits;
+        let enabled = self.options.settle_commits;
         self.commit.request_xid(enabled, in_batch, self.transaction, &self.pipeline, &mut self.owed, out);
     }
 
@@ -350,7 +350,7 @@ impl Session {
     fn reject_query(
         &mut self,
         message: &Message<'_>,
-        words: Vec<u8>,
+        error: Vec<u8>,
         cx: &mut Context<'_>,
     ) -> ClientDisposition {
         self.begin_request();
@@ -358,7 +358,7 @@ impl Session {
         self.drop_unnamed();
         cx.backend.unnamed = 0;
         self.end_request();
-        self.owed.push_back(ExpectedReply::Refused(words.into()));
+        self.owed.push_back(ExpectedReply::Refused(error.into()));
         self.owed.push_back(ExpectedReply::Sync { shown: true });
         cx.out.to_server.make(|to| {
             front::of_statement(to, front::DESCRIBE, super::extended::NO_STATEMENT);

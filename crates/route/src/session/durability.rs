@@ -8,7 +8,7 @@ use crate::expect::{ExpectedReply, Requester, TransactionEnd};
 impl Session {
     /// A cancel for what is under way was passed on: a success that comes now may be one that did not wait.
     pub fn cancelled(&mut self) {
-        self.commit.note_cancel(self.rules.rides);
+        self.commit.note_cancel(self.options.rides);
     }
 
     /// Whether what is under way may be stopped when its client has gone: where that can't make a commit
@@ -23,7 +23,7 @@ impl Session {
             _ => false,
         };
         let in_block = self.transaction != TransactionStatus::Idle && !self.commit.is_wrapped();
-        !self.rules.rides || in_block && !self.owed.iter().any(ends) || self.replay().only_reads()
+        !self.options.rides || in_block && !self.owed.iter().any(ends) || self.replay().only_reads()
     }
 
     /// A statement has succeeded. With `client_min_messages` above warning PostgreSQL does not say that a wait
@@ -33,7 +33,7 @@ impl Session {
             Some(ExpectedReply::Query(Requester::Commit)) => true,
             _ => !self.commit.is_wrapped() && self.is_for_client() && self.commits_now(ends),
         };
-        if self.rules.rides
+        if self.options.rides
             && commits
             && (self.commit.is_cancelled() || self.settings.hides_warnings())
             && !self.replay().only_reads()

@@ -51,7 +51,7 @@ impl Session {
 
     fn note_session_state(&mut self, traits: &StatementTraits, cx: &mut Context<'_>) {
         self.effects.note_traits(traits);
-        self.inspection.note_statement(traits, self.rules.mode != PoolingMode::Session, &mut self.pins);
+        self.inspection.note_statement(traits, self.options.mode != PoolingMode::Session, &mut self.pins);
         if traits.opaque {
             self.runs_code(traits.reads_sequence, cx);
         }

@@ -36,7 +36,7 @@ impl Session {
                 self.held.drop_completion();
                 return ServerDisposition::Show;
             }
-            Some(ExpectedReply::Query(asker)) => self.query_failed(*asker, message, backend),
+            Some(ExpectedReply::Query(requester)) => self.query_failed(*requester, message, backend),
             Some(ExpectedReply::Sync { .. } | ExpectedReply::LocalReply { .. } | ExpectedReply::CopyEnd)
             | None => {}
             Some(ExpectedReply::Refused(bytes)) => {
@@ -66,13 +66,13 @@ impl Session {
                 return ServerDisposition::Swallow;
             }
             Some(
-                expect @ (ExpectedReply::Parse { .. }
+                reply @ (ExpectedReply::Parse { .. }
                 | ExpectedReply::Shape(_)
                 | ExpectedReply::Execute { .. }
                 | ExpectedReply::Close { .. }),
             ) => {
                 // It is there under our name, though we did not know: closed before it is prepared again.
-                let taken = match expect {
+                let taken = match reply {
                     ExpectedReply::Parse { undo, .. } if back::field(body, b'C') == Some(b"42P05") => {
                         ours(undo)
                     }
@@ -84,10 +84,10 @@ impl Session {
         ServerDisposition::show_if(self.is_for_client())
     }
 
-    fn query_failed(&mut self, asker: Requester, message: &Message<'_>, backend: &mut Backend) {
+    fn query_failed(&mut self, requester: Requester, message: &Message<'_>, backend: &mut Backend) {
         let (error, code) =
             (&message.bytes[..message.buffered_len()], back::field(message.beginning(), b'C'));
-        match asker {
+        match requester {
             Requester::Apply => self.settings.fail_apply(error),
             // Cancelled: it is asked for again.
             Requester::Prove if code == Some(b"57014") => self.commit.require_proof(),
@@ -97,7 +97,7 @@ impl Session {
             Requester::Restore | Requester::Unchecked if self.transaction != TransactionStatus::Open => {}
             // Ours failed, and the transaction with it: its client is told so, instead of a success.
             Requester::Xid | Requester::Begin | Requester::Restore | Requester::Unchecked => {
-                self.commit.fail(asker, error);
+                self.commit.fail(requester, error);
             }
             Requester::Client(_) | Requester::Commit | Requester::Probe | Requester::Pins => {}
         }
@@ -138,8 +138,8 @@ impl Session {
         };
         let given_up: alloc::vec::Vec<ExpectedReply> = self.owed.drain(..end).collect();
         let queries = given_up.iter().filter(|e| e.is_clients() && e.ends_ready()).count();
-        for expect in given_up.into_iter().rev() {
-            self.undo(expect, Some(backend));
+        for reply in given_up.into_iter().rev() {
+            self.undo(reply, Some(backend));
         }
         self.pipeline.complete(u32::try_from(queries).unwrap_or(u32::MAX));
         (0..queries).for_each(|_| self.retry.complete_first());
@@ -149,7 +149,7 @@ impl Session {
     }
 
     /// Takes back what would be so now if the server had answered to it.
-    pub(super) fn undo(&mut self, expect: ExpectedReply, mut backend: Option<&mut Backend>) {
+    pub(super) fn undo(&mut self, reply: ExpectedReply, mut backend: Option<&mut Backend>) {
         let mut one = |undo: UndoAction| match (undo, backend.as_deref_mut()) {
             (UndoAction::Name(name, old), backend) if name.is_empty() => {
                 self.statements.restore_unnamed(old, &self.pipeline, &mut self.owed);
@@ -165,7 +165,7 @@ impl Session {
             (UndoAction::Unnamed, Some(backend)) => backend.unnamed = 0,
             (UndoAction::Prepared(_) | UndoAction::Unnamed, None) => {}
         };
-        match expect {
+        match reply {
             ExpectedReply::Parse { undo, .. } => undo.into_iter().rev().for_each(one),
             ExpectedReply::LocalReply { undo: Some(undo), .. }
             | ExpectedReply::Execute { undo: Some(undo), .. } => one(undo),

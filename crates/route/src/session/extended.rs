@@ -57,7 +57,7 @@ impl Session {
             };
         }
         if self.pipeline.is_deallocating() && self.pipeline.awaits_deallocation(&self.owed, cx.out)
-            || self.depends_on_earlier_batch(message, names, cx.statement_cache)
+            || self.depends_on_earlier_batch(message, names, cx.cache)
         {
             return ClientDisposition::Stop(ClientStep::Wait);
         }
@@ -83,7 +83,7 @@ impl Session {
         &mut self,
         message: &Message<'_>,
         names: Option<BindNames<'_>>,
-        statement_cache: &StatementCache,
+        cache: &StatementCache,
     ) -> bool {
         if !self.statements.prune_changes(&self.pipeline) {
             return false;
@@ -91,7 +91,7 @@ impl Session {
         let body = message.body();
         let (name, id) = match message.header.tag {
             front::PARSE => match body.and_then(Parse::read).filter(|parse| !parse.name.is_empty()) {
-                Some(parse) => (parse.name, statement_cache.find(self.settings.context(), parse.tail)),
+                Some(parse) => (parse.name, cache.find(self.settings.context(), parse.tail)),
                 None => return false,
             },
             front::BIND => match names {
@@ -109,7 +109,7 @@ impl Session {
             // of ours may be a part of this batch, and then wait for its Sync.
             let asks =
                 |e: &ExpectedReply| matches!(e, ExpectedReply::Query(Requester::Begin | Requester::Xid));
-            return self.owed.iter().any(|expect| expect.ends_ready() && !asks(expect));
+            return self.owed.iter().any(|reply| reply.ends_ready() && !asks(reply));
         }
         self.statements.is_pending(name, means.map_or(id, |statement| statement.id), &self.pipeline)
     }
@@ -138,9 +138,9 @@ impl Session {
             None => parse,
         };
         if self.transaction != TransactionStatus::Failed
-            && let Some(words) = read_after::refusal(parse.text)
+            && let Some(error) = read_after::refusal(parse.text)
         {
-            return self.reject_message(message, words, cx.out);
+            return self.reject_message(message, error, cx.out);
         }
         if parse.name.is_empty() {
             return self.parse_unnamed(message, parse, instead.is_some(), cx);
@@ -154,11 +154,11 @@ impl Session {
             self.try_parse(parse.name, parse.tail, cx.out);
         }
         if self.statements.is_full() {
-            let words = Diagnostic::error("53400", "this client has prepared too many statements")
+            let error = Diagnostic::error("53400", "this client has prepared too many statements")
                 .hint("close those that are not needed any more");
-            return self.reject_message(message, words.to_bytes(), cx.out);
+            return self.reject_message(message, error.to_bytes(), cx.out);
         }
-        let statement = self.new_statement(&parse, cx.statement_cache);
+        let statement = self.new_statement(&parse, cx.cache);
         self.counts.parses = self.counts.parses.wrapping_add(1);
         let name: Box<[u8]> = parse.name.into();
         self.statements.set(name.clone(), Some(statement.clone()));
@@ -274,8 +274,8 @@ impl Session {
     }
 
     fn no_unnamed(&mut self, message: &Message<'_>, out: &mut SendPlans) -> ClientDisposition {
-        let words = Diagnostic::error("26000", "unnamed prepared statement does not exist");
-        self.reject_message(message, words.to_bytes(), out)
+        let error = Diagnostic::error("26000", "unnamed prepared statement does not exist");
+        self.reject_message(message, error.to_bytes(), out)
     }
 
     fn execute(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> ClientDisposition {

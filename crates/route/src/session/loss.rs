@@ -92,7 +92,7 @@ impl Session {
         };
         // While only a query of ours has begun, no statement of the client's can have been meant.
         let ours = self.settings.is_applying() || self.reset == ResetState::Sent || self.is_inspecting();
-        self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
+        self.options.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
     /// Its server is lost. `fatal_body` is the body of the FATAL error that it sent, if it did.
@@ -115,9 +115,9 @@ impl Session {
             // It has set something, and was told so, and nobody can say what any more.
             self.pins.add(Pin::Settings);
         }
-        if let Some(words) = self.fatal_error(fatal_body) {
+        if let Some(error) = self.fatal_error(fatal_body) {
             let answer = self.take_interrupted_answer();
-            out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
+            out.to_client.make(|to| to.extend_from_slice(&[answer, error].concat()));
             return LossAction::End;
         }
         self.settings.cancel_apply();
@@ -144,12 +144,12 @@ impl Session {
     }
 
     /// It is known what became of the transaction.
-    pub fn commit_resolved(&mut self, fate: CommitOutcome, out: &mut SendPlans) -> LossAction {
+    pub fn commit_resolved(&mut self, outcome: CommitOutcome, out: &mut SendPlans) -> LossAction {
         let requests = self.requests();
         let first = requests.first().copied().unwrap_or_default();
         let retry = !self.pipeline.is_answered() && self.may_retry(&requests, false);
         let sets = self.settings.is_dirty();
-        match fate {
+        match outcome {
             CommitOutcome::Committed if self.can_answer_success() => {
                 return self.first_is_over(&requests, LossReply::Done, !sets, out);
             }
@@ -166,8 +166,8 @@ impl Session {
             // What only reads and fails changes nothing for those behind it.
             CommitOutcome::NotCommitted => {
                 let reads = self.replay().first_only_reads();
-                let words = if self.retry.repeats_from(0) { lost_twice() } else { rolled_back() };
-                return self.answer_first(&requests, LossReply::Error(words), reads, out);
+                let error = if self.retry.repeats_from(0) { lost_twice() } else { rolled_back() };
+                return self.answer_first(&requests, LossReply::Error(error), reads, out);
             }
             // What else was asked for in the same batch can't be answered any more.
             CommitOutcome::Committed | CommitOutcome::Unknown => {
@@ -189,8 +189,8 @@ impl Session {
             // The client was told that its settings hold, but they were lost with the server.
             LossAction::Goes if !stays => {
                 self.pins.add(Pin::Settings);
-                let words = self.fatal_error(None).unwrap_or_default();
-                out.to_client.make(|to| to.extend_from_slice(&words));
+                let error = self.fatal_error(None).unwrap_or_default();
+                out.to_client.make(|to| to.extend_from_slice(&error));
                 LossAction::End
             }
             outcome => outcome,
@@ -241,7 +241,7 @@ impl Session {
     /// The last words for a client that can't go on with another server.
     fn fatal_error(&self, fatal_body: Option<&[u8]>) -> Option<Vec<u8>> {
         let pin = self.pins.iter().next();
-        if self.rules.rides && pin.is_none() {
+        if self.options.rides && pin.is_none() {
             return None;
         }
         let said = field(fatal_body, b'C').zip(field(fatal_body, b'M'));
@@ -257,9 +257,9 @@ impl Session {
         if self.transaction != TransactionStatus::Idle {
             // Time limits of the server's own keep their words; everything else is a lost server.
             let own = field(fatal_body, b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
-            let words = rolled_back();
-            let message = own.and_then(|_| field(fatal_body, b'M')).unwrap_or(words.message);
-            self.aborted = Some(AbortedTransaction::new(own.unwrap_or(words.code), message, false));
+            let error = rolled_back();
+            let message = own.and_then(|_| field(fatal_body, b'M')).unwrap_or(error.message);
+            self.aborted = Some(AbortedTransaction::new(own.unwrap_or(error.code), message, false));
         }
         self.reset_after_loss();
     }
@@ -282,9 +282,9 @@ impl Session {
     /// Whether it said that it gives up: then all that it had said was read, and it began nothing more.
     /// It does not do so once it has committed (syncrep.c warns instead, and says nothing more).
     fn aborted_before_commit(&self, fatal_body: Option<&[u8]>) -> bool {
-        let Some(words) = fatal_body.filter(|_| !self.commit.is_in_doubt()) else { return false };
-        let severity = back::field(words, b'V').or_else(|| back::field(words, b'S'));
-        let code = back::field(words, b'C').unwrap_or_default();
+        let Some(body) = fatal_body.filter(|_| !self.commit.is_in_doubt()) else { return false };
+        let severity = back::field(body, b'V').or_else(|| back::field(body, b'S'));
+        let code = back::field(body, b'C').unwrap_or_default();
         // A crash of another backend (57P02) may come at any time; a PANIC may come while a commit is written.
         let kind = code.starts_with(b"57P") && code != b"57P02" || matches!(code, b"25P03" | b"25P04");
         severity == Some(b"FATAL") && kind
@@ -356,7 +356,7 @@ impl Session {
 
     /// Whether nothing of the first request is owed but its Sync.
     fn has_run_all(&self) -> bool {
-        let next = self.owed.iter().find(|expect| expect.is_clients());
+        let next = self.owed.iter().find(|reply| reply.is_clients());
         matches!(next, Some(ExpectedReply::Sync { .. }) | None)
     }
 
@@ -371,14 +371,17 @@ impl Session {
 
     /// What the client is owed, request by request; the last may still want its Sync.
     pub(super) fn requests(&self) -> Vec<PendingRequest> {
+        use Requester::{
+            Apply, Begin, Client, Commit, Pins, Probe, Prove, ReadSettings, Restore, Unchecked, Xid,
+        };
         let mut requests = Vec::new();
         let mut now = PendingRequest::default();
         // A transaction of ours ends with our COMMIT, and what is proven was answered but for the proof.
         let mut ours = self.commit.is_proxy_driven();
         let mut any = ours;
-        for expect in &self.owed {
-            let ends_here = match expect {
-                ExpectedReply::Query(Requester::Client(ends)) => {
+        for reply in &self.owed {
+            let ends_here = match reply {
+                ExpectedReply::Query(Client(ends)) => {
                     now.ends = now.ends.then(*ends);
                     now.simple = true;
                     !ours
@@ -388,20 +391,13 @@ impl Session {
                     any = true;
                     false
                 }
-                ExpectedReply::Query(Requester::Commit | Requester::Prove) => core::mem::take(&mut ours),
-                ExpectedReply::Query(Requester::Xid) => {
+                ExpectedReply::Query(Commit | Prove) => core::mem::take(&mut ours),
+                ExpectedReply::Query(Xid) => {
                     now.asked = true;
                     false
                 }
                 ExpectedReply::Sync { shown: true } => !ours,
-                ExpectedReply::Query(
-                    Requester::Begin
-                    | Requester::ReadSettings
-                    | Requester::Probe
-                    | Requester::Pins
-                    | Requester::Apply,
-                )
-                | ExpectedReply::Query(Requester::Restore | Requester::Unchecked)
+                ExpectedReply::Query(Begin | ReadSettings | Probe | Pins | Apply | Restore | Unchecked)
                 | ExpectedReply::Sync { shown: false } => false,
                 ExpectedReply::Parse { .. }
                 | ExpectedReply::Bind { .. }
@@ -428,8 +424,8 @@ impl Session {
 
     pub(super) fn undo_all(&mut self) {
         let owed: Vec<ExpectedReply> = self.owed.drain(..).collect();
-        for expect in owed.into_iter().rev() {
-            self.undo(expect, None);
+        for reply in owed.into_iter().rev() {
+            self.undo(reply, None);
         }
     }
 }

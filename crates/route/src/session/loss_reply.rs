@@ -66,8 +66,8 @@ impl Session {
             let ends = if index == 0 && answered_end { self.progress.ended() } else { request.ends };
             let over = matches!(ends, TransactionEnd::Commit | TransactionEnd::Rollback);
             match first {
-                LossReply::Error(words) if index == 0 || shares && !(over && request.simple) => {
-                    out.to_client.make(|to| words.put(to));
+                LossReply::Error(error) if index == 0 || shares && !(over && request.simple) => {
+                    out.to_client.make(|to| error.put(to));
                 }
                 LossReply::Reported if index == 0 => self.release_held(out),
                 LossReply::Done if index == 0 => self.answer_success(*request, out),
@@ -78,8 +78,8 @@ impl Session {
                     out.to_client.make(|to| back::command_complete(to, b"ROLLBACK"));
                 }
                 LossReply::Error(_) | LossReply::Reported | LossReply::Done => {
-                    let words = if self.only_first { rolled_back() } else { unknown() };
-                    out.to_client.make(|to| words.put(to));
+                    let error = if self.only_first { rolled_back() } else { unknown() };
+                    out.to_client.make(|to| error.put(to));
                 }
             }
             failed &= !over;
@@ -139,8 +139,8 @@ impl Session {
         }
         let (mut parses, mut bound, mut executes, mut looks) = (0, None, 0, false);
         let mut described = None;
-        for expect in self.owed.iter().take_while(|expect| !expect.ends_ready()) {
-            match expect {
+        for reply in self.owed.iter().take_while(|reply| !reply.ends_ready()) {
+            match reply {
                 ExpectedReply::Parse { shown: true, .. }
                 | ExpectedReply::LocalReply { tag: back::PARSE_COMPLETE, .. } => parses += 1,
                 ExpectedReply::Bind { id } if bound.is_none() => bound = Some(*id),
@@ -168,17 +168,17 @@ impl Session {
         let answered = self.commit.is_proxy_driven() || self.progress.ended() != TransactionEnd::No;
         out.to_client.make(|to| {
             to.extend_from_slice(&held);
-            for expect in
+            for reply in
                 self.owed.iter().filter(|e| e.is_clients() || matches!(e, ExpectedReply::LocalReply { .. }))
             {
-                match expect {
+                match reply {
                     _ if answered => break,
                     ExpectedReply::Sync { .. } => break,
                     ExpectedReply::Query(Requester::Client(_)) => {
                         back::command_complete(to, tag);
                         break;
                     }
-                    _ => steps(to, expect, tag),
+                    _ => steps(to, reply, tag),
                 }
             }
         });
@@ -186,8 +186,8 @@ impl Session {
 }
 
 /// The answer to one step of a batch that runs nothing but the end of a transaction.
-fn steps(to: &mut Vec<u8>, expect: &ExpectedReply, tag: &[u8]) {
-    match expect {
+fn steps(to: &mut Vec<u8>, reply: &ExpectedReply, tag: &[u8]) {
+    match reply {
         ExpectedReply::Parse { .. } => back::bare(to, back::PARSE_COMPLETE),
         ExpectedReply::Bind { .. } => back::bare(to, back::BIND_COMPLETE),
         ExpectedReply::Describe { statement, .. } => describe_nothing(to, *statement),

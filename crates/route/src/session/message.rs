@@ -50,7 +50,7 @@ pub enum ServerStep {
 
 /// What one call works with.
 pub struct Context<'a> {
-    pub statement_cache: &'a mut StatementCache,
+    pub cache: &'a mut StatementCache,
     pub backend: &'a mut Backend,
     pub out: &'a mut SendPlans,
 }
@@ -119,7 +119,7 @@ pub enum ServerDisposition {
 }
 
 impl ServerDisposition {
-    pub fn show_if(shown: bool) -> ServerDisposition {
-        if shown { ServerDisposition::Show } else { ServerDisposition::Swallow }
+    pub fn show_if(shown: bool) -> Self {
+        if shown { Self::Show } else { Self::Swallow }
     }
 }

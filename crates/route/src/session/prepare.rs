@@ -20,13 +20,8 @@ use crate::sql;
 
 impl Session {
     /// The statement for a named Parse of the client's.
-    pub(super) fn new_statement(
-        &self,
-        parse: &Parse<'_>,
-        statement_cache: &mut StatementCache,
-    ) -> Arc<Statement> {
-        let statement =
-            statement_cache.parse(parse.tail, parse.text, self.settings.context(), self.knows_settings());
+    pub(super) fn new_statement(&self, parse: &Parse<'_>, cache: &mut StatementCache) -> Arc<Statement> {
+        let statement = cache.parse(parse.tail, parse.text, self.settings.context(), self.knows_settings());
         Arc::new(Statement {
             syntax: sql::depends_on_syntax(parse.text).then(|| self.reported.syntax()),
             ..statement
@@ -82,7 +77,7 @@ impl Session {
 
     #[cold]
     fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
-        let parsed = cx.statement_cache.tick();
+        let parsed = cx.cache.tick();
         self.prepare(statement, parsed, None, cx);
         if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
             self.statements.invalidate_syntax();
@@ -115,9 +110,8 @@ impl Session {
         }
         let typed =
             statement.shape.as_ref().map(|shape| [statement.text(), b"\0", &shape.parameters].concat());
-        cx.out
-            .to_server
-            .make(|to| front::parse(to, &statement.name(), typed.as_deref().unwrap_or(&statement.tail)));
+        let tail = typed.as_deref().unwrap_or(&statement.tail);
+        cx.out.to_server.make(|to| front::parse(to, &statement.name(), tail));
         let shown = name.is_some();
         self.statements.note_change(statement.id, b"", &self.pipeline);
         self.counts.server_parses = self.counts.server_parses.wrapping_add(1);

@@ -21,21 +21,21 @@ impl Session {
         while let Some(ExpectedReply::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
-        let asker = self.current_requester()?;
+        let requester = self.current_requester()?;
         self.owed.pop_front();
         while let Some(ExpectedReply::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
-        if asker.is_none_or(Requester::is_client) {
+        if requester.is_none_or(Requester::is_client) {
             self.pipeline.complete(1);
         }
-        if asker.is_some() {
+        if requester.is_some() {
             self.pipeline.end_copy();
         }
-        let clients = matches!(asker, Some(Requester::Client(_) | Requester::Commit));
+        let clients = matches!(requester, Some(Requester::Client(_) | Requester::Commit));
         let failed = self.progress.has_failed();
         self.update_transaction(transaction, clients);
-        let shown = match asker {
+        let shown = match requester {
             None => false,
             Some(Requester::Client(_)) if self.commit.is_wrapped() => false,
             Some(Requester::Client(_) | Requester::Commit) if self.commit.is_in_doubt() => {
@@ -51,9 +51,9 @@ impl Session {
                 self.finish_commit(out);
                 true
             }
-            Some(asker) => self.own_query_over(asker, backend, out).map(|()| false)?,
+            Some(requester) => self.own_query_over(requester, backend, out).map(|()| false)?,
         };
-        if self.rules.mode == super::PoolingMode::Statement
+        if self.options.mode == super::PoolingMode::Statement
             && transaction != TransactionStatus::Idle
             && !self.commit.is_wrapped()
         {
@@ -61,14 +61,14 @@ impl Session {
             return Err(ServerStep::End);
         }
         self.restore(failed || transaction == TransactionStatus::Failed, backend, out);
-        if self.rules.settle_commits && self.transaction == TransactionStatus::Open && !self.is_busy() {
+        if self.options.settle_commits && self.transaction == TransactionStatus::Open && !self.is_busy() {
             self.commit.request_xid_early(&mut self.owed, out);
         }
         self.refresh_settings(backend, out);
         // A simple query would destroy an unnamed statement that cannot be sent again.
         let may_query = self.is_idle() && !self.statements.has_long_unnamed();
-        if let Some((asker, text)) = self.inspection.next_query(may_query, backend) {
-            self.send_own(asker, text.as_bytes(), backend, out);
+        if let Some((requester, text)) = self.inspection.next_query(may_query, backend) {
+            self.send_own(requester, text.as_bytes(), backend, out);
         }
         Ok(shown)
     }
@@ -76,17 +76,17 @@ impl Session {
     /// A query of ours is over, of which the client sees nothing.
     fn own_query_over(
         &mut self,
-        asker: Requester,
+        requester: Requester,
         backend: &mut Backend,
         out: &mut SendPlans,
     ) -> Result<(), ServerStep> {
-        match asker {
+        match requester {
             Requester::Xid => self.commit.send_deferred(out),
             Requester::Apply => self.applied(backend, out)?,
             Requester::ReadSettings => self.settings_refreshed(backend, out),
             Requester::Restore => self.reported.sync(backend, out),
             Requester::Probe | Requester::Pins => {
-                self.inspection.finish(&mut self.pins, &mut self.settings, asker)
+                self.inspection.finish(&mut self.pins, &mut self.settings, requester)
             }
             Requester::Prove => match self.commit.end_proof(&mut self.owed, backend, out) {
                 Some(true) => self.finish_commit(out),
@@ -130,7 +130,7 @@ impl Session {
     /// Who asked for what is over now; nobody where it only ends a batch of ours.
     fn current_requester(&self) -> Result<Option<Requester>, ServerStep> {
         match self.owed.front() {
-            Some(ExpectedReply::Query(asker)) => Ok(Some(*asker)),
+            Some(ExpectedReply::Query(requester)) => Ok(Some(*requester)),
             Some(ExpectedReply::Sync { shown: true }) => Ok(Some(Requester::Client(TransactionEnd::No))),
             Some(ExpectedReply::Sync { shown: false }) => Ok(None),
             _ => Err(ServerStep::Broken),

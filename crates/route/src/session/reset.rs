@@ -54,11 +54,8 @@ impl Session {
 
     /// Gives the server the client's settings before anything else is sent.
     fn set_up(&mut self, backend: &mut Backend, out: &mut SendPlans) {
-        if let Some(query) = settings::before_encoding(
-            self.settings.current(),
-            backend.base.as_deref(),
-            self.settings.role_first(),
-        ) {
+        let (current, role_first) = (self.settings.current(), self.settings.role_first());
+        if let Some(query) = settings::before_encoding(current, backend.base.as_deref(), role_first) {
             self.send_own(Requester::Unchecked, &query, backend, out);
         }
         let query = self.reset_query(backend);
@@ -68,7 +65,7 @@ impl Session {
     /// Whether the server is the one on which this client last ran code or, if it never has, an untouched one.
     #[must_use]
     pub fn is_own(&self, backend: &Backend) -> bool {
-        backend.residue.mark == self.last_run
+        backend.untracked.mark == self.last_run
     }
 
     /// Whether code has run on the server, other than the last code that this client ran.
@@ -85,16 +82,16 @@ impl Session {
         if !backend.has_own_temporary {
             query.extend(b"; DISCARD TEMP");
         }
-        let residue = &mut backend.residue;
-        (residue.mark, residue.foreign_sequences) = (0, residue.cached_sequences);
-        if !residue.cached_sequences {
+        let untracked = &mut backend.untracked;
+        (untracked.mark, untracked.foreign_sequences) = (0, untracked.cached_sequences);
+        if !untracked.cached_sequences {
             query.extend([b"; ", DISCARD_SEQUENCES].concat());
         }
-        if residue.resets == 0 {
-            residue.cached_sequences = false;
+        if untracked.resets == 0 {
+            untracked.cached_sequences = false;
             query.extend([b"; ", FIND_CACHED_SEQUENCES].concat());
         }
-        residue.resets = residue.resets.wrapping_add(1);
+        untracked.resets = untracked.resets.wrapping_add(1);
         query
     }
 
@@ -142,9 +139,9 @@ impl Session {
         if cx.backend.has_untracked_state() {
             return;
         }
-        self.last_run = cx.statement_cache.tick();
-        cx.backend.residue.mark = self.last_run;
-        if reads_sequence && core::mem::take(&mut cx.backend.residue.foreign_sequences) {
+        self.last_run = cx.cache.tick();
+        cx.backend.untracked.mark = self.last_run;
+        if reads_sequence && core::mem::take(&mut cx.backend.untracked.foreign_sequences) {
             self.send_own(Requester::Unchecked, DISCARD_SEQUENCES, cx.backend, cx.out);
         }
     }
@@ -152,5 +149,5 @@ impl Session {
 
 /// A row in the answer to a reset.
 pub(super) fn reset_row(body: &[u8], backend: &mut Backend) {
-    backend.residue.cached_sequences |= body == [0, 0];
+    backend.untracked.cached_sequences |= body == [0, 0];
 }

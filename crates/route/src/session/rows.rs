@@ -64,7 +64,7 @@ impl Session {
             || self.inspection.is_due();
         let told = self.commit.is_cancelled()
             || self.commit.has_error()
-            || self.rules.rides && self.settings.hides_warnings();
+            || self.options.rides && self.settings.hides_warnings();
         simple && self.transaction == TransactionStatus::Idle && !self.pipeline.is_open() && !sets && !told
     }
 

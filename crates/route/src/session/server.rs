@@ -80,7 +80,7 @@ impl Session {
                     true
                 }
                 ServerDisposition::Swallow => false,
-                ServerDisposition::Stop(heard) => return (at, heard),
+                ServerDisposition::Stop(step) => return (at, step),
             };
             self.from_server.begin(header.bytes() - message.buffered_len() as u64, shown);
             at += message.buffered_len();
@@ -100,7 +100,7 @@ impl Session {
             && !self.commit.is_wrapped()
             && !self.commit.awaits_proof();
         let reads = || self.commit.is_standby_read() || self.replay().first_only_reads();
-        self.rules.rides && single && self.is_busy() && !self.retry.first().is_empty() && reads()
+        self.options.rides && single && self.is_busy() && !self.retry.first().is_empty() && reads()
     }
 
     /// Whether answers are held back so that the request can still be run again.
@@ -122,7 +122,7 @@ impl Session {
 
     /// Whether what comes now is for the client.
     pub(super) fn is_for_client(&self) -> bool {
-        let next = self.owed.iter().find(|expect| !matches!(expect, ExpectedReply::LocalReply { .. }));
+        let next = self.owed.iter().find(|reply| !matches!(reply, ExpectedReply::LocalReply { .. }));
         next.is_none_or(ExpectedReply::is_clients)
     }
 
@@ -229,7 +229,7 @@ impl Session {
         // syncrep.c: somebody cancelled the wait, or ended this backend, after it had committed on its own disk.
         if back::field(body, b'R') == Some(b"SyncRepWaitForLSN") {
             self.commit.require_proof();
-            return ServerDisposition::show_if(!self.rules.rides && self.is_for_client());
+            return ServerDisposition::show_if(!self.options.rides && self.is_for_client());
         }
         // What triggers say while a commit of ours goes on is for the client.
         let commits = self.is_answering(Requester::Commit);

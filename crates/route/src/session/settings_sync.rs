@@ -32,7 +32,7 @@ impl Session {
 
     /// Whether its server can be replaced by another: there is nothing of the client's in it.
     fn may_replace(&self) -> bool {
-        let untouched = self.rules.mode != PoolingMode::Session || self.counts.requests == 0;
+        let untouched = self.options.mode != PoolingMode::Session || self.counts.requests == 0;
         untouched && self.pins.is_empty()
     }
 

@@ -93,7 +93,7 @@ impl Session {
         let copy = if deallocates { cx.backend.copy_of(statement.id) } else { cx.backend.usable(statement) };
         let lacks = copy.is_none();
         if lacks {
-            self.prepare(statement, cx.statement_cache.tick(), None, cx);
+            self.prepare(statement, cx.cache.tick(), None, cx);
         }
         self.reserve_copy(statement, cx.backend);
         lacks

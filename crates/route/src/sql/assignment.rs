@@ -70,11 +70,8 @@ pub fn assignments(text: &[u8]) -> Vec<Assignment> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let (verb, local, rest) = match words.as_slice() {
             ["discard", "all"] => {
-                found.extend(["all", "role"].map(|name| Assignment {
-                    name: name.into(),
-                    resets: true,
-                    local: false,
-                }));
+                let reset = |name: &str| Assignment { name: name.into(), resets: true, local: false };
+                found.extend(["all", "role"].map(reset));
                 continue;
             }
             ["set", scope @ ("local" | "session"), rest @ ..] if rest.first() != Some(&".") => {

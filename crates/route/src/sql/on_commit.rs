@@ -37,7 +37,7 @@ impl OnCommitParser {
 
     /// The statement says CREATE TEMP.
     pub fn made(&mut self, traits: &mut StatementTraits) {
-        *self = OnCommitParser { at: ParseState::Temporary, depth: 0, made_before: traits.temporary };
+        *self = Self { at: ParseState::Temporary, depth: 0, made_before: traits.temporary };
         traits.temporary = true;
     }
 

@@ -23,8 +23,8 @@ pub(super) struct Tokens<'a> {
 }
 
 impl<'a> Tokens<'a> {
-    pub(super) fn of(text: &'a [u8]) -> Tokens<'a> {
-        Tokens { rest: text }
+    pub(super) fn of(text: &'a [u8]) -> Self {
+        Self { rest: text }
     }
 
     fn take(&mut self, n: usize) -> &'a [u8] {

@@ -24,7 +24,7 @@ const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// So many ticks are made up for after what others said, at most: as many as there are to a heartbeat.
 const TICKS_AT_ONCE: u32 = 2;
 /// A calm follower sleeps so many ticks from its last: the next heartbeat wakes it first, and none of them could
-/// begin an election, which takes seven (`Tuning::election`).
+/// begin an election, which takes seven (`RaftTiming::election`).
 const TICKS_FOLLOWING: u32 = 4;
 /// Answers to heartbeats that may wait for a tick; more are dropped, as a network may drop them.
 const IDLE_MAX: usize = 256;
@@ -71,7 +71,7 @@ pub(super) struct RaftNodeParts {
     pub codec: RecordCodec,
     pub machine: RaftMachine,
     pub disk: RaftStorage,
-    pub asks: mpsc::UnboundedReceiver<StoreRequest>,
+    pub requests: mpsc::UnboundedReceiver<StoreRequest>,
     pub state: watch::Sender<Arc<ClusterState>>,
     pub health: watch::Sender<StoreStatus>,
     pub say: Box<dyn Fn(OutgoingMessage) + Send>,
@@ -108,7 +108,7 @@ struct RaftNode {
     reading: BTreeMap<u64, PendingRead>,
     applied: u64,
     fold_now: bool,
-    seats_at: Instant,
+    voters_synced_at: Instant,
     replicated: Arc<AtomicBool>,
 }
 
@@ -117,11 +117,11 @@ struct RaftNode {
 pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
     let (tx, rx) = channel();
     let (idle, answers) = sync_channel(IDLE_MAX);
-    let RaftNodeParts { identity, codec, machine, disk, mut asks, state, health, say } = parts;
+    let RaftNodeParts { identity, codec, machine, disk, mut requests, state, health, say } = parts;
     let forward = tx.clone();
     tokio::spawn(async move {
-        while let Some(ask) = asks.recv().await {
-            if forward.send(RaftInput::StoreRequest(ask)).is_err() {
+        while let Some(request) = requests.recv().await {
+            if forward.send(RaftInput::StoreRequest(request)).is_err() {
                 return;
             }
         }
@@ -141,7 +141,7 @@ pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
         reading: BTreeMap::new(),
         applied: 0,
         fold_now: false,
-        seats_at: Instant::now(),
+        voters_synced_at: Instant::now(),
         replicated: Arc::default(),
     };
     let replicated = member.replicated.clone();
@@ -244,7 +244,7 @@ impl RaftNode {
             }
             RaftInput::StoreRequest(StoreRequest::Submit(command, answer)) => self.submit(*command, answer),
             RaftInput::StoreRequest(StoreRequest::Read(answer)) => self.read(answer),
-            // Its files are written beside it (`found`), and it hears of news from the group.
+            // Its files are written beside it (`force_new_store`), and it hears of news from the group.
             RaftInput::StoreRequest(StoreRequest::Found(..) | StoreRequest::Hear(_)) => {}
         }
         Ok(())
@@ -259,10 +259,8 @@ impl RaftNode {
         }
         // Without a leader it is dropped, and proposed again.
         propose(&mut self.machine, &bytes);
-        self.waiting.insert(
-            number,
-            PendingProposal { bytes, answer, until: now + SUBMIT_LIMIT, again: now + REPEAT },
-        );
+        let proposal = PendingProposal { bytes, answer, until: now + SUBMIT_LIMIT, again: now + REPEAT };
+        self.waiting.insert(number, proposal);
     }
 
     fn read(&mut self, answer: oneshot::Sender<Arc<ClusterState>>) {
@@ -290,10 +288,10 @@ impl RaftNode {
 
     /// The group's leader keeps its voters in step with the members.
     fn sync_voters(&mut self) {
-        if !self.machine.leads() || self.seats_at.elapsed() < VOTER_SYNC_INTERVAL {
+        if !self.machine.leads() || self.voters_synced_at.elapsed() < VOTER_SYNC_INTERVAL {
             return;
         }
-        self.seats_at = Instant::now();
+        self.voters_synced_at = Instant::now();
         let state = self.state.borrow().clone();
         let all = self.machine.voters();
         let own = self.identity.raft_id;
@@ -322,13 +320,13 @@ impl RaftNode {
             self.send(&work.now);
             let hard = work.hard;
             let began = Instant::now();
-            let step = WriteBatch {
+            let batch = WriteBatch {
                 snapshot: work.snapshot.as_ref(),
                 entries: &work.entries,
                 hard: hard.as_ref(),
                 voters: work.snapshot.as_ref().map(|s| &s.voters),
             };
-            self.write(&step);
+            self.write(&batch);
             if let Some(snapshot) = &work.snapshot {
                 self.applied = snapshot.index;
                 self.state.send_replace(Arc::new(self.codec.decode_snapshot(&snapshot.data)?));
@@ -351,11 +349,11 @@ impl RaftNode {
     }
 
     /// Blocks until it is written: a member that can't write says nothing.
-    fn write(&mut self, step: &WriteBatch<'_>) {
-        if step.is_empty() {
+    fn write(&mut self, batch: &WriteBatch<'_>) {
+        if batch.is_empty() {
             return;
         }
-        while let Err(why) = self.disk.write(step) {
+        while let Err(why) = self.disk.write(batch) {
             tracing::error!(%why, "TAN0205: the store can't write; this node neither votes nor agrees until it can");
             self.health.send_modify(|h| h.trouble = Some(why));
             std::thread::sleep(DISK_RETRY_INTERVAL);
@@ -383,17 +381,17 @@ impl RaftNode {
         for c in committed.iter().filter(|c| c.index > done) {
             self.applied = c.index;
             if let Some(voters) = &c.voters {
-                let step = WriteBatch { voters: Some(voters), ..WriteBatch::default() };
-                self.write(&step);
+                let batch = WriteBatch { voters: Some(voters), ..WriteBatch::default() };
+                self.write(&batch);
                 // Whoever joins takes only a snapshot that names it.
                 self.fold_now = true;
             }
-            let Some((head, judged)) = self.codec.apply_entry(&state, &c.data)? else { continue };
+            let Some((header, judged)) = self.codec.apply_entry(&state, &c.data)? else { continue };
             let judged = judged.map(Arc::new);
             if let Ok(next) = &judged {
                 state = next.clone();
             }
-            let mine = (head.boot == self.boot).then(|| self.waiting.remove(&head.number)).flatten();
+            let mine = (header.boot == self.boot).then(|| self.waiting.remove(&header.number)).flatten();
             answers.extend(mine.map(|w| (w.answer, judged.map_err(SubmitError::Refused))));
         }
         if state != before {
@@ -408,16 +406,8 @@ impl RaftNode {
 
     fn answer_reads(&mut self) {
         let applied = self.applied;
-        let due: Vec<u64> = self
-            .reading
-            .iter()
-            .filter(|(_, r)| r.at.is_some_and(|at| at <= applied))
-            .map(|(n, _)| *n)
-            .collect();
-        for number in due {
-            if let Some(r) = self.reading.remove(&number) {
-                let _ = r.answer.send(self.state.borrow().clone());
-            }
+        for (_, read) in self.reading.extract_if(.., |_, r| r.at.is_some_and(|at| at <= applied)) {
+            let _ = read.answer.send(self.state.borrow().clone());
         }
     }
 

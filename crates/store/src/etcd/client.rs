@@ -89,13 +89,13 @@ impl EtcdClient {
     /// # Panics
     /// Without an endpoint.
     #[must_use]
-    pub fn new(config: &EtcdOptions, cluster: &str) -> EtcdClient {
+    pub fn new(config: &EtcdOptions, cluster: &str) -> Self {
         assert!(!config.endpoints.is_empty(), "a configuration names at least one");
         let key = format!("{}/{cluster}/state", config.prefix.trim_end_matches('/'));
         let endpoints: Vec<_> = config.endpoints.iter().map(|url| Endpoint::new(url)).collect();
         // Not everybody begins with the first.
         let first = usize::try_from(process_number() >> 10).unwrap_or(0) % endpoints.len();
-        EtcdClient { config: config.clone(), key, endpoints, turn: watch::Sender::new(first) }
+        Self { config: config.clone(), key, endpoints, turn: watch::Sender::new(first) }
     }
 
     /// Another key of the same cluster.

@@ -64,14 +64,14 @@ impl EndpointError {
     #[must_use]
     pub fn weight(&self) -> u8 {
         match self {
-            EndpointError::Late => 0,
-            EndpointError::Other(_) => 1,
-            EndpointError::Login(_) => 2,
+            Self::Late => 0,
+            Self::Other(_) => 1,
+            Self::Login(_) => 2,
         }
     }
 
-    fn other(why: impl ToString) -> EndpointError {
-        EndpointError::Other(why.to_string())
+    fn other(why: impl ToString) -> Self {
+        Self::Other(why.to_string())
     }
 }
 
@@ -116,8 +116,8 @@ pub fn decode(value: &Value) -> Result<Vec<u8>, EndpointError> {
 impl Endpoint {
     /// Nothing is connected yet.
     #[must_use]
-    pub fn new(url: &str) -> Endpoint {
-        Endpoint { url: url.to_string(), idle: Mutex::default(), login: tokio::sync::Mutex::default() }
+    pub fn new(url: &str) -> Self {
+        Self { url: url.to_string(), idle: Mutex::default(), login: tokio::sync::Mutex::default() }
     }
 
     /// Asks, and reads the whole answer.
@@ -189,7 +189,7 @@ impl Endpoint {
             return Ok(login.token.clone());
         }
         let under_way = login.under_way.get_or_insert_with(|| {
-            let asked = Endpoint::new(&self.url).authenticate(config.clone(), user.clone());
+            let asked = Self::new(&self.url).authenticate(config.clone(), user.clone());
             tokio::spawn(async { timeout(LOGIN_LIMIT, asked).await.unwrap_or(Err(EndpointError::Late)) })
         });
         let ended = under_way.await;

@@ -45,16 +45,16 @@ pub struct PersistedRevision {
 impl PersistedRevision {
     /// By the member in `membership`, whose disk has `value`.
     #[must_use]
-    pub fn by(membership: &LocalMembership, value: &StateRecord) -> PersistedRevision {
+    pub fn by(membership: &LocalMembership, value: &StateRecord) -> Self {
         let state = &value.state;
         // Before the claim is taken its number is known here already.
         let store = if state.exists() { state.store.id } else { membership.claim };
-        PersistedRevision { seat: membership.number, store, revision: state.revision }
+        Self { seat: membership.number, store, revision: state.revision }
     }
 
     /// Whether a disk that has come so far once lacked what `before` says.
     #[must_use]
-    pub fn lacks(self, before: PersistedRevision) -> bool {
+    pub fn lacks(self, before: Self) -> bool {
         (self.seat, self.store) == (before.seat, before.store) && self.revision < before.revision
     }
 }
@@ -62,8 +62,8 @@ impl PersistedRevision {
 impl LocalMembership {
     /// The seat of this number.
     #[must_use]
-    pub fn new(cluster: &str, number: u64, claim: u64) -> LocalMembership {
-        LocalMembership { form: FORMAT, cluster: cluster.to_string(), number, claim }
+    pub fn new(cluster: &str, number: u64, claim: u64) -> Self {
+        Self { form: FORMAT, cluster: cluster.to_string(), number, claim }
     }
 }
 

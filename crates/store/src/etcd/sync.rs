@@ -78,9 +78,9 @@ impl EtcdSync {
         me: NodeId,
         (membership, value): (LocalMembership, StateRecord),
         (state, health): (watch::Sender<Arc<ClusterState>>, watch::Sender<StoreStatus>),
-    ) -> EtcdSync {
+    ) -> Self {
         let known = Mutex::new(Arc::new(value));
-        EtcdSync {
+        Self {
             client,
             codec,
             me,
@@ -105,19 +105,19 @@ impl EtcdSync {
         let before = self.known();
         let found = match self.client.read(base(&before), until).await? {
             TxnOutcome::Stands(_) => before,
-            TxnOutcome::Other(held) => self.take(self.decode(held.as_ref())?, &before)?,
+            TxnOutcome::Other(stored) => self.take(self.decode(stored.as_ref())?, &before)?,
         };
         self.answered();
         Ok(found)
     }
 
     /// What etcd holds, and the revision of etcd that wrote it.
-    fn decode(&self, held: Option<&StoredValue>) -> Result<(StateRecord, i64), SyncError> {
-        let Some(held) = held else { return Ok((StateRecord::default(), 0)) };
-        match StateRecord::read(self.codec, &held.value) {
-            Ok(value) => Ok((value, held.at)),
+    fn decode(&self, stored: Option<&StoredValue>) -> Result<(StateRecord, i64), SyncError> {
+        let Some(stored) = stored else { return Ok((StateRecord::default(), 0)) };
+        match StateRecord::read(self.codec, &stored.value) {
+            Ok(value) => Ok((value, stored.at)),
             // All members see the same: if it stopped them, one stray write would end every server at once.
-            Err(CompatibilityError::Unreadable { why, .. }) if !is_newer(&held.value) => {
+            Err(CompatibilityError::Unreadable { why, .. }) if !is_newer(&stored.value) => {
                 Err(SyncError::Broken(IntegrityError::Unreadable { key: self.client.key.clone(), why }))
             }
             Err(why) => Err(why.into()),
@@ -214,7 +214,7 @@ impl EtcdSync {
         }
     }
 
-    fn head(&self) -> ProposalHeader {
+    fn header(&self) -> ProposalHeader {
         let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
         ProposalHeader { boot: self.boot, number, level: 0 }
     }
@@ -226,12 +226,12 @@ impl EtcdSync {
         if let Some(store) = command.change.claimed_store() {
             *store = self.membership.borrow().claim;
         }
-        let head = self.head();
-        let entry = self.codec.propose(head.boot, head.number, &command);
-        let asked = PendingCommand { head, entry, tried: None };
-        self.settle(asked, until).await.map_err(|stop| {
-            self.stopped(&stop);
-            match stop {
+        let header = self.header();
+        let entry = self.codec.propose(header.boot, header.number, &command);
+        let pending = PendingCommand { header, entry, tried: None };
+        self.settle(pending, until).await.map_err(|error| {
+            self.stopped(&error);
+            match error {
                 SyncError::Lost(_) => SubmitError::Unknown,
                 SyncError::Broken(why) => SubmitError::Distrusted(why.to_string()),
                 SyncError::Unfit(_) => SubmitError::Down,
@@ -241,14 +241,14 @@ impl EtcdSync {
 
     async fn settle(
         &self,
-        mut asked: PendingCommand,
+        mut pending: PendingCommand,
         until: Instant,
     ) -> Result<Result<Arc<ClusterState>, SubmitError>, SyncError> {
         // What is known may be old: good enough to try on, but not to refuse on.
         let (mut found, mut fresh) = (self.known(), false);
-        let mark = CommandId::from(asked.head);
+        let mark = CommandId::from(pending.header);
         loop {
-            let judged = next(self.codec, &found, &asked)?;
+            let judged = next(self.codec, &found, &pending)?;
             let (value, base) = match (judged, base(&found)) {
                 (SubmitStep::Swap(value), Some(base)) => (value, base),
                 (SubmitStep::Swap(_) | SubmitStep::Settled(Err(_)), _) if !fresh => {
@@ -266,13 +266,13 @@ impl EtcdSync {
                     self.adopt(&found, at);
                     return Ok(Ok(Arc::new(found.state.clone())));
                 }
-                TxnOutcome::Other(held) => {
-                    asked.tried.get_or_insert(found.state.revision);
-                    (found, fresh) = (self.take(self.decode(held.as_ref())?, &found)?, true);
+                TxnOutcome::Other(stored) => {
+                    pending.tried.get_or_insert(found.state.revision);
+                    (found, fresh) = (self.take(self.decode(stored.as_ref())?, &found)?, true);
                     // The very value that the swap was based on: only the mark beside it is missing.
-                    if let (Precondition::Made(mark), Some(held)) = (base, held)
+                    if let (Precondition::Made(mark), Some(stored)) = (base, stored)
                         && found.trail.back() == Some(&mark)
-                        && !self.client.mark_again(mark, held.at, until).await?
+                        && !self.client.mark_again(mark, stored.at, until).await?
                     {
                         sleep(RETRY_INTERVAL.0).await;
                     }
@@ -295,13 +295,13 @@ impl EtcdSync {
         let until = Instant::now() + SUBMIT_LIMIT;
         let text = |e: EtcdUnavailable| e.to_string();
         let known = self.known();
-        let head = self.head();
-        let value = Arc::new(StateRecord::default().then(head, state));
+        let header = self.header();
+        let value = Arc::new(StateRecord::default().then(header, state));
         loop {
-            let TxnOutcome::Other(held) = self.client.read(None, until).await.map_err(text)? else {
+            let TxnOutcome::Other(stored) = self.client.read(None, until).await.map_err(text)? else {
                 return Err("etcd gave no answer that can be understood".into());
             };
-            let there = match self.decode(held.as_ref()) {
+            let there = match self.decode(stored.as_ref()) {
                 Ok((there, _)) => Some(there),
                 Err(SyncError::Unfit(why)) => return Err(why.to_string()),
                 Err(SyncError::Broken(_) | SyncError::Lost(_)) => None,
@@ -312,14 +312,14 @@ impl EtcdSync {
                     return Err("etcd holds all that was agreed: nothing needs to be founded anew".into());
                 }
                 // Its mark may be missing, or of something else.
-                let base = held.as_ref().map_or(Precondition::Nothing, |h| Precondition::At(h.at));
-                let put = (CommandId::from(head), value.write(self.codec));
+                let base = stored.as_ref().map_or(Precondition::Nothing, |h| Precondition::At(h.at));
+                let put = (CommandId::from(header), value.write(self.codec));
                 let swapped = self.client.swap(base, (put.0, &put.1), until).await.map_err(text)?;
                 if let TxnOutcome::Other(_) = swapped {
                     continue; // Another was first, or the answer to an earlier try was lost.
                 }
             }
-            self.adopt(&value, held.map_or(0, |h| h.at));
+            self.adopt(&value, stored.map_or(0, |h| h.at));
             self.answered();
             return Ok(());
         }
@@ -343,11 +343,11 @@ impl EtcdSync {
     async fn follow(&self) -> Result<(), CompatibilityError> {
         let mut pause = RETRY_INTERVAL.0;
         // What the disk had when it was opened.
-        let reached = PersistedRevision::by(&self.membership.borrow(), &self.known());
+        let persisted = PersistedRevision::by(&self.membership.borrow(), &self.known());
         loop {
             let opened = async {
                 if !self.compared.load(Ordering::Relaxed) {
-                    self.compare(reached).await?;
+                    self.compare(persisted).await?;
                 }
                 self.open_watch().await
             };
@@ -381,10 +381,10 @@ impl EtcdSync {
     }
 
     /// Whether the disk has all that it ever had: else it has forgotten promises as well.
-    async fn compare(&self, reached: PersistedRevision) -> Result<(), SyncError> {
+    async fn compare(&self, persisted: PersistedRevision) -> Result<(), SyncError> {
         let text = self.client.remembered(self.me.as_str(), Instant::now() + READ_LIMIT).await?;
         let before = text.and_then(|t| serde_json::from_slice::<PersistedRevision>(&t).ok());
-        if before.is_some_and(|before| reached.lacks(before)) {
+        if before.is_some_and(|before| persisted.lacks(before)) {
             return Err(CompatibilityError::Restored.into());
         }
         self.compared.store(true, Ordering::Relaxed);
@@ -392,8 +392,8 @@ impl EtcdSync {
     }
 
     /// Has etcd remember how far the disk has come; whether it does.
-    pub(super) async fn publish_persisted(&self, reached: PersistedRevision) -> bool {
-        let text = serde_json::to_vec(&reached).expect("numbers can be written into memory");
+    pub(super) async fn publish_persisted(&self, persisted: PersistedRevision) -> bool {
+        let text = serde_json::to_vec(&persisted).expect("numbers can be written into memory");
         self.compared.load(Ordering::Relaxed)
             && self.client.remember(self.me.as_str(), &text, Instant::now() + READ_LIMIT).await.is_ok()
     }
@@ -418,10 +418,10 @@ impl EtcdSync {
                     Err(_) => return Ok(()),
                 },
             };
-            for held in written {
-                let Some(held) = held else { return Ok(()) };
+            for stored in written {
+                let Some(stored) = stored else { return Ok(()) };
                 let before = self.known();
-                let found = match self.decode(Some(&held)) {
+                let found = match self.decode(Some(&stored)) {
                     Ok(found) => found,
                     Err(SyncError::Unfit(why)) => return Err(why),
                     Err(SyncError::Broken(_) | SyncError::Lost(_)) => {
@@ -446,12 +446,12 @@ impl EtcdSync {
 pub(super) async fn run(
     sync: Arc<EtcdSync>,
     copying: JoinHandle<()>,
-    mut asks: mpsc::UnboundedReceiver<StoreRequest>,
+    mut requests: mpsc::UnboundedReceiver<StoreRequest>,
 ) {
     let unfit = {
         let serving = async {
-            while let Some(ask) = asks.recv().await {
-                tokio::spawn(answer(sync.clone(), ask));
+            while let Some(request) = requests.recv().await {
+                tokio::spawn(answer(sync.clone(), request));
             }
         };
         tokio::select! {
@@ -467,8 +467,8 @@ pub(super) async fn run(
 }
 
 /// Each ends by its own limit.
-async fn answer(sync: Arc<EtcdSync>, ask: StoreRequest) {
-    match ask {
+async fn answer(sync: Arc<EtcdSync>, request: StoreRequest) {
+    match request {
         StoreRequest::Submit(command, answer) => drop(answer.send(sync.submit(*command).await)),
         StoreRequest::Read(answer) => match sync.read(Instant::now() + READ_LIMIT).await {
             Ok(found) => drop(answer.send(Arc::new(found.state.clone()))),

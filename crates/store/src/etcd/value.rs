@@ -38,8 +38,8 @@ impl CommandId {
 }
 
 impl From<ProposalHeader> for CommandId {
-    fn from(head: ProposalHeader) -> CommandId {
-        CommandId(head.boot, head.number)
+    fn from(header: ProposalHeader) -> Self {
+        Self(header.boot, header.number)
     }
 }
 
@@ -63,13 +63,13 @@ struct RecordSummary {
 }
 
 impl StateRecord {
-    /// What follows, once the command of `head` has made `state` of this one.
+    /// What follows, once the command of `header` has made `state` of this one.
     #[must_use]
-    pub fn then(&self, head: ProposalHeader, state: ClusterState) -> StateRecord {
+    pub fn then(&self, header: ProposalHeader, state: ClusterState) -> Self {
         let mut trail = self.trail.clone();
-        trail.push_back(head.into());
+        trail.push_back(header.into());
         trail.drain(..trail.len().saturating_sub(TRAIL_MAX));
-        StateRecord { trail, state }
+        Self { trail, state }
     }
 
     /// The command that made `revision`; `None` for one that is not remembered.
@@ -83,7 +83,7 @@ impl StateRecord {
     #[must_use]
     pub fn write(&self, codec: RecordCodec) -> Vec<u8> {
         let ctl = &self.state.ctl;
-        let title = RecordSummary {
+        let summary = RecordSummary {
             tanist: FORMAT,
             cluster: self.state.cluster.clone(),
             revision: self.state.revision,
@@ -92,12 +92,10 @@ impl StateRecord {
             trail: self.trail.clone(),
         };
         let mut bytes =
-            serde_json::to_vec(&title).expect("words with names for keys can be written into memory");
+            serde_json::to_vec(&summary).expect("words with names for keys can be written into memory");
         bytes.push(b'\n');
-        bytes.extend(miniz_oxide::deflate::compress_to_vec(
-            &codec.encode_snapshot(&self.state),
-            DEFLATE_LEVEL,
-        ));
+        let snapshot = codec.encode_snapshot(&self.state);
+        bytes.extend(miniz_oxide::deflate::compress_to_vec(&snapshot, DEFLATE_LEVEL));
         bytes
     }
 
@@ -105,19 +103,19 @@ impl StateRecord {
     ///
     /// # Errors
     /// `Outdated` or `Unreadable`.
-    pub fn read(codec: RecordCodec, bytes: &[u8]) -> Result<StateRecord, CompatibilityError> {
+    pub fn read(codec: RecordCodec, bytes: &[u8]) -> Result<Self, CompatibilityError> {
         let what = "the cluster state in etcd";
         let unreadable = |why: String| CompatibilityError::Unreadable { what, why };
         let end = bytes.iter().position(|b| *b == b'\n');
         let end = end.ok_or_else(|| unreadable("it has no first line".into()))?;
-        let title: RecordSummary =
+        let summary: RecordSummary =
             serde_json::from_slice(&bytes[..end]).map_err(|e| unreadable(e.to_string()))?;
-        if title.tanist != FORMAT {
-            return Err(unreadable(format!("its form is {}, and this build knows {FORMAT}", title.tanist)));
+        if summary.tanist != FORMAT {
+            return Err(unreadable(format!("its form is {}, and this build knows {FORMAT}", summary.tanist)));
         }
         let state = miniz_oxide::inflate::decompress_to_vec_with_limit(&bytes[end + 1..], STATE_MAX);
         let state = codec.decode_snapshot(&state.map_err(|e| unreadable(e.to_string()))?)?;
-        Ok(StateRecord { trail: title.trail, state })
+        Ok(Self { trail: summary.trail, state })
     }
 }
 
@@ -128,8 +126,8 @@ pub fn is_newer(bytes: &[u8]) -> bool {
     struct RecordFormat {
         tanist: u32,
     }
-    let title = bytes.split(|b| *b == b'\n').next().unwrap_or_default();
-    serde_json::from_slice::<RecordFormat>(title).is_ok_and(|form| form.tanist > FORMAT)
+    let summary = bytes.split(|b| *b == b'\n').next().unwrap_or_default();
+    serde_json::from_slice::<RecordFormat>(summary).is_ok_and(|form| form.tanist > FORMAT)
 }
 
 #[cfg(test)]
@@ -139,7 +137,7 @@ mod tests {
 
     const CODEC: RecordCodec = RecordCodec { level: LEVEL };
 
-    fn head(number: u64) -> ProposalHeader {
+    fn header(number: u64) -> ProposalHeader {
         ProposalHeader { boot: 7, number, level: 1 }
     }
 
@@ -149,7 +147,7 @@ mod tests {
 
     #[test]
     fn what_was_written_is_read_and_begins_with_a_line_for_people() {
-        let value = StateRecord::default().then(head(1), at(1));
+        let value = StateRecord::default().then(header(1), at(1));
         let bytes = value.write(CODEC);
         assert!(bytes.starts_with(br#"{"tanist":1,"cluster":"shop","revision":1"#));
         assert_eq!(StateRecord::read(CODEC, &bytes), Ok(value));
@@ -159,7 +157,7 @@ mod tests {
     fn the_last_commands_are_known_by_the_revision_that_they_made() {
         let mut value = StateRecord::default();
         for n in 1..=40 {
-            value = value.then(head(n), at(n));
+            value = value.then(header(n), at(n));
         }
         assert_eq!(value.mark(40), Some(CommandId(7, 40)));
         assert_eq!(value.mark(9), Some(CommandId(7, 9)));
@@ -169,7 +167,7 @@ mod tests {
 
     #[test]
     fn junk_is_refused_and_never_taken_for_an_empty_cluster() {
-        let good = StateRecord::default().then(head(1), at(1)).write(CODEC);
+        let good = StateRecord::default().then(header(1), at(1)).write(CODEC);
         for bad in [&b""[..], b"junk", b"{}\n", &good[..good.len() - 3], br#"{"tanist":2,"cluster":""}"#] {
             assert!(matches!(StateRecord::read(CODEC, bad), Err(CompatibilityError::Unreadable { .. })));
             assert_eq!(is_newer(bad), bad.starts_with(br#"{"tanist":2"#));

@@ -92,7 +92,7 @@ fn recalls(theirs: &ClusterState, ours: &ClusterState) -> bool {
 #[derive(Clone, Debug)]
 pub struct PendingCommand {
     /// Whose it is.
-    pub head: ProposalHeader,
+    pub header: ProposalHeader,
     /// As the log of a Raft group would have it.
     pub entry: Vec<u8>,
     /// The revision that it was first tried on, if an answer to that was lost.
@@ -123,7 +123,7 @@ pub fn next(
     pending: &PendingCommand,
 ) -> Result<SubmitStep, CompatibilityError> {
     if let Some(tried) = pending.tried {
-        if found.trail.contains(&CommandId::from(pending.head)) {
+        if found.trail.contains(&CommandId::from(pending.header)) {
             return Ok(SubmitStep::Settled(Ok(Arc::new(found.state.clone()))));
         }
         let since = found.state.revision.saturating_sub(tried);
@@ -132,7 +132,7 @@ pub fn next(
         }
     }
     Ok(match codec.apply_entry(&found.state, &pending.entry)? {
-        Some((head, Ok(state))) => SubmitStep::Swap(Box::new(found.then(head, state))),
+        Some((header, Ok(state))) => SubmitStep::Swap(Box::new(found.then(header, state))),
         Some((_, Err(why))) => SubmitStep::Settled(Err(why)),
         None => SubmitStep::Unknown,
     })
@@ -150,8 +150,8 @@ mod tests {
     const CODEC: RecordCodec = RecordCodec { level: LEVEL };
 
     fn pending(boot: u64, number: u64, command: &Command) -> PendingCommand {
-        let head = ProposalHeader { boot, number, level: 1 };
-        PendingCommand { head, entry: CODEC.propose(boot, number, command), tried: None }
+        let header = ProposalHeader { boot, number, level: 1 };
+        PendingCommand { header, entry: CODEC.propose(boot, number, command), tried: None }
     }
 
     fn after(value: &StateRecord, boot: u64, number: u64, change: Change) -> StateRecord {

@@ -13,7 +13,7 @@ pub(super) struct Attributes<'a>(&'a str);
 
 impl<'a> Attributes<'a> {
     /// Begins to read `message`, which may have `bytes_max` bytes.
-    pub(super) fn of(message: &'a [u8], bytes_max: usize) -> Result<Attributes<'a>, Error> {
+    pub(super) fn of(message: &'a [u8], bytes_max: usize) -> Result<Self, Error> {
         if message.is_empty() {
             return Err(Error::Malformed("The message is empty."));
         }
@@ -23,9 +23,7 @@ impl<'a> Attributes<'a> {
         if message.contains(&0) {
             return Err(Error::Malformed("Message length does not match input length."));
         }
-        core::str::from_utf8(message)
-            .map(Attributes)
-            .map_err(|_| Error::Malformed("The message is not UTF-8."))
+        core::str::from_utf8(message).map(Self).map_err(|_| Error::Malformed("The message is not UTF-8."))
     }
 
     /// All that is left, as it is.

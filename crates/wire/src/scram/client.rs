@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   Client::new ──▶ first() ──▶ server
-//!   Client::answer(server-first) ──▶ Waiting, client-final
-//!   Waiting::finish(server-final) ──▶ the keys, worth keeping: they save the iterations next time
+//!   Client::answer(server-first) ──▶ PendingVerification, client-final
+//!   PendingVerification::finish(server-final) ──▶ the keys, worth keeping: they save the iterations next time
 //! ```
 //!
 //! A connection is only the server's after `finish`: before, anybody could be
@@ -69,13 +69,13 @@ pub struct PendingVerification {
 
 impl Client {
     /// Begins an exchange.
-    pub fn new(credential: Credential, binding: Binding<'_>, nonce: Nonce) -> Client {
+    pub fn new(credential: Credential, binding: Binding<'_>, nonce: Nonce) -> Self {
         let (mechanism, header, hash): (_, _, &[u8]) = match binding {
             Binding::Unsupported => (Mechanism::Plain, "n,,", &[]),
             Binding::NotOffered => (Mechanism::Plain, "y,,", &[]),
             Binding::EndPoint(hash) => (Mechanism::Plus, END_POINT_HEADER, hash),
         };
-        Client { credential, nonce, mechanism, header, binding: binding_text(header, hash) }
+        Self { credential, nonce, mechanism, header, binding: binding_text(header, hash) }
     }
 
     /// The mechanism to name in SASLInitialResponse.
@@ -136,7 +136,7 @@ struct ServerFirst<'a> {
 }
 
 impl<'a> ServerFirst<'a> {
-    fn read(mut message: Attributes<'a>, ours: &Nonce) -> Result<ServerFirst<'a>, Error> {
+    fn read(mut message: Attributes<'a>, ours: &Nonce) -> Result<Self, Error> {
         let nonce = message.value('r')?;
         let theirs = nonce.strip_prefix(ours.text()).ok_or(Error::ServerNonce)?;
         if !is_printable(theirs) {
@@ -148,6 +148,6 @@ impl<'a> ServerFirst<'a> {
         if !(1..=SALT_BYTES_MAX).contains(&salt.len()) {
             return Err(Error::Salt);
         }
-        Ok(ServerFirst { nonce, salt, iterations: iterations.ok_or(Error::Iterations)? })
+        Ok(Self { nonce, salt, iterations: iterations.ok_or(Error::Iterations)? })
     }
 }

@@ -66,19 +66,17 @@ impl Error {
     /// The SQLSTATE that PostgreSQL gives with it; for what a server did wrong, what to tell our own client.
     pub fn sqlstate(&self) -> &'static str {
         match self {
-            Error::Malformed(_)
-            | Error::BindingType
-            | Error::BindingUnexpected
-            | Error::NonceUnprintable
-            | Error::NonceMismatch => "08P01",
-            Error::Downgrade | Error::Binding => "28000",
-            Error::AuthorizationIdentity | Error::Extension => "0A000",
-            Error::Proof => "28P01",
-            Error::ServerNonce
-            | Error::Iterations
-            | Error::Salt
-            | Error::Server(_)
-            | Error::ServerSignature => "08001",
+            Self::Malformed(_)
+            | Self::BindingType
+            | Self::BindingUnexpected
+            | Self::NonceUnprintable
+            | Self::NonceMismatch => "08P01",
+            Self::Downgrade | Self::Binding => "28000",
+            Self::AuthorizationIdentity | Self::Extension => "0A000",
+            Self::Proof => "28P01",
+            Self::ServerNonce | Self::Iterations | Self::Salt | Self::Server(_) | Self::ServerSignature => {
+                "08001"
+            }
         }
     }
 }

@@ -35,16 +35,16 @@ pub struct Keys {
 
 impl Keys {
     /// The keys that follow from a password (after SASLprep), salt and iterations.
-    pub(super) fn derive(password: &[u8], salt: &[u8], iterations: u32) -> Keys {
+    pub(super) fn derive(password: &[u8], salt: &[u8], iterations: u32) -> Self {
         let salted = salted_password(password, salt, iterations);
-        Keys { client: salted.sign(&[b"Client Key"]), server: salted.sign(&[b"Server Key"]) }
+        Self { client: salted.sign(&[b"Client Key"]), server: salted.sign(&[b"Server Key"]) }
     }
 }
 
 impl Key {
     /// A key that was kept by somebody else.
-    pub fn from_bytes(bytes: [u8; KEY_BYTES]) -> Key {
-        Key(bytes)
+    pub fn from_bytes(bytes: [u8; KEY_BYTES]) -> Self {
+        Self(bytes)
     }
 
     /// The key's bytes, to be kept as a secret.
@@ -53,18 +53,18 @@ impl Key {
     }
 
     /// The StoredKey, if this is the ClientKey.
-    pub(super) fn stored(&self) -> Key {
-        Key(Sha256::digest(self.0).into())
+    pub(super) fn stored(&self) -> Self {
+        Self(Sha256::digest(self.0).into())
     }
 
     /// The signature under this key of all `parts`, one behind the other.
-    pub(super) fn sign(&self, parts: &[&[u8]]) -> Key {
+    pub(super) fn sign(&self, parts: &[&[u8]]) -> Self {
         hmac(&self.0, parts)
     }
 
     /// Puts a mask on, or takes it off.
-    pub(super) fn masked(&self, mask: &Key) -> Key {
-        Key(core::array::from_fn(|i| self.0[i] ^ mask.0[i]))
+    pub(super) fn masked(&self, mask: &Self) -> Self {
+        Self(core::array::from_fn(|i| self.0[i] ^ mask.0[i]))
     }
 }
 
@@ -93,13 +93,13 @@ fn keyed(key: &[u8]) -> Hmac<Sha256> {
 }
 
 impl ConstantTimeEq for Key {
-    fn ct_eq(&self, other: &Key) -> Choice {
+    fn ct_eq(&self, other: &Self) -> Choice {
         self.0.ct_eq(&other.0)
     }
 }
 
 impl PartialEq for Key {
-    fn eq(&self, other: &Key) -> bool {
+    fn eq(&self, other: &Self) -> bool {
         self.ct_eq(other).into()
     }
 }

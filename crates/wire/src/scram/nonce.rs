@@ -19,13 +19,13 @@ pub struct Nonce(String);
 
 impl Nonce {
     /// The nonce of `random` bytes, which must come from a generator fit for secrets, anew for each exchange.
-    pub fn from_random(random: [u8; NONCE_BYTES]) -> Nonce {
-        Nonce(STANDARD.encode(random))
+    pub fn from_random(random: [u8; NONCE_BYTES]) -> Self {
+        Self(STANDARD.encode(random))
     }
 
     /// A nonce that is text already, as in test vectors; `None` if it can't be one.
-    pub fn from_text(text: &str) -> Option<Nonce> {
-        is_printable(text).then(|| Nonce(text.into()))
+    pub fn from_text(text: &str) -> Option<Self> {
+        is_printable(text).then(|| Self(text.into()))
     }
 
     pub(super) fn text(&self) -> &str {

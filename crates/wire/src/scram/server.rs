@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Server::begin(client-first) ──▶ Server, server-first
-//!   Server::finish(client-final) ──▶ Accepted: server-final, and the keys of the user
+//!   Server::finish(client-final) ──▶ AuthenticatedClient: server-final, and the keys of the user
 //! ```
 //!
 //! A fake verifier goes the whole way and fails only at its end, where a wrong
@@ -63,7 +63,7 @@ impl Server {
         offer: MechanismOffer<'_>,
         nonce: &Nonce,
         client_first: &[u8],
-    ) -> Result<(Server, String), Error> {
+    ) -> Result<(Self, String), Error> {
         let mut message = Attributes::of(client_first, MESSAGE_BYTES_MAX)?;
         let binding = header(&mut message, offer)?;
         let bare = message.rest();
@@ -72,7 +72,7 @@ impl Server {
         let server_first = format!("r={nonce},s={salt},i={}", verifier.iterations);
         let conversation = format!("{bare},{server_first}");
         let verifier = verifier.clone();
-        Ok((Server { verifier, chosen: offer.chosen, binding, nonce, conversation }, server_first))
+        Ok((Self { verifier, chosen: offer.chosen, binding, nonce, conversation }, server_first))
     }
 
     /// Reads the client's final message and judges its proof.
@@ -116,13 +116,13 @@ enum BindingFlag<'a> {
 }
 
 impl<'a> BindingFlag<'a> {
-    fn read(message: &mut Attributes<'a>) -> Result<BindingFlag<'a>, Error> {
+    fn read(message: &mut Attributes<'a>) -> Result<Self, Error> {
         if message.take("n,") {
-            Ok(BindingFlag::Unsupported)
+            Ok(Self::Unsupported)
         } else if message.take("y,") {
-            Ok(BindingFlag::NotOffered)
+            Ok(Self::NotOffered)
         } else if message.rest().starts_with('p') {
-            message.value('p').map(BindingFlag::Bound)
+            message.value('p').map(Self::Bound)
         } else {
             Err(Error::Malformed("Unexpected channel-binding flag."))
         }
@@ -131,23 +131,20 @@ impl<'a> BindingFlag<'a> {
 
 /// Takes the header off the client's first message, and gives what `c=` must hold in its second.
 fn header(message: &mut Attributes<'_>, offer: MechanismOffer<'_>) -> Result<String, Error> {
+    use Mechanism::{Plain, Plus};
     let binding = match (BindingFlag::read(message)?, offer.chosen, offer.end_point) {
-        (BindingFlag::Unsupported, Mechanism::Plain, _) => Ok(binding_text("n,,", &[])),
-        (BindingFlag::NotOffered, Mechanism::Plain, None) => Ok(binding_text("y,,", &[])),
-        (BindingFlag::NotOffered, Mechanism::Plain, Some(_)) => Err(Error::Downgrade),
-        (BindingFlag::Unsupported | BindingFlag::NotOffered, Mechanism::Plus, _) => {
+        (BindingFlag::Unsupported, Plain, _) => Ok(binding_text("n,,", &[])),
+        (BindingFlag::NotOffered, Plain, None) => Ok(binding_text("y,,", &[])),
+        (BindingFlag::NotOffered, Plain, Some(_)) => Err(Error::Downgrade),
+        (BindingFlag::Unsupported | BindingFlag::NotOffered, Plus, _) => {
             Err(Error::Malformed("SCRAM-SHA-256-PLUS without channel binding data."))
         }
-        (BindingFlag::Bound(_), Mechanism::Plain, _) => {
+        (BindingFlag::Bound(_), Plain, _) => {
             Err(Error::Malformed("SCRAM-SHA-256 with channel binding data."))
         }
-        (BindingFlag::Bound(_), Mechanism::Plus, None) => {
-            Err(Error::Malformed("SCRAM-SHA-256-PLUS was not offered."))
-        }
-        (BindingFlag::Bound(END_POINT), Mechanism::Plus, Some(hash)) => {
-            Ok(binding_text(END_POINT_HEADER, hash))
-        }
-        (BindingFlag::Bound(_), Mechanism::Plus, Some(_)) => Err(Error::BindingType),
+        (BindingFlag::Bound(_), Plus, None) => Err(Error::Malformed("SCRAM-SHA-256-PLUS was not offered.")),
+        (BindingFlag::Bound(END_POINT), Plus, Some(hash)) => Ok(binding_text(END_POINT_HEADER, hash)),
+        (BindingFlag::Bound(_), Plus, Some(_)) => Err(Error::BindingType),
     };
     no_identity(message)?;
     binding
@@ -188,14 +185,14 @@ struct ClientFinal<'a> {
 }
 
 impl<'a> ClientFinal<'a> {
-    fn read(mut message: Attributes<'a>) -> Result<ClientFinal<'a>, Error> {
+    fn read(mut message: Attributes<'a>) -> Result<Self, Error> {
         let whole = message.rest();
         let (binding, nonce) = (message.value('c')?, message.value('r')?);
         loop {
             let before = whole.len() - message.rest().len();
             if let ('p', proof) = message.any()? {
                 message.end()?;
-                return Ok(ClientFinal { binding, nonce, proof, without_proof: &whole[..before - 1] });
+                return Ok(Self { binding, nonce, proof, without_proof: &whole[..before - 1] });
             }
         }
     }

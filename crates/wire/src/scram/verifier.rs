@@ -55,13 +55,13 @@ pub enum VerifierError {
 
 impl Verifier {
     /// Reads PostgreSQL's text. The iterations may go up to `i32::MAX`, as there: it is the client that computes them.
-    pub fn parse(text: &str) -> Result<Verifier, VerifierError> {
+    pub fn parse(text: &str) -> Result<Self, VerifierError> {
         let rest = text.strip_prefix(Mechanism::Plain.name()).and_then(|rest| rest.strip_prefix('$'));
         let (iterations, rest) = rest.and_then(|rest| rest.split_once(':')).ok_or(VerifierError::Scheme)?;
         let (salt, keys) = rest.split_once('$').ok_or(VerifierError::Salt)?;
         let (stored, server) = keys.split_once(':').ok_or(VerifierError::Keys)?;
         let iterations = number(iterations).filter(|n| (1..=i32::MAX as u32).contains(n));
-        Ok(Verifier {
+        Ok(Self {
             iterations: iterations.ok_or(VerifierError::Iterations)?,
             salt: STANDARD.decode(salt).map_err(|_| VerifierError::Salt).and_then(checked_salt)?,
             stored: decode_key(stored).ok_or(VerifierError::Keys)?,
@@ -71,13 +71,13 @@ impl Verifier {
     }
 
     /// Makes one from a password (after SASLprep), with a random salt of 1 to 256 bytes and 1 to 1,000,000 iterations.
-    pub fn from_password(password: &[u8], salt: Vec<u8>, iterations: u32) -> Result<Verifier, VerifierError> {
+    pub fn from_password(password: &[u8], salt: Vec<u8>, iterations: u32) -> Result<Self, VerifierError> {
         if !(1..=ITERATIONS_MAX).contains(&iterations) {
             return Err(VerifierError::Iterations);
         }
         let salt = checked_salt(salt)?;
         let Keys { client, server } = Keys::derive(password, &salt, iterations);
-        Ok(Verifier { iterations, salt, stored: client.stored(), server, is_genuine: true })
+        Ok(Self { iterations, salt, stored: client.stored(), server, is_genuine: true })
     }
 
     /// Whether it was made from this password (after SASLprep). As dear as making one.
@@ -87,9 +87,9 @@ impl Verifier {
 
     /// A fake for the unknown `user`: the same for the same user as long as the cluster's `secret` is the same, so that
     /// asking twice tells nothing. It looks like a user's with PostgreSQL's default iterations and salt.
-    pub fn mock(user: &[u8], secret: &[u8]) -> Verifier {
+    pub fn mock(user: &[u8], secret: &[u8]) -> Self {
         let derived = |purpose: &[u8]| hmac(secret, &[purpose, b"\0", user]);
-        Verifier {
+        Self {
             iterations: ITERATIONS_DEFAULT,
             salt: derived(b"mock salt").as_bytes()[..SALT_BYTES_DEFAULT].to_vec(),
             stored: derived(b"mock stored key"),

@@ -60,14 +60,11 @@ impl StartError {
     /// The SQLSTATE that PostgreSQL gives with this message.
     pub fn sqlstate(&self) -> &'static str {
         match self {
-            StartError::Length
-            | StartError::CancelLength
-            | StartError::Layout
-            | StartError::Unencrypted(_) => "08P01",
-            StartError::Unsupported(_) | StartError::OptionSwitch(_) => "0A000",
-            StartError::NoUser => "28000",
-            StartError::Replication(_) => "22023",
-            StartError::OptionValue(_) | StartError::OptionWord(_) => "42601",
+            Self::Length | Self::CancelLength | Self::Layout | Self::Unencrypted(_) => "08P01",
+            Self::Unsupported(_) | Self::OptionSwitch(_) => "0A000",
+            Self::NoUser => "28000",
+            Self::Replication(_) => "22023",
+            Self::OptionValue(_) | Self::OptionWord(_) => "42601",
         }
     }
 }

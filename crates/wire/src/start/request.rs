@@ -83,12 +83,12 @@ pub enum SslAnswer {
 
 impl SslAnswer {
     /// The answer in the bytes `received` since the request; `None` if there are none yet. It takes one byte.
-    pub fn decode(received: &[u8]) -> Result<Option<SslAnswer>, HandshakeError> {
+    pub fn decode(received: &[u8]) -> Result<Option<Self>, HandshakeError> {
         match received {
             [] => Ok(None),
-            [b'S'] => Ok(Some(SslAnswer::Willing)),
+            [b'S'] => Ok(Some(Self::Willing)),
             [b'S', ..] => Err(HandshakeError::Unencrypted),
-            [b'N', ..] => Ok(Some(SslAnswer::Unwilling)),
+            [b'N', ..] => Ok(Some(Self::Unwilling)),
             [byte, ..] => Err(HandshakeError::Answer(*byte)),
         }
     }
@@ -106,7 +106,7 @@ pub struct ProtocolOffer {
 impl ProtocolOffer {
     /// Reads a NegotiateProtocolVersion's `body`, the part behind type and length, in answer to a startup packet that
     /// asked for the version `asked` and the protocol options `options`. Strict, as libpq of PostgreSQL 18 is.
-    pub fn parse(body: &[u8], asked: Version, options: &[&[u8]]) -> Result<ProtocolOffer, HandshakeError> {
+    pub fn parse(body: &[u8], asked: Version, options: &[&[u8]]) -> Result<Self, HandshakeError> {
         let (version, rest) = body.split_first_chunk().ok_or(HandshakeError::Negotiation("too short"))?;
         let (count, mut rest) = rest.split_first_chunk().ok_or(HandshakeError::Negotiation("too short"))?;
         let version = acceptable(Version::from_code(u32::from_be_bytes(*version)), asked)?;
@@ -120,7 +120,7 @@ impl ProtocolOffer {
             unsupported.push(name.to_vec());
         }
         match (rest, version == asked && unsupported.is_empty()) {
-            ([], false) => Ok(ProtocolOffer { version, unsupported }),
+            ([], false) => Ok(Self { version, unsupported }),
             ([], true) => Err(HandshakeError::Negotiation("server negotiated but asks for no changes")),
             _ => Err(HandshakeError::Negotiation("more bytes than its options need")),
         }

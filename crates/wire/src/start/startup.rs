@@ -44,7 +44,7 @@ pub enum Replication {
 }
 
 impl Startup {
-    pub(super) fn parse(version: Version, body: &[u8]) -> Result<Startup, StartError> {
+    pub(super) fn parse(version: Version, body: &[u8]) -> Result<Self, StartError> {
         if version.major != Version::V3_0.major {
             return Err(StartError::Unsupported(version));
         }
@@ -53,7 +53,7 @@ impl Startup {
         let user = last(pairs, b"user").ok_or(StartError::NoUser)?;
         let database = last(pairs, b"database").unwrap_or(user);
         let (user, database) = (clip(user).to_vec(), clip(database).to_vec());
-        Ok(Startup { version, user, database, replication, pairs: pairs.to_vec() })
+        Ok(Self { version, user, database, replication, pairs: pairs.to_vec() })
     }
 
     /// The version that the client asked for; what is spoken is up to `negotiate`.

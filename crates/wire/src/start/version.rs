@@ -18,15 +18,15 @@ pub struct Version {
 
 impl Version {
     /// What every server and client speaks. Cancel keys have 4 bytes.
-    pub const V3_0: Version = Version { major: 3, minor: 0 };
+    pub const V3_0: Self = Self { major: 3, minor: 0 };
     /// PostgreSQL 18's. Cancel keys have 4 to 256 bytes.
-    pub const V3_2: Version = Version { major: 3, minor: 2 };
-    pub(super) const V3_1: Version = Version { major: 3, minor: 1 };
+    pub const V3_2: Self = Self { major: 3, minor: 2 };
+    pub(super) const V3_1: Self = Self { major: 3, minor: 1 };
 
     /// The version in a 32-bit code of the protocol.
-    pub fn from_code(code: u32) -> Version {
+    pub fn from_code(code: u32) -> Self {
         let [a, b, c, d] = code.to_be_bytes();
-        Version { major: u16::from_be_bytes([a, b]), minor: u16::from_be_bytes([c, d]) }
+        Self { major: u16::from_be_bytes([a, b]), minor: u16::from_be_bytes([c, d]) }
     }
 
     /// The 32-bit code of the protocol.

@@ -51,18 +51,16 @@ enum SnapshotState {
 
 impl SnapshotState {
     /// The state after a statement with this tag (`PlannedStmtRequiresSnapshot` in tcop/pquery.c).
-    fn after(self, tag: &[u8]) -> SnapshotState {
+    fn after(self, tag: &[u8]) -> Self {
         match tag {
-            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != SnapshotState::None => {
-                SnapshotState::Unknown
-            }
+            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != Self::None => Self::Unknown,
             b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" | b"BEGIN" | b"START TRANSACTION" => self,
             b"SAVEPOINT" | b"RELEASE" | b"LOCK TABLE" | b"SET" | b"RESET" | b"SET CONSTRAINTS" | b"SHOW" => {
                 self
             }
             b"LISTEN" | b"UNLISTEN" | b"NOTIFY" | b"CHECKPOINT" => self,
             _ if tag.starts_with(b"FETCH") || tag.starts_with(b"MOVE") => self,
-            _ => SnapshotState::Taken,
+            _ => Self::Taken,
         }
     }
 }
@@ -313,8 +311,8 @@ impl CommitState {
     }
 
     /// A query of the proxy's has failed the transaction.
-    pub fn fail(&mut self, asker: Requester, error: &[u8]) {
-        self.begin_failed |= asker == Requester::Begin;
+    pub fn fail(&mut self, requester: Requester, error: &[u8]) {
+        self.begin_failed |= requester == Requester::Begin;
         self.error = error.to_vec();
     }
 
@@ -401,11 +399,7 @@ impl CommitState {
     /// Forgets the transaction after its server was lost.
     pub fn reset(&mut self) {
         self.error.clear();
-        *self = CommitState {
-            on_standby: self.on_standby,
-            error: take(&mut self.error),
-            ..CommitState::default()
-        };
+        *self = Self { on_standby: self.on_standby, error: take(&mut self.error), ..Self::default() };
     }
 }
 

@@ -113,7 +113,7 @@ impl Inspection {
     pub fn discarded(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, owed: &ReplyQueue) {
         self.recheck_all(*pins);
         let temporary = pins.has(Pin::Temporary);
-        let behind = owed.iter().skip(1).any(|expect| !matches!(expect, ExpectedReply::Sync { .. }));
+        let behind = owed.iter().skip(1).any(|reply| !matches!(reply, ExpectedReply::Sync { .. }));
         if !behind {
             pins.discard();
             settings.forget_custom();
@@ -132,7 +132,7 @@ impl Inspection {
             return None;
         }
         let mut text = String::from(OWN_TRANSACTION);
-        let asker = if core::mem::take(&mut self.probe) {
+        let requester = if core::mem::take(&mut self.probe) {
             text.extend([
                 PROBE,
                 if backend.default_search_path.is_none() { DEFAULT_SEARCH_PATH } else { "" },
@@ -145,7 +145,7 @@ impl Inspection {
             text.extend(["SELECT ", &columns.join(", ")]);
             Requester::Pins
         };
-        Some((asker, text))
+        Some((requester, text))
     }
 
     /// The answer to the probe.
@@ -190,9 +190,9 @@ impl Inspection {
     }
 
     /// One of the two queries is over. What it failed to rule out is assumed.
-    pub fn finish(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, asker: Requester) {
+    pub fn finish(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, requester: Requester) {
         let answered = core::mem::take(&mut self.answered);
-        if asker == Requester::Probe {
+        if requester == Requester::Probe {
             if !answered {
                 settings.invalidate();
             }

@@ -189,7 +189,7 @@ impl Pipeline {
     /// Whether the next message of the batch has to wait for the outcome of its `Deallocation`.
     #[cold]
     pub fn awaits_deallocation(&mut self, owed: &ReplyQueue, out: &mut SendPlans) -> bool {
-        let waits = owed.iter().any(|expect| matches!(expect, ExpectedReply::Execute { .. }));
+        let waits = owed.iter().any(|reply| matches!(reply, ExpectedReply::Execute { .. }));
         if waits && self.deallocation == Deallocation::Sent {
             out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
         }

@@ -42,9 +42,9 @@ impl Replay<'_> {
             front::CLOSE => matches!(Object::read(body), Some(Object::Statement(_))),
             tag => matches!(tag, front::SYNC | front::FLUSH | front::PARSE | front::DESCRIBE),
         };
-        let mut left = owed.iter().take_while(|expect| !expect.ends_ready());
+        let mut left = owed.iter().take_while(|reply| !reply.ends_ready());
         let ours =
-            left.all(|expect| matches!(expect, ExpectedReply::LocalReply { .. } | ExpectedReply::Shape(_)));
+            left.all(|reply| matches!(reply, ExpectedReply::LocalReply { .. } | ExpectedReply::Shape(_)));
         ours && !first.is_empty() && split_messages(first).all(runs_nothing)
     }
 

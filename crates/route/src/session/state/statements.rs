@@ -29,13 +29,13 @@ impl Invalidation {
         let mut bytes = Vec::new();
         match self {
             // Drivers recognize this error by the routine that raises it, and prepare the statement again.
-            Invalidation::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
+            Self::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
                 let message = "Mcached plan must not change result type";
                 for field in ["SERROR", "VERROR", "C0A000", message, "RRevalidateCachedQuery", ""] {
                     wire::put::cstr(to, field.as_bytes());
                 }
             }),
-            Invalidation::Syntax => {
+            Self::Syntax => {
                 let message = "client_encoding or standard_conforming_strings has changed since the statement was prepared";
                 Diagnostic::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
             }
@@ -154,7 +154,7 @@ impl Statements {
         // A query takes it away, whatever it was.
         let mut until_query =
             owed.iter_mut().take_while(|e| !matches!(e, ExpectedReply::Query(Requester::Client(_))));
-        let later = until_query.find_map(|expect| match expect {
+        let later = until_query.find_map(|reply| match reply {
             ExpectedReply::Parse { undo, .. } => undo.iter_mut().find_map(UndoAction::of_unnamed),
             ExpectedReply::LocalReply { undo: Some(undo), .. } => undo.of_unnamed(),
             _ => None,

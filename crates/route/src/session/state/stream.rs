@@ -12,7 +12,7 @@ pub struct StreamPosition {
 impl StreamPosition {
     /// Starts a message with `remaining` bytes still to come, which are either forwarded or dropped.
     pub fn begin(&mut self, remaining: u64, forwarded: bool) {
-        *self = StreamPosition { remaining, forwarded };
+        *self = Self { remaining, forwarded };
     }
 
     pub fn is_mid_message(&self) -> bool {
