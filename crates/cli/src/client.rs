@@ -14,7 +14,7 @@ const DEFAULT: &str = "http://127.0.0.1:8008";
 
 /// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
 pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&Path>) -> Result<Client> {
-    let playground = LocalCluster::open(Path::new("./playground")).ok().map(|stage| stage.client());
+    let playground = LocalCluster::open(Path::new("./playground")).ok().map(|cluster| cluster.client());
     // A user who cannot read the file needs no more than the default.
     let host = HostConfig::load(Path::new(CONFIG)).ok();
     let named = api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());

@@ -102,7 +102,7 @@ pub fn cluster_name(text: &str) -> Result<String, String> {
 
 impl HostArgs {
     /// `pgdata`: of the server that is taken over.
-    pub fn place(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
+    pub fn layout(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
         let unit = self.unit.as_deref().map(|name| name.trim_end_matches(".service"));
         unit.map_or(Ok(()), |name| unit::check(name, pgdata))?;
         let absolute = |path: &Path| std::path::absolute(path).context("TAN0046: the folder has no name");
@@ -155,12 +155,12 @@ pub fn start_command(path: &Path) -> String {
 }
 
 /// What would happen to the server, and its users.
-pub fn takeover_plan(running: &RunningServer, place: &HostLayout) -> Vec<String> {
+pub fn takeover_plan(running: &RunningServer, layout: &HostLayout) -> Vec<String> {
     let (pgdata, port) = (running.pgdata.display(), running.port);
     let mut plan = vec![format!(
         "PostgreSQL in {pgdata} is restarted once, on the same port ({port}). Its data is moved to {}, on the same disk.",
-        place.data_dir.join("pgdata").display()
+        layout.data_dir.join("pgdata").display()
     )];
-    plan.extend(running.changes(&place.data_dir));
+    plan.extend(running.changes(&layout.data_dir));
     plan
 }

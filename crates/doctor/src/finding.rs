@@ -42,8 +42,8 @@ impl Finding {
         what: impl AsRef<str>,
         then: impl AsRef<str>,
         fix: impl AsRef<str>,
-    ) -> Finding {
-        Finding {
+    ) -> Self {
+        Self {
             code: code.to_string(),
             level,
             what: printable(what.as_ref()),
@@ -56,26 +56,26 @@ impl Finding {
 
     /// One of [`Severity::Danger`].
     pub fn danger(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Finding::new(code, Severity::Danger, what, then, fix)
+        Self::new(code, Severity::Danger, what, then, fix)
     }
 
     /// One of [`Severity::Harm`].
     pub fn harm(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Finding::new(code, Severity::Harm, what, then, fix)
+        Self::new(code, Severity::Harm, what, then, fix)
     }
 
     /// One of [`Severity::Remark`].
     pub fn remark(code: &str, what: impl AsRef<str>, then: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Finding::new(code, Severity::Remark, what, then, fix)
+        Self::new(code, Severity::Remark, what, then, fix)
     }
 
     /// Adds the command that mends it, to be run by root or the server's user on the host `on`.
-    pub fn run(self, on: &str, command: String) -> Finding {
+    pub fn run(self, on: &str, command: String) -> Self {
         // Names in a database may hold anything; what a terminal would not show as it is, nobody should paste.
         if command.chars().any(char::is_control) {
             return self;
         }
-        Finding { on: Some(on.to_string()), command: Some(command), ..self }
+        Self { on: Some(on.to_string()), command: Some(command), ..self }
     }
 }
 

@@ -54,7 +54,7 @@ pub struct Diagnosis {
 impl Diagnosis {
     /// Without the findings of `codes`, which are known and meant.
     #[must_use]
-    pub fn except(mut self, codes: &[String]) -> Diagnosis {
+    pub fn except(mut self, codes: &[String]) -> Self {
         let (out, kept): (Vec<Finding>, _) = self.findings.into_iter().partition(|f| codes.contains(&f.code));
         self.excepted.extend(out.into_iter().map(|f| f.code));
         self.excepted.dedup();

@@ -60,10 +60,8 @@ pub fn healthy() -> ClusterFacts {
 fn host(name: &str) -> HostFacts {
     let value = |(name, value): (&str, &str)| {
         let (running, next) = (value.to_string(), value.to_string());
-        (
-            name.to_string(),
-            ServerSetting { running, next, file: "/pgdata/tanist.conf".into(), pending: false },
-        )
+        let setting = ServerSetting { running, next, file: "/pgdata/tanist.conf".into(), pending: false };
+        (name.to_string(), setting)
     };
     let server = ServerDiagnostics {
         version: 150_018,

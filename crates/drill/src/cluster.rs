@@ -172,7 +172,7 @@ impl InitialState {
 
     /// Why a step can't be done on this cluster, if it can't.
     pub(crate) fn obstacle(&self, cluster: &TargetCluster, step: &Step) -> Option<String> {
-        let Some(node) = InitialState::aim(&self.status, step) else {
+        let Some(node) = Self::aim(&self.status, step) else {
             return Some(format!("there is no '{}' in this cluster", step.on));
         };
         if step.fault == Fault::JumpClock {

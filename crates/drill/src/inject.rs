@@ -30,13 +30,13 @@ const JUMP_S: i64 = 3600;
 pub async fn inject(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -> Result<String, String> {
     let Some(fault) = step.fault.by_guard() else {
         return match &cluster.stage {
-            Some(stage) if step.fault == Fault::JumpClock => jump(stage, node, step.lasts()),
+            Some(local) if step.fault == Fault::JumpClock => jump(local, node, step.lasts()),
             Some(_) | None => switch_over(cluster).await,
         };
     };
     let comes_back = step.fault == Fault::KillNode;
-    if let Some(stage) = cluster.stage.as_ref().filter(|_| comes_back) {
-        later(step.lasts(), &start_again(stage, &node.name)).map_err(|e| e.to_string())?;
+    if let Some(local) = cluster.stage.as_ref().filter(|_| comes_back) {
+        later(step.lasts(), &start_again(local, &node.name)).map_err(|e| e.to_string())?;
     }
     let body = FaultBody { fault, ms: millis(step.lasts()), watched: true };
     let done = cluster.only(node).call(endpoints::inject_fault(&body)).await;
@@ -64,11 +64,11 @@ pub async fn prepare(
     step: &Step,
     node: &MemberStatus,
 ) -> Result<(), String> {
-    let Some(stage) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
+    let Some(local) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
         return Ok(());
     };
-    let clock = Clock::new(&clock_file(stage, &node.name)).map_err(|e| e.to_string())?;
-    restart(stage, &node.name, clock.environment()).await.map_err(|e| e.to_string())?;
+    let clock = Clock::new(&clock_file(local, &node.name)).map_err(|e| e.to_string())?;
+    restart(local, &node.name, clock.environment()).await.map_err(|e| e.to_string())?;
     cluster.wait_whole(before, HEALTHY_LIMIT).await.map(|_| ())
 }
 
@@ -77,43 +77,43 @@ pub async fn prepare(
 /// # Errors
 /// Why the node could not be started again.
 pub async fn clean_up(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -> Result<(), String> {
-    let Some(stage) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
+    let Some(local) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
         return Ok(());
     };
-    restart(stage, &node.name, Vec::new()).await.map_err(|e| e.to_string())
+    restart(local, &node.name, Vec::new()).await.map_err(|e| e.to_string())
 }
 
 async fn restart(
-    stage: &LocalCluster,
+    local: &LocalCluster,
     node: &str,
     environment: Vec<(String, String)>,
 ) -> Result<(), PlaygroundError> {
-    let (stage, name) = (stage.clone(), node.to_string());
+    let (local, name) = (local.clone(), node.to_string());
     let restarted = tokio::task::spawn_blocking(move || {
-        let node = stage.plan.node(&name).ok_or(PlaygroundError::NoNode(name.clone()))?;
-        stage.stop(node);
-        stage.start_with(node, &environment)
+        let node = local.plan.node(&name).ok_or(PlaygroundError::NoNode(name.clone()))?;
+        local.stop(node);
+        local.start_with(node, &environment)
     });
     restarted.await.unwrap_or_else(|e| Err(PlaygroundError::Material(e.to_string())))
 }
 
-fn clock_file(stage: &LocalCluster, node: &str) -> std::path::PathBuf {
-    stage.plan.dir.join(format!("{node}.clock"))
+fn clock_file(local: &LocalCluster, node: &str) -> std::path::PathBuf {
+    local.plan.dir.join(format!("{node}.clock"))
 }
 
-fn jump(stage: &LocalCluster, node: &MemberStatus, lasts: Duration) -> Result<String, String> {
-    let file = clock_file(stage, &node.name);
+fn jump(local: &LocalCluster, node: &MemberStatus, lasts: Duration) -> Result<String, String> {
+    let file = clock_file(local, &node.name);
     let right = vec!["cp".to_string(), text(&file.with_extension("right")), text(&file)];
-    let words = |e: PlaygroundError| e.to_string();
-    Clock::new(&file.with_extension("right")).map_err(words)?;
+    let message = |e: PlaygroundError| e.to_string();
+    Clock::new(&file.with_extension("right")).map_err(message)?;
     later(lasts, &right).map_err(|e| e.to_string())?;
-    Clock::new(&file).and_then(|c| c.set(JUMP_S)).map_err(words)?;
+    Clock::new(&file).and_then(|c| c.set(JUMP_S)).map_err(message)?;
     Ok("the playground, by libfaketime".to_string())
 }
 
-fn start_again(stage: &LocalCluster, node: &str) -> Vec<String> {
+fn start_again(local: &LocalCluster, node: &str) -> Vec<String> {
     let words = ["playground", "start", node, "--dir"].map(ToString::to_string);
-    std::iter::once(text(&stage.plan.binary)).chain(words).chain([text(&stage.plan.dir)]).collect()
+    std::iter::once(text(&local.plan.binary)).chain(words).chain([text(&local.plan.dir)]).collect()
 }
 
 fn text(path: &Path) -> String {

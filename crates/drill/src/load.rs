@@ -47,26 +47,26 @@ impl WriteLoad {
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn start(url: &str, clients: u32) -> Result<WriteLoad, String> {
+    pub fn start(url: &str, clients: u32) -> Result<Self, String> {
         let plain = |client| WriterOptions { client, pause: PAUSE, limit: INSERT_LIMIT };
-        WriteLoad::start_with(url, &(0..clients).map(plain).collect::<Vec<_>>())
+        Self::start_with(url, &(0..clients).map(plain).collect::<Vec<_>>())
     }
 
     /// Starts one writer for each.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn start_with(url: &str, clients: &[WriterOptions]) -> Result<WriteLoad, String> {
+    pub fn start_with(url: &str, clients: &[WriterOptions]) -> Result<Self, String> {
         let server = ConnectTarget::new(url)?;
         let (stop, ledger, began) =
             (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())), Instant::now());
-        let tasks = clients.iter().map(|manner| {
-            let (manner, server) = (*manner, server.clone());
-            let writer = Writer { manner, server, stop: stop.clone(), ledger: ledger.clone(), began };
+        let tasks = clients.iter().map(|options| {
+            let (options, server) = (*options, server.clone());
+            let writer = Writer { options, server, stop: stop.clone(), ledger: ledger.clone(), began };
             tokio::spawn(writer.run())
         });
         let tasks = tasks.collect();
-        Ok(WriteLoad { stop, ledger, tasks, began })
+        Ok(Self { stop, ledger, tasks, began })
     }
 
     /// When the writers started, from which the history counts.
@@ -112,7 +112,7 @@ pub struct WriterOptions {
 }
 
 struct Writer {
-    manner: WriterOptions,
+    options: WriterOptions,
     server: ConnectTarget,
     stop: Arc<AtomicBool>,
     ledger: Arc<Mutex<Vec<Operation>>>,
@@ -122,27 +122,27 @@ struct Writer {
 impl Writer {
     async fn run(self) {
         let mut seq = 0;
-        let mut line: Option<Client> = None;
+        let mut connection: Option<Client> = None;
         while !self.stop.load(Ordering::Relaxed) {
-            let Some(client) = &line else {
-                line = self.server.connect().await;
-                if line.is_none() {
-                    tokio::time::sleep(self.manner.pause * 5).await;
+            let Some(client) = &connection else {
+                connection = self.server.connect().await;
+                if connection.is_none() {
+                    tokio::time::sleep(self.options.pause * 5).await;
                 }
                 continue;
             };
             seq += 1;
             let sent = self.began.elapsed();
-            let insert = format!("INSERT INTO ledger VALUES ({}, {seq})", self.manner.client);
-            let done = tokio::time::timeout(self.manner.limit, client.batch_execute(&insert)).await;
+            let insert = format!("INSERT INTO ledger VALUES ({}, {seq})", self.options.client);
+            let done = tokio::time::timeout(self.options.limit, client.batch_execute(&insert)).await;
             let fate = commit_outcome(&done);
             let operation =
-                Operation { client: self.manner.client, seq, sent, ended: self.began.elapsed(), fate };
+                Operation { client: self.options.client, seq, sent, ended: self.began.elapsed(), fate };
             self.ledger.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
             if fate != CommitOutcome::Acknowledged {
-                line = None;
+                connection = None;
             }
-            tokio::time::sleep(self.manner.pause).await;
+            tokio::time::sleep(self.options.pause).await;
         }
     }
 }

@@ -33,8 +33,8 @@ pub struct LeaderSample {
 
 /// A drill that is seen, and sees.
 pub struct Monitor {
-    notice: Arc<Mutex<DrillProgress>>,
-    looks: Arc<Mutex<Vec<LeaderSample>>>,
+    progress: Arc<Mutex<DrillProgress>>,
+    samples: Arc<Mutex<Vec<LeaderSample>>>,
     client: Client,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -48,28 +48,29 @@ impl Drop for Monitor {
 
 impl Monitor {
     /// Begins, for a load that began at `began`.
-    pub fn begin(cluster: &TargetCluster, notice: DrillProgress, began: Instant) -> Monitor {
-        let (notice, looks) = (Arc::new(Mutex::new(notice)), Arc::new(Mutex::new(Vec::new())));
+    pub fn begin(cluster: &TargetCluster, progress: DrillProgress, began: Instant) -> Self {
+        let (progress, samples) = (Arc::new(Mutex::new(progress)), Arc::new(Mutex::new(Vec::new())));
         // One that stands still holds up nobody else's.
-        let heralds = each_agent(&cluster.client).map(|one| tokio::spawn(herald(one, notice.clone())));
-        let mut tasks: Vec<_> = heralds.collect();
-        tasks.push(tokio::spawn(look(cluster.clone(), looks.clone(), began)));
-        Monitor { notice, looks, client: cluster.client.clone(), tasks }
+        let reporters =
+            each_agent(&cluster.client).map(|one| tokio::spawn(report_progress(one, progress.clone())));
+        let mut tasks: Vec<_> = reporters.collect();
+        tasks.push(tokio::spawn(sample_leaders(cluster.clone(), samples.clone(), began)));
+        Self { progress, samples, client: cluster.client.clone(), tasks }
     }
 
     /// What is done now.
     pub fn step(&self, at: u32, step: &str) {
-        let mut notice = self.notice.lock().unwrap_or_else(PoisonError::into_inner);
-        (notice.at, notice.step) = (at, step.to_string());
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        (progress.at, progress.step) = (at, step.to_string());
     }
 
     /// Says how it ended, and what was seen.
     pub async fn end(self, verdict: &str) -> Vec<LeaderSample> {
         self.tasks.iter().for_each(JoinHandle::abort);
-        let mut notice = self.notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        notice.verdict = Some(verdict.to_string());
-        notify_agents(&self.client, &notice).await;
-        self.looks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        progress.verdict = Some(verdict.to_string());
+        notify_agents(&self.client, &progress).await;
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -79,10 +80,10 @@ impl Monitor {
 ///
 /// # Errors
 /// An agent's word that another drill runs.
-pub async fn claim(client: &Client, notice: &DrillProgress) -> Result<(), ClientError> {
-    let claimant = format!("{}-{}", std::process::id(), notice.began_ms);
+pub async fn claim(client: &Client, progress: &DrillProgress) -> Result<(), ClientError> {
+    let claimant = format!("{}-{}", std::process::id(), progress.began_ms);
     for one in each_agent(client) {
-        match one.call(endpoints::claim_drill(&claimant, notice)).await {
+        match one.call(endpoints::claim_drill(&claimant, progress)).await {
             Err(ClientError::Refused(no)) if no.code == "TAN0728" => return Err(ClientError::Refused(no)),
             Ok(_) | Err(_) => {}
         }
@@ -91,19 +92,19 @@ pub async fn claim(client: &Client, notice: &DrillProgress) -> Result<(), Client
 }
 
 /// Keeps a claim from lapsing, for as long as it is waited for.
-pub async fn keep_telling(client: &Client, notice: &DrillProgress) -> Infallible {
+pub async fn keep_telling(client: &Client, progress: &DrillProgress) -> Infallible {
     loop {
         tokio::time::sleep(EVERY).await;
-        notify_agents(client, notice).await;
+        notify_agents(client, progress).await;
     }
 }
 
 /// Tells every agent at once.
-pub async fn notify_agents(client: &Client, notice: &DrillProgress) {
+pub async fn notify_agents(client: &Client, progress: &DrillProgress) {
     let mut told = tokio::task::JoinSet::new();
     for one in each_agent(client) {
-        let notice = notice.clone();
-        told.spawn(async move { notify_agent(&one, &notice).await });
+        let progress = progress.clone();
+        told.spawn(async move { notify_agent(&one, &progress).await });
     }
     while told.join_next().await.is_some() {}
 }
@@ -114,30 +115,30 @@ fn each_agent(client: &Client) -> impl Iterator<Item = Client> {
     urls.into_iter().map(|url| client.only(url.clone()))
 }
 
-async fn notify_agent(client: &Client, notice: &DrillProgress) {
-    let sent = client.call(endpoints::report_drill(notice));
+async fn notify_agent(client: &Client, progress: &DrillProgress) {
+    let sent = client.call(endpoints::report_drill(progress));
     let _ = tokio::time::timeout(NOTIFY_TIMEOUT, sent).await;
 }
 
-async fn herald(client: Client, notice: Arc<Mutex<DrillProgress>>) {
+async fn report_progress(client: Client, progress: Arc<Mutex<DrillProgress>>) {
     let mut beat = tokio::time::interval(EVERY);
     loop {
         beat.tick().await;
-        let now = notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let now = progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
         notify_agent(&client, &now).await;
     }
 }
 
-async fn look(cluster: TargetCluster, looks: Arc<Mutex<Vec<LeaderSample>>>, began: Instant) {
+async fn sample_leaders(cluster: TargetCluster, samples: Arc<Mutex<Vec<LeaderSample>>>, began: Instant) {
     loop {
         if let Ok(status) = cluster.client.current_status().await {
             let at_ms = millis(began.elapsed());
-            let mut looks = looks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
             let same = |l: &LeaderSample| (l.term, &l.leader) == (status.term, &status.leader);
             // One that is cut off may answer first, with an older term.
-            let older = looks.last().is_some_and(|l| l.term > status.term);
-            if !older && !looks.last().is_some_and(same) {
-                looks.push(LeaderSample { at_ms, term: status.term, leader: status.leader });
+            let older = samples.last().is_some_and(|l| l.term > status.term);
+            if !older && !samples.last().is_some_and(same) {
+                samples.push(LeaderSample { at_ms, term: status.term, leader: status.leader });
             }
         }
         tokio::time::sleep(LOOK).await;

@@ -61,8 +61,8 @@ pub struct Traffic {
 }
 
 impl Default for Traffic {
-    fn default() -> Traffic {
-        Traffic { clients: 8, rate: 400, read_share: 0.25, ramp_s: 0.0, requests: 0, duration_s: 0.0 }
+    fn default() -> Self {
+        Self { clients: 8, rate: 400, read_share: 0.25, ramp_s: 0.0, requests: 0, duration_s: 0.0 }
     }
 }
 
@@ -137,22 +137,22 @@ impl Fault {
     /// What a host's guard calls it; `None` for what no guard makes.
     pub(crate) fn by_guard(self) -> Option<GuardFault> {
         match self {
-            Fault::Switchover | Fault::JumpClock => None,
-            Fault::KillPostmaster => Some(GuardFault::KillPostmaster),
-            Fault::KillNode => Some(GuardFault::KillNode),
-            Fault::KillAgent => Some(GuardFault::KillAgent),
-            Fault::FreezeAgent => Some(GuardFault::FreezeAgent),
-            Fault::FreezePostmaster => Some(GuardFault::FreezePostmaster),
-            Fault::CutNetwork => Some(GuardFault::CutNetwork),
-            Fault::SlowDisk => Some(GuardFault::SlowDisk),
+            Self::Switchover | Self::JumpClock => None,
+            Self::KillPostmaster => Some(GuardFault::KillPostmaster),
+            Self::KillNode => Some(GuardFault::KillNode),
+            Self::KillAgent => Some(GuardFault::KillAgent),
+            Self::FreezeAgent => Some(GuardFault::FreezeAgent),
+            Self::FreezePostmaster => Some(GuardFault::FreezePostmaster),
+            Self::CutNetwork => Some(GuardFault::CutNetwork),
+            Self::SlowDisk => Some(GuardFault::SlowDisk),
         }
     }
 
     fn needs_duration(self) -> bool {
         match self {
-            Fault::Switchover | Fault::KillPostmaster | Fault::KillNode => false,
-            Fault::KillAgent | Fault::FreezeAgent | Fault::FreezePostmaster => true,
-            Fault::CutNetwork | Fault::SlowDisk | Fault::JumpClock => true,
+            Self::Switchover | Self::KillPostmaster | Self::KillNode => false,
+            Self::KillAgent | Self::FreezeAgent | Self::FreezePostmaster => true,
+            Self::CutNetwork | Self::SlowDisk | Self::JumpClock => true,
         }
     }
 
@@ -160,15 +160,15 @@ impl Fault {
     #[must_use]
     pub fn describe(self, node: &str) -> String {
         match self {
-            Fault::Switchover => format!("planned switchover away from {node}"),
-            Fault::KillPostmaster => format!("the postmaster of {node} is killed (SIGKILL)"),
-            Fault::KillNode => format!("every process of {node} is killed at once, as when its host is lost"),
-            Fault::KillAgent => format!("the agent of {node} is killed and stays away"),
-            Fault::FreezeAgent => format!("the agent of {node} stands still (SIGSTOP)"),
-            Fault::FreezePostmaster => format!("the postmaster of {node} stands still (SIGSTOP)"),
-            Fault::CutNetwork => format!("the network of {node} is cut, and nobody is told"),
-            Fault::SlowDisk => format!("the disk of {node} does 25 writes a second and no more"),
-            Fault::JumpClock => format!("the wall clock of {node} jumps an hour ahead"),
+            Self::Switchover => format!("planned switchover away from {node}"),
+            Self::KillPostmaster => format!("the postmaster of {node} is killed (SIGKILL)"),
+            Self::KillNode => format!("every process of {node} is killed at once, as when its host is lost"),
+            Self::KillAgent => format!("the agent of {node} is killed and stays away"),
+            Self::FreezeAgent => format!("the agent of {node} stands still (SIGSTOP)"),
+            Self::FreezePostmaster => format!("the postmaster of {node} stands still (SIGSTOP)"),
+            Self::CutNetwork => format!("the network of {node} is cut, and nobody is told"),
+            Self::SlowDisk => format!("the disk of {node} does 25 writes a second and no more"),
+            Self::JumpClock => format!("the wall clock of {node} jumps an hour ahead"),
         }
     }
 }
@@ -204,19 +204,19 @@ impl Step {
 
 impl Plan {
     /// Reads one from a file.
-    pub(crate) fn load(path: &Path) -> Result<Plan, DrillError> {
+    pub(crate) fn load(path: &Path) -> Result<Self, DrillError> {
         let file = path.display().to_string();
         let text = text_file::read(path);
         let text = text.map_err(|e| DrillError::Unreadable { path: file.clone(), why: e.to_string() })?;
-        Plan::parse(&text).map_err(|why| DrillError::Wrong { path: file, why })
+        Self::parse(&text).map_err(|why| DrillError::Wrong { path: file, why })
     }
 
     /// Understands one.
     ///
     /// # Errors
     /// What is wrong, and in which line.
-    pub(crate) fn parse(text: &str) -> Result<Plan, String> {
-        let plan: Plan = toml::from_str(text).map_err(|e| text_file::toml_error(text, &e))?;
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let plan: Self = toml::from_str(text).map_err(|e| text_file::toml_error(text, &e))?;
         plan.check()?;
         Ok(plan)
     }

@@ -100,11 +100,11 @@ pub async fn leave(cluster: &TargetCluster, table: &str) -> bool {
 /// # Errors
 /// When the load can't begin. What goes wrong later is in the outcome.
 pub async fn play(
-    stand: PreparedDrill,
+    drill: PreparedDrill,
     again: String,
     tell: &dyn Fn(&Progress),
 ) -> Result<DrillReport, DrillError> {
-    let PreparedDrill { cluster, survey, plan, mut left_out, table } = stand;
+    let PreparedDrill { cluster, survey, plan, mut left_out, table } = drill;
     let transport = Transport::to(&cluster, table).map_err(DrillError::NoWrites)?;
     let (notice, postgres) = lock_and_prepare(&cluster, &plan, &transport).await?;
     let began_cpu = cpu_time();
@@ -154,7 +154,7 @@ pub async fn play(
     let mut outcome = assemble(&cluster, &now, plan, recording, played, left_out);
     outcome.again = again;
     outcome.terms = monitor.end(outcome.verdict).await;
-    outcome.terms.retain(|look| look.at_ms <= outcome.took_ms);
+    outcome.terms.retain(|sample| sample.at_ms <= outcome.took_ms);
     Ok(outcome)
 }
 

@@ -40,7 +40,7 @@ impl ConnectTarget {
     ///
     /// # Errors
     /// What is wrong with it, or with the CA's file.
-    pub fn new(url: &str) -> Result<ConnectTarget, String> {
+    pub fn new(url: &str) -> Result<Self, String> {
         if !url.contains("://") {
             return Err("it is no URL such as postgresql://USER@HOST:PORT/DATABASE".to_string());
         }
@@ -71,7 +71,7 @@ impl ConnectTarget {
             all.push(config);
         }
         let tls = ca.map(trusting).transpose()?;
-        Ok(ConnectTarget { hosts: all, last: Arc::default(), tls })
+        Ok(Self { hosts: all, last: Arc::default(), tls })
     }
 
     /// Connects to the first host that answers as the URL wants it; the task of a

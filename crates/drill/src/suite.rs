@@ -26,7 +26,7 @@ pub fn all() -> Vec<Plan> {
     std::iter::once(whole).chain(steps).collect()
 }
 
-/// The plan that `describe_traffic` names: one of these, or a file.
+/// The plan that `asked` names: one of these, or a file.
 ///
 /// # Errors
 /// `NoPlan`, `Unreadable`, `Wrong`.

@@ -53,7 +53,7 @@ fn has_caught_up(history: &History, held: &BTreeSet<(u32, u64)>) -> bool {
 ///
 /// # Errors
 /// When a member can't be read at all.
-pub async fn examine(stage: &LocalCluster, history: &History) -> Result<Findings, String> {
+pub async fn examine(cluster: &LocalCluster, history: &History) -> Result<Findings, String> {
     let count = |fate| history.with(fate).count();
     let mut findings = Findings {
         acknowledged: count(CommitOutcome::Acknowledged),
@@ -61,8 +61,8 @@ pub async fn examine(stage: &LocalCluster, history: &History) -> Result<Findings
         failed: count(CommitOutcome::Failed),
         ..Findings::default()
     };
-    for node in stage.plan.data_nodes() {
-        let url = stage.url_of(node);
+    for node in cluster.plan.data_nodes() {
+        let url = cluster.url_of(node);
         let began = Instant::now();
         let (lost, back) = loop {
             let found = read_back_of(&url, 0..=i32::MAX.unsigned_abs()).await;

@@ -56,12 +56,12 @@ pub struct DomainName(pub(crate) Name);
 
 impl TryFrom<String> for DomainName {
     type Error = String;
-    fn try_from(text: String) -> Result<DomainName, String> {
+    fn try_from(text: String) -> Result<Self, String> {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         let name = Name::from_ascii(&text).ok().filter(|_| text.chars().all(plain));
         let mut name = name.filter(|n| !n.is_root()).ok_or_else(|| format!("'{text}' is no domain name"))?;
         name.set_fqdn(true);
-        Ok(DomainName(name.to_lowercase()))
+        Ok(Self(name.to_lowercase()))
     }
 }
 
@@ -72,9 +72,9 @@ pub struct At(pub(crate) SocketAddr);
 
 impl TryFrom<String> for At {
     type Error = String;
-    fn try_from(text: String) -> Result<At, String> {
+    fn try_from(text: String) -> Result<Self, String> {
         let wrong = |_| format!("'{text}' is no address with a port, such as 10.0.0.4:53 or [fd00::4]:53");
-        text.parse().map(At).map_err(wrong)
+        text.parse().map(Self).map_err(wrong)
     }
 }
 
@@ -108,13 +108,13 @@ impl Dns {
 }
 
 /// Answers on `sockets` until nobody says any more who leads.
-pub async fn serve(dns: Dns, sockets: DnsSockets, mut steered: IntegrationHandle) {
-    let (tell, zone) = watch::channel(Zone::of(&dns, &steered.topology.borrow(), &BTreeMap::new(), 0));
+pub async fn serve(dns: Dns, sockets: DnsSockets, mut handle: IntegrationHandle) {
+    let (tell, zone) = watch::channel(Zone::of(&dns, &handle.topology.borrow(), &BTreeMap::new(), 0));
     let answering = server::answer_all(sockets, zone);
-    let book = hosts::keep(steered.topology.clone());
+    let book = hosts::keep(handle.topology.clone());
     let (mut hosts, mut serial) = (book.subscribe(), 0);
     loop {
-        let topology = steered.latest_without_draining();
+        let topology = handle.latest_without_draining();
         let now = Zone::of(&dns, &topology, &hosts.borrow_and_update(), serial);
         if *tell.borrow() != now {
             serial = unix_s().max(serial.wrapping_add(1));
@@ -123,7 +123,7 @@ pub async fn serve(dns: Dns, sockets: DnsSockets, mut steered: IntegrationHandle
             tell.send_replace(Zone::of(&dns, &topology, &hosts.borrow(), serial));
         }
         tokio::select! {
-            changed = steered.topology.changed() => if changed.is_err() { break },
+            changed = handle.topology.changed() => if changed.is_err() { break },
             _ = hosts.changed() => {}
         }
     }

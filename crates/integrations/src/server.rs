@@ -14,11 +14,11 @@ pub struct Address {
 impl Address {
     /// What is written `host:port` or `[::1]:port`; `None` for anything else.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Address> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (host, port) = cluster::address::host_and_port(text)?;
         // Hosts are written unquoted into other programs' files. `*` means all addresses; `%` precedes an IPv6 zone.
         let is_plain = host.chars().all(|c| c.is_alphanumeric() || ".-_:*%".contains(c));
-        (!host.is_empty() && is_plain).then(|| Address { host: host.to_string(), port })
+        (!host.is_empty() && is_plain).then(|| Self { host: host.to_string(), port })
     }
 }
 

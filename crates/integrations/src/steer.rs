@@ -73,10 +73,10 @@ impl IntegrationHandle {
         name: &'static str,
         topology: watch::Receiver<Topology>,
         board: &watch::Sender<DrainedTerms>,
-    ) -> IntegrationHandle {
-        let steered = IntegrationHandle { name, drained: board.clone(), topology };
-        steered.report_drained(None);
-        steered
+    ) -> Self {
+        let handle = Self { name, drained: board.clone(), topology };
+        handle.report_drained(None);
+        handle
     }
 
     /// The latest topology, for a program that can't hold clients back: what runs ends with the leader.

@@ -44,11 +44,11 @@ pub struct Args {
 /// Clients are away from when the server stops until somebody has started Tanist, so with systemd we do.
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let pgdata = args.pgdata.clone().map_or_else(adopt::find, Ok)?;
-    let place = HostLayout { store: args.store.store()?, ..args.host.place(Some(&pgdata))? };
+    let layout = HostLayout { store: args.store.store()?, ..args.host.layout(Some(&pgdata))? };
     let running = RunningServer::look(&pgdata)?;
-    running.check(&place)?;
+    running.check(&layout)?;
     let (first, left) = running.first_settings()?;
-    let mut plan = takeover_plan(&running, &place);
+    let mut plan = takeover_plan(&running, &layout);
     let unlogged = running.unlogged_tables(args.discard_unlogged)?;
     plan.extend(unlogged.map(|tables| format!("Adoption discards the rows of {tables}.")));
     let (settings, rules) = (first.parameters.len(), first.hba.len());
@@ -68,7 +68,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     // While somebody read that, another may have taken over.
     let running = RunningServer::look(&pgdata)?;
     running.unlogged_tables(args.discard_unlogged)?;
-    let path = adopt::adopt(&running, &place, &args.cluster, &args.name, &first)?;
+    let path = adopt::adopt(&running, &layout, &args.cluster, &args.name, &first)?;
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let started = start.starts_with("systemctl") && execute(&start) && takes_writes().await;

@@ -78,12 +78,9 @@ fn data(s: &Status) -> Vec<CustomMetric> {
         ("FailuresSurvivable", "Count", s.outlook.may_fail as f64),
     ];
     let members = s.members.iter().flat_map(|m| {
+        let is_healthy = ["running", "streaming"].contains(&m.state.as_str());
         let each = [
-            Some((
-                "Healthy",
-                "None",
-                f64::from(u8::from(["running", "streaming"].contains(&m.state.as_str()))),
-            )),
+            Some(("Healthy", "None", f64::from(u8::from(is_healthy)))),
             m.replay_lag_ms.map(|ms| ("ReplicaLag", "Seconds", ms as f64 / 1e3)),
             m.lag_bytes.map(|bytes| ("ReplicaLagBytes", "Bytes", bytes as f64)),
         ];
@@ -108,11 +105,8 @@ fn render(data: &[CustomMetric], args: &Args, json: bool) -> String {
         return json!({ "namespace": namespace, "every_seconds": every, "usd_a_month": dollars, "metrics": data, "dry_run": args.dry_run }).to_string();
     }
     let row = |d: &CustomMetric| {
-        vec![
-            d.dimensions.last().map(|(_, of)| of.clone()).unwrap_or_default(),
-            d.name.into(),
-            d.value.to_string(),
-        ]
+        let subject = d.dimensions.last().map(|(_, of)| of.clone()).unwrap_or_default();
+        vec![subject, d.name.into(), d.value.to_string()]
     };
     format!(
         "{}\n\n{} metrics in {namespace}, in one call every {every} s: about {dollars:.2} USD a month at the list prices of us-east-1.",

@@ -47,7 +47,7 @@ pub struct Args {
 }
 
 struct Demo {
-    stage: LocalCluster,
+    cluster: LocalCluster,
     load: WriteLoad,
     json: bool,
     events: Vec<(&'static str, Duration, Duration)>,
@@ -72,25 +72,25 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     {
         std::fs::write(made.plan.dir.join(DEMO_MARK), "")?;
     }
-    let stage = up?;
+    let cluster = up?;
     globals.print_text(&format!("It is whole after {}.", output::span(millis(began.elapsed()))));
     // Clients come in by the front door, as an application does.
-    let url = stage.document().write_url;
+    let url = cluster.document().write_url;
     let no_writes = |e: String| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs");
     prepare(&url).await.map_err(no_writes)?;
     let load = WriteLoad::start(&url, CLIENTS).map_err(no_writes)?;
-    let mut demo = Demo { stage, load, json: globals.json, events: Vec::new() };
+    let mut demo = Demo { cluster, load, json: globals.json, events: Vec::new() };
     demo.play().await?;
-    let Demo { stage, load, events, .. } = demo;
-    let healed = stage.wait_whole(TIMEOUT).await.is_ok();
+    let Demo { cluster, load, events, .. } = demo;
+    let healed = cluster.wait_whole(TIMEOUT).await.is_ok();
     let history = load.finish().await;
-    let findings = examine(&stage, &history)
+    let findings = examine(&cluster, &history)
         .await
         .map_err(|e| anyhow!("TAN0709: a member could not be read back: {e}"))?;
-    let entries = stage.client().history_since(0).await.unwrap_or_default();
+    let entries = cluster.client().history_since(0).await.unwrap_or_default();
     let pass = report(&events, &history, &findings, healed, &entries, globals.json);
     if !args.keep {
-        stage.down(true)?;
+        cluster.down(true)?;
         let _ = std::fs::remove_dir_all(&args.dir);
     }
     Ok(if pass { ExitCode::SUCCESS } else { ExitCode::from(LIMIT_NOT_MET) })
@@ -122,21 +122,21 @@ impl Demo {
         self.log(&format!("planned switchover away from {}", from.name));
         let began = self.load.elapsed();
         let body = SwitchoverBody::default();
-        self.stage.client().call(endpoints::switchover(&body)).await?;
+        self.cluster.client().call(endpoints::switchover(&body)).await?;
         self.settle("switchover", began, &from).await?;
         let leader = self.leader().await?;
         self.log(&format!("kill -9 of the postmaster of {}", leader.name));
         let began = self.load.elapsed();
-        self.stage.kill_postmaster(&leader);
+        self.cluster.kill_postmaster(&leader);
         self.settle("postmaster", began, &leader).await?;
         let leader = self.leader().await?;
         self.log(&format!("every process of {} killed at once", leader.name));
         let began = self.load.elapsed();
-        self.stage.kill(&leader);
+        self.cluster.kill(&leader);
         self.settle("node", began, &leader).await?;
         self.log(&format!("{} is started again", leader.name));
-        self.stage.start(&leader)?;
-        self.stage.wait_whole(TIMEOUT).await?;
+        self.cluster.start(&leader)?;
+        self.cluster.wait_whole(TIMEOUT).await?;
         self.log("the cluster is whole again");
         tokio::time::sleep(PAUSE).await;
         Ok(())
@@ -145,8 +145,8 @@ impl Demo {
     async fn leader(&self) -> Result<PlannedNode> {
         let began = Instant::now();
         while began.elapsed() < TIMEOUT {
-            let status = self.stage.status().await.filter(|s| s.writable);
-            let node = status.and_then(|s| s.leader).and_then(|l| self.stage.plan.node(&l).cloned());
+            let status = self.cluster.status().await.filter(|s| s.writable);
+            let node = status.and_then(|s| s.leader).and_then(|l| self.cluster.plan.node(&l).cloned());
             if let Some(node) = node {
                 return Ok(node);
             }
@@ -172,7 +172,7 @@ impl Demo {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         if name != "node" {
-            self.stage.wait_whole(TIMEOUT).await?;
+            self.cluster.wait_whole(TIMEOUT).await?;
         }
         tokio::time::sleep(PAUSE).await;
         self.events.push((name, began, self.load.elapsed()));
@@ -219,9 +219,7 @@ fn report(
     for (member, lost) in &findings.lost {
         output::print(&format!("  {member} lacks {lost} of the acknowledged ones"));
     }
-    output::print(&format!(
-        "\nVerdict: {}",
-        if pass { "PASS, no acknowledged write was lost and the cluster healed" } else { "FAIL" }
-    ));
+    let summary = if pass { "PASS, no acknowledged write was lost and the cluster healed" } else { "FAIL" };
+    output::print(&format!("\nVerdict: {summary}"));
     pass
 }

@@ -107,19 +107,19 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let plan = wanted(args)?;
     can_be_written(args)?;
     let cluster = find_cluster(args, globals.client()?, globals.has_token_file()).await?;
-    let stand = ready(cluster, plan, args.plan.is_some()).await?;
+    let drill = ready(cluster, plan, args.plan.is_some()).await?;
     if args.dry_run {
-        return print_dry_run(&stand, globals.json);
+        return print_dry_run(&drill, globals.json);
     }
-    confirm(&stand, globals.yes)?;
-    let (cluster, table) = (stand.cluster.clone(), stand.table.clone());
+    confirm(&drill, globals.yes)?;
+    let (cluster, table) = (drill.cluster.clone(), drill.table.clone());
     let on_progress = |progress: &Progress| {
         if !globals.json {
             show(progress);
         }
     };
     let outcome = tokio::select! {
-        outcome = play(stand, command(), &on_progress) => outcome?,
+        outcome = play(drill, command(), &on_progress) => outcome?,
         () = termination() => return Ok(abort(&cluster, &table).await),
     };
     let written = files(args).try_for_each(|(path, text)| report::write(path, &text(&outcome)));
@@ -197,12 +197,12 @@ fn wanted(args: &Args) -> Result<Plan, DrillError> {
 async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<TargetCluster> {
     // Whoever names agents of the playground means it too.
     let meant = |s: &LocalCluster| named.urls.iter().all(|u| s.client().urls.contains(u));
-    let stage = match &args.dir {
+    let local = match &args.dir {
         // A folder that is none must not lead to another cluster.
         Some(dir) => Some(LocalCluster::open(dir)?),
         None => LocalCluster::open(Path::new("./playground")).ok().filter(meant),
     };
-    let Some(stage) = stage else {
+    let Some(local) = local else {
         // That nobody answers is the more useful answer.
         if named.current_status().await?.rds.is_some() {
             anyhow::bail!(
@@ -215,10 +215,10 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Tar
         let (direct_url, http) = (url.clone(), args.http.clone());
         return Ok(TargetCluster { client: named, stage: None, direct_url, write_url: url, read_url, http });
     };
-    let document = stage.document();
+    let document = local.document();
     Ok(TargetCluster {
-        client: if own_token { Client { token: named.token, ..stage.client() } } else { stage.client() },
-        stage: Some(stage),
+        client: if own_token { Client { token: named.token, ..local.client() } } else { local.client() },
+        stage: Some(local),
         write_url: args.url.clone().unwrap_or(document.write_url),
         read_url: args.read_url.clone().unwrap_or(document.read_url),
         http: args.http.clone(),
@@ -228,13 +228,13 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Tar
 }
 
 /// What will be hit, by whom it is now.
-fn hits(stand: &PreparedDrill) -> Vec<String> {
+fn hits(drill: &PreparedDrill) -> Vec<String> {
     let words = |step: &drill::plan::Step| {
-        let who = InitialState::aim(&stand.survey.status, step).map_or(step.on.clone(), |m| m.name);
+        let who = InitialState::aim(&drill.survey.status, step).map_or(step.on.clone(), |m| m.name);
         let role = if step.on == "leader" { ", or whoever leads then" } else { "" };
         format!("{}: {}{role}", step.title(), step.fault.describe(&who))
     };
-    stand.plan.steps.iter().map(words).collect()
+    drill.plan.steps.iter().map(words).collect()
 }
 
 fn print_dry_run(drill: &PreparedDrill, json: bool) -> Result<ExitCode> {
@@ -247,19 +247,19 @@ fn print_dry_run(drill: &PreparedDrill, json: bool) -> Result<ExitCode> {
 }
 
 /// Somebody's own cluster is only hurt when a person, or --yes, says so.
-fn confirm(stand: &PreparedDrill, yes: bool) -> Result<(), DrillError> {
-    let hurts = stand.plan.steps.iter().any(|s| s.fault != Fault::Switchover);
-    if yes || stand.cluster.stage.is_some() || !hurts {
+fn confirm(drill: &PreparedDrill, yes: bool) -> Result<(), DrillError> {
+    let hurts = drill.plan.steps.iter().any(|s| s.fault != Fault::Switchover);
+    if yes || drill.cluster.stage.is_some() || !hurts {
         return Ok(());
     }
-    let cluster = &stand.survey.status.cluster;
+    let cluster = &drill.survey.status.cluster;
     let refused =
         || DrillError::Unconfirmed(format!("this breaks things on '{cluster}', which is no playground"));
     if !std::io::stdin().is_terminal() {
         return Err(refused());
     }
     eprintln!("On '{cluster}', which is no playground:");
-    hits(stand).iter().for_each(|line| eprintln!("  {line}"));
+    hits(drill).iter().for_each(|line| eprintln!("  {line}"));
     eprint!("Do it? [y/N] ");
     let mut answer = String::new();
     let _ = std::io::stdin().read_line(&mut answer);

@@ -37,14 +37,14 @@ pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 
 /// With a `fleet`, this host is its first observer.
 pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> {
-    let place = HostLayout { store: args.store.store()?, ..args.host.place(None)? };
+    let layout = HostLayout { store: args.store.store()?, ..args.host.layout(None)? };
     let path = match (fleet, &args.follow) {
         (Some(_), Some(_)) => {
             anyhow::bail!("TAN0905: --follow is for servers of our own. Nothing was changed")
         }
-        (Some(fleet), None) => host::init_over_rds(&place, &args.cluster, &args.name, fleet)?,
-        (None, Some(file)) => host::init_standby(&place, &args.cluster, &args.name, &read_link(file)?)?,
-        (None, None) => host::init(&place, &args.cluster, &args.name)?,
+        (Some(fleet), None) => host::init_over_rds(&layout, &args.cluster, &args.name, fleet)?,
+        (None, Some(file)) => host::init_standby(&layout, &args.cluster, &args.name, &read_link(file)?)?,
+        (None, None) => host::init(&layout, &args.cluster, &args.name)?,
     };
     hand_over_unit(&path)?;
     let start = start_command(&path);

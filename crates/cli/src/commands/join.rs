@@ -36,15 +36,15 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         let said = format!("{name} has a new certificate; its agent takes it within seconds, if it runs");
         return output::finish(globals.json, &json!({ "said": said }), &format!("{said}."));
     }
-    let place = args.host.place(args.pgdata.as_deref())?;
+    let layout = args.host.layout(args.pgdata.as_deref())?;
     let (config, path) = match &args.pgdata {
         Some(pgdata) => {
             let running = RunningServer::look(pgdata)?;
-            globals.print_text(&takeover_plan(&running, &place).join("\n"));
+            globals.print_text(&takeover_plan(&running, &layout).join("\n"));
             globals.confirm("It is restarted now")?;
-            adopt::join(&running, &place, &token).await?
+            adopt::join(&running, &layout, &token).await?
         }
-        None => host::join(&place, &token).await?,
+        None => host::join(&layout, &token).await?,
     };
     hand_over_unit(&path)?;
     let start = start_command(&path);

@@ -90,32 +90,32 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 isolate: *isolate,
                 store: store.clone(),
             };
-            let stage = LocalCluster::up(&options).await?;
-            adopt(&stage);
-            show(&stage, globals.json)?;
+            let cluster = LocalCluster::up(&options).await?;
+            adopt(&cluster);
+            show(&cluster, globals.json)?;
         }
         Args::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
         Args::Start { node, at } => {
-            let stage = LocalCluster::open(&at.dir)?;
-            adopt(&stage);
+            let cluster = LocalCluster::open(&at.dir)?;
+            adopt(&cluster);
             match node {
-                Some(name) => stage.start(named(&stage, name)?)?,
-                None => stage.plan.nodes.iter().try_for_each(|node| stage.start(node))?,
+                Some(name) => cluster.start(named(&cluster, name)?)?,
+                None => cluster.plan.nodes.iter().try_for_each(|node| cluster.start(node))?,
             }
-            stage.start_proxy()?;
-            show(&stage, globals.json)?;
+            cluster.start_proxy()?;
+            show(&cluster, globals.json)?;
         }
         Args::Stop { node, at } => {
-            let stage = LocalCluster::open(&at.dir)?;
+            let cluster = LocalCluster::open(&at.dir)?;
             match node {
-                Some(name) => stage.stop(named(&stage, name)?),
-                None => stage.stop_all(),
+                Some(name) => cluster.stop(named(&cluster, name)?),
+                None => cluster.stop_all(),
             }
-            show(&stage, globals.json)?;
+            show(&cluster, globals.json)?;
         }
         Args::Down { at, wipe } => {
             match LocalCluster::open(&at.dir) {
-                Ok(stage) => stage.down(*wipe)?,
+                Ok(cluster) => cluster.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
                 Err(_) if LocalCluster::clean_up(&at.dir, *wipe)? => {}
                 Err(why) => return Err(why.into()),
@@ -129,25 +129,22 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 /// Whoever uses what a demo left has it for good: the next demo leaves it alone.
-fn adopt(stage: &LocalCluster) {
-    let _ = std::fs::remove_file(stage.plan.dir.join(DEMO_MARK));
+fn adopt(cluster: &LocalCluster) {
+    let _ = std::fs::remove_file(cluster.plan.dir.join(DEMO_MARK));
 }
 
-fn named<'a>(stage: &'a LocalCluster, name: &str) -> Result<&'a PlannedNode, PlaygroundError> {
-    stage.plan.node(name).ok_or_else(|| PlaygroundError::NoNode(name.to_string()))
+fn named<'a>(cluster: &'a LocalCluster, name: &str) -> Result<&'a PlannedNode, PlaygroundError> {
+    cluster.plan.node(name).ok_or_else(|| PlaygroundError::NoNode(name.to_string()))
 }
 
-fn show(stage: &LocalCluster, json: bool) -> Result<()> {
-    let document = stage.document();
+fn show(cluster: &LocalCluster, json: bool) -> Result<()> {
+    let document = cluster.document();
     if json {
         output::print(&serde_json::to_string(&document)?);
         return Ok(());
     }
-    output::print(&format!(
-        "A local cluster of {} nodes in {}",
-        document.nodes.len(),
-        document.dir.display()
-    ));
+    let dir = document.dir.display();
+    output::print(&format!("A local cluster of {} nodes in {dir}", document.nodes.len()));
     output::print(&format!("  durability  {}", document.durability));
     output::print(&format!("  write to    {}", document.write_url));
     for node in &document.nodes {

@@ -103,6 +103,7 @@ struct Target {
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let json = globals.json;
     let aws = &Aws::load(args.region.as_deref()).await?;
     let id = async |text: &str| -> Result<InstanceId> {
         let id = identify(aws, text, aws.region()).await?;
@@ -118,21 +119,21 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         None => Ok(None),
     };
     let (plan, options) = match &args.command {
-        Command::List => return status::list(aws, globals.json).await,
-        Command::Status { id } => return status::status(aws, maybe(id).await?, globals.json).await,
+        Command::List => return status::list(aws, json).await,
+        Command::Status { id } => return status::status(aws, maybe(id).await?, json).await,
         Command::Replica(ReplicaCommand::List { id }) => {
-            return status::replicas(aws, maybe(id).await?, globals.json).await;
+            return status::replicas(aws, maybe(id).await?, json).await;
         }
         Command::Events { id, last } => {
-            return status::events(aws, maybe(id).await?, *last, globals.json).await;
+            return status::events(aws, maybe(id).await?, *last, json).await;
         }
         Command::Metrics { id: text, last } => {
-            return metrics::show(aws, &id(text).await?, *last, globals.json).await;
+            return metrics::show(aws, &id(text).await?, *last, json).await;
         }
         Command::Init(init) => {
-            return observers::init(aws, &id(&init.primary).await?, init, globals.json).await;
+            return observers::init(aws, &id(&init.primary).await?, init, json).await;
         }
-        Command::Policy(policy) => return observers::policy(&globals.client()?, policy, globals.json).await,
+        Command::Policy(policy) => return observers::policy(&globals.client()?, policy, json).await,
         Command::Replica(ReplicaCommand::Create(c)) => {
             (plan::create(aws, id(&c.name).await?, c).await?, &c.options)
         }

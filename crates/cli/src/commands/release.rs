@@ -71,16 +71,12 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         let document = json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit });
         output::print(&document.to_string());
     } else if !args.dry_run {
-        output::print(&format!(
-            "\n{} is released. {}",
-            host.name,
-            match server.map(UnmanagedServer::is_standby) {
-                Some(false) =>
-                    "Its PostgreSQL runs as the primary. Now 'tanist release' on every other host.",
-                Some(true) => "Its PostgreSQL streams.",
-                None => "It had no PostgreSQL.",
-            }
-        ));
+        let state = match server.map(UnmanagedServer::is_standby) {
+            Some(false) => "Its PostgreSQL runs as the primary. Now 'tanist release' on every other host.",
+            Some(true) => "Its PostgreSQL streams.",
+            None => "It had no PostgreSQL.",
+        };
+        output::print(&format!("\n{} is released. {state}", host.name));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -131,9 +131,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 remarks.extend(remark.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?);
             }
             check_level(&now, &wanted)?;
-            let mut taken = put(client, wanted, now.since, *change).await?;
-            taken.remarks.extend(remarks);
-            print_result(&taken, globals.json)?;
+            let mut outcome = put(client, wanted, now.since, *change).await?;
+            outcome.remarks.extend(remarks);
+            print_result(&outcome, globals.json)?;
         }
         Args::Edit { file, change } => {
             let Some(text) = edited(&now, file.as_deref(), globals.yes)? else {
@@ -262,9 +262,9 @@ async fn lines(
             *change
         }
     };
-    let mut taken = put(client, wanted, now.since, change).await?;
-    taken.remarks.extend(warning);
-    print_result(&taken, json)
+    let mut outcome = put(client, wanted, now.since, change).await?;
+    outcome.remarks.extend(warning);
+    print_result(&outcome, json)
 }
 
 fn of_revision(now: &SettingsDocument, revision: u64) -> Result<&Settings> {
@@ -309,27 +309,25 @@ fn history(now: &SettingsDocument) {
     output::print(&output::table(&rows));
 }
 
-fn print_result(taken: &SettingsOutcome, json: bool) -> Result<()> {
+fn print_result(outcome: &SettingsOutcome, json: bool) -> Result<()> {
     if json {
-        output::print(&serde_json::to_string(taken)?);
+        output::print(&serde_json::to_string(outcome)?);
         return Ok(());
     }
-    output::print(&format!("{}.", output::sentence(&taken.said).trim_end_matches('.')));
-    taken.changes.iter().for_each(|line| output::print(&format!("  {line}")));
-    taken.remarks.iter().for_each(|line| output::print(line));
-    for (node, why) in &taken.unasked {
+    output::print(&format!("{}.", output::sentence(&outcome.said).trim_end_matches('.')));
+    outcome.changes.iter().for_each(|line| output::print(&format!("  {line}")));
+    outcome.remarks.iter().for_each(|line| output::print(line));
+    for (node, why) in &outcome.unasked {
         output::print(&format!("{node} could not be asked ({why}). It gets them when it is back."));
     }
-    if !taken.restart.is_empty() {
+    if !outcome.restart.is_empty() {
         output::print("PostgreSQL takes these only when it starts, so they wait for a restart:");
-        output::print(settings::describe_restart(&taken.restart).trim_end());
-        output::print(advice(&taken.restart));
+        output::print(settings::describe_restart(&outcome.restart).trim_end());
+        output::print(advice(&outcome.restart));
     }
-    if !taken.proxy_restart.is_empty() {
-        output::print(&format!(
-            "These take effect when a proxy is restarted: {}",
-            taken.proxy_restart.join(", ")
-        ));
+    if !outcome.proxy_restart.is_empty() {
+        let names = outcome.proxy_restart.join(", ");
+        output::print(&format!("These take effect when a proxy is restarted: {names}"));
         output::print("Run 'systemctl restart tanist' on one host after the other.");
     }
     Ok(())

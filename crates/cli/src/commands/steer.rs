@@ -59,8 +59,8 @@ enum ClusterSource {
 impl ClusterSource {
     fn cluster(self) -> Result<Cluster> {
         let path = match self {
-            ClusterSource::Inline(cluster) => return Ok(*cluster),
-            ClusterSource::File(path) => path,
+            Self::Inline(cluster) => return Ok(*cluster),
+            Self::File(path) => path,
         };
         let why = "it has no [cluster]: 'tanist certs proxy' writes one that does";
         proxy::Config::load(&path)?.cluster.ok_or_else(|| ConfigError::wrong(&path, why).into())
@@ -68,19 +68,18 @@ impl ClusterSource {
 }
 
 impl SteerConfig {
-    fn load(path: &Path) -> Result<SteerConfig, ConfigError> {
+    fn load(path: &Path) -> Result<Self, ConfigError> {
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
         let file = File::open(path).map_err(unreadable)?;
         let text = text_file::read(path).map_err(unreadable)?;
         let wrong = |why: String| ConfigError::wrong(path, why);
-        let config: SteerConfig =
-            toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
+        let config: Self = toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
         let secret = text.contains("password");
         let open = open_to(&file, OTHERS).map_err(unreadable)?;
         if let Some(mode) = open.filter(|_| secret) {
             return Err(wrong(format!("it holds a password, and its mode is {mode}: make it 0600")));
         }
-        let SteerConfig { cluster: _, haproxy, pgbouncer, dns, dns_update } = &config;
+        let Self { cluster: _, haproxy, pgbouncer, dns, dns_update } = &config;
         if haproxy.is_none() && pgbouncer.is_none() && dns.is_none() && dns_update.is_none() {
             return Err(wrong(
                 "it names none of [haproxy], [pgbouncer], [dns] and [dns_update]: there is nobody to tell"
@@ -101,10 +100,8 @@ impl SteerConfig {
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
         let file = File::open(path).map_err(unreadable)?;
         if let Some(mode) = open_to(&file, NOT_OWNER).map_err(unreadable)? {
-            return Err(ConfigError::wrong(
-                path,
-                format!("it is a key, and its mode is {mode}: make it 0600"),
-            ));
+            let why = format!("it is a key, and its mode is {mode}: make it 0600");
+            return Err(ConfigError::wrong(path, why));
         }
         let key = dns::TsigKey::parse(&text_file::read(path).map_err(unreadable)?);
         Ok(Some((update.clone(), key.map_err(|why| ConfigError::wrong(path, why))?)))
@@ -122,25 +119,25 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         None => None,
     };
     let identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key)?;
-    let follower = TopologySubscriber::start(identity.clone(), &cluster.agents);
-    let (tell, scene) = watch::channel(Topology::default());
+    let subscriber = TopologySubscriber::start(identity.clone(), &cluster.agents);
+    let (tell, topology) = watch::channel(Topology::default());
     let drained = IntegrationHandle::board();
     let mut told = drained.subscribe();
+    let handle = |name| IntegrationHandle::new(name, topology.clone(), &drained);
     let mut tasks = JoinSet::new();
     if let Some(haproxy) = config.haproxy {
-        tasks.spawn(haproxy::steer(haproxy, IntegrationHandle::new("haproxy", scene.clone(), &drained)));
+        tasks.spawn(haproxy::steer(haproxy, handle("haproxy")));
     }
     if let Some(pgbouncer) = config.pgbouncer {
-        tasks
-            .spawn(pgbouncer::steer(pgbouncer, IntegrationHandle::new("pgbouncer", scene.clone(), &drained)));
+        tasks.spawn(pgbouncer::steer(pgbouncer, handle("pgbouncer")));
     }
     if let Some((dns, sockets)) = config.dns.zip(sockets) {
-        tasks.spawn(dns::serve(dns, sockets, IntegrationHandle::new("dns", scene.clone(), &drained)));
+        tasks.spawn(dns::serve(dns, sockets, handle("dns")));
     }
     if let Some((to, key)) = name_server {
-        tasks.spawn(dns::update(to, key, IntegrationHandle::new("name server", scene, &drained)));
+        tasks.spawn(dns::update(to, key, handle("name server")));
     }
-    let (mut end, mut routes) = (signal(SignalKind::terminate())?, follower.routes());
+    let (mut end, mut routes) = (signal(SignalKind::terminate())?, subscriber.routes());
     // Counted apart from what is heard: that is news more often than this.
     let mut renewal = interval(CERTIFICATES_EVERY);
     loop {
@@ -150,11 +147,11 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
             changed = routes.changed() => {
                 changed?;
                 let now = to_topology(&routes.borrow_and_update());
-                tell.send_if_modified(|scene| std::mem::replace(scene, now.clone()) != now);
+                tell.send_if_modified(|topology| std::mem::replace(topology, now.clone()) != now);
             }
             changed = told.changed() => {
                 changed?;
-                follower.set_drained(integrations::all_drained(&told.borrow_and_update()));
+                subscriber.set_drained(integrations::all_drained(&told.borrow_and_update()));
             }
             _ = renewal.tick() => drop(identity.refresh()),
         }
@@ -167,7 +164,7 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
 fn to_topology(merged: &MergedRoutes) -> Topology {
     let leader = merged.leader.as_ref();
     let data = merged.members.iter().filter(|m| matches!(m.role, RouteRole::Leader | RouteRole::Standby));
-    let standing = |m: &RouteMember| {
+    let endpoint = |m: &RouteMember| {
         let readable = m.role == RouteRole::Standby && m.streaming && !m.maintenance && !m.unreachable;
         Some(MemberEndpoint { name: m.name.to_string(), postgres: Address::parse(&m.postgres)?, readable })
     };
@@ -177,7 +174,7 @@ fn to_topology(merged: &MergedRoutes) -> Topology {
         leader: leader.and_then(|l| Some((l.name.to_string(), Address::parse(&l.postgres)?))),
         leaving: merged.handing_over,
         is_heard: merged.heard.values().any(|age| *age <= ROUTES_AGE_MAX),
-        servers: data.filter_map(standing).collect(),
+        servers: data.filter_map(endpoint).collect(),
     }
 }
 

@@ -18,18 +18,18 @@ pub struct Clock {
 
 impl Clock {
     /// The system's zone, and now; UTC where the system does not say.
-    pub fn local() -> Clock {
-        Clock { zone: TimeZone::try_system().unwrap_or(TimeZone::UTC), now_ms: now_ms() }
+    pub fn local() -> Self {
+        Self { zone: TimeZone::try_system().unwrap_or(TimeZone::UTC), now_ms: now_ms() }
     }
 
     /// The same zone, now.
-    pub fn tick(&self) -> Clock {
-        Clock { zone: self.zone.clone(), now_ms: now_ms() }
+    pub fn tick(&self) -> Self {
+        Self { zone: self.zone.clone(), now_ms: now_ms() }
     }
 
     #[cfg(test)]
-    pub fn utc(now_ms: u64) -> Clock {
-        Clock { zone: TimeZone::UTC, now_ms }
+    pub fn utc(now_ms: u64) -> Self {
+        Self { zone: TimeZone::UTC, now_ms }
     }
 
     fn print(&self, at_ms: u64, form: &str) -> String {

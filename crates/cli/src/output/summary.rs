@@ -72,10 +72,8 @@ pub fn outlook(s: &Status) -> Option<String> {
 /// Whom commits wait for.
 pub fn sync_rule(s: &Status) -> String {
     if let Some(policy) = &s.rds {
-        return format!(
-            "Over RDS: commits wait for no read replica (loss bound {} s).",
-            policy.loss_bound_ms / 1000
-        );
+        let bound_s = policy.loss_bound_ms / 1000;
+        return format!("Over RDS: commits wait for no read replica (loss bound {bound_s} s).");
     }
     if s.source.is_some() {
         return "No commit waits for this cluster; it takes writes only after 'tanist site promote'.".into();

@@ -82,8 +82,8 @@ pub struct ImportError {
 }
 
 impl From<String> for ImportError {
-    fn from(why: String) -> ImportError {
-        ImportError { why, in_dynamic: false }
+    fn from(why: String) -> Self {
+        Self { why, in_dynamic: false }
     }
 }
 
@@ -102,7 +102,7 @@ pub struct MergedConfig {
 
 impl MergedConfig {
     /// `dynamic` takes the place of `bootstrap.dcs`.
-    pub fn new(mut file: Configuration, mut dynamic: Option<Configuration>) -> MergedConfig {
+    pub fn new(mut file: Configuration, mut dynamic: Option<Configuration>) -> Self {
         file.fold_parameters("postgresql.parameters");
         file.fold_parameters("bootstrap.dcs.postgresql.parameters");
         dynamic.iter_mut().for_each(|dynamic| dynamic.fold_parameters("postgresql.parameters"));
@@ -121,8 +121,7 @@ impl MergedConfig {
         let passwords =
             found.filter(|found| !public.iter().flatten().contains(found)).sorted().dedup().collect();
         let (left_out, notes) = (Vec::new(), Vec::new());
-        let mut it =
-            MergedConfig { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };
+        let mut it = Self { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };
         let mut first = it.take("bootstrap.dcs", |v| v.is_object().then(|| v.clone()));
         match (&dynamic, &first) {
             (Some(_), Some(_)) => it.leave("bootstrap.dcs", "--dynamic takes its place"),
@@ -136,10 +135,8 @@ impl MergedConfig {
         }
         for key in dynamic_only {
             if it.take(&key, |_| Some(())).is_some() {
-                it.leave(
-                    &format!("{key} of this host"),
-                    "Patroni too takes it from the dynamic configuration only",
-                );
+                let why = "Patroni too takes it from the dynamic configuration only";
+                it.leave(&format!("{key} of this host"), why);
             }
         }
         lay_under(&mut it.rest, dynamic.or(first).unwrap_or_default(), &["postgresql", "parameters"]);

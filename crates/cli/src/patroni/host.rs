@@ -29,7 +29,7 @@ pub fn config(document: &mut MergedConfig) -> Result<HostConfig, ImportError> {
         required(document, "postgresql.listen", NO_ADDRESS, |v| hosts_and_port(v, usual.postgres))?;
     let api = document.take("restapi.listen", |v| hosts_and_port(v, usual.api));
     let ports = Ports { postgres, api: api.as_ref().map_or(usual.api, |(_, port)| *port), ..usual };
-    let place = HostLayout {
+    let layout = HostLayout {
         address: address(document, &listen, ports)?,
         dir: "/etc/tanist".into(),
         data_dir: "/var/lib/tanist".into(),
@@ -41,7 +41,7 @@ pub fn config(document: &mut MergedConfig) -> Result<HostConfig, ImportError> {
         zone: String::new(),
         store: None,
     };
-    let mut config = place.config(&scope, &name, Kind::Data).map_err(|e| e.to_string())?;
+    let mut config = layout.config(&scope, &name, Kind::Data).map_err(|e| e.to_string())?;
     if let Some((hosts, port)) = api {
         config.listen.api = hosts.iter().map(|host| host_port(host, port)).join(", ");
     }

@@ -66,10 +66,8 @@ fn method(
         let (left, kept) = words.into_iter().partition(|w| OF_RESTORE.iter().any(|o| w.starts_with(o)));
         replica.pgbackrest = kept;
         for option in left {
-            document.leave(
-                &format!("{key}.command, {option}"),
-                "the newest backup is restored, into an empty folder",
-            );
+            let why = "the newest backup is restored, into an empty folder";
+            document.leave(&format!("{key}.command, {option}"), why);
         }
         return Ok(ReplicaMethod::Pgbackrest);
     }

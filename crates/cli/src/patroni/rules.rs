@@ -54,12 +54,10 @@ pub fn ident(document: &mut MergedConfig) -> Result<Vec<String>, ImportError> {
 }
 
 fn too_many(document: &MergedConfig, key: &str) -> ImportError {
-    document.wrong(
-        key,
-        &format!(
-            "has too many rules: the limit is {LINES_MAX}, including the line that turns the catch-all off"
-        ),
-    )
+    let why = format!(
+        "has too many rules: the limit is {LINES_MAX}, including the line that turns the catch-all off"
+    );
+    document.wrong(key, &why)
 }
 
 /// The usable lines of a list; `None` if it is missing or empty, in which case Patroni leaves the file alone.

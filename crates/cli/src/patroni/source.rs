@@ -20,10 +20,10 @@ pub struct Configuration {
 
 impl Configuration {
     /// Reads a file, or the YAML files of a directory in alphabetical order.
-    pub fn read(path: &Path) -> Result<Configuration, String> {
+    pub fn read(path: &Path) -> Result<Self, String> {
         let text = |path: &Path| text_file::read(path).map_err(|e| format!("could not read it: {e}"));
         if !path.is_dir() {
-            return Configuration::parse(&text(path)?);
+            return Self::parse(&text(path)?);
         }
         let entries = std::fs::read_dir(path).map_err(|e| format!("could not read it: {e}"))?;
         let is_yaml = |path: &std::path::PathBuf| {
@@ -35,7 +35,7 @@ impl Configuration {
             return Err(format!("a directory must contain 1 to {FILES_MAX} files named *.yml or *.yaml"));
         }
         files.sort();
-        let mut all = Configuration::default();
+        let mut all = Self::default();
         for file in files {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let source =
@@ -47,10 +47,10 @@ impl Configuration {
     }
 
     /// Parses the text of one file.
-    pub fn parse(text: &str) -> Result<Configuration, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let source = yaml::parse(text)?;
         let places = source.lines.into_iter().map(|(key, line)| (key, (line, None))).collect();
-        Ok(Configuration { value: source.value, places })
+        Ok(Self { value: source.value, places })
     }
 
     /// Writes the names of the parameters at `path` in lower case. Of two that differ only in case, the later counts.

@@ -92,11 +92,9 @@ fn body(
     // What may be over is not shown as if it were now.
     let current_lines = usize::from(compaction < 2) + 1;
     if state.is_stale() {
-        lines
-            .iter_mut()
-            .skip(current_lines)
-            .flat_map(|line| &mut line.spans)
-            .for_each(|span| span.style = FAINT);
+        for span in lines.iter_mut().skip(current_lines).flat_map(|line| &mut line.spans) {
+            span.style = FAINT;
+        }
     }
     Some(lines)
 }

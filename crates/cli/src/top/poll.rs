@@ -42,8 +42,8 @@ pub struct Poller {
 
 impl Poller {
     /// Nothing is known yet.
-    pub fn new(client: Client) -> Poller {
-        Poller { client, members: Vec::new(), revision: 0 }
+    pub fn new(client: Client) -> Self {
+        Self { client, members: Vec::new(), revision: 0 }
     }
 
     /// Rounds without end, until nobody takes them.
@@ -71,11 +71,8 @@ impl Poller {
         };
         self.learn(known);
         let drill = self.client.call(endpoints::show_drill());
-        let (events, vitals, drill) = tokio::join!(
-            self.client.history_since(self.revision),
-            measure(&self.client, &self.members),
-            drill
-        );
+        let events = self.client.history_since(self.revision);
+        let (events, vitals, drill) = tokio::join!(events, measure(&self.client, &self.members), drill);
         let events = events.unwrap_or_default();
         self.revision = events.last().map_or(self.revision, |e| e.revision);
         PollResult { status, events, vitals, drill: drill.unwrap_or_default() }

@@ -84,7 +84,7 @@ pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Puts news into the scene.
+/// Puts news into the state.
 fn take(state: &mut TopState, round: PollResult) {
     state.clock = state.clock.tick();
     match round.status {

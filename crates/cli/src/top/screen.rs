@@ -66,7 +66,7 @@ pub fn is_plain() -> bool {
 }
 
 impl Screen {
-    pub fn take() -> io::Result<Screen> {
+    pub fn take() -> io::Result<Self> {
         let before = std::panic::take_hook();
         // A message on the other screen would vanish with it.
         std::panic::set_hook(Box::new(move |why| {
@@ -75,7 +75,7 @@ impl Screen {
         }));
         terminal::enable_raw_mode()?;
         TAKEN.store(true, Ordering::Relaxed);
-        let screen = Screen { shown: None, colour: wants_colour() };
+        let screen = Self { shown: None, colour: wants_colour() };
         send(TAKE.as_bytes())?;
         Ok(screen)
     }

@@ -39,8 +39,8 @@ pub struct TopState {
 
 impl TopState {
     /// Nothing is known yet.
-    pub fn new(clock: Clock, plain: bool) -> TopState {
-        TopState {
+    pub fn new(clock: Clock, plain: bool) -> Self {
+        Self {
             updated_ms: clock.now_ms,
             clock,
             status: None,

@@ -23,37 +23,30 @@ fn outgrown(m: &MemberFacts<'_>) -> Option<Finding> {
     // Before PostgreSQL 13 nothing could bound it.
     let keep = m.setting(KEEP).map_or(Some(-1), |s| s.running.parse::<i64>().ok())?;
     let now = m.server.wal_bytes;
+    let (name, room) = (m.name, bytes(free));
     let most = u64::try_from(keep).ok().map(|keep| (keep * MB).saturating_add(interval));
     let (level, what) = match most {
         _ if free < interval.saturating_sub(now) => (
             Severity::Danger,
-            format!(
-                "{} has {} free, and WAL takes up to {} between checkpoints",
-                m.name,
-                bytes(free),
-                bytes(interval)
-            ),
+            format!("{name} has {room} free, and WAL takes up to {} between checkpoints", bytes(interval)),
         ),
         // Nothing mends it, so it must not keep the doctor from ever being content.
         None if m.setting(KEEP).is_none() => (
             Severity::Remark,
             format!(
-                "before PostgreSQL 13 nothing bounds the WAL that {} keeps for a member that is away",
-                m.name
+                "before PostgreSQL 13 nothing bounds the WAL that {name} keeps for a member that is away"
             ),
         ),
         None => (
             Severity::Harm,
-            format!("nothing bounds the WAL that {} keeps for a member that is away ({KEEP} = -1)", m.name),
+            format!("nothing bounds the WAL that {name} keeps for a member that is away ({KEEP} = -1)"),
         ),
         Some(most) if most.saturating_sub(now) > free => (
             Severity::Harm,
             format!(
-                "{} may keep {} of WAL for a member that is away, has {} now, and {} are free",
-                m.name,
+                "{name} may keep {} of WAL for a member that is away, has {} now, and {room} are free",
                 bytes(most),
-                bytes(now),
-                bytes(free)
+                bytes(now)
             ),
         ),
         Some(_) => return None,
@@ -64,13 +57,8 @@ fn outgrown(m: &MemberFacts<'_>) -> Option<Finding> {
         }
         None => "make room there, and take out a member that stays away: 'tanist member remove'".to_string(),
     };
-    let found = Finding::new(
-        "TAN0763",
-        level,
-        what,
-        format!("While another member is away, the disk of {} fills and its server stops.", m.name),
-        fix,
-    );
+    let then = format!("While another member is away, the disk of {name} fills and its server stops.");
+    let found = Finding::new("TAN0763", level, what, then, fix);
     let fits = ((free + now) / 2).saturating_sub(interval) / MB;
     let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Severity::Danger;
     Some(if can { found.run(m.name, m.set(&format!("SET {KEEP} = '{fits}MB'"))) } else { found })

@@ -1,11 +1,12 @@
 //! What keeps a server from starting again, though it runs now.
 
+use crate::facts::MemberFacts;
 use crate::{ClusterFacts, Finding};
 
 /// Lines that PostgreSQL refuses.
 pub fn errors(facts: &ClusterFacts) -> Vec<Finding> {
     let each = facts.members().flat_map(|m| m.server.file_errors.iter().map(move |e| (m, e)));
-    let finding = |(m, e): (crate::facts::MemberFacts<'_>, &api::diagnostics::ConfigFileError)| {
+    let finding = |(m, e): (MemberFacts<'_>, &api::diagnostics::ConfigFileError)| {
         let file = api::diagnostics::shell_word(&e.file);
         let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
         Finding::danger(
@@ -23,7 +24,7 @@ pub fn errors(facts: &ClusterFacts) -> Vec<Finding> {
 pub fn libraries(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "shared_preload_libraries";
     let each = facts.members().flat_map(|m| m.server.missing_libraries.iter().map(move |l| (m, l)));
-    let finding = |(m, library): (crate::facts::MemberFacts<'_>, &String)| {
+    let finding = |(m, library): (MemberFacts<'_>, &String)| {
         let found = Finding::danger(
             "TAN0756",
             format!("{} has no library '{library}', which its {NAME} names", m.name),

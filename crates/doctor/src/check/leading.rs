@@ -1,12 +1,12 @@
 //! Settings that matter once a member leads, and that nobody misses before.
 
+use crate::facts::MemberFacts;
 use crate::{ClusterFacts, Finding};
 
 /// Settings without which a crash or a rewind leaves a damaged database.
 pub fn whole(facts: &ClusterFacts) -> Vec<Finding> {
-    let off =
-        |m: &crate::facts::MemberFacts<'_>, name: &str| m.setting(name).is_some_and(|s| s.running == "off");
-    let finding = |m: crate::facts::MemberFacts<'_>| {
+    let off = |m: &MemberFacts<'_>, name: &str| m.setting(name).is_some_and(|s| s.running == "off");
+    let finding = |m: MemberFacts<'_>| {
         let mut names: Vec<&str> = ["fsync", "full_page_writes"].into_iter().filter(|n| off(&m, n)).collect();
         if off(&m, "wal_log_hints") && off(&m, "data_checksums") {
             names.push("wal_log_hints");
@@ -27,7 +27,7 @@ pub fn whole(facts: &ClusterFacts) -> Vec<Finding> {
 pub fn read_only(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "default_transaction_read_only";
     let is_on = |value: String| matches!(value.as_str(), "on" | "t" | "true" | "y" | "yes" | "1");
-    let finding = |m: crate::facts::MemberFacts<'_>| {
+    let finding = |m: MemberFacts<'_>| {
         let file = m.setting(NAME).map_or("", |s| &s.file);
         let found = Finding::danger(
             "TAN0781",
@@ -46,9 +46,9 @@ pub fn read_only(facts: &ClusterFacts) -> Vec<Finding> {
 /// Logical decoding that works here and would not there.
 pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
     const NAME: &str = "wal_level";
-    let logical = |m: &crate::facts::MemberFacts<'_>| m.next(NAME).is_some_and(|v| v == "logical");
+    let logical = |m: &MemberFacts<'_>| m.next(NAME).is_some_and(|v| v == "logical");
     let Some(leader) = facts.leader().filter(logical) else { return Vec::new() };
-    let finding = |m: crate::facts::MemberFacts<'_>| {
+    let finding = |m: MemberFacts<'_>| {
         Finding::harm(
             "TAN0783",
             format!("{} has wal_level = logical and {} has not", leader.name, m.name),

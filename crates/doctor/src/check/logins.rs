@@ -25,18 +25,16 @@ pub fn logins(facts: &ClusterFacts) -> Vec<Finding> {
 
 fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) -> Vec<Finding> {
     let of_role = || tried.iter().filter(|(_, l)| l.role == role);
+    let rejected = || of_role().filter(|(_, l)| l.wrong_password);
     let file = format!("{}.pass", role.trim_start_matches("tanist_"));
     // What one member alone has tried does not tell whose password is the wrong one.
     if of_role().all(|(from, _)| Some(from) == of_role().next().map(|(first, _)| first)) {
-        return of_role()
-            .filter(|(_, l)| l.wrong_password)
-            .filter_map(|(from, l)| refused(from, l))
-            .collect();
+        return rejected().filter_map(|(from, l)| refused(from, l)).collect();
     }
     if of_role().all(|(_, l)| l.wrong_password) {
         return changed(facts, role, &file);
     }
-    let mut wrong: Vec<&str> = of_role().filter(|(_, l)| l.wrong_password).map(|(from, _)| *from).collect();
+    let mut wrong: Vec<&str> = rejected().map(|(from, _)| *from).collect();
     wrong.dedup();
     let right: Vec<&str> = of_role().filter(|(_, l)| l.refused.is_none()).map(|(from, _)| *from).collect();
     let finding = |from: &&str| {

@@ -45,9 +45,9 @@ fn are(all: &[&str]) -> String {
 
 /// A store that needs everybody who is left.
 pub fn voters(facts: &ClusterFacts) -> Vec<Finding> {
-    let seats = || facts.status.members.iter().filter(|m| m.votes());
-    let away: Vec<&str> = seats().filter(|m| m.state == "unreachable").map(|m| m.name.as_str()).collect();
-    let (all, heard) = (seats().count(), seats().count() - away.len());
+    let voting = || facts.status.members.iter().filter(|m| m.votes());
+    let away: Vec<&str> = voting().filter(|m| m.state == "unreachable").map(|m| m.name.as_str()).collect();
+    let (all, heard) = (voting().count(), voting().count() - away.len());
     if facts.status.problems.iter().any(|p| p.code == "TAN0649") {
         return Vec::new(); // it is too late to warn of that
     }

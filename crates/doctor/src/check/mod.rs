@@ -40,16 +40,16 @@ impl Prerequisite {
     /// Why the check can't be done; `None`: it can.
     pub fn missing(self, facts: &ClusterFacts) -> Option<String> {
         match self {
-            Prerequisite::Logins if facts.status.source.is_some() => {
+            Self::Logins if facts.status.source.is_some() => {
                 Some("a standby cluster's roles have the source's passwords until it is promoted".to_string())
             }
-            Prerequisite::Hosts | Prerequisite::Logins if facts.hosts.is_empty() => {
+            Self::Hosts | Self::Logins if facts.hosts.is_empty() => {
                 Some("no member could be examined".to_string())
             }
-            Prerequisite::Leader if facts.leader().is_none() => {
+            Self::Leader if facts.leader().is_none() => {
                 Some("there is no answer of the leader's server".to_string())
             }
-            Prerequisite::Status | Prerequisite::Hosts | Prerequisite::Logins | Prerequisite::Leader => None,
+            Self::Status | Self::Hosts | Self::Logins | Self::Leader => None,
         }
     }
 }

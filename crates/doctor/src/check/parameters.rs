@@ -108,18 +108,12 @@ pub fn pending(facts: &ClusterFacts) -> Vec<Finding> {
         let waiting = m.server.settings.iter().filter(|(name, s)| s.pending && !told(&m, name));
         let waiting: Vec<&str> = waiting.map(|(name, _)| name.as_str()).collect();
         (!waiting.is_empty()).then(|| {
+            let (name, settings) = (m.name, names(&waiting));
             Finding::remark(
                 "TAN0777",
-                format!(
-                    "the server of {} takes changes of {} at its next start only",
-                    m.name,
-                    names(&waiting)
-                ),
+                format!("the server of {name} takes changes of {settings} at its next start only"),
                 "The change comes with the next failover, when nobody expects one.",
-                format!(
-                    "restart 'tanist run' on {}, a standby first and the leader after a switchover",
-                    m.name
-                ),
+                format!("restart 'tanist run' on {name}, a standby first and the leader after a switchover"),
             )
         })
     };

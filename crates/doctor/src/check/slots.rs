@@ -62,14 +62,10 @@ pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
         !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name) || !original(s))
     };
     let finding = |(m, s): (MemberFacts<'_>, &SlotDiagnostics)| {
+        let kept = bytes(s.retained_bytes);
         Finding::harm(
             "TAN0758",
-            format!(
-                "nobody reads from slot {} on {}, and it keeps {} of WAL",
-                s.name,
-                m.name,
-                bytes(s.retained_bytes)
-            ),
+            format!("nobody reads from slot {} on {}, and it keeps {kept} of WAL", s.name, m.name),
             format!("It grows until max_slot_wal_keep_size or the disk of {} ends it.", m.name),
             "start its reader, or drop it if there is none any more",
         )

@@ -37,13 +37,10 @@ pub fn prepared(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |p: &PreparedTransaction| {
         let gid = literal(&p.gid);
+        let age = span(p.age_ms);
         Finding::harm(
             "TAN0762",
-            format!(
-                "transaction {gid} in database {} was prepared {} ago and not ended",
-                p.database,
-                span(p.age_ms)
-            ),
+            format!("transaction {gid} in database {} was prepared {age} ago and not ended", p.database),
             "Its locks outlive every failover, and vacuum cleans up nothing that is younger.",
             "have its coordinator end it; if that is gone, roll it back, or commit it with COMMIT PREPARED",
         )

@@ -42,8 +42,8 @@ impl ConnectionPool {
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn to(url: &str, most: usize, sql: &'static [&'static str]) -> Result<ConnectionPool, String> {
-        Ok(ConnectionPool {
+    pub fn to(url: &str, most: usize, sql: &'static [&'static str]) -> Result<Self, String> {
+        Ok(Self {
             server: ConnectTarget::new(url)?,
             sql,
             idle: Mutex::default(),

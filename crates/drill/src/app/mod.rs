@@ -69,13 +69,13 @@ impl App {
     ///
     /// # Errors
     /// `AppError`; the table stays where it was made.
-    pub async fn open(url: &str, listen: &str, connections: usize) -> Result<App, AppError> {
+    pub async fn open(url: &str, listen: &str, connections: usize) -> Result<Self, AppError> {
         let records = RecordStore::at(url, connections).map_err(AppError::Url)?;
         let unheard =
             |e: std::io::Error| AppError::Listen { address: listen.to_string(), why: e.to_string() };
         let listener = TcpListener::bind(listen).await.map_err(unheard)?;
         records.prepare().await?;
-        Ok(App { listener, records: Arc::new(records) })
+        Ok(Self { listener, records: Arc::new(records) })
     }
 
     /// Where it listens.

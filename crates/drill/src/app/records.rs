@@ -52,28 +52,26 @@ impl RecordError {
     /// Under which `errors/` explains it.
     pub fn code(&self) -> &'static str {
         match self {
-            RecordError::Late(_) => "TAN0023",
-            RecordError::Sql(_) => "TAN0024",
+            Self::Late(_) => "TAN0023",
+            Self::Sql(_) => "TAN0024",
         }
     }
 
     /// What happened.
     pub fn what(&self) -> String {
         match self {
-            RecordError::Late(why) => {
+            Self::Late(why) => {
                 format!("the database did not do it within {} s: {why}", WAIT_LIMIT.as_secs())
             }
-            RecordError::Sql(why) => format!("PostgreSQL refused: {why}"),
+            Self::Sql(why) => format!("PostgreSQL refused: {why}"),
         }
     }
 
     /// What to do.
     pub fn advice(&self) -> &'static str {
         match self {
-            RecordError::Late(_) => {
-                "Look with 'tanist status'; a write may be sent again under its Idempotency-Key"
-            }
-            RecordError::Sql(_) => "Look at the user's rights and at PostgreSQL's log",
+            Self::Late(_) => "Look with 'tanist status'; a write may be sent again under its Idempotency-Key",
+            Self::Sql(_) => "Look at the user's rights and at PostgreSQL's log",
         }
     }
 }
@@ -88,8 +86,8 @@ impl RecordStore {
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn at(url: &str, connections: usize) -> Result<RecordStore, String> {
-        Ok(RecordStore { connections: ConnectionPool::to(url, connections, SQL)? })
+    pub fn at(url: &str, connections: usize) -> Result<Self, String> {
+        Ok(Self { connections: ConnectionPool::to(url, connections, SQL)? })
     }
 
     /// Makes the table where there is none.

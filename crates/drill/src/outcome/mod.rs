@@ -124,8 +124,8 @@ pub struct SkippedStep {
 
 impl SkippedStep {
     /// A step, and why it is left out.
-    pub fn new(step: &Step, why: &str) -> SkippedStep {
-        SkippedStep { name: step.title(), why: why.to_string() }
+    pub fn new(step: &Step, why: &str) -> Self {
+        Self { name: step.title(), why: why.to_string() }
     }
 }
 

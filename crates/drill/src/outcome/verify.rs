@@ -68,15 +68,15 @@ pub async fn read_back(
     let mut all = Vec::new();
     for member in status.members.iter().filter(|m| !m.role.ends_with("witness")) {
         let (url, began) = (cluster.server_of(member), Instant::now());
-        let held = loop {
+        let findings = loop {
             let late = began.elapsed() > CATCH_UP_LIMIT;
             match rows(&url, ask).await.map(|rows| compare(&history, &rows)) {
-                Ok(held) if held.lost == 0 || late => break held,
+                Ok(findings) if findings.lost == 0 || late => break findings,
                 Err(why) if late => break MemberFindings { unread: Some(why), ..MemberFindings::default() },
                 Ok(_) | Err(_) => tokio::time::sleep(LOOK).await,
             }
         };
-        all.push(MemberFindings { member: member.name.clone(), ..held });
+        all.push(MemberFindings { member: member.name.clone(), ..findings });
     }
     all
 }

@@ -77,10 +77,10 @@ fn leaders(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
     let mut out = label(top + height / 2.0 + 4.0, "leads");
     let names: Vec<&str> = o.terms.iter().filter_map(|l| l.leader.as_deref()).sorted().dedup().collect();
     let ends = o.terms.iter().skip(1).map(|l| l.at_ms).chain([o.took_ms]);
-    for (i, (look, end)) in o.terms.iter().zip(ends).enumerate() {
-        let Some(leader) = &look.leader else { continue };
+    for (i, (sample, end)) in o.terms.iter().zip(ends).enumerate() {
+        let Some(leader) = &sample.leader else { continue };
         // The first look came a moment after the load began.
-        let (from, to) = (x(if i == 0 { 0.0 } else { number(look.at_ms) }), x(number(end)));
+        let (from, to) = (x(if i == 0 { 0.0 } else { number(sample.at_ms) }), x(number(end)));
         let shade = names.iter().position(|n| n == leader).unwrap_or(0) % 4;
         let wide = (to - from - 1.0).max(0.5);
         let _ = write!(
@@ -88,21 +88,17 @@ fn leaders(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
             "<rect class=\"leader s{shade}\" x=\"{from:.1}\" y=\"{top}\" width=\"{wide:.1}\" height=\"{height}\" rx=\"3\">\
              <title>{} leads term {}</title></rect>",
             escape(leader),
-            look.term
+            sample.term
         );
         let text = match wide {
             wide if wide > 84.0 => {
-                format!("{} <tspan class=\"soft\">term {}</tspan>", escape(leader), look.term)
+                format!("{} <tspan class=\"soft\">term {}</tspan>", escape(leader), sample.term)
             }
             wide if wide > 20.0 => escape(leader),
             _ => continue,
         };
-        let _ = writeln!(
-            out,
-            "<text class=\"name\" x=\"{:.1}\" y=\"{:.1}\">{text}</text>",
-            from + 7.0,
-            top + 17.5
-        );
+        let (left, y) = (from + 7.0, top + 17.5);
+        let _ = writeln!(out, "<text class=\"name\" x=\"{left:.1}\" y=\"{y:.1}\">{text}</text>");
     }
     out
 }
@@ -111,10 +107,10 @@ fn leaders(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
 fn writable(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
     let (top, height) = WRITABLE;
     let mut out = label(top + height + 1.0, "writes");
+    let width = RIGHT - LEFT;
     let _ = write!(
         out,
-        "<rect class=\"open\" x=\"{LEFT}\" y=\"{top}\" width=\"{:.1}\" height=\"{height}\"/>",
-        RIGHT - LEFT
+        "<rect class=\"open\" x=\"{LEFT}\" y=\"{top}\" width=\"{width:.1}\" height=\"{height}\"/>"
     );
     let worst = o.steps.iter().filter(|s| s.gap_ms >= GAP_MS).map(|s| (s.gap_at_ms, s.gap_at_ms + s.gap_ms));
     for (begin, end) in worst.chain(o.away.iter().copied()) {
@@ -135,11 +131,8 @@ fn writable(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
 /// The next round number above.
 fn round_up(value: f64) -> f64 {
     let unit = 10_f64.powf(value.max(1.0).log10().floor());
-    [1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0]
-        .iter()
-        .map(|n| n * unit)
-        .find(|n| *n >= value)
-        .unwrap_or(value)
+    let factors = [1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0];
+    factors.iter().map(|n| n * unit).find(|n| *n >= value).unwrap_or(value)
 }
 
 fn grid(y: f64, text: &str) -> String {
@@ -205,17 +198,12 @@ fn latencies(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     );
     let mut tens = low;
     while tens <= high {
-        out += &grid(
-            y(10_f64.powf(tens)),
-            &span(10_f64.powf(tens)).replace(".00", "").replace(".0 ", " ").replace("0.10", "0.1"),
-        );
+        let ms = 10_f64.powf(tens);
+        out += &grid(y(ms), &span(ms).replace(".00", "").replace(".0 ", " ").replace("0.10", "0.1"));
         tens += 1.0;
     }
-    out + &format!(
-        "<path class=\"p99\" d=\"{}\"/><path class=\"p50\" d=\"{}\"/>\n",
-        line(&|l| l.p99_ms),
-        line(&|l| l.p50_ms)
-    )
+    let (p99, p50) = (line(&|l| l.p99_ms), line(&|l| l.p50_ms));
+    out + &format!("<path class=\"p99\" d=\"{p99}\"/><path class=\"p50\" d=\"{p50}\"/>\n")
 }
 
 fn errors(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
@@ -230,10 +218,10 @@ fn errors(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     for (i, slice) in all.iter().enumerate().filter(|(_, s)| s.errors > 0) {
         let tall = height * number(slice.errors) / number(most);
         let at = x(middle(all, i, total)) - 1.5;
+        let y = top + height - tall;
         let _ = write!(
             out,
-            "<rect class=\"error\" x=\"{at:.1}\" y=\"{:.1}\" width=\"3\" height=\"{tall:.1}\"/>",
-            top + height - tall
+            "<rect class=\"error\" x=\"{at:.1}\" y=\"{y:.1}\" width=\"3\" height=\"{tall:.1}\"/>"
         );
     }
     out

@@ -34,11 +34,11 @@ impl HttpEndpoint {
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn new(url: &str) -> Result<HttpEndpoint, String> {
+    pub fn new(url: &str) -> Result<Self, String> {
         let host = url.strip_prefix("http://").map(|h| h.trim_end_matches('/')).unwrap_or_default();
         let host = host.strip_suffix("/api").unwrap_or(host);
         host_config::check_address(host).map_err(|why| format!("'{url}' is no http://host:port: {why}"))?;
-        Ok(HttpEndpoint { host: host.to_string() })
+        Ok(Self { host: host.to_string() })
     }
 
     /// Connects; `None` if nobody listens.

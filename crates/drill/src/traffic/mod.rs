@@ -24,11 +24,14 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// Longest that a client which waits for its turn takes to see that the load is over.
 const STOP_SEEN: Duration = Duration::from_millis(500);
 
+/// One client's requests, in the order in which they ended.
+type RequestLog = Arc<Mutex<Vec<RequestRecord>>>;
+
 /// Clients at work.
 pub struct TrafficLoad {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
-    books: Vec<Arc<Mutex<Vec<RequestRecord>>>>,
+    logs: Vec<RequestLog>,
     tasks: Vec<JoinHandle<()>>,
     /// When they began, from which everything counts.
     pub began: Instant,
@@ -37,14 +40,14 @@ pub struct TrafficLoad {
 }
 
 impl TrafficLoad {
-    pub fn start(transport: &Transport, traffic: &Traffic) -> TrafficLoad {
+    pub fn start(transport: &Transport, traffic: &Traffic) -> Self {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
+        let (began, mut logs, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
         let every =
             if traffic.rate == 0 { 0.0 } else { f64::from(traffic.clients) / f64::from(traffic.rate) };
         for number in 0..traffic.clients {
-            let book = Arc::new(Mutex::new(Vec::new()));
-            books.push(book.clone());
+            let log = Arc::new(Mutex::new(Vec::new()));
+            logs.push(log.clone());
             let late = traffic.ramp_s * f64::from(number) / f64::from(traffic.clients);
             let requester = Requester {
                 number,
@@ -55,13 +58,13 @@ impl TrafficLoad {
                 read_share: traffic.read_share,
                 stop: stop.clone(),
                 answered: answered.clone(),
-                book,
+                log,
                 began,
             };
             tasks.push(tokio::spawn(requester.run()));
         }
         let whole = began + Duration::from_secs_f64(traffic.ramp_s + every);
-        TrafficLoad { stop, answered, books, tasks, began, whole }
+        Self { stop, answered, logs, tasks, began, whole }
     }
 
     /// Requests that were answered so far.
@@ -71,11 +74,11 @@ impl TrafficLoad {
 
     /// The longest time without an acknowledged write since a moment, until now.
     pub fn gap_since(&self, from: Duration) -> Duration {
-        let recent = |b: &Arc<Mutex<Vec<RequestRecord>>>| {
-            let book = b.lock().unwrap_or_else(PoisonError::into_inner);
-            book.iter().rev().take_while(|r| r.ended >= from).copied().collect::<Vec<_>>()
+        let recent = |b: &RequestLog| {
+            let log = b.lock().unwrap_or_else(PoisonError::into_inner);
+            log.iter().rev().take_while(|r| r.ended >= from).copied().collect::<Vec<_>>()
         };
-        let recent: Vec<RequestRecord> = self.books.iter().flat_map(recent).collect();
+        let recent: Vec<RequestRecord> = self.logs.iter().flat_map(recent).collect();
         gap::longest(&writes(&recent), from, self.began.elapsed())
     }
 
@@ -83,12 +86,11 @@ impl TrafficLoad {
     pub async fn finish(self) -> Vec<RequestRecord> {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
-            // One that hangs is left: what it wrote is in its book, or was never answered.
+            // One that hangs is left: what it wrote is in its log, or was never answered.
             let _ = tokio::time::timeout(REQUEST_LIMIT, task).await;
         }
-        let copy =
-            |b: &Arc<Mutex<Vec<RequestRecord>>>| b.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut all: Vec<RequestRecord> = self.books.iter().flat_map(copy).collect();
+        let copy = |b: &RequestLog| b.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all: Vec<RequestRecord> = self.logs.iter().flat_map(copy).collect();
         all.sort_by_key(|r| r.ended);
         all
     }
@@ -113,7 +115,7 @@ struct Requester {
     read_share: f64,
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
-    book: Arc<Mutex<Vec<RequestRecord>>>,
+    log: RequestLog,
     began: Instant,
 }
 
@@ -162,7 +164,7 @@ impl Requester {
     fn note(&self, kind: RequestKind, sent: Duration, fate: CommitOutcome, code: [u8; 5]) {
         let ended = self.began.elapsed();
         let request = RequestRecord { client: self.number, kind, sent, ended, fate, code };
-        self.book.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).push(request);
         if fate == CommitOutcome::Acknowledged {
             self.answered.fetch_add(1, Ordering::Relaxed);
         }

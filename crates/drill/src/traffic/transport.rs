@@ -48,9 +48,9 @@ impl Transport {
     ///
     /// # Errors
     /// What is wrong with a URL.
-    pub fn to(cluster: &TargetCluster, name: String) -> Result<Transport, String> {
+    pub fn to(cluster: &TargetCluster, name: String) -> Result<Self, String> {
         let endpoint = cluster.http.as_deref().map(HttpEndpoint::new).transpose()?;
-        Ok(Transport {
+        Ok(Self {
             writer: ConnectTarget::new(&cluster.write_url)?,
             reader: ConnectTarget::new(&cluster.read_url)?,
             name,
@@ -142,11 +142,7 @@ impl Transport {
     /// whoever comes.
     pub async fn enter(&self, reads: bool) -> Option<TransportConnection> {
         if let Some(endpoint) = &self.endpoint {
-            return timeout(LET_IN_LIMIT, endpoint.connect())
-                .await
-                .ok()
-                .flatten()
-                .map(TransportConnection::Http);
+            return timeout(LET_IN_LIMIT, endpoint.connect()).await.ok()?.map(TransportConnection::Http);
         }
         let (server, began) = (if reads { &self.reader } else { &self.writer }, Instant::now());
         loop {

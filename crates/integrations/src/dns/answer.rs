@@ -18,7 +18,7 @@ const DATAGRAM_MAX: u16 = 1232;
 /// Largest answer to who does not say what fits (RFC 1035, 4.2.1).
 const DATAGRAM_OLD: u16 = 512;
 
-/// The answer to `query_zone`, or nothing to what is no question. `turn` grows with every
+/// The answer to `asked`, or nothing to what is no question. `turn` grows with every
 /// question, and says which of several servers stands first.
 pub fn reply(zone: &Zone, asked: &[u8], over_udp: bool, turn: usize) -> Option<Vec<u8>> {
     let Ok(message) = Message::from_vec(asked) else { return encode(&garbled(asked)?, DATAGRAM_OLD) };

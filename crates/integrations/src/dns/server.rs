@@ -45,14 +45,14 @@ pub struct DnsSockets(Vec<(UdpSocket, TcpListener)>);
 impl DnsSockets {
     /// # Errors
     /// The first address that can't be had.
-    pub async fn bind(dns: &Dns) -> Result<DnsSockets, BindError> {
+    pub async fn bind(dns: &Dns) -> Result<Self, BindError> {
         let mut all = Vec::new();
         for At(at) in &dns.listen {
             let unbound = |why| BindError { at: *at, why };
             let udp = UdpSocket::bind(at).await.map_err(unbound)?;
             all.push((udp, TcpListener::bind(at).await.map_err(unbound)?));
         }
-        Ok(DnsSockets(all))
+        Ok(Self(all))
     }
 }
 

@@ -79,7 +79,7 @@ impl TsigKey {
     ///
     /// # Errors
     /// What is wrong with it, without a word of the secret.
-    pub fn parse(text: &str) -> Result<TsigKey, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         use base64::Engine;
         let is_end = |c: char| c.is_whitespace() || "\"{};".contains(c);
         let words: Vec<&str> = text.split(is_end).filter(|word| !word.is_empty()).collect();
@@ -101,19 +101,19 @@ impl TsigKey {
         let secret = base64::engine::general_purpose::STANDARD.decode(after("secret")?);
         let secret = secret.map_err(|_| "its secret is no base64".to_string())?;
         // Five minutes apart, as BIND has it.
-        TSigner::new(secret, algorithm, name, 300).map(TsigKey).map_err(|e| e.to_string())
+        TSigner::new(secret, algorithm, name, 300).map(Self).map_err(|e| e.to_string())
     }
 }
 
 type RecordsByName = BTreeMap<Name, Vec<RData>>;
 
 /// Tells the server until nobody says any more who leads.
-pub async fn update(to: DnsUpdate, key: TsigKey, mut steered: IntegrationHandle) {
-    let book = hosts::keep(steered.topology.clone());
+pub async fn update(to: DnsUpdate, key: TsigKey, mut handle: IntegrationHandle) {
+    let book = hosts::keep(handle.topology.clone());
     let (mut hosts, dns) = (book.subscribe(), to.names());
     let (mut told, mut assured) = (RecordsByName::new(), Instant::now());
     loop {
-        let topology = steered.latest_without_draining();
+        let topology = handle.latest_without_draining();
         let zone = Zone::of(&dns, &topology, &hosts.borrow_and_update(), 0);
         if assured.elapsed() >= ASSURE {
             told.values_mut().for_each(Vec::clear);
@@ -124,7 +124,7 @@ pub async fn update(to: DnsUpdate, key: TsigKey, mut steered: IntegrationHandle)
         // What a host's name means is not known yet, or not any more.
         now.retain(|_, data| !data.is_empty());
         // A leader that leaves, or another one, is not kept waiting by a server that does not answer.
-        let mut news = steered.topology.clone();
+        let mut news = handle.topology.clone();
         let telling = async {
             tokio::select! {
                 done = update_with_retry(&to, &key, (&told, &now)) => done,
@@ -143,7 +143,7 @@ pub async fn update(to: DnsUpdate, key: TsigKey, mut steered: IntegrationHandle)
             }
         }
         tokio::select! {
-            changed = steered.topology.changed() => if changed.is_err() { return },
+            changed = handle.topology.changed() => if changed.is_err() { return },
             _ = hosts.changed() => {}
             () = sleep_until(assured + ASSURE) => {}
         }

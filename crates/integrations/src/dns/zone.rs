@@ -50,8 +50,8 @@ pub struct Zone {
 
 impl Zone {
     /// The zone as it follows from the topology; `serial` must grow whenever it changes.
-    pub fn of(dns: &Dns, topology: &Topology, hosts: &ResolvedHosts, serial: u32) -> Zone {
-        let mut zone = Zone {
+    pub fn of(dns: &Dns, topology: &Topology, hosts: &ResolvedHosts, serial: u32) -> Self {
+        let mut zone = Self {
             apex: dns.zone.0.clone(),
             ttl: dns.ttl_s,
             names: BTreeMap::new(),

@@ -32,18 +32,18 @@ pub struct Backend {
 }
 
 /// Tells it whenever somebody else leads, until nobody says any more who does.
-pub async fn steer(haproxy: Backend, mut steered: IntegrationHandle) {
+pub async fn steer(haproxy: Backend, mut handle: IntegrationHandle) {
     let mut told = None;
     loop {
-        let topology = steered.latest_without_draining();
+        let topology = handle.latest_without_draining();
         // That nobody leads, or that we hear nobody, it finds out by itself: it may hear more than we do.
         if let Some((leader, _)) = &topology.leader
             && told.as_ref() != Some(leader)
-            && update_with_retry(&haproxy, &topology, leader, &steered).await
+            && update_with_retry(&haproxy, &topology, leader, &handle).await
         {
             told = Some(leader.clone());
         }
-        if steered.topology.changed().await.is_err() {
+        if handle.topology.changed().await.is_err() {
             return;
         }
     }
@@ -55,7 +55,7 @@ async fn update_with_retry(
     haproxy: &Backend,
     topology: &Topology,
     leader: &str,
-    steered: &IntegrationHandle,
+    handle: &IntegrationHandle,
 ) -> bool {
     let servers: Vec<&str> = topology.servers.iter().map(|s| s.name.as_str()).collect();
     let commands = commands(&haproxy.section, &servers, leader);
@@ -71,7 +71,7 @@ async fn update_with_retry(
             }
             Err(why) => tracing::debug!(%why, "HAProxy is not reached"),
         }
-        if steered.topology.has_changed().unwrap_or(true) {
+        if handle.topology.has_changed().unwrap_or(true) {
             return false;
         }
         sleep(AGAIN).await;

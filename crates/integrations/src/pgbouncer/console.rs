@@ -29,16 +29,16 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// Follows the leader until nobody says any more who leads. Clients are never left on hold.
-pub async fn steer(pgbouncer: PgBouncer, mut steered: IntegrationHandle) {
+pub async fn steer(pgbouncer: PgBouncer, mut handle: IntegrationHandle) {
     let mut bouncer = PgBouncerController { pgbouncer, at: None, hold: None, paused: true, again: None };
     loop {
-        let topology = steered.topology.borrow_and_update().clone();
-        bouncer.follow(&topology, &steered).await;
+        let topology = handle.topology.borrow_and_update().clone();
+        bouncer.follow(&topology, &handle).await;
         let next = bouncer.again.into_iter().chain(bouncer.hold.as_ref().map(|h| h.until)).min();
         tokio::select! {
-            changed = steered.topology.changed() => if changed.is_err() { break },
+            changed = handle.topology.changed() => if changed.is_err() { break },
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
-            () = drained(bouncer.hold.as_mut()) => steered.report_drained(topology.leaving.then_some(topology.term)),
+            () = drained(bouncer.hold.as_mut()) => handle.report_drained(topology.leaving.then_some(topology.term)),
         }
     }
     bouncer.hold = None;
@@ -66,7 +66,7 @@ struct PauseState {
 }
 
 impl PgBouncerController {
-    async fn follow(&mut self, topology: &Topology, steered: &IntegrationHandle) {
+    async fn follow(&mut self, topology: &Topology, handle: &IntegrationHandle) {
         self.again = None;
         let leader = topology.leader.as_ref().map(|(_, address)| address).filter(|_| !topology.leaving);
         let over = self.hold.as_ref().is_some_and(|h| Instant::now() >= h.until);
@@ -74,7 +74,7 @@ impl PgBouncerController {
             Some(leader) if self.hold.is_some() || self.at.as_ref() != Some(leader) => {
                 let moved = self.lead_to(&topology.cluster, leader).await;
                 match &moved {
-                    Ok(()) => steered.report_drained(None),
+                    Ok(()) => handle.report_drained(None),
                     // Also one that can't be moved: its clients are to be told something.
                     Err(_) if over => self.give_up().await,
                     Err(_) => {}

@@ -98,8 +98,9 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
             deaf.join(", ")
         );
     }
-    let doors = Listeners { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
-    let text = integrations::haproxy::config(&status.cluster, &servers, &check, &doors)
+    let listeners =
+        Listeners { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
+    let text = integrations::haproxy::config(&status.cluster, &servers, &check, &listeners)
         .map_err(|why| unwritable(&why))?;
     Ok(if json { serde_json::to_string(&text)? } else { text })
 }

@@ -99,8 +99,8 @@ pub async fn execute(
 }
 
 /// Its name, what shows that it is done, and the usual limit in minutes.
-fn expected(deed: &RdsAction) -> (&'static str, &'static str, u64) {
-    match deed {
+fn expected(action: &RdsAction) -> (&'static str, &'static str, u64) {
+    match action {
         RdsAction::Create(..) => ("creation", "available replica", 120),
         RdsAction::Promote(_) => ("promotion", "available instance without a source", 30),
         RdsAction::Delete => ("deletion", "end of it", 30),
@@ -167,8 +167,8 @@ async fn wait(
 
 /// RDS's state, and what to say if it is done.
 async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Error> {
-    let (id, deed) = (&plan.order.id, &plan.order.deed);
-    if let RdsAction::FailOverCluster(to) = deed {
+    let (id, action) = (&plan.order.id, &plan.order.deed);
+    if let RdsAction::FailOverCluster(to) = action {
         let now = aws.cluster(id).await?;
         let has_moved =
             if to.is_some() { now.writer == *to } else { now.writer != plan.from || plan.is_begun };
@@ -178,12 +178,15 @@ async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Err
     let now = match aws.instance(id).await {
         // A new one may be unknown for a moment.
         Err(why) if why.is_not_found() => {
-            return Ok((NOT_FOUND.into(), (*deed == RdsAction::Delete).then(|| format!("{id} is deleted"))));
+            return Ok((
+                NOT_FOUND.into(),
+                (*action == RdsAction::Delete).then(|| format!("{id} is deleted")),
+            ));
         }
         found => found?,
     };
     let (shape, address) = (&now.instance.shape, &now.instance.address);
-    let done = match deed {
+    let done = match action {
         _ if !is_settled(&now.status) => None,
         RdsAction::Create(..) if now.status == "available" => {
             Some(format!("{id} is available, at {address}"))
@@ -203,17 +206,15 @@ async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Err
         }
         RdsAction::FailOver => {
             let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
-            let has = |stage| {
-                events.iter().any(|e| e.at_ms > plan.after_ms && RecoveryEvent::of(&e.message) == Some(stage))
+            let has = |kind| {
+                events.iter().any(|e| e.at_ms > plan.after_ms && RecoveryEvent::of(&e.message) == Some(kind))
             };
             let is_over = has(RecoveryEvent::Completed);
             if !is_over && !plan.is_begun && has(RecoveryEvent::Refused) {
                 return Ok((ABANDONED.into(), None));
             }
-            let has_recovered =
-                RecoveryEvent::current(&events, |event| &event.message).is_some_and(|(stage, event)| {
-                    stage == RecoveryEvent::Recovered && event.at_ms > plan.after_ms
-                });
+            let has_recovered = RecoveryEvent::current(&events, |event| &event.message)
+                .is_some_and(|(kind, event)| kind == RecoveryEvent::Recovered && event.at_ms > plan.after_ms);
             if !is_over && plan.is_begun && has_recovered {
                 return Ok((RECOVERED.into(), None));
             }

@@ -128,9 +128,8 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
 }
 
 pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<ExitCode> {
-    let old = client
-        .current_status()
-        .await?
+    let status = client.current_status().await?;
+    let old = status
         .rds
         .ok_or_else(|| unfit("this cluster runs servers of its own: see 'tanist settings'".into()))?;
     let new = args.onto(old.clone())?;

@@ -52,20 +52,14 @@ pub fn unfit(why: String) -> anyhow::Error {
     anyhow!("TAN0905: {why}. Nothing was changed")
 }
 
-fn plan(id: &InstanceId, deed: RdsAction, is_begun: bool, time: &str, data: &str) -> RdsPlan {
-    RdsPlan {
-        order: RdsRequest { id: id.clone(), deed },
-        time: time.into(),
-        data: data.into(),
-        is_begun,
-        from: None,
-        after_ms: 0,
-    }
+fn plan(id: &InstanceId, action: RdsAction, is_begun: bool, time: &str, data: &str) -> RdsPlan {
+    let order = RdsRequest { id: id.clone(), deed: action };
+    RdsPlan { order, time: time.into(), data: data.into(), is_begun, from: None, after_ms: 0 }
 }
 
 impl RdsPlan {
     /// RDS has the last word on what a state allows; a dry run should not promise more than it will.
-    fn needing(mut self, instance: &InstanceDescription) -> RdsPlan {
+    fn needing(mut self, instance: &InstanceDescription) -> Self {
         if instance.status != "available" && !self.is_begun {
             self.time +=
                 &format!(" RDS may refuse: {} is '{}' now.", instance.instance.id.name, instance.status);
@@ -75,12 +69,8 @@ impl RdsPlan {
 }
 
 pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsPlan> {
-    let source = super::identify(
-        aws,
-        &args.source_db_instance_identifier,
-        Ok(args.source_region.as_ref().unwrap_or(&id.region)),
-    )
-    .await?;
+    let region = args.source_region.as_deref().unwrap_or(&id.region);
+    let source = super::identify(aws, &args.source_db_instance_identifier, Ok(region)).await?;
     if let Some(zone) = args.availability_zone.as_ref().filter(|zone| !zone.starts_with(&id.region)) {
         return Err(unfit(format!(
             "zone {zone} is not in {}: give the replica's --region, and --source-region",
@@ -256,7 +246,7 @@ async fn of_multi_az(aws: &Aws, now: &InstanceDescription) -> Result<RdsPlan> {
     let events = aws.events(&id.region, Some(&id.name), RECENT).await;
     let last = events.iter().flatten().rfind(|event| RecoveryEvent::of(&event.message).is_some());
     let current = RecoveryEvent::current(events.as_deref().unwrap_or_default(), |event| &event.message);
-    let is_begun = now.status == "rebooting" || current.is_some_and(|(stage, _)| stage.is_in_progress());
+    let is_begun = now.status == "rebooting" || current.is_some_and(|(kind, _)| kind.is_in_progress());
     let time = "no connection for 60 to 120 s as a rule, says Amazon.";
     let plan = plan(id, RdsAction::FailOver, is_begun, time, "no commit is lost; open transactions are.")
         .needing(now);

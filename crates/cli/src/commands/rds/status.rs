@@ -174,11 +174,8 @@ pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: boo
     }
     let clock = Clock::local();
     let line = |e: &rds::RdsEvent| {
-        vec![
-            format!("{} {}", clock.moment(e.at_ms), clock.zone(e.at_ms)),
-            e.source.clone(),
-            e.message.clone(),
-        ]
+        let when = format!("{} {}", clock.moment(e.at_ms), clock.zone(e.at_ms));
+        vec![when, e.source.clone(), e.message.clone()]
     };
     let table = output::table(&events.iter().map(line).collect::<Vec<_>>());
     let text = if events.is_empty() { format!("No event in {region} in that time.") } else { table };

@@ -29,12 +29,8 @@ pub fn edited(now: &SettingsDocument, file: Option<&str>, yes: bool) -> Result<O
         let text = load(file)?;
         refuse_blank(&text, yes)?;
         let from = revision_of(&text).unwrap_or(now.since);
-        return Ok(Some(EditedSettings {
-            settings: parsed(&text, file, now)?,
-            from,
-            path: file.into(),
-            ours: false,
-        }));
+        let settings = parsed(&text, file, now)?;
+        return Ok(Some(EditedSettings { settings, from, path: file.into(), ours: false }));
     }
     let path = std::env::temp_dir().join(format!("tanist-settings-{}.toml", std::process::id()));
     let before = to_text(&now.settings, now.since);
