@@ -55,8 +55,8 @@ pub fn status_with(
     (stalls, proxies): (&Stalls, &[ProxyStatus]),
 ) -> Status {
     let mut status = of_members(state, reports, waiting, etcd, stalls);
-    if let Some(panel) = Observers::of(state, reports) {
-        rds::complete(&mut status, &panel);
+    if let Some(observers) = Observers::of(state, reports) {
+        rds::complete(&mut status, &observers);
     }
     // Without a primary every proxy holds its clients, and the cause is listed already.
     if status.writable {
@@ -220,6 +220,7 @@ fn member(
     let lag_bytes = server.zip(primary).and_then(|(server, primary)| lag_bytes(server, primary));
     let receiving = report.is_some_and(|r| missing_wal(state, r, stalls).is_none());
     let replay_lag_ms = server.zip(lag_bytes).and_then(|(s, lag)| replay_lag_ms(s, lag, receiving));
+    let upstream = server.and_then(|s| s.upstream.as_ref()).filter(|up| !state.is_led_by(up));
     let tags = m.tags.named().into_iter().map(|(name, value)| (name.to_string(), value)).collect();
     MemberStatus {
         name: node.to_string(),
@@ -241,11 +242,7 @@ fn member(
         tags,
         build: report.map(|r| r.build.clone()).unwrap_or_default(),
         maintenance: m.maintenance,
-        note: notes::in_words(
-            m,
-            server,
-            server.and_then(|s| s.upstream.as_ref()).filter(|up| !state.is_led_by(up)),
-        ),
+        note: notes::in_words(m, server, upstream),
     }
 }
 

@@ -88,27 +88,27 @@ pub struct Client {
 impl Client {
     /// A client of one server, without a token.
     #[must_use]
-    pub fn of(url: String) -> Client {
-        Client { urls: vec![url], ..Client::default() }
+    pub fn of(url: String) -> Self {
+        Self { urls: vec![url], ..Self::default() }
     }
 
     /// The same client, for one URL.
     #[must_use]
-    pub fn only(&self, url: String) -> Client {
-        Client { urls: vec![url], ..self.clone() }
+    pub fn only(&self, url: String) -> Self {
+        Self { urls: vec![url], ..self.clone() }
     }
 
     /// Whether one of its URLs has the host and port of this one.
     #[must_use]
     pub fn has(&self, url: &str) -> bool {
-        let address = |url: &str| AgentAddress::parse(url).map(|endpoint| endpoint.authority());
+        let address = |url: &str| AgentAddress::parse(url).map(|agent| agent.authority());
         self.urls.iter().any(|known| address(known) == address(url))
     }
 
     /// The URL of the member whose API is at `host:port`, with the scheme that this client was given.
     #[must_use]
     pub fn url_of(&self, address: &str) -> String {
-        let https = self.urls.iter().any(|url| AgentAddress::parse(url).is_ok_and(|endpoint| endpoint.https));
+        let https = self.urls.iter().any(|url| AgentAddress::parse(url).is_ok_and(|agent| agent.https));
         format!("{}://{address}", if https { "https" } else { "http" })
     }
 
@@ -117,7 +117,7 @@ impl Client {
     /// # Errors
     /// As `call`.
     pub async fn get_public<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
-        match (Client { token: None, ..self.clone() }).call(call.clone()).await {
+        match (Self { token: None, ..self.clone() }).call(call.clone()).await {
             Err(ClientError::Refused(why)) if why.code == UNAUTHORIZED && self.token.is_some() => {}
             answer => return answer,
         }
@@ -211,14 +211,14 @@ impl Client {
         let mut cause = None;
         for url in &self.urls {
             // Nothing has been sent while there is no connection.
-            let (endpoint, socket) = match self.connect(url).await {
+            let (agent, socket) = match self.connect(url).await {
                 Ok(connected) => connected,
                 Err(why) => {
                     cause = cause.or(why);
                     continue;
                 }
             };
-            let request = self.request(&endpoint, call.method, &call.target, call.body.clone());
+            let request = self.request(&agent, call.method, &call.target, call.body.clone());
             let request =
                 request.map_err(|_| ClientError::Address("a name or the token cannot be sent in HTTP"))?;
             match timeout(ANSWER_LIMIT, exchange(socket, request)).await {
@@ -233,9 +233,9 @@ impl Client {
 
     /// The error is `None` if the agent is merely unreachable.
     async fn connect(&self, url: &str) -> Result<(AgentAddress, Box<dyn Socket>), Option<ClientError>> {
-        let endpoint = AgentAddress::parse(url).map_err(ClientError::Address)?;
-        let why = match timeout(CONNECT_LIMIT, endpoint.connect(&self.trust)).await {
-            Ok(Ok(socket)) => return Ok((endpoint, socket)),
+        let agent = AgentAddress::parse(url).map_err(ClientError::Address)?;
+        let why = match timeout(CONNECT_LIMIT, agent.connect(&self.trust)).await {
+            Ok(Ok(socket)) => return Ok((agent, socket)),
             Ok(Err(ConnectError::Unreachable)) | Err(_) => return Err(None),
             Ok(Err(ConnectError::NoTls)) => "it offers only plain HTTP, as older versions do".to_string(),
             Ok(Err(ConnectError::Untrusted(why))) => why,
@@ -245,7 +245,7 @@ impl Client {
 
     fn request(
         &self,
-        endpoint: &AgentAddress,
+        agent: &AgentAddress,
         method: &str,
         path: &str,
         body: Vec<u8>,
@@ -253,7 +253,7 @@ impl Client {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
-            .header(header::HOST, endpoint.authority())
+            .header(header::HOST, agent.authority())
             .header(header::CONNECTION, "close")
             .header(header::CONTENT_TYPE, "application/json");
         if let Some(token) = self.token.as_ref().filter(|token| !token.is_empty()) {

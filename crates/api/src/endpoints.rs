@@ -71,7 +71,7 @@ pub struct Endpoint {
 impl Endpoint {
     /// The endpoint that serves a request. `HEAD` counts as `GET`.
     #[must_use]
-    pub fn find(method: &str, path: &str) -> Option<&'static Endpoint> {
+    pub fn find(method: &str, path: &str) -> Option<&'static Self> {
         let method = if method == "HEAD" { "GET" } else { method };
         ALL.iter().find(|endpoint| endpoint.method == method && endpoint.matches(path))
     }

@@ -19,17 +19,17 @@ pub enum MetricsFormat {
 impl MetricsFormat {
     /// What a request's `Accept` asks for.
     #[must_use]
-    pub fn wanted(accept: Option<&str>) -> MetricsFormat {
+    pub fn wanted(accept: Option<&str>) -> Self {
         let open = accept.is_some_and(|a| a.contains("application/openmetrics-text"));
-        if open { MetricsFormat::OpenMetrics } else { MetricsFormat::Text }
+        if open { Self::OpenMetrics } else { Self::Text }
     }
 
     /// What the answer is to be called.
     #[must_use]
     pub fn content_type(self) -> &'static str {
         match self {
-            MetricsFormat::Text => "text/plain; version=0.0.4; charset=utf-8",
-            MetricsFormat::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            Self::Text => "text/plain; version=0.0.4; charset=utf-8",
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
         }
     }
 }
@@ -39,20 +39,20 @@ impl MetricsFormat {
 pub struct MetricsPage {
     prefix: &'static str,
     common: String,
-    form: MetricsFormat,
+    format: MetricsFormat,
     text: String,
 }
 
 impl MetricsPage {
     /// An empty page, whose names all begin with `prefix` and whose values all have the labels `common`.
     #[must_use]
-    pub fn new(prefix: &'static str, form: MetricsFormat, common: &[(&str, &str)]) -> MetricsPage {
-        MetricsPage { prefix, common: pairs(common), form, text: String::new() }
+    pub fn new(prefix: &'static str, format: MetricsFormat, common: &[(&str, &str)]) -> Self {
+        Self { prefix, common: pairs(common), format, text: String::new() }
     }
 
     /// Begins a family: the values that follow belong to it. A counter's name ends in `_total`.
     pub fn family(&mut self, name: &str, kind: &str, help: &str) {
-        let bare = name.strip_suffix("_total").filter(|_| self.form == MetricsFormat::OpenMetrics);
+        let bare = name.strip_suffix("_total").filter(|_| self.format == MetricsFormat::OpenMetrics);
         let (prefix, name) = (self.prefix, bare.unwrap_or(name));
         let _ = writeln!(self.text, "# HELP {prefix}{name} {help}\n# TYPE {prefix}{name} {kind}");
     }
@@ -75,7 +75,7 @@ impl MetricsPage {
     /// The page, whole.
     #[must_use]
     pub fn end(mut self) -> String {
-        if self.form == MetricsFormat::OpenMetrics {
+        if self.format == MetricsFormat::OpenMetrics {
             self.text.push_str("# EOF\n");
         }
         self.text
@@ -91,8 +91,8 @@ fn pairs(labels: &[(&str, &str)]) -> String {
 mod tests {
     use super::*;
 
-    fn page(form: MetricsFormat, common: &[(&str, &str)]) -> String {
-        let mut page = MetricsPage::new("tanist_", form, common);
+    fn page(format: MetricsFormat, common: &[(&str, &str)]) -> String {
+        let mut page = MetricsPage::new("tanist_", format, common);
         page.family("commits_total", "counter", "Commits.");
         page.value("commits_total", &[("database", "a\"b\\c\nd")], 7);
         page.one("term", "gauge", "The term.", 1.5);

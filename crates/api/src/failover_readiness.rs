@@ -39,9 +39,9 @@ pub struct FailoverReadiness {
 
 impl FailoverReadiness {
     /// Where the leader's server does not run as agreed, as by another commit rule (TAN0420), or cannot be queried.
-    pub(crate) fn unknown() -> FailoverReadiness {
+    pub(crate) fn unknown() -> Self {
         let words = "What a failure would cost can't be told: the primary reports an error.";
-        FailoverReadiness { words: words.to_string(), ..FailoverReadiness::default() }
+        Self { words: words.to_string(), ..Self::default() }
     }
 }
 

@@ -90,7 +90,7 @@ impl HbaRequest {
 
     /// The inverse of `to_bytes`; `None` for anything else.
     #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<HbaRequest> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes.strip_prefix(REQUEST_PREFIX)?).ok()
     }
 
@@ -104,24 +104,24 @@ impl HbaRequest {
 impl HbaRules {
     /// Parses the cluster's lines.
     #[must_use]
-    pub fn new(revision: u64, hba: &[String], ident: &[String]) -> HbaRules {
+    pub fn new(revision: u64, hba: &[String], ident: &[String]) -> Self {
         let rule = |(line, text): (usize, &String)| match fields(text, CommaStyle::PostgreSql) {
             Ok(fields) if fields.first().is_none_or(|kind| kind[0].text == "local") => None,
             parsed => Some(HbaRule { line, ..parsed.ok().and_then(HbaRule::parse).unwrap_or_default() }),
         };
-        HbaRules { revision, hba: (1..).zip(hba).filter_map(rule).collect(), ident: ident.to_vec() }
+        Self { revision, hba: (1..).zip(hba).filter_map(rule).collect(), ident: ident.to_vec() }
     }
 }
 
 impl HbaRule {
-    fn parse(fields: Vec<Vec<HbaToken>>) -> Option<HbaRule> {
+    fn parse(fields: Vec<Vec<HbaToken>>) -> Option<Self> {
         let mut fields = fields.into_iter();
         let (kind, databases, users) = (fields.next()?.pop()?.text, fields.next()?, fields.next()?);
         let mut rest = fields.flatten().peekable();
         let address = rest.next()?;
         let mask = rest.next_if(|word| word.text.parse::<std::net::IpAddr>().is_ok()).map(|word| word.text);
         let method = rest.next()?.text;
-        let mut rule = HbaRule { kind, databases, users, address, mask, method, ..HbaRule::default() };
+        let mut rule = Self { kind, databases, users, address, mask, method, ..Self::default() };
         for option in rest {
             match option.text.split_once('=')? {
                 ("map", value) => rule.map = Some(value.to_string()),

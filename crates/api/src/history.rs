@@ -20,8 +20,8 @@ pub struct HistoryEntry {
 }
 
 impl From<&HistoryEvent> for HistoryEntry {
-    fn from(e: &HistoryEvent) -> HistoryEntry {
+    fn from(e: &HistoryEvent) -> Self {
         let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
-        HistoryEntry { at_ms: e.at_ms, term, revision: e.revision, by, what }
+        Self { at_ms: e.at_ms, term, revision: e.revision, by, what }
     }
 }

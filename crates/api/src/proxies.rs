@@ -50,9 +50,9 @@ impl ProxyStatus {
 
     /// What a proxy with this name said; `None` if it is no such word.
     #[must_use]
-    pub fn from_bytes(name: &str, body: &[u8]) -> Option<ProxyStatus> {
-        let said: ProxyStatus = serde_json::from_slice(body).ok()?;
-        Some(ProxyStatus { name: name.to_string(), ..said })
+    pub fn from_bytes(name: &str, body: &[u8]) -> Option<Self> {
+        let said: Self = serde_json::from_slice(body).ok()?;
+        Some(Self { name: name.to_string(), ..said })
     }
 
     /// `40 clients, 28 active, 12 held for 300 ms`.

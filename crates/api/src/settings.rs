@@ -102,9 +102,9 @@ pub struct RestartParameter {
 impl RestartParameter {
     /// The order follows from name and direction.
     #[must_use]
-    pub fn new(name: &str, from: &str, to: &str) -> RestartParameter {
+    pub fn new(name: &str, from: &str, to: &str) -> Self {
         let leader_first = compare_limit(name, from, to).map(std::cmp::Ordering::is_lt);
-        RestartParameter { name: name.into(), from: from.into(), to: to.into(), leader_first }
+        Self { name: name.into(), from: from.into(), to: to.into(), leader_first }
     }
 }
 

@@ -26,7 +26,7 @@ impl VerifierLookup {
 
     /// What `to_bytes` made; `None` for anything else.
     #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<VerifierLookup> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }
 }

@@ -30,7 +30,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// Why it is refused; the state is then unchanged.
-    pub fn apply(&self, command: &Command) -> Result<ClusterState, CommandRefusal> {
+    pub fn apply(&self, command: &Command) -> Result<Self, CommandRefusal> {
         let mut next = self.clone();
         let claims =
             matches!(command.change, Change::Claim { .. } | Change::Standby(StandbyChange::Begin { .. }));

@@ -268,20 +268,20 @@ pub enum Change {
 impl Change {
     /// The store's id, where this makes a cluster.
     pub fn claimed_store(&mut self) -> Option<&mut u64> {
-        if let Change::Standby(StandbyChange::Begin { claim, .. }) = self {
+        if let Self::Standby(StandbyChange::Begin { claim, .. }) = self {
             return claim.claimed_store();
         }
-        if let Change::Claim { store, .. } = self { Some(store) } else { None }
+        if let Self::Claim { store, .. } = self { Some(store) } else { None }
     }
 
     /// The level below which it is refused (`state::LEVEL`). What was given one keeps it: it
     /// is written beside the change in the log, for builds that can't read the change itself.
     #[must_use]
     pub fn level(&self) -> u32 {
-        if let Change::SetSettings { settings, .. } = self {
+        if let Self::SetSettings { settings, .. } = self {
             return settings.level().unwrap_or(FIRST_LEVEL);
         }
-        if matches!(self, Change::Record(_)) { INCIDENT_LEVEL } else { FIRST_LEVEL }
+        if matches!(self, Self::Record(_)) { INCIDENT_LEVEL } else { FIRST_LEVEL }
     }
 }
 

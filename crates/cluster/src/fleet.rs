@@ -75,8 +75,8 @@ pub struct Policy {
 }
 
 impl Default for Policy {
-    fn default() -> Policy {
-        Policy {
+    fn default() -> Self {
+        Self {
             user: "tanist".into(),
             database: "postgres".into(),
             password_file: None,
@@ -137,24 +137,24 @@ pub struct InstanceId {
 impl InstanceId {
     /// Of an ARN, or of an identifier in `region`.
     #[must_use]
-    pub fn parse(text: &str, region: &str) -> InstanceId {
+    pub fn parse(text: &str, region: &str) -> Self {
         let (region, name) = match text.split(':').collect::<Vec<_>>()[..] {
             ["arn", _, "rds", region, _, "db" | "cluster", name] => (region, name),
             _ => (region, text),
         };
-        InstanceId { region: region.into(), name: name.to_lowercase() }
+        Self { region: region.into(), name: name.to_lowercase() }
     }
 
     /// What it is renamed to when it is deposed in `term`; the same, if it is called so already.
     #[must_use]
-    pub fn deposed(&self, term: Term) -> InstanceId {
+    pub fn deposed(&self, term: Term) -> Self {
         let suffix = format!("-deposed-{term}");
         self.called(self.name.strip_suffix(&suffix).unwrap_or(&self.name), &suffix)
     }
 
     /// The replica that takes its place in `term`: `shop-t2` for `shop`, and `shop-t5` for that.
     #[must_use]
-    pub fn successor(&self, term: Term) -> InstanceId {
+    pub fn successor(&self, term: Term) -> Self {
         let base = ["-deposed-", "-t"].iter().fold(self.name.as_str(), |name, mark| {
             name.rsplit_once(mark).filter(|(_, n)| n.parse::<u64>().is_ok()).map_or(name, |(base, _)| base)
         });
@@ -163,12 +163,12 @@ impl InstanceId {
 
     /// For one whose name is taken.
     #[must_use]
-    pub fn other(&self) -> InstanceId {
+    pub fn other(&self) -> Self {
         self.called(&self.name, "-b")
     }
 
-    fn called(&self, base: &str, suffix: &str) -> InstanceId {
-        InstanceId { region: self.region.clone(), name: ending(base, suffix, IDENTIFIER_MAX) }
+    fn called(&self, base: &str, suffix: &str) -> Self {
+        Self { region: self.region.clone(), name: ending(base, suffix, IDENTIFIER_MAX) }
     }
 }
 
@@ -231,9 +231,8 @@ pub struct InstanceSpec {
 impl InstanceSpec {
     /// Whether this instance has a default parameter group although `source` has a custom one.
     #[must_use]
-    pub fn lacks_parameters_of(&self, source: &InstanceSpec) -> bool {
-        let is_default =
-            |shape: &InstanceSpec| shape.parameter_group.as_ref().map(|g| g.starts_with("default."));
+    pub fn lacks_parameters_of(&self, source: &Self) -> bool {
+        let is_default = |shape: &Self| shape.parameter_group.as_ref().map(|g| g.starts_with("default."));
         (is_default(self), is_default(source)) == (Some(true), Some(false))
     }
 }
@@ -257,10 +256,10 @@ pub struct StorageSpec {
 impl Fleet {
     /// One of a primary alone; its replicas are found by the observers, of which `observer` is the first.
     #[must_use]
-    pub fn of(policy: Policy, primary: RdsInstance, observer: &NodeId) -> Option<Fleet> {
+    pub fn of(policy: Policy, primary: RdsInstance, observer: &NodeId) -> Option<Self> {
         let name = label(&primary.id, |name| name == observer)?;
         let instances = [(name.clone(), primary)].into();
-        Some(Fleet {
+        Some(Self {
             policy,
             instances,
             opened: Term(1),

@@ -2,7 +2,7 @@
 //!
 //! [`ClusterState`] is everything that the members have agreed on. An agent proposes a [`Command`],
 //! and [`ClusterState::apply`] returns the next state, with a [`Reason`] in its history, or says why
-//! the command is [`CommandRefusal`]. It never panics: every voter applies the same entry, so a panic would
+//! not in a [`CommandRefusal`]. It never panics: every voter applies the same entry, so a panic would
 //! stop all of them at once. What an agent only observes travels in its [`Report`], and what it may
 //! do to its own server is an [`Action`].
 //!

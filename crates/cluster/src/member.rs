@@ -50,8 +50,8 @@ impl Kind {
     #[must_use]
     pub fn keeps_wal(self) -> bool {
         match self {
-            Kind::Data | Kind::WalWitness => true,
-            Kind::Witness => false,
+            Self::Data | Self::WalWitness => true,
+            Self::Witness => false,
         }
     }
 }

@@ -57,16 +57,16 @@ pub enum Task {
 impl fmt::Display for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Task::Restart { nodes, .. } if nodes.is_empty() => f.write_str("restart every server"),
-            Task::Restart { nodes, .. } => {
+            Self::Restart { nodes, .. } if nodes.is_empty() => f.write_str("restart every server"),
+            Self::Restart { nodes, .. } => {
                 let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
                 write!(f, "restart {}", names.join(", "))
             }
-            Task::Reload => f.write_str("reload every server"),
-            Task::Pause => f.write_str("pause automatic failover"),
-            Task::Resume => f.write_str("resume automatic failover"),
-            Task::Maintain { node, on: true } => write!(f, "begin maintenance of {node}"),
-            Task::Maintain { node, on: false } => write!(f, "end maintenance of {node}"),
+            Self::Reload => f.write_str("reload every server"),
+            Self::Pause => f.write_str("pause automatic failover"),
+            Self::Resume => f.write_str("resume automatic failover"),
+            Self::Maintain { node, on: true } => write!(f, "begin maintenance of {node}"),
+            Self::Maintain { node, on: false } => write!(f, "end maintenance of {node}"),
         }
     }
 }

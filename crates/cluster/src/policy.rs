@@ -75,8 +75,8 @@ pub struct Settings {
 }
 
 impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+    fn default() -> Self {
+        Self {
             durability: Durability::Quorum,
             acks: 1,
             promotion: Promotion::Auto,
@@ -231,8 +231,8 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
+    fn default() -> Self {
+        Self {
             heartbeat_ms: 150,
             suspicion_ms: 500,
             renewal_ms: 50,
@@ -257,8 +257,8 @@ impl Timing {
     /// For voters in data centres that are far apart, up to `DELAY_MS` each way: a lost packet
     /// or two is no silence. Failures are noticed three times later.
     #[must_use]
-    pub fn wide_area() -> Timing {
-        Timing {
+    pub fn wide_area() -> Self {
+        Self {
             heartbeat_ms: 300,
             suspicion_ms: 1500,
             renewal_ms: 200,

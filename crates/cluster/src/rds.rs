@@ -28,10 +28,7 @@ pub struct Observers<'a> {
 impl<'a> Observers<'a> {
     /// `None` for a cluster that runs its own servers.
     #[must_use]
-    pub fn of(
-        state: &'a ClusterState,
-        reports: &'a BTreeMap<NodeId, (Report, u64)>,
-    ) -> Option<Observers<'a>> {
+    pub fn of(state: &'a ClusterState, reports: &'a BTreeMap<NodeId, (Report, u64)>) -> Option<Self> {
         let fleet = state.rds.as_deref()?;
         let counts =
             |r: &Report, age: u64| age < PROXY_LEASE_MS && state.member(&r.member).is_some_and(|m| m.votes());

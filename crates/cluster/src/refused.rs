@@ -12,6 +12,9 @@ use crate::types::{MemberId, NodeId, StoreId, Term};
 /// A sentence that is fixed in the code, or was read off the wire.
 pub type RefusalText = alloc::borrow::Cow<'static, str>;
 
+/// The result of checking or applying a command.
+pub(crate) type Result<T> = core::result::Result<T, CommandRefusal>;
+
 /// A refusal: nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CommandRefusal {
@@ -182,46 +185,46 @@ pub enum CommandRefusal {
 }
 
 impl CommandRefusal {
-    pub(crate) fn unfit(node: &NodeId, why: &'static str) -> CommandRefusal {
-        CommandRefusal::CandidateUnfit { node: node.clone(), why: why.into() }
+    pub(crate) fn unfit(node: &NodeId, why: &'static str) -> Self {
+        Self::CandidateUnfit { node: node.clone(), why: why.into() }
     }
 
     /// The code under which `errors/` explains it.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            CommandRefusal::ClusterExists(_) => "TAN0101",
-            CommandRefusal::NoCluster => "TAN0102",
-            CommandRefusal::WrongTerm { .. } => "TAN0103",
-            CommandRefusal::WrongPhase { .. } => "TAN0104",
-            CommandRefusal::NoTrigger(_) => "TAN0105",
-            CommandRefusal::NotRecruited(_) => "TAN0106",
-            CommandRefusal::CandidateUnfit { .. } => "TAN0107",
-            CommandRefusal::WrongTimeline { .. } => "TAN0108",
-            CommandRefusal::BadRule { .. } => "TAN0109",
-            CommandRefusal::WrongRule(_) => "TAN0110",
-            CommandRefusal::NotLeader(_) => "TAN0111",
-            CommandRefusal::NoSuchNode(_) => "TAN0112",
-            CommandRefusal::StaleIncarnation(_) => "TAN0113",
-            CommandRefusal::MemberExists(_) => "TAN0114",
-            CommandRefusal::StillInRule(_) => "TAN0115",
-            CommandRefusal::LeaderStays(_) => "TAN0116",
-            CommandRefusal::BadMemberState { .. } => "TAN0117",
-            CommandRefusal::NoCandidate(_) => "TAN0118",
-            CommandRefusal::NoSwitchover => "TAN0119",
-            CommandRefusal::BadSettings(_) => "TAN0120",
-            CommandRefusal::SwitchoverPlanned => "TAN0121",
-            CommandRefusal::OverRds => "TAN0920",
-            CommandRefusal::NothingToDo(_) => "TAN0122",
-            CommandRefusal::RuleBroken { .. } => "TAN0125",
-            CommandRefusal::BadTags { .. } => "TAN0126",
-            CommandRefusal::BadTicket { .. } => "TAN0127",
-            CommandRefusal::NoSuchPlan(_) => "TAN0128",
-            CommandRefusal::StaleSettings => "TAN0129",
-            CommandRefusal::Follows(_) => "TAN0190",
-            CommandRefusal::OtherDatabase { .. } => "TAN0191",
-            CommandRefusal::TooNew { .. } => "TAN0130",
-            CommandRefusal::Contested { .. } => "TAN0140",
+            Self::ClusterExists(_) => "TAN0101",
+            Self::NoCluster => "TAN0102",
+            Self::WrongTerm { .. } => "TAN0103",
+            Self::WrongPhase { .. } => "TAN0104",
+            Self::NoTrigger(_) => "TAN0105",
+            Self::NotRecruited(_) => "TAN0106",
+            Self::CandidateUnfit { .. } => "TAN0107",
+            Self::WrongTimeline { .. } => "TAN0108",
+            Self::BadRule { .. } => "TAN0109",
+            Self::WrongRule(_) => "TAN0110",
+            Self::NotLeader(_) => "TAN0111",
+            Self::NoSuchNode(_) => "TAN0112",
+            Self::StaleIncarnation(_) => "TAN0113",
+            Self::MemberExists(_) => "TAN0114",
+            Self::StillInRule(_) => "TAN0115",
+            Self::LeaderStays(_) => "TAN0116",
+            Self::BadMemberState { .. } => "TAN0117",
+            Self::NoCandidate(_) => "TAN0118",
+            Self::NoSwitchover => "TAN0119",
+            Self::BadSettings(_) => "TAN0120",
+            Self::SwitchoverPlanned => "TAN0121",
+            Self::OverRds => "TAN0920",
+            Self::NothingToDo(_) => "TAN0122",
+            Self::RuleBroken { .. } => "TAN0125",
+            Self::BadTags { .. } => "TAN0126",
+            Self::BadTicket { .. } => "TAN0127",
+            Self::NoSuchPlan(_) => "TAN0128",
+            Self::StaleSettings => "TAN0129",
+            Self::Follows(_) => "TAN0190",
+            Self::OtherDatabase { .. } => "TAN0191",
+            Self::TooNew { .. } => "TAN0130",
+            Self::Contested { .. } => "TAN0140",
         }
     }
 }

@@ -88,8 +88,8 @@ pub struct Report {
 impl Report {
     /// The first word of an agent that knows nothing yet and hears nobody.
     #[must_use]
-    pub fn first(member: MemberId) -> Report {
-        Report {
+    pub fn first(member: MemberId) -> Self {
+        Self {
             member,
             boot: 0,
             up_ms: 0,
@@ -157,7 +157,7 @@ pub enum WalTrust {
 
 impl WalTrust {
     fn is_verified(&self) -> bool {
-        *self == WalTrust::Verified
+        *self == Self::Verified
     }
 }
 

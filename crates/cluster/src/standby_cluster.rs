@@ -203,7 +203,7 @@ pub struct Promoted {
 
 impl fmt::Display for Promoted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Promoted { source, shared, .. } = self;
+        let Self { source, shared, .. } = self;
         match self.end {
             SourceEnd::Unknown => {
                 write!(

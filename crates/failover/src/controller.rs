@@ -1,4 +1,4 @@
-//! The small machine around `decide`: keeps what is known, and turns a verdict
+//! The small machine around `decide`: keeps what is known, and turns a decision
 //! into what the shell must do that it is not doing already.
 //!
 //! The shell hands in events with the moment they happened and carries out the
@@ -92,13 +92,13 @@ pub struct Effects {
 /// The machine.
 #[derive(Debug)]
 pub struct Controller {
-    facts: LocalState,
+    local: LocalState,
     lease_table: LeaseTable,
     state: Arc<ClusterState>,
     peers: BTreeMap<NodeId, PeerReport>,
     timers: Timers,
     running: Option<Action>,
-    submitting: Option<Change>,
+    submitting: bool,
     resubmit_at: Time,
     wants_out: bool,
     waiting: Option<WaitReason>,
@@ -110,17 +110,17 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// A machine that knows what `facts` say and nothing of the cluster.
+    /// A machine that knows what `local` says and nothing of the cluster.
     #[must_use]
-    pub fn new(facts: LocalState) -> Controller {
-        Controller {
-            facts,
+    pub fn new(local: LocalState) -> Self {
+        Self {
+            local,
             lease_table: LeaseTable::default(),
             state: Arc::new(ClusterState::default()),
             peers: BTreeMap::new(),
             timers: Timers::default(),
             running: None,
-            submitting: None,
+            submitting: false,
             resubmit_at: Time::default(),
             wants_out: false,
             waiting: None,
@@ -136,8 +136,8 @@ impl Controller {
         self.timers.ends.began.get_or_insert(now);
         self.take(now, event);
         self.observe(now, wall_ms);
-        let verdict = decide(&self.view(now, wall_ms));
-        let mut effects = self.begin(now, verdict);
+        let decision = decide(&self.view(now, wall_ms));
+        let mut effects = self.begin(now, decision);
         effects.leases = self.lease(now);
         let report = self.report(now);
         let asked = core::mem::take(&mut self.asked);
@@ -151,7 +151,7 @@ impl Controller {
     /// All that a decision may look at.
     #[must_use]
     pub fn view(&self, now: Time, wall_ms: u64) -> View<'_> {
-        let (state, me, peers, timers) = (&*self.state, &self.facts, &self.peers, &self.timers);
+        let (state, me, peers, timers) = (&*self.state, &self.local, &self.peers, &self.timers);
         View { now, wall_ms, state, me, peers, timers, running: self.running.as_ref() }
     }
 
@@ -184,7 +184,7 @@ impl Controller {
     /// and is missed once the others' patience (P) is over.
     #[must_use]
     pub fn next_report(&mut self, now: Time) -> Option<Report> {
-        let speaks = self.facts.vows.member.is_some() && !self.is_held_up(now);
+        let speaks = self.local.vows.member.is_some() && !self.is_held_up(now);
         self.seq = self.seq.saturating_add(1);
         let report = self.report(now);
         speaks.then_some(report)
@@ -192,7 +192,7 @@ impl Controller {
 
     /// Whether we lead with a disk that hangs.
     fn is_held_up(&self, now: Time) -> bool {
-        self.facts.stalled && self.view(now, 0).i_lead()
+        self.local.stalled && self.view(now, 0).i_lead()
     }
 
     /// How long this agent process has run, in milliseconds.
@@ -211,11 +211,11 @@ impl Controller {
     fn report(&self, now: Time) -> Report {
         let view = self.view(now, 0);
         let hears = self.peers.keys().filter_map(|n| view.silent_ms(n).map(|ms| (n.clone(), ms))).collect();
-        let member = self.facts.vows.member.clone();
-        let fallback = || MemberId::new(self.facts.node.clone(), 0);
+        let member = self.local.vows.member.clone();
+        let fallback = || MemberId::new(self.local.node.clone(), 0);
         Report {
             member: member.unwrap_or_else(fallback),
-            boot: self.facts.boot,
+            boot: self.local.boot,
             up_ms: self.up_ms(now),
             seq: self.seq,
             term_seen: self.state.ctl.term,
@@ -223,21 +223,21 @@ impl Controller {
             hears,
             misses: suspicion::missing(&view),
             leader_server_silent_ms: self.leader_server_silent(now).map(ms_of),
-            vows: self.facts.vows.clone(),
+            vows: self.local.vows.clone(),
             // Said once nothing that was granted runs any more.
-            recruited: self.facts.recruited.clone().filter(|_| lease::is_outwaited(&view)),
-            wal: self.facts.wal.trust(),
+            recruited: self.local.recruited.clone().filter(|_| lease::is_outwaited(&view)),
+            wal: self.local.wal.trust(),
             asks: self.lease_table.round(&view),
-            grant: self.facts.granted,
-            server: self.facts.server.clone(),
-            source: self.facts.tracking.look.clone(),
+            grant: self.local.granted,
+            server: self.local.server.clone(),
+            source: self.local.tracking.look.clone(),
             leading: self.leading(),
-            progress: self.facts.work().map(|work| self.facts.estimate.describe(now, work)),
+            progress: self.local.work().map(|work| self.local.estimate.describe(now, work)),
             yields: isolation::yields(&view),
-            killed_because: self.facts.killed_because(self.state.ctl.term),
+            killed_because: self.local.killed_because(self.state.ctl.term),
             wants_out: self.wants_out,
-            level: self.facts.level,
-            build: self.facts.build.clone(),
+            level: self.local.level,
+            build: self.local.build.clone(),
             store: self.state.store,
             rds: None,
         }
@@ -246,12 +246,12 @@ impl Controller {
     /// What we say of our server as long as it is primary.
     #[must_use]
     pub fn leading(&self) -> Option<LeaderReport> {
-        let mut leading = self.facts.leading.clone()?;
+        let mut leading = self.local.leading.clone()?;
         let term = self.state.ctl.term;
         leading.term = term;
-        leading.checkpointed = self.facts.checkpointed == term;
-        leading.rule_in_force = self.facts.proof.filter(|p| p.term == term).map_or(0, |p| p.sub);
-        leading.writable = self.facts.vows.resigned < term && leading.rule_in_force != 0;
+        leading.checkpointed = self.local.checkpointed == term;
+        leading.rule_in_force = self.local.proof.filter(|p| p.term == term).map_or(0, |p| p.sub);
+        leading.writable = self.local.vows.resigned < term && leading.rule_in_force != 0;
         leading.handing_over = self.running == Some(Action::HandOver { term });
         Some(leading)
     }
@@ -262,30 +262,30 @@ impl Controller {
             ControllerEvent::Late(late) => self.timers.on_late(late, now),
             ControllerEvent::State(state) if state.revision >= self.state.revision => {
                 self.timers.on_state(&state, now);
-                let standing = state.members.get(&self.facts.node).map(|m| &m.state);
-                if standing != self.state.members.get(&self.facts.node).map(|m| &m.state) {
+                let standing = state.members.get(&self.local.node).map(|m| &m.state);
+                if standing != self.state.members.get(&self.local.node).map(|m| &m.state) {
                     self.timers.standing_since = now;
                 }
-                self.facts.agreed(&self.state, &state);
+                self.local.agreed(&self.state, &state);
                 self.state = state;
             }
             ControllerEvent::State(_) => {}
             ControllerEvent::Report(report) => self.receive_report(now, *report),
             ControllerEvent::Probed(server, leading) => {
-                self.facts.probed(now, self.state.ctl.term, *server, leading.map(|l| *l));
+                self.local.probed(now, self.state.ctl.term, *server, leading.map(|l| *l));
             }
             ControllerEvent::Looked(term, look) if term == self.state.ctl.term => {
-                self.facts.tracking.looked(now, *look)
+                self.local.tracking.looked(now, *look)
             }
             ControllerEvent::Looked(..) => {}
-            ControllerEvent::Vows(vows) => self.facts.vows = *vows,
-            ControllerEvent::WalChecked(found) => self.facts.wal.on_checked(now, found),
-            ControllerEvent::LeaderAlive(ago) => self.facts.leader_lives(now, ago),
+            ControllerEvent::Vows(vows) => self.local.vows = *vows,
+            ControllerEvent::WalChecked(found) => self.local.wal.on_checked(now, found),
+            ControllerEvent::LeaderAlive(ago) => self.local.leader_lives(now, ago),
             ControllerEvent::Hung(true) => {
-                self.facts.hung_since.get_or_insert(now);
+                self.local.hung_since.get_or_insert(now);
             }
-            ControllerEvent::Hung(false) => self.facts.hung_since = None,
-            ControllerEvent::Stalled(stalled) => self.facts.stalled = stalled,
+            ControllerEvent::Hung(false) => self.local.hung_since = None,
+            ControllerEvent::Stalled(stalled) => self.local.stalled = stalled,
             ControllerEvent::StoreRead(started, term) if term == self.state.ctl.term => {
                 self.timers.store_read_at = started
             }
@@ -293,10 +293,10 @@ impl Controller {
             ControllerEvent::LeaseAsked(ticket) => {
                 self.lease_table.request(now, ticket, &self.state.settings.timing)
             }
-            ControllerEvent::Progress(progress) => self.facts.progress = progress,
+            ControllerEvent::Progress(progress) => self.local.progress = progress,
             ControllerEvent::Done(action, outcome) => self.done(now, *action, outcome),
             ControllerEvent::Submitted(answer) => {
-                self.submitting = None;
+                self.submitting = false;
                 self.resubmit_at = if answer.is_ok() { now } else { now + RESUBMIT };
             }
         }
@@ -305,36 +305,36 @@ impl Controller {
     fn done(&mut self, now: Time, action: Action, outcome: Result<ActionOutcome, ActionError>) {
         if self.running.as_ref() == Some(&action) {
             self.running = None;
-            self.facts.progress = None;
+            self.local.progress = None;
         }
-        self.facts.ended(now, action, outcome);
+        self.local.ended(now, action, outcome);
     }
 
-    /// What of a verdict is not under way already.
-    fn begin(&mut self, now: Time, verdict: Decision) -> Effects {
-        self.wants_out = verdict.wants_out;
-        let unexplained = wal_trust::explain(&self.view(now, 0), &verdict);
-        (self.waiting, self.rule) = (verdict.waiting.or(unexplained), verdict.rule);
-        let mut effects = Effects { promise: verdict.promise, ..Effects::default() };
-        if let Some(action) = verdict.action {
+    /// What of a decision is not under way already.
+    fn begin(&mut self, now: Time, decision: Decision) -> Effects {
+        self.wants_out = decision.wants_out;
+        let unexplained = wal_trust::explain(&self.view(now, 0), &decision);
+        (self.waiting, self.rule) = (decision.waiting.or(unexplained), decision.rule);
+        let mut effects = Effects { promise: decision.promise, ..Effects::default() };
+        if let Some(action) = decision.action {
             let interrupts = |r: &Action| {
-                preempts(&action, r) || retry::interrupts_checkpoint(&action, r, &self.facts.failures)
+                preempts(&action, r) || retry::interrupts_checkpoint(&action, r, &self.local.failures)
             };
             if self.running.as_ref().is_none_or(|r| *r != action && interrupts(r)) {
                 let kills = fencing::kill_by(&self.view(now, 0), &action);
-                self.facts.killed = kills.or(self.facts.killed);
-                self.facts.progress = None;
+                self.local.killed = kills.or(self.local.killed);
+                self.local.progress = None;
                 // A deed that moves the server makes older knowledge of it void.
                 if !retry::leaves_following(&action) {
-                    self.facts.following = None;
+                    self.local.following = None;
                 }
                 effects.perform = Some(action.clone());
                 self.running = Some(action);
             }
         }
-        let may_submit = self.submitting.is_none() && now >= self.resubmit_at;
-        if let Some(change) = verdict.command.filter(|_| may_submit) {
-            self.submitting = Some(change.clone());
+        let may_submit = !self.submitting && now >= self.resubmit_at;
+        if let Some(change) = decision.command.filter(|_| may_submit) {
+            self.submitting = true;
             effects.submit = Some(change);
         }
         effects
@@ -354,13 +354,13 @@ impl Controller {
         if self.state.ctl.leader.as_ref() == Some(&report.member) {
             let suspicion_ms = self.state.settings.timing.suspicion_ms;
             let up_ms = self.up_ms(now);
-            self.timers.on_leader_report(&report, &self.facts.node, suspicion_ms, up_ms, now);
+            self.timers.on_leader_report(&report, &self.local.node, suspicion_ms, up_ms, now);
         }
         let missed = |r: &Report| r.misses.is_some();
         self.asked |= missed(&report) && !self.peers.get(&node).is_some_and(|old| missed(&old.report));
         // Kept before it is said.
-        if let Some((grant, until)) = lease::grant(&self.view(now, 0), self.facts.granted, &report) {
-            self.facts.granted = Some(grant);
+        if let Some((grant, until)) = lease::grant(&self.view(now, 0), self.local.granted, &report) {
+            self.local.granted = Some(grant);
             self.timers.ends.granted = self.timers.ends.granted.max(until);
         }
         self.peers.insert(node, PeerReport { at: now, report });
@@ -377,15 +377,15 @@ impl Controller {
         let up = view.leader_is_up();
         let electable = self.state.ctl.phase == Phase::Revoking
             && wal_trust::needed_now(&view, &ballot::evidence(&view, term)).is_ok();
-        let (preparation, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
+        let (progress, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
         let isolated = isolation::is_isolated(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
         let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
-        self.facts.wal = wal_trust::observe(&view);
+        self.local.wal = wal_trust::observe(&view);
         let w = &mut self.timers;
         w.upstream = upstream;
         w.isolated = if isolated { term } else { w.isolated };
-        w.switchover = preparation;
+        w.switchover = progress;
         w.ready_since = ready.map(|level| w.ready_since.filter(|r| r.0 == level).unwrap_or((level, now)));
         w.turn = turn;
         w.failing_since = failing.then(|| w.failing_since.unwrap_or(now));
@@ -397,16 +397,16 @@ impl Controller {
         if grants {
             w.grants_at = now;
         }
-        self.facts.stranded_by = stranded_by.or(self.facts.stranded_by.take());
-        let work = self.facts.work().cloned();
-        self.facts.estimate.observe(now, work.as_ref());
+        self.local.stranded_by = stranded_by.or(self.local.stranded_by.take());
+        let work = self.local.work().cloned();
+        self.local.estimate.observe(now, work.as_ref());
     }
 
     /// Leases that may be given now, and a round of grants for those that may not yet.
     fn lease(&mut self, now: Time) -> Vec<Lease> {
         let mut lease_table = core::mem::take(&mut self.lease_table);
         let view = self.view(now, 0);
-        let leases = lease_table.give(&view, self.facts.boot);
+        let leases = lease_table.give(&view, self.local.boot);
         lease_table.begin(&view);
         let ends = lease::gave(&view, &leases);
         (self.timers.ends, self.lease_table) = (ends, lease_table);

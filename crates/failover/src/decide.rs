@@ -10,7 +10,8 @@ use cluster::{Action, Term};
 
 use crate::election::{ballot, fast_forward, fencing, stuck, suspicion, switchover};
 use crate::operations::{level, plans, restart};
-use crate::replication::{rejoin, sync_standbys};
+use crate::replication::rejoin;
+use crate::replication::sync_standbys::{self, SyncRuleStep};
 use crate::standby_cluster;
 use crate::state::View;
 use crate::verdict::{Decision, WaitReason};
@@ -126,8 +127,8 @@ fn replace_resigned(view: &View<'_>) -> Option<Decision> {
         let waited =
             view.timers.resigned_since.is_some_and(|t| view.now.since(t) >= switchover::TAKE_OVER_LIMIT);
         if !waited {
-            if let Some(verdict) = switchover::take_back(view) {
-                return Some(verdict);
+            if let Some(decision) = switchover::take_back(view) {
+                return Some(decision);
             }
             return Some(Decision::wait(
                 target.to.clone().map_or(WaitReason::Candidate, WaitReason::Successor),
@@ -146,23 +147,23 @@ fn recruit_and_elect(view: &View<'_>) -> Option<Decision> {
     }
     let term = view.term();
     let copying = matches!(view.running, Some(Action::Clone { .. } | Action::Rewind { .. }));
-    let mut verdict = Decision::default();
+    let mut decision = Decision::default();
     if copying {
         // Not broken off for it, since it has no position to give. It promises now, and
         // is recruited when the copy has ended: then its word blocks, too.
-        verdict.promise = (view.me.vows.promise < term).then_some(term);
+        decision.promise = (view.me.vows.promise < term).then_some(term);
     } else if ballot::must_recruit(view) {
         return Some(Decision::act(view, Action::Recruit { term }));
     } else if let Some(action) = fast_forward::fast_forward(view) {
-        verdict = Decision::act(view, action);
+        decision = Decision::act(view, action);
     }
     if ballot::is_our_turn(view) {
         match ballot::ballot(view) {
-            Ok(change) => verdict.command = Some(change),
-            Err(waiting) => verdict.waiting = Some(waiting),
+            Ok(change) => decision.command = Some(change),
+            Err(waiting) => decision.waiting = Some(waiting),
         }
     }
-    Some(verdict)
+    Some(decision)
 }
 
 /// We were elected: open, then lead.
@@ -227,12 +228,12 @@ fn open(view: &View<'_>) -> Decision {
     let late = view.now.since(view.timers.phase_since) >= view.shrink();
     let step = if changing || late { sync_standbys::step(view) } else { None };
     match step {
-        Some(sync_standbys::SyncRuleStep::Prove(action @ Action::ChangeRule { .. })) if changing => {
+        Some(SyncRuleStep::Prove(action @ Action::ChangeRule { .. })) if changing => {
             Decision::act(view, action)
         }
-        Some(sync_standbys::SyncRuleStep::Ask(change)) => Decision::ask(change),
-        Some(sync_standbys::SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
-        Some(sync_standbys::SyncRuleStep::Prove(_)) | None => {
+        Some(SyncRuleStep::Ask(change)) => Decision::ask(change),
+        Some(SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
+        Some(SyncRuleStep::Prove(_)) | None => {
             let (rule, sub) = (rule.rule.clone(), rule.sub);
             Decision::act(view, Action::Barrier { term, rule, sub })
         }
@@ -242,22 +243,22 @@ fn open(view: &View<'_>) -> Decision {
 /// The daily life of a leader.
 fn lead_open(view: &View<'_>) -> Decision {
     let term = view.term();
-    let mut verdict = match sync_standbys::step(view) {
-        Some(sync_standbys::SyncRuleStep::Prove(action)) => Decision::act(view, action),
-        Some(sync_standbys::SyncRuleStep::Ask(change)) => Decision::ask(change),
-        Some(sync_standbys::SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
+    let mut decision = match sync_standbys::step(view) {
+        Some(SyncRuleStep::Prove(action)) => Decision::act(view, action),
+        Some(SyncRuleStep::Ask(change)) => Decision::ask(change),
+        Some(SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
         None => switchover::hand_over(view).unwrap_or_default(),
     };
-    if verdict.command.is_none() {
+    if decision.command.is_none() {
         let orderly = || restart::lead(view).or_else(|| plans::due(view)).or_else(|| level::raise(view));
-        verdict.command = switchover::overdue(view).or_else(|| sync_standbys::let_go(view)).or_else(orderly);
+        decision.command = switchover::overdue(view).or_else(|| sync_standbys::let_go(view)).or_else(orderly);
     }
     // Also between two tries of a rule that can't be proven: others are copied from us
     // only after it, and may be the ones that it takes.
-    if verdict.action.is_none() && view.me.checkpointed < term {
-        verdict.action = Decision::act(view, Action::Checkpoint { term }).action;
+    if decision.action.is_none() && view.me.checkpointed < term {
+        decision.action = Decision::act(view, Action::Checkpoint { term }).action;
     }
-    verdict
+    decision
 }
 
 /// Somebody else leads, or should: it resigned, got stuck or is missed.
@@ -273,9 +274,9 @@ fn resigned(view: &View<'_>) -> Option<Change> {
     let report = view.peers.get(&leader.node).map(|h| &h.report).filter(|r| r.member == *leader)?;
     let since = view.timers.resigned_since.filter(|_| report.vows.resigned >= view.term())?;
     let planned = (switchover::due(view).is_some() && report.vows.resigned_clean) || view.state.is_demoting();
-    let patience =
+    let timeout =
         if planned { switchover::TAKE_OVER_LIMIT } else { Duration::from_millis(view.turn_ms(100) + 100) };
-    let waited = view.now.since(since) >= patience;
+    let waited = view.now.since(since) >= timeout;
     let killed_because = report.killed_because.clone();
     let trigger = Trigger::Resigned { leader: leader.clone(), term: report.vows.resigned, killed_because };
     waited.then(|| Change::BeginTerm { term: view.term().next(), trigger })

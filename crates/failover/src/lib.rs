@@ -8,7 +8,7 @@
 //! agent needs no memory of what it did.
 //!
 //! ```text
-//!   probe, peers, store ──Event──▶ Controller ──View──▶ decide ──Verdict──▶ Controller ──▶ Effects
+//!   probe, peers, store ──events──▶ Controller ──View──▶ decide ──Decision──▶ Controller ──▶ Effects
 //! ```
 //!
 //! Each layer imports only those below it:

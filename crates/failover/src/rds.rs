@@ -22,7 +22,8 @@ use cluster::rds::{OBSERVERS_MIN, Observers, PROXY_LEASE_MS};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
 
-use status::{InstanceCondition, condition};
+use status::InstanceCondition::{Broken, Busy, Meant, Up};
+use status::condition;
 
 /// Silence is counted from the last answer, so the primary may have lived for so long in it.
 const PROBE_MS: u64 = 500;
@@ -48,11 +49,11 @@ pub struct Ages {
 ///
 /// # Errors
 /// What it waits for, in words that follow "waits".
-pub fn decide(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Option<FleetChange>, String> {
-    match panel.state.ctl.phase {
-        Phase::Open => revoke(panel),
-        Phase::Revoking => elect(panel, ages).map(Some),
-        Phase::Elected => promote(panel, me, ages).map(Some),
+pub fn decide(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Option<FleetChange>, String> {
+    match observers.state.ctl.phase {
+        Phase::Open => revoke(observers),
+        Phase::Revoking => elect(observers, ages).map(Some),
+        Phase::Elected => promote(observers, me, ages).map(Some),
     }
 }
 
@@ -61,52 +62,53 @@ pub fn decide(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Option<F
 /// # Errors
 /// Why no replica would do.
 pub fn forecast(
-    panel: &Observers<'_>,
+    observers: &Observers<'_>,
     to: Option<&NodeId>,
     any_loss: bool,
     ages: Ages,
 ) -> Result<FleetChange, String> {
-    let bound = (!any_loss).then_some(panel.fleet.policy.loss_bound_ms);
-    let (candidate, loss_ms) = best(panel, |name| to.is_none_or(|to| to == name), bound, ages)?;
-    let catches_up = !any_loss && panel.writes(&panel.fleet.primary);
+    let bound = (!any_loss).then_some(observers.fleet.policy.loss_bound_ms);
+    let (candidate, loss_ms) = best(observers, |name| to.is_none_or(|to| to == name), bound, ages)?;
+    let catches_up = !any_loss && observers.writes(&observers.fleet.primary);
     Ok(FleetChange::Elect { candidate, loss_ms: if catches_up { Some(0) } else { loss_ms } })
 }
 
-fn revoke(panel: &Observers<'_>) -> Result<Option<FleetChange>, String> {
-    let Some((missed_by, silent_ms)) = missed(panel) else { return Ok(None) };
-    must_be_gone(panel)?;
+fn revoke(observers: &Observers<'_>) -> Result<Option<FleetChange>, String> {
+    let Some((missed_by, silent_ms)) = missed(observers) else { return Ok(None) };
+    must_be_gone(observers)?;
     Ok(Some(FleetChange::Revoke { missed_by, silent_ms }))
 }
 
 /// The majority that misses the primary in this term, and for how long the first of them does.
-fn missed(panel: &Observers<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
-    let silent = panel.sightings(&panel.fleet.primary).filter(|(who, sighting, _)| {
-        sighting.silent_ms >= panel.fleet.policy.gone_after_ms
-            && panel.heard[who].0.term == panel.state.ctl.term
+fn missed(observers: &Observers<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
+    let silent = observers.sightings(&observers.fleet.primary).filter(|(who, sighting, _)| {
+        sighting.silent_ms >= observers.fleet.policy.gone_after_ms
+            && observers.heard[who].0.term == observers.state.ctl.term
     });
     let (who, times): (BTreeSet<NodeId>, Vec<u64>) =
         silent.map(|(who, s, _)| (who.clone(), s.silent_ms)).unzip();
-    times.into_iter().min().filter(|_| panel.is_majority(who.len())).map(|ms| (who, ms))
+    times.into_iter().min().filter(|_| observers.is_majority(who.len())).map(|ms| (who, ms))
 }
 
-fn must_be_gone(panel: &Observers<'_>) -> Result<(), String> {
-    let (primary, policy) = (&panel.fleet.primary, &panel.fleet.policy);
-    if panel.state.ctl.paused {
+fn must_be_gone(observers: &Observers<'_>) -> Result<(), String> {
+    let (primary, policy) = (&observers.fleet.primary, &observers.fleet.policy);
+    if observers.state.ctl.paused {
         return Err("for 'tanist resume' or 'tanist failover': automatic failover is paused".into());
     }
-    if panel.member_count() < OBSERVERS_MIN {
+    if observers.member_count() < OBSERVERS_MIN {
         return Err(format!("for 'tanist failover': fewer than {OBSERVERS_MIN} observers decide nothing"));
     }
-    if panel.fleet.is_deposed() {
+    if observers.fleet.is_deposed() {
         return Ok(());
     }
     // WAL that was under way arrives, and is seen, a moment after the primary's end.
-    let fed = panel.fleet.replicas().find(|(name, _)| panel.has_moved(name, policy.gone_after_ms * 2 / 3));
-    let sign = if panel.writes(primary) {
+    let fed =
+        observers.fleet.replicas().find(|(name, _)| observers.has_moved(name, policy.gone_after_ms * 2 / 3));
+    let sign = if observers.writes(primary) {
         "some observer still writes there".into()
     } else if let Some((replica, _)) = fed {
         format!("{replica} still gets WAL from it")
-    } else if panel.aws_statuses(primary).any(|(said, age)| said.has_clients && age < REACH_MS) {
+    } else if observers.aws_statuses(primary).any(|(said, age)| said.has_clients && age < REACH_MS) {
         "CloudWatch still counts clients there".into()
     } else {
         return Ok(());
@@ -114,23 +116,23 @@ fn must_be_gone(panel: &Observers<'_>) -> Result<(), String> {
     Err(format!("for the way to {primary} to be mended, or for 'tanist failover': {sign}"))
 }
 
-fn elect(panel: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
-    let (fleet, ctl) = (panel.fleet, &panel.state.ctl);
-    let lives = !fleet.is_deposed() && panel.writes(&fleet.primary);
+fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
+    let (fleet, ctl) = (observers.fleet, &observers.state.ctl);
+    let lives = !fleet.is_deposed() && observers.writes(&fleet.primary);
     // A write from before the term may be the last that it ever took.
-    let is_back = lives && panel.answer(&fleet.primary).is_some_and(|(_, age)| age < ages.phase);
+    let is_back = lives && observers.answer(&fleet.primary).is_some_and(|(_, age)| age < ages.phase);
     if is_back && (!ctl.asked || ages.phase > CATCH_UP_LIMIT_MS) {
         return Ok(FleetChange::Open(fleet.primary.clone()));
     }
     if !ctl.asked {
-        must_be_gone(panel)?;
+        must_be_gone(observers)?;
         if !fleet.is_deposed() {
-            missed(panel).ok_or_else(|| {
+            missed(observers).ok_or_else(|| {
                 format!("for {} to take writes, or for most observers to miss it", fleet.primary)
             })?;
-            leave_to_rds(panel, ages)?;
+            leave_to_rds(observers, ages)?;
         }
-        let is_promoted = |name: &NodeId| panel.writes(name) && panel.exclusion(name).is_none();
+        let is_promoted = |name: &NodeId| observers.writes(name) && observers.exclusion(name).is_none();
         if let Some((name, _)) = fleet.replicas().find(|(name, _)| is_promoted(name)) {
             let old = &fleet.primary;
             return Err(format!(
@@ -149,12 +151,11 @@ fn elect(panel: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
     } else {
         String::new()
     };
-    let chosen = best(panel, may, bound, ages)
-        .map_err(|why| format!("for a replica that can be promoted: {why}{way_back}"));
-    let (candidate, loss_ms) = chosen?;
-    let lsn = |name: &NodeId| panel.answer(name).map(|(answer, _)| answer.lsn);
+    let (candidate, loss_ms) = best(observers, may, bound, ages)
+        .map_err(|why| format!("for a replica that can be promoted: {why}{way_back}"))?;
+    let lsn = |name: &NodeId| observers.answer(name).map(|(answer, _)| answer.lsn);
     let is_awaited =
-        |name: &NodeId| panel.aws_status(name).is_none_or(|(_, age)| age >= gone_ms(panel, ages));
+        |name: &NodeId| observers.aws_status(name).is_none_or(|(_, age)| age >= gone_ms(observers, ages));
     match fleet.replicas().find(|(name, _)| may(name) && lsn(name) > lsn(&candidate) && is_awaited(name)) {
         Some((name, _)) if ages.closed < API_TIMEOUT_MS => {
             Err(format!("for RDS to say how {name} is, which has most"))
@@ -164,72 +165,73 @@ fn elect(panel: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
 }
 
 /// What Amazon was asked less long ago than this, it was asked after the primary had gone.
-fn gone_ms(panel: &Observers<'_>, ages: Ages) -> u64 {
-    ages.closed.saturating_add(panel.fleet.policy.gone_after_ms.saturating_sub(PROBE_MS))
+fn gone_ms(observers: &Observers<'_>, ages: Ages) -> u64 {
+    ages.closed.saturating_add(observers.fleet.policy.gone_after_ms.saturating_sub(PROBE_MS))
 }
 
 /// RDS's own failover loses nothing, and its event comes late: a Multi-AZ primary is waited for without one.
-fn leave_to_rds(panel: &Observers<'_>, ages: Ages) -> Result<(), String> {
-    let (name, policy) = (&panel.fleet.primary, &panel.fleet.policy);
-    let said = panel.aws_status(name);
-    let agreed = panel.fleet.instances.get(name).is_some_and(|i| i.shape.multi_az);
+fn leave_to_rds(observers: &Observers<'_>, ages: Ages) -> Result<(), String> {
+    let (name, policy) = (&observers.fleet.primary, &observers.fleet.policy);
+    let said = observers.aws_status(name);
+    let agreed = observers.fleet.instances.get(name).is_some_and(|i| i.shape.multi_az);
     let (status, multi_az) = said.map_or(("available", agreed), |(s, _)| (&s.status, s.multi_az));
-    let recovers =
-        panel.sightings(name).any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
+    let recovers = observers
+        .sightings(name)
+        .any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
     // An observer that does not miss the primary reads no events, so one report of a reason to wait is enough.
     let reported = |flag: fn(&AwsStatus) -> bool| {
         said.is_some_and(|(s, _)| flag(s))
-            || panel.aws_statuses(name).any(|(s, age)| age < REACH_MS && flag(s))
+            || observers.aws_statuses(name).any(|(s, age)| age < REACH_MS && flag(s))
     };
-    let is_checked = panel.aws_statuses(name).any(|(s, age)| !s.events_unknown && age < gone_ms(panel, ages));
+    let is_checked =
+        observers.aws_statuses(name).any(|(s, age)| !s.events_unknown && age < gone_ms(observers, ages));
     let (limit, what) = match condition(status) {
-        InstanceCondition::Meant => {
+        Meant => {
             return Err(format!(
                 "for {name} to be back by that name, or for 'tanist failover': RDS calls it '{status}'"
             ));
         }
-        InstanceCondition::Broken => return Ok(()),
+        Broken => return Ok(()),
         _ if reported(|s| s.failing_over) => {
             let work = if multi_az { "Multi-AZ failover" } else { "recovery" };
             (policy.work_limit_ms(), format!("to end its {work} of {name}"))
         }
-        InstanceCondition::Busy => {
-            (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'"))
-        }
-        InstanceCondition::Up if recovers || reported(|s| s.restarting) => {
+        Busy => (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'")),
+        Up if recovers || reported(|s| s.restarting) => {
             (policy.patience_ms, format!("to bring {name} back, which is starting"))
         }
-        InstanceCondition::Up if multi_az => {
-            (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby"))
-        }
+        Up if multi_az => (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby")),
         // A snapshot suspends the I/O of a Single-AZ instance, for seconds to minutes.
-        InstanceCondition::Up if status == BACKING_UP || reported(|s| s.backing_up) => {
+        Up if status == BACKING_UP || reported(|s| s.backing_up) => {
             (policy.patience_ms, format!("to finish its backup of {name}"))
         }
-        InstanceCondition::Up if is_checked => return Ok(()),
-        InstanceCondition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => {
+        Up if is_checked => return Ok(()),
+        Up if said.is_some_and(|(_, age)| age < gone_ms(observers, ages)) => {
             (API_TIMEOUT_MS, format!("to list the events of {name}"))
         }
-        InstanceCondition::Up => (API_TIMEOUT_MS, format!("to say how {name} is")),
+        Up => (API_TIMEOUT_MS, format!("to say how {name} is")),
     };
     if ages.closed < limit { Err(format!("up to {} s for RDS {what}", limit / 1000)) } else { Ok(()) }
 }
 
 /// Of those that `may`, the replica with the most WAL, and what it would lose; among equals one of the primary's region.
 fn best(
-    panel: &Observers<'_>,
+    observers: &Observers<'_>,
     may: impl Fn(&NodeId) -> bool,
     bound_ms: Option<u64>,
     ages: Ages,
 ) -> Result<(NodeId, Option<u64>), String> {
-    let home = panel.fleet.instances.get(&panel.fleet.primary).map(|i| &i.id.region);
+    let home = observers.fleet.instances.get(&observers.fleet.primary).map(|i| &i.id.region);
     let (mut fit, mut unfit) = (Vec::new(), Vec::new());
-    for (name, replica) in panel.fleet.replicas().filter(|(name, _)| may(name)) {
-        match check_loss_bound(panel, name, bound_ms, ages) {
+    for (name, replica) in observers.fleet.replicas().filter(|(name, _)| may(name)) {
+        match check_loss_bound(observers, name, bound_ms, ages) {
             Ok((lsn, loss_ms)) => {
                 // While the primary lives, who has most is who was asked last.
-                let lsn =
-                    if panel.writes(&panel.fleet.primary) && bound_ms.is_some() { Lsn::ZERO } else { lsn };
+                let lsn = if observers.writes(&observers.fleet.primary) && bound_ms.is_some() {
+                    Lsn::ZERO
+                } else {
+                    lsn
+                };
                 fit.push((lsn, Some(&replica.id.region) == home, core::cmp::Reverse(loss_ms), name));
             }
             Err(why) => unfit.push(format!("{name} {why}")),
@@ -241,18 +243,18 @@ fn best(
 
 /// Say it has all up to 9 s ago, and proxies let go 5 s ago, or 3 s ago if they were cut off: 6 s may be lost.
 fn check_loss_bound(
-    panel: &Observers<'_>,
+    observers: &Observers<'_>,
     name: &NodeId,
     bound_ms: Option<u64>,
     ages: Ages,
 ) -> Result<(Lsn, Option<u64>), String> {
     // The API of its region may have gone with the primary.
-    let is_open = panel.state.ctl.phase == Phase::Open;
-    let answer =
-        panel.promotable(name, if is_open { REACH_MS } else { gone_ms(panel, ages).min(REACH_MS) })?;
+    let is_open = observers.state.ctl.phase == Phase::Open;
+    let answer = observers
+        .promotable(name, if is_open { REACH_MS } else { gone_ms(observers, ages).min(REACH_MS) })?;
     let loss_ms =
-        panel.complete_ms(name).map(|ms| ms.saturating_add(PROXY_LEASE_MS).saturating_sub(ages.closed));
-    let lift = || format!("('tanist failover --accept-loss {}' takes it)", panel.fleet.primary);
+        observers.complete_ms(name).map(|ms| ms.saturating_add(PROXY_LEASE_MS).saturating_sub(ages.closed));
+    let lift = || format!("('tanist failover --accept-loss {}' takes it)", observers.fleet.primary);
     match (loss_ms, bound_ms) {
         (None, Some(_)) => Err(format!("can't tell what it lacks {}", lift())),
         (Some(1..), Some(0)) => Err("is catching up".into()),
@@ -266,48 +268,39 @@ fn check_loss_bound(
     }
 }
 
-fn promote(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetChange, String> {
-    let fleet = panel.fleet;
+fn promote(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetChange, String> {
+    let fleet = observers.fleet;
     let name = fleet.candidate.as_ref().ok_or("for a candidate")?;
-    if panel.writes(name) {
+    if observers.writes(name) {
         return Ok(FleetChange::Open(name.clone()));
     }
-    let status = panel.aws_status(name).map_or("not described", |(said, _)| &said.status);
+    let described = observers.aws_status(name);
+    let status = described.map_or("not described", |(said, _)| &said.status);
     let limit = fleet.policy.work_limit_ms();
-    if ages.phase > limit || matches!(condition(status), InstanceCondition::Broken | InstanceCondition::Meant)
-    {
-        return Ok(FleetChange::Abandon(format!(
-            "{name} is '{status}' and takes no writes after {} s",
-            ages.phase / 1000
-        )));
+    if ages.phase > limit || matches!(condition(status), Broken | Meant) {
+        let seconds = ages.phase / 1000;
+        let why = format!("{name} is '{status}' and takes no writes after {seconds} s");
+        return Ok(FleetChange::Abandon(why));
     }
-    if let Some(why) = panel.exclusion(name).filter(|_| fleet.tries == 0) {
+    if let Some(why) = observers.exclusion(name).filter(|_| fleet.tries == 0) {
         return Ok(FleetChange::Abandon(format!("{name} {why}")));
     }
     // RDS may accept the call and do nothing, do it and lose the answer, or be busy with something else and refuse.
     let is_unrefused = fleet.instances.get(name).is_some_and(|i| i.was_accepted)
         || fleet.tries > 0 && ages.tried >= TRY_AGAIN_MS;
-    if is_unrefused
-        && !fleet.is_deposed()
-        && condition(status) == InstanceCondition::Busy
-        && panel.aws_status(name).is_some()
-    {
+    if is_unrefused && !fleet.is_deposed() && condition(status) == Busy && described.is_some() {
         return Ok(FleetChange::Depose);
     }
     let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && is_ready(status);
-    let is_unwanted = !panel.state.ctl.asked || fleet.tries > 0;
-    if is_due && is_unwanted && !fleet.is_deposed() && panel.writes(&fleet.primary) {
+    let is_unwanted = !observers.state.ctl.asked || fleet.tries > 0;
+    if is_due && is_unwanted && !fleet.is_deposed() && observers.writes(&fleet.primary) {
         return Ok(FleetChange::Abandon(format!("RDS has not begun, and {} takes writes", fleet.primary)));
     }
-    let has_other = fleet.replicas().any(|(other, _)| panel.promotable(other, REACH_MS).is_ok());
-    if is_due
-        && has_other
-        && !fleet.is_deposed()
-        && panel.aws_status(name).is_none_or(|(_, age)| age >= REACH_MS)
-    {
+    let has_other = fleet.replicas().any(|(other, _)| observers.promotable(other, REACH_MS).is_ok());
+    if is_due && has_other && !fleet.is_deposed() && described.is_none_or(|(_, age)| age >= REACH_MS) {
         return Ok(FleetChange::Abandon(format!("RDS does not answer for {name}")));
     }
-    if is_due && reconcile::reaches(panel, me, name) {
+    if is_due && reconcile::reaches(observers, me, name) {
         return Ok(FleetChange::Try);
     }
     Err(format!("up to {} s for RDS to promote {name}, which it calls '{status}'", limit / 1000))

@@ -56,14 +56,14 @@ pub(crate) fn step_down(view: &View<'_>) -> Option<Decision> {
     if !view.state.is_demoting() || !view.i_lead() || view.phase() != Phase::Open {
         return None;
     }
-    let (term, vows) = (view.term(), &view.me.vows);
-    if vows.resigned < term {
+    let (term, durable) = (view.term(), &view.me.vows);
+    if durable.resigned < term {
         let action =
             if view.me.prepared < term { Action::Prepare { term } } else { Action::HandOver { term } };
         return Some(Decision::act(view, action));
     }
     let scanned = view.me.recruited.as_ref().filter(|r| r.term == term.next());
-    let said = ballot::evidence_of(&view.my_id()?, vows, scanned, term.next());
+    let said = ballot::evidence_of(&view.my_id()?, durable, scanned, term.next());
     if said.position.is_some_and(|p| p.term == term) {
         return Some(Decision::ask(Change::Standby(StandbyChange::Demoted(said))));
     }
@@ -77,11 +77,8 @@ fn conclude(view: &View<'_>, follows: &Follows, order: PromotionOrder) -> Decisi
         let Some(look) = &view.me.tracking.look else { return Decision::wait(WaitReason::Source) };
         if forecast::source_end(view.state, follows, look) != order.end {
             let (source, rewinds_below) = (follows.source.clone(), follows.rewinds_below);
-            return Decision::ask(Change::Standby(StandbyChange::Follow {
-                term: view.term(),
-                source,
-                rewinds_below,
-            }));
+            let change = StandbyChange::Follow { term: view.term(), source, rewinds_below };
+            return Decision::ask(Change::Standby(change));
         }
     }
     take_over(view, order).map_or(Decision::wait(WaitReason::Candidate), Decision::ask)
@@ -102,10 +99,8 @@ fn take_over(view: &View<'_>, order: PromotionOrder) -> Option<Change> {
         (order.least <= point).then(|| (point, m.tags.priority, Reverse(e.member.clone())))
     };
     let leader = all.iter().filter(|e| rank(e).is_some()).max_by_key(|e| rank(e))?;
-    Some(Change::Standby(StandbyChange::TakeOver {
-        leader: leader.clone(),
-        rule: opening_rule(view, leader, &all),
-    }))
+    let rule = opening_rule(view, leader, &all);
+    Some(Change::Standby(StandbyChange::TakeOver { leader: leader.clone(), rule }))
 }
 
 /// Those who can follow the leader as they are; with none it begins alone, as a new cluster does.

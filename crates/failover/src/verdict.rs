@@ -32,25 +32,23 @@ pub struct Decision {
 impl Decision {
     /// Nothing but waiting.
     #[must_use]
-    pub fn wait(waiting: WaitReason) -> Decision {
-        Decision { waiting: Some(waiting), ..Decision::default() }
+    pub fn wait(waiting: WaitReason) -> Self {
+        Self { waiting: Some(waiting), ..Self::default() }
     }
 
     /// Ask the store.
     #[must_use]
-    pub fn ask(change: Change) -> Decision {
-        Decision { command: Some(change), ..Decision::default() }
+    pub fn ask(change: Change) -> Self {
+        Self { command: Some(change), ..Self::default() }
     }
 
     /// Act on the own server, unless the same just failed.
     #[must_use]
-    pub fn act(view: &View<'_>, action: Action) -> Decision {
+    pub fn act(view: &View<'_>, action: Action) -> Self {
         let what = retry::kind_of(&action);
         match view.me.failures.get(what) {
-            Some(f) if view.now < f.next_try() => {
-                Decision::wait(WaitReason::Retry { what, why: f.why.clone() })
-            }
-            Some(_) | None => Decision { action: Some(action), ..Decision::default() },
+            Some(f) if view.now < f.next_try() => Self::wait(WaitReason::Retry { what, why: f.why.clone() }),
+            Some(_) | None => Self { action: Some(action), ..Self::default() },
         }
     }
 }

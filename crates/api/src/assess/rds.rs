@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use cluster::NodeId;
+use cluster::rds::InstanceMembership::{Deposed, Orphan, Serving, Wanted};
 use cluster::rds::observation::REACH_MS;
-use cluster::rds::{InstanceMembership, OBSERVERS_MIN, Observers, RdsInstance};
+use cluster::rds::{OBSERVERS_MIN, Observers, RdsInstance};
 use cluster::state::Phase;
 use itertools::Itertools;
 
@@ -14,55 +15,51 @@ use crate::requests::Problem;
 use crate::status::{MemberStatus, Status};
 
 /// Adds the instances to `status`, which has the observers.
-pub(crate) fn complete(status: &mut Status, panel: &Observers<'_>) {
-    let (fleet, phase) = (panel.fleet, panel.state.ctl.phase);
+pub(crate) fn complete(status: &mut Status, observers: &Observers<'_>) {
+    let (fleet, phase) = (observers.fleet, observers.state.ctl.phase);
     let leader = match phase {
         Phase::Open => Some(&fleet.primary),
         Phase::Elected => fleet.candidate.as_ref(),
         Phase::Revoking => None,
     };
     status.leader = leader.map(ToString::to_string);
-    status.writable = phase == Phase::Open && panel.writes(&fleet.primary) && panel.vouches();
-    status.waiting = panel.heard.values().find_map(|(observation, _)| observation.waiting.clone());
+    status.writable = phase == Phase::Open && observers.writes(&fleet.primary) && observers.vouches();
+    status.waiting = observers.heard.values().find_map(|(observation, _)| observation.waiting.clone());
     status.rds = Some(fleet.policy.clone());
     // Their advice is for servers of our own.
     status.problems.retain(|p| !["TAN0610", "TAN0612"].contains(&p.code.as_str()));
-    status.problems.extend(of_observers(panel));
+    status.problems.extend(of_observers(observers));
     if status.writable {
-        status.outlook = outlook(panel);
+        status.outlook = outlook(observers);
         if status.outlook.successor.is_none() {
             let advice = "'tanist rds replica list' and 'tanist rds metrics' tell why; 'tanist rds replica create' adds one";
-            status.problems.push(problem(
-                "TAN0922",
-                "no read replica is within the loss bound and available".into(),
-                advice,
-            ));
+            let what = "no read replica is within the loss bound and available".into();
+            status.problems.push(problem("TAN0922", what, advice));
         }
     } else {
         let advice = "see what the observers wait for, and 'tanist rds events'; 'tanist failover --dry-run' says what a promotion would lose";
         status.problems.push(problem("TAN0610", "no writes are seen to be taken".into(), advice));
     }
-    status.problems.extend(fleet.instances.iter().flat_map(|(name, i)| of_instance(panel, name, i)));
-    status.problems.extend(default_parameters(panel));
-    status
-        .members
-        .splice(..0, fleet.instances.iter().map(|(name, i)| member(panel, name, i, leader == Some(name))));
+    status.problems.extend(fleet.instances.iter().flat_map(|(name, i)| of_instance(observers, name, i)));
+    status.problems.extend(default_parameters(observers));
+    let instances = fleet.instances.iter().map(|(name, i)| member(observers, name, i, leader == Some(name)));
+    status.members.splice(..0, instances);
 }
 
-fn outlook(panel: &Observers<'_>) -> FailoverReadiness {
-    let (fleet, policy) = (panel.fleet, &panel.fleet.policy);
-    let loss = |(name, _)| Some((panel.complete_ms(name)?.saturating_add(policy.least_loss_ms()), name));
+fn outlook(observers: &Observers<'_>) -> FailoverReadiness {
+    let (fleet, policy) = (observers.fleet, &observers.fleet.policy);
+    let loss = |(name, _)| Some((observers.complete_ms(name)?.saturating_add(policy.least_loss_ms()), name));
     let fit = fleet
         .replicas()
-        .filter(|(name, _)| panel.promotable(name, REACH_MS).is_ok())
+        .filter(|(name, _)| observers.promotable(name, REACH_MS).is_ok())
         .filter_map(loss)
         .filter(|(ms, _)| *ms <= policy.loss_bound_ms);
     // Lags of less than a second tell who was asked last.
     let region = |name| fleet.instances.get(name).map(|i| &i.id.region);
     let best = fit.map(|(ms, name)| (ms.div_ceil(1000), region(name) != region(&fleet.primary), name)).min();
-    let acts = !panel.state.ctl.paused
-        && panel.member_count() >= OBSERVERS_MIN
-        && panel.is_majority(panel.heard.len());
+    let acts = !observers.state.ctl.paused
+        && observers.member_count() >= OBSERVERS_MIN
+        && observers.is_majority(observers.heard.len());
     let ours = match best.filter(|_| acts) {
         Some((s, ..)) => format!(
             "replica is promoted, and commits of up to {s} s are lost (bound: {} s).",
@@ -78,48 +75,46 @@ fn outlook(panel: &Observers<'_>) -> FailoverReadiness {
         ),
         may_fail: (acts && best.is_some()).into(),
         successor: best.map(|(.., name)| name.to_string()),
-        at_risk_bytes: best.and_then(|(.., name)| lag_bytes(panel, name)).unwrap_or(0),
+        at_risk_bytes: best.and_then(|(.., name)| lag_bytes(observers, name)).unwrap_or(0),
         ..FailoverReadiness::default()
     }
 }
 
-fn lag_bytes(panel: &Observers<'_>, name: &NodeId) -> Option<u64> {
-    Some(panel.answer(&panel.fleet.primary)?.0.lsn.bytes_past(panel.answer(name)?.0.lsn))
+fn lag_bytes(observers: &Observers<'_>, name: &NodeId) -> Option<u64> {
+    Some(observers.answer(&observers.fleet.primary)?.0.lsn.bytes_past(observers.answer(name)?.0.lsn))
 }
 
-fn of_observers(panel: &Observers<'_>) -> Vec<Problem> {
-    let voters = || panel.state.members.iter().filter(|(_, m)| m.votes());
-    let away = voters().filter(|(name, _)| !panel.heard.contains_key(name));
+fn of_observers(observers: &Observers<'_>) -> Vec<Problem> {
+    let voters = || observers.state.members.iter().filter(|(_, m)| m.votes());
+    let away = voters().filter(|(name, _)| !observers.heard.contains_key(name));
     let advice = "look at its host and its agent's log";
     let mut all: Vec<_> =
         away.map(|(name, _)| problem("TAN0612", format!("{name} is unreachable"), advice)).collect();
     let zones = || voters().map(|(_, m)| &m.tags.zone).filter(|zone| !zone.is_empty());
-    let is_needed =
-        |zone: &&String| !panel.is_majority(panel.member_count() - zones().filter(|z| z == zone).count());
+    let is_needed = |zone: &&String| {
+        !observers.is_majority(observers.member_count() - zones().filter(|z| z == zone).count())
+    };
     let what = match zones().find(is_needed) {
-        _ if panel.member_count() < OBSERVERS_MIN => {
+        _ if observers.member_count() < OBSERVERS_MIN => {
             format!("nothing is promoted unasked with fewer than {OBSERVERS_MIN} observers")
         }
-        _ if !panel.is_majority(panel.heard.len()) => {
+        _ if !observers.is_majority(observers.heard.len()) => {
             "most observers are not heard here, and without a majority proxies hold their clients".into()
         }
         Some(zone) => format!("without zone {zone} too few observers are left to promote a replica"),
         None => return all,
     };
-    all.push(problem(
-        "TAN0921",
-        what,
-        "bring them back, or add one in another zone: 'tanist member add NAME'",
-    ));
+    let advice = "bring them back, or add one in another zone: 'tanist member add NAME'";
+    all.push(problem("TAN0921", what, advice));
     all
 }
 
 /// Replicas that would run without the primary's parameters after a promotion.
-fn default_parameters(panel: &Observers<'_>) -> Vec<Problem> {
-    let Some(primary) = panel.fleet.instances.get(&panel.fleet.primary) else { return Vec::new() };
+fn default_parameters(observers: &Observers<'_>) -> Vec<Problem> {
+    let Some(primary) = observers.fleet.instances.get(&observers.fleet.primary) else { return Vec::new() };
     let group = primary.shape.parameter_group.as_deref().unwrap_or_default();
     let lacking =
-        panel.fleet.replicas().filter(|(_, replica)| replica.shape.lacks_parameters_of(&primary.shape));
+        observers.fleet.replicas().filter(|(_, replica)| replica.shape.lacks_parameters_of(&primary.shape));
     let told = |(name, replica): (&NodeId, &RdsInstance)| {
         problem(
             "TAN0907",
@@ -135,17 +130,17 @@ fn default_parameters(panel: &Observers<'_>) -> Vec<Problem> {
     lacking.map(told).collect()
 }
 
-fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance) -> Vec<Problem> {
-    let troubles: BTreeSet<&String> = panel.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
+fn of_instance(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance) -> Vec<Problem> {
+    let troubles: BTreeSet<&String> = observers.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
     let told = |trouble: &String| {
-        let who = panel.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
+        let who = observers.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
         let what = format!("{name} for {}: {trouble}", who.map(|(who, ..)| who).join(", "));
         problem("TAN0923", what, "it is tried again; if it lasts, mend what is named")
     };
     let id = &instance.id;
     let left = match instance.standing {
-        InstanceMembership::Serving | InstanceMembership::Wanted => None,
-        InstanceMembership::Orphan => Some((
+        Serving | Wanted => None,
+        Orphan => Some((
             format!("{name} follows a deposed primary, and keeps RDS from stopping that"),
             format!(
                 "{}'tanist rds replica delete {} --region {}'",
@@ -158,7 +153,7 @@ fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance) -> 
                 id.region
             ),
         )),
-        InstanceMembership::Deposed(term) => Some((
+        Deposed(term) => Some((
             match *id == id.deposed(term) {
                 true => format!("{name} was deposed, and is {id} now"),
                 false => format!(
@@ -168,29 +163,26 @@ fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance) -> 
             "it may hold commits that the failover lost; delete it at RDS when you have what you need".into(),
         )),
     };
-    troubles
-        .into_iter()
-        .map(told)
-        .chain(left.map(|(what, advice)| problem("TAN0924", what, &advice)))
-        .collect()
+    let left = left.map(|(what, advice)| problem("TAN0924", what, &advice));
+    troubles.into_iter().map(told).chain(left).collect()
 }
 
-fn member(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance, leads: bool) -> MemberStatus {
-    let answer = panel.answer(name).map(|(answer, _)| answer);
-    let status = panel.aws_status(name).map_or("not described", |(said, _)| &said.status);
+fn member(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance, leads: bool) -> MemberStatus {
+    let answer = observers.answer(name).map(|(answer, _)| answer);
+    let status = observers.aws_status(name).map_or("not described", |(said, _)| &said.status);
     let (standing, state) = match (instance.standing, answer) {
-        (InstanceMembership::Deposed(_), _) => ("deposed", "quarantined"),
-        (InstanceMembership::Orphan, _) => ("orphan", "quarantined"),
-        (InstanceMembership::Wanted, _) => ("wanted", "cloning"),
-        (InstanceMembership::Serving, None) if status == "creating" => ("voter", "cloning"),
-        (InstanceMembership::Serving, None) => ("voter", "unreachable"),
-        (InstanceMembership::Serving, Some(answer)) if answer.wrote => ("voter", "running"),
-        (InstanceMembership::Serving, Some(_)) if panel.has_moved(name, panel.fleet.policy.gone_after_ms) => {
+        (Deposed(_), _) => ("deposed", "quarantined"),
+        (Orphan, _) => ("orphan", "quarantined"),
+        (Wanted, _) => ("wanted", "cloning"),
+        (Serving, None) if status == "creating" => ("voter", "cloning"),
+        (Serving, None) => ("voter", "unreachable"),
+        (Serving, Some(answer)) if answer.wrote => ("voter", "running"),
+        (Serving, Some(_)) if observers.has_moved(name, observers.fleet.policy.gone_after_ms) => {
             ("voter", "streaming")
         }
-        (InstanceMembership::Serving, Some(_)) => ("voter", "catching-up"),
+        (Serving, Some(_)) => ("voter", "catching-up"),
     };
-    let is_serving = instance.standing == InstanceMembership::Serving;
+    let is_serving = instance.standing == Serving;
     let prefix = if is_serving { String::new() } else { format!("{standing}; ") };
     let multi_az = if instance.shape.multi_az { ", Multi-AZ" } else { "" };
     let zone = instance.shape.zone.as_ref().unwrap_or(&instance.id.region);
@@ -199,7 +191,7 @@ fn member(panel: &Observers<'_>, name: &NodeId, instance: &RdsInstance, leads: b
         role: if leads { "leader" } else { "standby" }.into(),
         state: state.into(),
         lsn: answer.unwrap_or_default().lsn.to_string(),
-        lag_bytes: lag_bytes(panel, name),
+        lag_bytes: lag_bytes(observers, name),
         replay_lag_ms: answer.and_then(|answer| answer.lag_ms),
         postgres: instance.address.clone(),
         standing: standing.into(),

@@ -20,8 +20,8 @@ pub(crate) fn amend(
     status.promoted = state.promoted.as_ref().map(ToString::to_string);
     let Some(follows) = state.standby() else { return status };
     let fresh = || reports.values().filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(r, _)| r);
-    let sights = fresh().filter_map(|r| r.source.as_ref()?.as_ref().ok());
-    let sight = sights.max_by_key(|s| (s.primary, s.lineage.timeline, s.end));
+    let remotes = fresh().filter_map(|r| r.source.as_ref()?.as_ref().ok());
+    let remote = remotes.max_by_key(|s| (s.primary, s.lineage.timeline, s.end));
     let name = &follows.source.cluster;
     status.problems.retain(|p| !["TAN0610", "TAN0611"].contains(&p.code.as_str()));
     for member in status.members.iter_mut().filter(|m| m.role == "standby") {
@@ -32,11 +32,11 @@ pub(crate) fn amend(
             }
             continue;
         };
-        member.lag_bytes = sight.map(|s| s.end.bytes_past(s.shared(&server.lineage, server.end)));
+        member.lag_bytes = remote.map(|s| s.end.bytes_past(s.shared(&server.lineage, server.end)));
         member.replay_lag_ms = server.streaming.map(|_| server.replay_lag_ms);
         if server.streaming.is_none() && report.progress.as_ref().is_none_or(|p| p.what != FROM_ARCHIVE) {
             member.state = "waiting".to_string();
-            let why = match sight {
+            let why = match remote {
                 Some(s) if !s.primary => "nobody leads there",
                 Some(s) if s.has_left(&server.lineage, server.end) => "it has to be rewound",
                 Some(s) if s.shared(&server.lineage, server.end) < server.end => "it is ahead",
@@ -48,15 +48,15 @@ pub(crate) fn amend(
     }
     let source = SourceStatus {
         cluster: name.clone(),
-        state: state_of(sight, fresh().any(|r| r.source.is_some())).to_string(),
-        address: sight.map(|s| s.address.clone()),
+        state: state_of(remote, fresh().any(|r| r.source.is_some())).to_string(),
+        address: remote.map(|s| s.address.clone()),
         promoting: follows.stage != StandbyPhase::Following,
     };
     Status { phase: "following".to_string(), degraded: false, source: Some(source), ..status }
 }
 
-fn state_of(sight: Option<&SourceServer>, asked: bool) -> &'static str {
-    match sight {
+fn state_of(remote: Option<&SourceServer>, asked: bool) -> &'static str {
+    match remote {
         None if asked => "unreachable",
         None => "not asked yet",
         Some(s) if s.primary => "writable",

@@ -39,9 +39,9 @@ pub enum TlsTrust {
 impl TlsTrust {
     /// How a host verifies the API of other members.
     #[must_use]
-    pub fn of_host(host: &HostConfig) -> TlsTrust {
+    pub fn of_host(host: &HostConfig) -> Self {
         let ca = host.tls.ca.clone();
-        if host.api.require_tls { TlsTrust::Require(ca) } else { TlsTrust::Verify(ca) }
+        if host.api.require_tls { Self::Require(ca) } else { Self::Verify(ca) }
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) struct AgentAddress {
 
 impl AgentAddress {
     /// Parses `[http[s]://]host[:port][/]`. The error does not quote the text, which may hold a password.
-    pub fn parse(url: &str) -> Result<AgentAddress, &'static str> {
+    pub fn parse(url: &str) -> Result<Self, &'static str> {
         let uri: Uri = url.trim().trim_end_matches('/').parse().map_err(|_| "it is not a URL")?;
         let (https, default_port) = match uri.scheme_str() {
             None => (false, DEFAULT_PORT),
@@ -87,7 +87,7 @@ impl AgentAddress {
             None if authority.as_str() != authority.host() => return Err("its port is not a valid number"),
             port => port.unwrap_or(default_port),
         };
-        Ok(AgentAddress { https, host: authority.host().to_string(), port })
+        Ok(Self { https, host: authority.host().to_string(), port })
     }
 
     /// `host:port`.
@@ -229,7 +229,7 @@ mod tests {
             ("", Err("it is not a URL")),
         ];
         for (url, expected) in cases {
-            let parsed = AgentAddress::parse(url).map(|endpoint| (endpoint.https, endpoint.authority()));
+            let parsed = AgentAddress::parse(url).map(|agent| (agent.https, agent.authority()));
             assert_eq!(parsed, expected.map(|(https, authority)| (https, authority.to_string())), "{url}");
         }
         assert!(AgentAddress::parse("http://admin:secret@db1:8008").is_err());

@@ -12,16 +12,11 @@ use crate::protocol::election::{Election, Opening, Phase, Trigger};
 use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::query::recruited::{is_valid, of_unknown_end, recruited, relied_upon};
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::{MemberId, Term};
 
-pub(super) fn begin(
-    s: &mut ClusterState,
-    c: &Command,
-    term: Term,
-    trigger: &Trigger,
-) -> Result<(), CommandRefusal> {
+pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Trigger) -> Result<()> {
     if term != s.ctl.term.next() {
         return Err(CommandRefusal::WrongTerm { asked: term, current: s.ctl.term });
     }
@@ -43,15 +38,11 @@ pub(super) fn begin(
     Ok(())
 }
 
-pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<(), CommandRefusal> {
+pub(super) fn check_term(s: &ClusterState, asked: Term) -> Result<()> {
     if asked == s.ctl.term { Ok(()) } else { Err(CommandRefusal::WrongTerm { asked, current: s.ctl.term }) }
 }
 
-pub(super) fn begin_and_elect(
-    s: &mut ClusterState,
-    c: &Command,
-    ballot: &Ballot,
-) -> Result<(), CommandRefusal> {
+pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot) -> Result<()> {
     if s.ctl.phase != Phase::Open || s.ctl.target.is_none() {
         return Err(CommandRefusal::NoSwitchover);
     }
@@ -66,12 +57,7 @@ pub(super) fn begin_and_elect(
     elect(s, c, ballot, true)
 }
 
-pub(super) fn elect(
-    s: &mut ClusterState,
-    c: &Command,
-    b: &Ballot,
-    planned: bool,
-) -> Result<(), CommandRefusal> {
+pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool) -> Result<()> {
     check_term(s, b.term)?;
     if s.ctl.phase != Phase::Revoking {
         return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
@@ -118,7 +104,7 @@ pub(super) fn elect(
 
 /// C-13: while paused, only the leader that was may lead again, unless an
 /// operator asked for this term.
-fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<(), CommandRefusal> {
+fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<()> {
     let again = s.ctl.leader.as_ref().is_none_or(|l| l == candidate);
     if s.ctl.paused && !s.ctl.asked && !again {
         let why = "automatic failover is paused, and only the leader that was may lead again";
@@ -128,7 +114,7 @@ fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<(), CommandRefu
 }
 
 /// The candidate is fit, its evidence valid, and it reaches all that is needed.
-fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Position, CommandRefusal> {
+fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Position> {
     let node = &b.leader.node;
     if s.member(&b.leader).is_none() {
         return Err(CommandRefusal::StaleIncarnation(b.leader.clone()));
@@ -145,22 +131,14 @@ fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Positio
     if *base < needed && !on(Mutant::CandidateBehind) {
         let rule = s.rules.last().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
         let what = UnprovenCondition::Reached;
-        return Err(CommandRefusal::NotRecruited(MissingEvidence {
-            term: needed.term,
-            rule,
-            leader: node.clone(),
-            what,
-        }));
+        let missing = MissingEvidence { term: needed.term, rule, leader: node.clone(), what };
+        return Err(CommandRefusal::NotRecruited(missing));
     }
     Ok(*base)
 }
 
 /// O-4: the new rule names voters, and is the leader alone only where the mode allows it.
-pub(super) fn check_opening_rule(
-    s: &ClusterState,
-    leader: &MemberId,
-    rule: &SyncRule,
-) -> Result<(), CommandRefusal> {
+pub(super) fn check_opening_rule(s: &ClusterState, leader: &MemberId, rule: &SyncRule) -> Result<()> {
     let bad = |why: &'static str| Err(CommandRefusal::BadRule { rule: rule.clone(), why: why.into() });
     if rule.names(leader) {
         return bad("a leader does not acknowledge its own commits");
@@ -195,7 +173,7 @@ pub(super) fn push_rule(s: &mut ClusterState, leader: &MemberId, rule: SyncRule)
     s.rules.push(ActiveRule { term, leader: leader.clone(), sub, rule, mode });
 }
 
-pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), CommandRefusal> {
+pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<()> {
     let Change::Opened { term, sysid, timeline, switch_lsn, next_xid, sub } = &c.change else {
         return Err(CommandRefusal::NothingToDo("not an opening".into()));
     };
@@ -220,10 +198,8 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<(), CommandRef
         return Err(CommandRefusal::WrongTimeline { asked: timeline.0, next: e.tli.0 });
     }
     if !e.admits_switch(*switch_lsn) {
-        return Err(CommandRefusal::unfit(
-            &c.by,
-            "its timeline begins before the position that it was elected on",
-        ));
+        let why = "its timeline begins before the position that it was elected on";
+        return Err(CommandRefusal::unfit(&c.by, why));
     }
     e.opened = Some(Opening { switch_lsn: *switch_lsn, next_xid: *next_xid });
     s.sysid = *sysid;

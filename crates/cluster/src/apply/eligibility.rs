@@ -1,12 +1,12 @@
 //! Checks whether a member may become the primary.
 
 use crate::member::{Kind, MemberState};
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
 /// Whether `node` may lead at all. An operator may name one that is tagged.
-pub(super) fn check_eligible(s: &ClusterState, node: &NodeId, named: bool) -> Result<(), CommandRefusal> {
+pub(super) fn check_eligible(s: &ClusterState, node: &NodeId, named: bool) -> Result<()> {
     let unfit = |why: &'static str| Err(CommandRefusal::unfit(node, why));
     let Some(m) = s.members.get(node) else { return Err(CommandRefusal::NoSuchNode(node.clone())) };
     if m.kind != Kind::Data {

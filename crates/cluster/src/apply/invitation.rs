@@ -4,16 +4,11 @@ use super::operations::current_member;
 use crate::command::Command;
 use crate::history::reason::Reason;
 use crate::member::{Addresses, Invitation};
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
-pub(super) fn invite(
-    s: &mut ClusterState,
-    c: &Command,
-    node: &NodeId,
-    ticket: &Invitation,
-) -> Result<(), CommandRefusal> {
+pub(super) fn invite(s: &mut ClusterState, c: &Command, node: &NodeId, ticket: &Invitation) -> Result<()> {
     let m = current_member(s, node)?;
     m.ticket = Some(ticket.clone());
     s.note(c, Reason::Invited(node.clone()));
@@ -27,7 +22,7 @@ pub(super) fn redeem(
     node: &NodeId,
     sha256: &str,
     addresses: &Addresses,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     let bad = |why: &'static str| Err(CommandRefusal::BadTicket { node: node.clone(), why: why.into() });
     let m = current_member(s, node)?;
     match &m.ticket {

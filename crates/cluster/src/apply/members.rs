@@ -14,7 +14,7 @@ use crate::policy::Settings;
 use crate::protocol::election::{Election, Phase};
 use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::{ClusterState, FIRST_LEVEL};
 use crate::types::{MemberId, NodeId, Position, StoreId, Term, Timeline};
 
@@ -26,7 +26,7 @@ fn registered(r: &Registration) -> Member {
     Member { kind, addresses, tags, ..Member::default() }
 }
 
-fn member_mut<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, CommandRefusal> {
+fn member_mut<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member> {
     s.members.get_mut(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))
 }
 
@@ -38,7 +38,7 @@ pub(super) fn claim(
     settings: &Settings,
     members: &BTreeMap<NodeId, Registration>,
     store: u64,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     if s.exists() && !on(Mutant::SecondClaim) {
         return Err(CommandRefusal::ClusterExists(s.cluster.clone()));
     }
@@ -63,7 +63,7 @@ pub(super) fn claim(
 
 /// C-16, O-13: the claim is term 1's election, completed by `Opened`. Term 1
 /// opens timeline 2, because every opening is a promotion, the first one too.
-pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), CommandRefusal> {
+pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<()> {
     let leader = MemberId::new(c.by.clone(), 1);
     if s.member(&leader).is_none_or(|m| m.kind != Kind::Data) {
         return Err(CommandRefusal::unfit(&c.by, "it is a witness and has no database"));
@@ -87,7 +87,7 @@ pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), Com
 
 /// Term 1 grows from `initdb`'s timeline, or from that of a database which was there before. Of such a one
 /// others may be left that somebody promotes by hand: the next number is theirs.
-pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Result<(), CommandRefusal> {
+pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Result<()> {
     let beyond = || CommandRefusal::BadSettings("its database has run out of timelines".to_string());
     let (parent, step) = adopted.map_or((INITDB_TIMELINE, 1), |parent| (parent, TIMELINE_STRIDE));
     let tli = parent.0.checked_add(step).filter(|_| parent.0 > 0).ok_or_else(beyond)?;
@@ -98,12 +98,7 @@ pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Resu
     Ok(())
 }
 
-pub(super) fn add(
-    s: &mut ClusterState,
-    c: &Command,
-    node: &NodeId,
-    r: &Registration,
-) -> Result<(), CommandRefusal> {
+pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registration) -> Result<()> {
     let old = s.members.get(node);
     if old.is_some_and(|m| m.state != MemberState::Removed) {
         return Err(CommandRefusal::MemberExists(node.clone()));
@@ -124,7 +119,7 @@ pub(super) fn add(
     Ok(())
 }
 
-pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), CommandRefusal> {
+pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<()> {
     if s.is_led_by(node) {
         return Err(CommandRefusal::LeaderStays(node.clone()));
     }
@@ -136,9 +131,8 @@ pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result
     // its log can be the only other proof of what was acknowledged.
     let in_rules = s.is_needed(&id);
     if s.members.get(node).is_some_and(|m| m.kind == Kind::Data) && s.is_alone(node) {
-        return Err(CommandRefusal::NoCandidate(
-            "it is the last data node, and nobody could lead without it".into(),
-        ));
+        let why = "it is the last data node, and nobody could lead without it";
+        return Err(CommandRefusal::NoCandidate(why.into()));
     }
     let m = member_mut(s, node)?;
     if m.state == MemberState::Removed {
@@ -165,7 +159,7 @@ pub(super) fn join(
     node: &NodeId,
     addresses: &Addresses,
     nonce: u64,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     let raft_id = s.raft_id_next;
     let m = current_member(s, node)?;
     if m.raft_id != 0 && m.nonce == nonce {
@@ -192,11 +186,7 @@ fn renew(m: &mut Member) {
     };
 }
 
-pub(super) fn reincarnate(
-    s: &mut ClusterState,
-    c: &Command,
-    member: &MemberId,
-) -> Result<(), CommandRefusal> {
+pub(super) fn reincarnate(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<()> {
     let m = member_mut(s, &member.node)?;
     if m.incarnation != member.incarnation {
         return Err(CommandRefusal::StaleIncarnation(member.clone()));
@@ -216,7 +206,7 @@ pub(super) fn set_state(
     member: &MemberId,
     to: &MemberState,
     attached: Term,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     if s.member(member).is_none() {
         return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
@@ -259,7 +249,7 @@ fn may_become(from: &MemberState, to: &MemberState) -> bool {
     }
 }
 
-pub(super) fn reinit(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), CommandRefusal> {
+pub(super) fn reinit(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<()> {
     if s.is_led_by(node) {
         return Err(CommandRefusal::LeaderStays(node.clone()));
     }

@@ -42,12 +42,12 @@ impl ClusterState {
         dead: &BTreeSet<NodeId>,
         at_ms: u64,
         id: u64,
-    ) -> Result<ClusterState, CommandRefusal> {
+    ) -> Result<Self, CommandRefusal> {
         if !self.exists() {
             return Err(CommandRefusal::NoCluster);
         }
-        let seated = |n: &&NodeId| self.members.get(*n).is_some_and(Member::has_membership);
-        if let Some(unknown) = dead.iter().chain([by]).find(|n| !seated(n)) {
+        let is_member = |n: &&NodeId| self.members.get(*n).is_some_and(Member::has_membership);
+        if let Some(unknown) = dead.iter().chain([by]).find(|n| !is_member(n)) {
             return Err(CommandRefusal::NoSuchNode(unknown.clone()));
         }
         if dead.contains(by) {
@@ -122,7 +122,7 @@ impl ClusterState {
         let may_lead = |m: &mut Member| {
             (m.tags.no_failover, m.tags.no_vote, m.tags.delay_s, m.maintenance) = (false, false, 0, false);
         };
-        let has_leader = |s: &ClusterState| s.members.values().any(|m| m.is_data_voter() && m.leads());
+        let has_leader = |s: &Self| s.members.values().any(|m| m.is_data_voter() && m.leads());
         if !has_leader(self) {
             self.members.values_mut().filter(|m| m.is_data_voter() && m.tags.delay_s == 0).for_each(may_lead);
         }

@@ -13,7 +13,7 @@ use crate::history::reason::Reason;
 use crate::member::{Kind, Member, MemberState, Tags};
 use crate::plan::{ScheduledTask, Task};
 use crate::policy::Durability;
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::{MemberId, NodeId, StoreId, StoreRelation};
 
@@ -22,16 +22,13 @@ pub const DELAY_MAX_S: u32 = 24 * 86_400;
 /// Longest name of a zone.
 const ZONE_BYTES_MAX: usize = 40;
 
-pub(super) fn current_member<'a>(
-    s: &'a mut ClusterState,
-    node: &NodeId,
-) -> Result<&'a mut Member, CommandRefusal> {
+pub(super) fn current_member<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member> {
     let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
     found.ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))
 }
 
 /// Refuses to take `node` out of commits where `quorum` could not be kept without it.
-fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<(), CommandRefusal> {
+fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<()> {
     let (left, acks) = (s.left_without(node), s.settings.acks);
     let counts = s.members.get(node).is_some_and(Member::is_wal_voter);
     if counts && s.settings.durability == Durability::Quorum && left < acks as usize {
@@ -40,12 +37,7 @@ fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<(), CommandRefusal> {
     Ok(())
 }
 
-pub(super) fn set_tags(
-    s: &mut ClusterState,
-    c: &Command,
-    node: &NodeId,
-    tags: &Tags,
-) -> Result<(), CommandRefusal> {
+pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &Tags) -> Result<()> {
     check_tags(s, node, tags)?;
     let old = current_member(s, node)?.tags.clone();
     if old == *tags {
@@ -61,10 +53,8 @@ pub(super) fn set_tags(
     current_member(s, node)?.tags = tags.clone();
     let leads = |m: &Member| m.kind == Kind::Data && m.has_membership() && m.tags.leads();
     if old.leads() && !tags.leads() && s.rds.is_none() && !s.members.values().any(leads) {
-        return Err(CommandRefusal::BadTags {
-            node: node.clone(),
-            why: "nobody would be left who may lead".into(),
-        });
+        let why = "nobody would be left who may lead".into();
+        return Err(CommandRefusal::BadTags { node: node.clone(), why });
     }
     if zoned && !has_zones(s) {
         let why = "commits wait for another zone, and there would be none".into();
@@ -80,7 +70,7 @@ pub(super) fn has_zones(s: &ClusterState) -> bool {
     !strict || s.ctl.leader.as_ref().is_none_or(|l| s.has_other_zone(&l.node))
 }
 
-fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), CommandRefusal> {
+fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<()> {
     let bad = |why: &'static str| Err(CommandRefusal::BadTags { node: node.clone(), why: why.into() });
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if tags.zone.len() > ZONE_BYTES_MAX || !tags.zone.chars().all(plain) {
@@ -107,12 +97,7 @@ fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Comman
     bad("its upstreams form a circle")
 }
 
-pub(super) fn maintain(
-    s: &mut ClusterState,
-    c: &Command,
-    node: &NodeId,
-    on: bool,
-) -> Result<(), CommandRefusal> {
+pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: bool) -> Result<()> {
     if current_member(s, node)?.maintenance == on {
         // Of a leader it waits until another has taken over: that is called off as well.
         let begins = Task::Maintain { node: node.clone(), on: true };
@@ -143,11 +128,10 @@ pub(super) fn restart(
     servers: &BTreeMap<NodeId, u32>,
     leader_first: bool,
     anyway: bool,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     if s.members.values().any(|m| m.restart.is_some()) {
-        return Err(CommandRefusal::NothingToDo(
-            "a restart is under way already; 'restart --cancel' ends it".into(),
-        ));
+        let why = "a restart is under way already; 'restart --cancel' ends it";
+        return Err(CommandRefusal::NothingToDo(why.into()));
     }
     if servers.is_empty() {
         return Err(CommandRefusal::NothingToDo("no server was named".into()));
@@ -164,7 +148,7 @@ pub(super) fn restart(
     Ok(())
 }
 
-pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<(), CommandRefusal> {
+pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<()> {
     if s.member(member).is_none() {
         return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
@@ -175,11 +159,7 @@ pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) ->
     Ok(())
 }
 
-pub(super) fn cancel_restart(
-    s: &mut ClusterState,
-    c: &Command,
-    why: Option<&str>,
-) -> Result<(), CommandRefusal> {
+pub(super) fn cancel_restart(s: &mut ClusterState, c: &Command, why: Option<&str>) -> Result<()> {
     let asked = s.members.iter_mut().filter_map(|(n, m)| m.restart.take().map(|_| n.clone()));
     let nodes: Vec<NodeId> = asked.collect();
     if nodes.is_empty() {
@@ -195,14 +175,14 @@ pub(super) fn cancel_restart(
     Ok(())
 }
 
-pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<(), CommandRefusal> {
+pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<()> {
     s.reloads = s.reloads.saturating_add(1);
     s.note(c, Reason::ReloadAsked);
     Ok(())
 }
 
 /// Nothing is agreed on any more from here on, but for a new founding by an operator.
-pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<(), CommandRefusal> {
+pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<()> {
     if s.store.relation_to(rival) != StoreRelation::Rival {
         return Err(CommandRefusal::NothingToDo("that store is no rival of this one".into()));
     }
@@ -213,7 +193,7 @@ pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Resu
 
 /// Never back: what was agreed on a higher level stays. Also a build that does not know the
 /// level agrees to it, as everybody must judge alike; it takes no part from then on.
-pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(), CommandRefusal> {
+pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<()> {
     if level <= s.level {
         return Err(CommandRefusal::NothingToDo("the cluster is on that level".into()));
     }
@@ -223,7 +203,7 @@ pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(),
 }
 
 /// Several agents may see the same incident, and a command may be repeated: it is recorded once.
-pub(super) fn record(s: &mut ClusterState, c: &Command, incident: &Incident) -> Result<(), CommandRefusal> {
+pub(super) fn record(s: &mut ClusterState, c: &Command, incident: &Incident) -> Result<()> {
     if s.has_recorded(incident) {
         return Err(CommandRefusal::NothingToDo("the history has that entry already".into()));
     }

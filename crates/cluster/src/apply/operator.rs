@@ -12,7 +12,7 @@ use crate::member::{Kind, Member, MemberState};
 use crate::plan::Task;
 use crate::policy::{Durability, Settings};
 use crate::protocol::election::Phase;
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::{ClusterState, OLD_SETTINGS_MAX, OldSettings, Switchover};
 use crate::types::{MemberId, NodeId};
 
@@ -21,7 +21,7 @@ pub(super) fn switchover(
     c: &Command,
     to: Option<&NodeId>,
     at_ms: Option<u64>,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     if s.ctl.phase != Phase::Open {
         return Err(CommandRefusal::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
@@ -39,7 +39,7 @@ pub(super) fn switchover(
 
 /// Only one that may acknowledge is sure to have everything; with nobody in
 /// the rule, any voter will do, for the handing-over proves completeness.
-fn check_successor(s: &ClusterState, node: &NodeId) -> Result<(), CommandRefusal> {
+fn check_successor(s: &ClusterState, node: &NodeId) -> Result<()> {
     check_eligible(s, node, true)?;
     if s.is_led_by(node) {
         // It hands over to itself, which starts its server anew.
@@ -55,21 +55,19 @@ fn check_successor(s: &ClusterState, node: &NodeId) -> Result<(), CommandRefusal
     }
 }
 
-fn check_any_successor(s: &ClusterState) -> Result<(), CommandRefusal> {
+fn check_any_successor(s: &ClusterState) -> Result<()> {
     let fit = |n: &NodeId| check_successor(s, n).is_ok() && check_eligible(s, n, false).is_ok();
     if s.members.keys().any(fit) {
         return Ok(());
     }
-    let lone = !s
-        .members
-        .values()
-        .any(|m| m.kind == Kind::Data && m.has_membership() && m.state != MemberState::Voter);
+    let behind = |m: &Member| m.kind == Kind::Data && m.has_membership() && m.state != MemberState::Voter;
+    let lone = !s.members.values().any(behind);
     let why = if lone { "no other data node may lead" } else { "no other data node is caught up" };
     Err(CommandRefusal::NoCandidate(why.into()))
 }
 
 /// The leader names the successor of a switchover that named none.
-pub(super) fn aim(s: &mut ClusterState, c: &Command, to: &NodeId) -> Result<(), CommandRefusal> {
+pub(super) fn aim(s: &mut ClusterState, c: &Command, to: &NodeId) -> Result<()> {
     if s.ctl.leader.as_ref().is_none_or(|l| l.node != c.by) || s.ctl.phase != Phase::Open {
         return Err(CommandRefusal::NotLeader(s.ctl.term));
     }
@@ -83,7 +81,7 @@ pub(super) fn aim(s: &mut ClusterState, c: &Command, to: &NodeId) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn cancel(s: &mut ClusterState, c: &Command, why: &str) -> Result<(), CommandRefusal> {
+pub(super) fn cancel(s: &mut ClusterState, c: &Command, why: &str) -> Result<()> {
     if s.ctl.target.take().is_none() {
         return Err(CommandRefusal::NoSwitchover);
     }
@@ -91,7 +89,7 @@ pub(super) fn cancel(s: &mut ClusterState, c: &Command, why: &str) -> Result<(),
     Ok(())
 }
 
-pub(super) fn pause(s: &mut ClusterState, c: &Command, paused: bool) -> Result<(), CommandRefusal> {
+pub(super) fn pause(s: &mut ClusterState, c: &Command, paused: bool) -> Result<()> {
     if s.ctl.paused == paused {
         let why = if paused { "it is paused already" } else { "it is not paused" };
         return Err(CommandRefusal::NothingToDo(why.into()));
@@ -109,7 +107,7 @@ pub(super) fn settings(
     c: &Command,
     settings: &Settings,
     from: Option<u64>,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     if from.is_some_and(|from| from != s.settings_since) {
         return Err(CommandRefusal::StaleSettings);
     }

@@ -6,11 +6,11 @@ use crate::command::{Change, Command};
 use crate::history::reason::Reason;
 use crate::member::MemberState;
 use crate::plan::{PLANS_MAX, ScheduledTask, Task};
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
-pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<(), CommandRefusal> {
+pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<()> {
     if s.plans.len() >= PLANS_MAX {
         return Err(CommandRefusal::NothingToDo("there are 32 plans already; cancel one first".into()));
     }
@@ -30,12 +30,7 @@ pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -
     Ok(())
 }
 
-pub(super) fn unplan(
-    s: &mut ClusterState,
-    c: &Command,
-    id: u64,
-    outcome: Option<&str>,
-) -> Result<(), CommandRefusal> {
+pub(super) fn unplan(s: &mut ClusterState, c: &Command, id: u64, outcome: Option<&str>) -> Result<()> {
     let plan = remove_plan(s, id)?;
     // What does not begin does not end either.
     let end = match &plan.task {
@@ -58,20 +53,13 @@ pub(super) fn forget_end(s: &mut ClusterState, begins: &Task, ends: &Task) {
     s.plans.retain(|p| p.task != *ends || next.is_some_and(|next| next < p.at_ms));
 }
 
-fn remove_plan(s: &mut ClusterState, id: u64) -> Result<ScheduledTask, CommandRefusal> {
-    let Some(at) = s.plans.iter().position(|p| p.id == id) else {
-        return Err(CommandRefusal::NoSuchPlan(id));
-    };
+fn remove_plan(s: &mut ClusterState, id: u64) -> Result<ScheduledTask> {
+    let at = s.plans.iter().position(|p| p.id == id).ok_or(CommandRefusal::NoSuchPlan(id))?;
     Ok(s.plans.remove(at))
 }
 
 /// What is refused then is struck off all the same: its time has come and gone.
-pub(super) fn carry_out(
-    s: &mut ClusterState,
-    c: &Command,
-    id: u64,
-    change: &Change,
-) -> Result<(), CommandRefusal> {
+pub(super) fn carry_out(s: &mut ClusterState, c: &Command, id: u64, change: &Change) -> Result<()> {
     let plan = remove_plan(s, id)?;
     let mut done = s.clone();
     let outcome = match done.change(&Command { change: change.clone(), ..c.clone() }) {

@@ -4,11 +4,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::command::{Change, Command};
+use crate::fleet::InstanceMembership::{Deposed, Orphan, Serving, Wanted};
 use crate::fleet::step::{FleetChange, RdsAction, RdsRequest};
-use crate::fleet::{Fleet, INSTANCES_MAX, InstanceMembership, InstanceSpec, OBSERVERS_MIN, RdsInstance};
+use crate::fleet::{Fleet, INSTANCES_MAX, InstanceSpec, OBSERVERS_MIN, RdsInstance};
 use crate::history::reason::Reason;
 use crate::protocol::election::Phase;
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
@@ -21,7 +22,7 @@ pub(super) fn admits(change: &Change) -> bool {
 }
 
 /// Term 1 is open at once: the primary was there before us.
-pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<(), CommandRefusal> {
+pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<()> {
     fleet.policy.check().map_err(CommandRefusal::BadSettings)?;
     s.settings.durability = crate::policy::Durability::Async;
     s.rds = Some(Box::new(fleet.clone()));
@@ -30,12 +31,7 @@ pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<
     Ok(())
 }
 
-pub(super) fn step(
-    s: &mut ClusterState,
-    c: &Command,
-    revision: u64,
-    step: &FleetChange,
-) -> Result<(), CommandRefusal> {
+pub(super) fn step(s: &mut ClusterState, c: &Command, revision: u64, step: &FleetChange) -> Result<()> {
     let mut fleet =
         s.rds.take().ok_or_else(|| CommandRefusal::NothingToDo("this cluster is not over RDS".into()))?;
     if revision.saturating_add(1) != s.revision {
@@ -44,11 +40,11 @@ pub(super) fn step(
     match (step, s.ctl.phase) {
         (FleetChange::Revoke { missed_by, .. }, Phase::Open) => {
             let voters = || s.members.iter().filter(|(_, m)| m.votes());
-            let (seats, votes) = (voters().count(), voters().filter(|(n, _)| missed_by.contains(n)).count());
-            if s.ctl.paused || seats < OBSERVERS_MIN || votes * 2 <= seats {
-                return Err(CommandRefusal::NoTrigger(
-                    "it is paused, or too few observers miss the primary".into(),
-                ));
+            let (voter_count, votes) =
+                (voters().count(), voters().filter(|(n, _)| missed_by.contains(n)).count());
+            if s.ctl.paused || voter_count < OBSERVERS_MIN || votes * 2 <= voter_count {
+                let why = "it is paused, or too few observers miss the primary";
+                return Err(CommandRefusal::NoTrigger(why.into()));
             }
             enter(s, c, Phase::Revoking);
         }
@@ -106,12 +102,7 @@ fn enter(s: &mut ClusterState, c: &Command, phase: Phase) {
     (s.ctl.phase, s.ctl.since_ms) = (phase, c.at_ms);
 }
 
-fn must_be_fit(
-    s: &ClusterState,
-    fleet: &Fleet,
-    name: &NodeId,
-    loss_ms: Option<u64>,
-) -> Result<(), CommandRefusal> {
+fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u64>) -> Result<()> {
     let why = if !fleet.replicas().any(|(replica, _)| replica == name) {
         "it is no replica of the primary"
     } else if !fleet.any_loss && loss_ms.is_none_or(|ms| ms > fleet.policy.loss_bound_ms) {
@@ -140,17 +131,15 @@ fn count_try(fleet: &mut Fleet) {
 /// Nothing is lost by it: no other has been routed to since.
 fn reinstate(s: &mut ClusterState, c: &Command, fleet: &mut Fleet) {
     if let Some(primary) = fleet.instances.get_mut(&fleet.primary) {
-        primary.standing = InstanceMembership::Serving;
+        primary.standing = Serving;
     }
     fleet.any_loss = false;
     enter(s, c, Phase::Revoking);
 }
 
 fn depose(s: &ClusterState, fleet: &mut Fleet) {
-    if let Some(old) =
-        fleet.instances.get_mut(&fleet.primary).filter(|i| i.standing == InstanceMembership::Serving)
-    {
-        old.standing = InstanceMembership::Deposed(s.ctl.term);
+    if let Some(old) = fleet.instances.get_mut(&fleet.primary).filter(|i| i.standing == Serving) {
+        old.standing = Deposed(s.ctl.term);
     }
 }
 
@@ -163,19 +152,12 @@ fn succeed(s: &ClusterState, fleet: &mut Fleet, name: &NodeId) {
         let zone = old.shape.zone.clone().filter(|_| *other != fleet.primary);
         match old.standing {
             // One that was wanted may be in the making, from the old primary.
-            InstanceMembership::Serving | InstanceMembership::Wanted => {
-                old.standing = InstanceMembership::Orphan
-            }
-            InstanceMembership::Deposed(_) if *other == fleet.primary => {}
-            InstanceMembership::Deposed(_) | InstanceMembership::Orphan => continue,
+            Serving | Wanted => old.standing = Orphan,
+            Deposed(_) if *other == fleet.primary => {}
+            Deposed(_) | Orphan => continue,
         }
         let (id, shape) = (old.id.successor(s.ctl.term), InstanceSpec { zone, ..old.shape.clone() });
-        wanted.push(RdsInstance {
-            id,
-            shape,
-            standing: InstanceMembership::Wanted,
-            ..RdsInstance::default()
-        });
+        wanted.push(RdsInstance { id, shape, standing: Wanted, ..RdsInstance::default() });
     }
     wanted.into_iter().for_each(|instance| fleet.add(instance, &s.members));
     fleet.primary = name.clone();

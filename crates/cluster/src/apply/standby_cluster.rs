@@ -16,7 +16,7 @@ use crate::protocol::ballot::Evidence;
 use crate::protocol::election::{Election, Phase};
 use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::protocol::sync_rule::SyncRule;
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::standby_cluster::{
     Follows, Promoted, PromotionOrder, Source, StandbyEvent, StandbyPhase, WalPoint,
 };
@@ -24,7 +24,7 @@ use crate::state::{ClusterState, Leadership};
 use crate::types::{Position, Term, Timeline};
 
 /// Refuses what would name a leader, or takes one.
-pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), CommandRefusal> {
+pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<()> {
     let Some(follows) = &s.follows else { return Ok(()) };
     let planned = matches!(change, Change::Switchover { .. } | Change::Plan { .. });
     let elects = matches!(change, Change::BeginTerm { .. } | Change::Elect(_) | Change::BeginAndElect(_));
@@ -34,7 +34,7 @@ pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), CommandRefu
     Ok(())
 }
 
-pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> Result<(), CommandRefusal> {
+pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> Result<()> {
     match step {
         StandbyChange::Begin { claim, source } => begin(s, c, claim, source),
         StandbyChange::Follow { term, source, rewinds_below } => {
@@ -57,7 +57,7 @@ fn next_term(s: &mut ClusterState, c: &Command) {
     s.rules.clear();
 }
 
-fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<(), CommandRefusal> {
+fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<()> {
     if !matches!(claim, Change::Claim { .. }) {
         return Err(CommandRefusal::NothingToDo("not a claim".into()));
     }
@@ -73,12 +73,7 @@ fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> 
     follow(s, c, source, Timeline(0))
 }
 
-fn follow(
-    s: &mut ClusterState,
-    c: &Command,
-    source: &Source,
-    rewinds_below: Timeline,
-) -> Result<(), CommandRefusal> {
+fn follow(s: &mut ClusterState, c: &Command, source: &Source, rewinds_below: Timeline) -> Result<()> {
     if source.sysid != s.sysid || source.sysid == 0 {
         return Err(CommandRefusal::OtherDatabase { ours: s.sysid, theirs: source.sysid });
     }
@@ -99,7 +94,7 @@ fn follow(
 
 /// The leader of an open term has all that was ever acknowledged, and its resignation blocks every
 /// rule (C-3): so the rules may go.
-fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), CommandRefusal> {
+fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<()> {
     let term = s.ctl.term;
     if !s.is_demoting() || s.ctl.phase != Phase::Open {
         return Err(CommandRefusal::WrongPhase { term, phase: s.ctl.phase });
@@ -117,7 +112,7 @@ fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), C
     Ok(())
 }
 
-fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<(), CommandRefusal> {
+fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<()> {
     let follows = s.follows.as_mut().filter(|f| f.stage != StandbyPhase::Demoting);
     follows.ok_or(CommandRefusal::NothingToDo("this is no standby cluster".into()))?.stage =
         StandbyPhase::Promoting(order);
@@ -126,12 +121,7 @@ fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<(
     Ok(())
 }
 
-fn take_over(
-    s: &mut ClusterState,
-    c: &Command,
-    said: &Evidence,
-    rule: &SyncRule,
-) -> Result<(), CommandRefusal> {
+fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule) -> Result<()> {
     let (term, leader, parent_tli) = (s.ctl.term, &said.member, said.lineage.timeline);
     let reopens = s.standby().is_some_and(|f| f.reopens(parent_tli));
     let Some(Follows { source, stage: StandbyPhase::Promoting(order), .. }) = s.follows.take().map(|f| *f)
@@ -144,10 +134,8 @@ fn take_over(
     check_opening_rule(s, leader, rule)?;
     let enough = |lsn: &_| order.least <= WalPoint { timeline: parent_tli, lsn: *lsn };
     let Some(lsn) = said.position.map(|p| p.lsn).filter(enough) else {
-        return Err(CommandRefusal::unfit(
-            &leader.node,
-            "it has less WAL than the operator was told would be kept",
-        ));
+        let why = "it has less WAL than the operator was told would be kept";
+        return Err(CommandRefusal::unfit(&leader.node, why));
     };
     // The odd distance from our own timeline is the other cluster's to take.
     let tli = if reopens { Timeline(s.tli_next) } else { timeline_after(parent_tli, s.tli_next) };
@@ -168,10 +156,8 @@ fn take_over(
     let how = Promoted { term, source: source.cluster, shared: order.fork.unwrap_or(lsn), end: order.end };
     s.promoted = Some(Box::new(how.clone()));
     s.note(c, Reason::Standby(StandbyEvent::Promoted(how)));
-    s.note(
-        c,
-        Reason::Elected { evidence: vec![node.clone()], leader: node, position: base, rule, planned: false },
-    );
+    let evidence = vec![node.clone()];
+    s.note(c, Reason::Elected { evidence, leader: node, position: base, rule, planned: false });
     Ok(())
 }
 

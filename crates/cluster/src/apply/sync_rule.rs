@@ -10,7 +10,7 @@ use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::election::Phase;
 use crate::protocol::sync_rule::SyncRule;
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::{Lsn, MemberId, NodeId, Term};
 
@@ -21,7 +21,7 @@ pub(super) fn begin(
     from_sub: u64,
     rule: &SyncRule,
     agreed_by: &BTreeSet<NodeId>,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     let leader = check_leads(s, c, term)?;
     if s.own_rules().count() != 1 {
         return Err(bad(rule, "another change of the commit rule is under way"));
@@ -51,7 +51,7 @@ fn bad(rule: &SyncRule, why: &'static str) -> CommandRefusal {
     CommandRefusal::BadRule { rule: rule.clone(), why: why.into() }
 }
 
-fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId, CommandRefusal> {
+fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId> {
     check_term(s, term)?;
     if s.ctl.phase == Phase::Revoking {
         return Err(CommandRefusal::WrongPhase { term, phase: s.ctl.phase });
@@ -63,12 +63,7 @@ fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId, Co
 }
 
 /// Those added are voters; nobody is left alone where the mode forbids it.
-fn check_members(
-    s: &ClusterState,
-    leader: &MemberId,
-    from: &SyncRule,
-    rule: &SyncRule,
-) -> Result<(), CommandRefusal> {
+fn check_members(s: &ClusterState, leader: &MemberId, from: &SyncRule, rule: &SyncRule) -> Result<()> {
     if rule.names(leader) {
         return Err(bad(rule, "a leader does not acknowledge its own commits"));
     }
@@ -92,7 +87,7 @@ fn check_agreed(
     from: &SyncRule,
     rule: &SyncRule,
     agreed_by: &BTreeSet<NodeId>,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     let over = |id: &MemberId| {
         let gone = s.member(id).is_none_or(|m| m.reinit || !m.is_wal_voter());
         gone || !s.counts_for(&leader.node, &id.node)
@@ -120,7 +115,7 @@ pub(super) fn end(
     keep: u64,
     drop: u64,
     lsn: Lsn,
-) -> Result<(), CommandRefusal> {
+) -> Result<()> {
     check_leads(s, c, term)?;
     let own = |sub: u64| s.own_rules().any(|r| r.sub == sub);
     if keep == drop || !own(drop) {

@@ -8,12 +8,12 @@ use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::election::{Phase, Trigger};
 use crate::protocol::sync_rule::ActiveRule;
-use crate::refused::CommandRefusal;
+use crate::refused::{CommandRefusal, Result};
 use crate::state::ClusterState;
 use crate::types::{MemberId, NodeId};
 
 /// C-13, and O-3 for terms that don't open.
-pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<(), CommandRefusal> {
+pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<()> {
     let recruits = s.ctl.phase == Phase::Revoking;
     match trigger {
         Trigger::HandedOver { .. } if s.ctl.target.is_none() => Err(CommandRefusal::NoSwitchover),
@@ -45,7 +45,7 @@ fn no_trigger(why: &'static str) -> CommandRefusal {
 
 /// A pre-vote counts only if those who miss the leader could carry an election;
 /// else it would cut a working leader off for nothing (C-24).
-fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<(), CommandRefusal> {
+fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<()> {
     let speaks = |n: &&NodeId| s.members.get(*n).is_some_and(Member::votes) && !s.is_led_by(n);
     let ids: BTreeSet<MemberId> = by.iter().filter(speaks).filter_map(|n| s.member_id(n)).collect();
     if !ids.iter().any(|m| s.member(m).is_some_and(|m| m.kind == Kind::Data)) {
@@ -67,11 +67,7 @@ fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<(), CommandRe
     }
 }
 
-fn check_operator(
-    s: &ClusterState,
-    to: Option<&NodeId>,
-    accept_loss: &BTreeSet<NodeId>,
-) -> Result<(), CommandRefusal> {
+fn check_operator(s: &ClusterState, to: Option<&NodeId>, accept_loss: &BTreeSet<NodeId>) -> Result<()> {
     if let Some(node) = to {
         check_eligible(s, node, true)?;
         if accept_loss.contains(node) {

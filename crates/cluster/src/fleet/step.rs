@@ -107,15 +107,15 @@ impl fmt::Display for RdsRequest {
 impl fmt::Display for FleetChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FleetChange::Revoke { missed_by, silent_ms } => {
+            Self::Revoke { missed_by, silent_ms } => {
                 let who: Vec<&str> = missed_by.iter().map(NodeId::as_str).collect();
                 write!(f, "the primary did not answer {} for {silent_ms} ms", who.join(", "))
             }
-            FleetChange::Ask { any_loss: true, .. } => {
+            Self::Ask { any_loss: true, .. } => {
                 f.write_str("an operator asked for a failover, whatever it loses")
             }
-            FleetChange::Ask { .. } => f.write_str("an operator asked for a failover"),
-            FleetChange::Elect { candidate, loss_ms } => {
+            Self::Ask { .. } => f.write_str("an operator asked for a failover"),
+            Self::Elect { candidate, loss_ms } => {
                 write!(f, "{candidate} is to be promoted, and ")?;
                 match loss_ms {
                     Some(0) => f.write_str("has all that went through a proxy"),
@@ -123,20 +123,18 @@ impl fmt::Display for FleetChange {
                     None => f.write_str("what it lacks is not known"),
                 }
             }
-            FleetChange::Try => f.write_str("RDS is asked for the promotion"),
-            FleetChange::Depose => {
-                f.write_str("RDS has begun the promotion, and the old primary is given up")
-            }
-            FleetChange::Reinstate => {
+            Self::Try => f.write_str("RDS is asked for the promotion"),
+            Self::Depose => f.write_str("RDS has begun the promotion, and the old primary is given up"),
+            Self::Reinstate => {
                 f.write_str("the old primary may lead again, once it has its name and security groups back")
             }
-            FleetChange::Abandon(why) => write!(f, "the promotion was abandoned: {why}"),
-            FleetChange::Open(primary) => write!(f, "{primary} takes writes"),
-            FleetChange::Survey(_) => f.write_str("the instances have changed"),
-            FleetChange::Set(policy) => {
+            Self::Abandon(why) => write!(f, "the promotion was abandoned: {why}"),
+            Self::Open(primary) => write!(f, "{primary} takes writes"),
+            Self::Survey(_) => f.write_str("the instances have changed"),
+            Self::Set(policy) => {
                 write!(f, "the policy was set, with a loss bound of {} s", policy.loss_bound_ms / 1000)
             }
-            FleetChange::Ordered(order) => write!(f, "RDS was told to {order}"),
+            Self::Ordered(order) => write!(f, "RDS was told to {order}"),
         }
     }
 }

@@ -201,17 +201,17 @@ fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 impl fmt::Display for Trigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trigger::Resigned { leader, killed_because: Some(why), .. } => {
+            Self::Resigned { leader, killed_because: Some(why), .. } => {
                 write!(f, "the agent of {} killed its server because {why}", leader.node)
             }
-            Trigger::Resigned { leader, .. } => {
+            Self::Resigned { leader, .. } => {
                 write!(f, "the server of {} has ended and its agent resigned", leader.node)
             }
-            Trigger::HandedOver { .. } => f.write_str("it handed over as planned"),
-            Trigger::Missed { by, silent_ms } => {
+            Self::HandedOver { .. } => f.write_str("it handed over as planned"),
+            Self::Missed { by, silent_ms } => {
                 write!(f, "the leader was silent for {silent_ms} ms, missed by {}", names(by))
             }
-            Trigger::Operator { to, accept_loss } => {
+            Self::Operator { to, accept_loss } => {
                 f.write_str("an operator asked for it")?;
                 if let Some(to) = to {
                     write!(f, ", to {to}")?;
@@ -221,7 +221,7 @@ impl fmt::Display for Trigger {
                 }
                 Ok(())
             }
-            Trigger::Stuck { phase, waited_ms } => {
+            Self::Stuck { phase, waited_ms } => {
                 write!(f, "the term stayed {phase:?} for {waited_ms} ms and could not open")
             }
         }
@@ -231,68 +231,68 @@ impl fmt::Display for Trigger {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reason::Claimed { leader, durability } => {
+            Self::Claimed { leader, durability } => {
                 write!(f, "{leader} made the cluster, durability {durability}")
             }
-            Reason::TermBegan { trigger, old_leader: Some(old) } => {
+            Self::TermBegan { trigger, old_leader: Some(old) } => {
                 write!(f, "{old} is to lead no longer: {trigger}")
             }
-            Reason::TermBegan { trigger, old_leader: None } => write!(f, "a leader is wanted: {trigger}"),
-            Reason::Elected { leader, position, evidence, rule, planned } => {
+            Self::TermBegan { trigger, old_leader: None } => write!(f, "a leader is wanted: {trigger}"),
+            Self::Elected { leader, position, evidence, rule, planned } => {
                 let how = if *planned { "took over as planned" } else { "elected: most WAL" };
                 let (lsn, heard) = (position.lsn, names(evidence));
                 write!(f, "{leader} {how} ({lsn}), heard from {heard}; commits wait for {rule}")
             }
-            Reason::Opened { leader, timeline, switch_lsn } => {
+            Self::Opened { leader, timeline, switch_lsn } => {
                 write!(f, "{leader} takes writes on timeline {timeline} from {switch_lsn}")
             }
-            Reason::RuleBegan { from, to, agreed_by } => {
+            Self::RuleBegan { from, to, agreed_by } => {
                 write!(f, "commit rule changing from '{from}' to '{to}'")?;
                 if agreed_by.is_empty() { Ok(()) } else { write!(f, ", agreed by {}", names(agreed_by)) }
             }
-            Reason::RuleInForce { rule, lsn } => write!(f, "commits wait for {rule} (proven at {lsn})"),
-            Reason::MemberAdded(n) => write!(f, "{n} may join"),
-            Reason::MemberLeaving(n) => write!(f, "{n} is being taken out"),
-            Reason::MemberRemoved(n) => write!(f, "{n} was taken out"),
-            Reason::MemberJoined(m) => {
+            Self::RuleInForce { rule, lsn } => write!(f, "commits wait for {rule} (proven at {lsn})"),
+            Self::MemberAdded(n) => write!(f, "{n} may join"),
+            Self::MemberLeaving(n) => write!(f, "{n} is being taken out"),
+            Self::MemberRemoved(n) => write!(f, "{n} was taken out"),
+            Self::MemberJoined(m) => {
                 write!(f, "{} joined with an empty disk (life {})", m.node, m.incarnation)
             }
-            Reason::MemberNow { member, state } => write!(f, "{} is now {state}", member.node),
-            Reason::ReinitAsked(n) => write!(f, "an operator wants {n} made anew"),
-            Reason::SwitchoverAsked { to: Some(to), .. } => write!(f, "a switchover to {to} was asked for"),
-            Reason::SwitchoverAsked { to: None, .. } => f.write_str("a switchover was asked for"),
-            Reason::SwitchoverCancelled(why) => write!(f, "the switchover was called off: {why}"),
-            Reason::Paused => f.write_str("automatic failover was paused"),
-            Reason::Rds(step) => step.fmt(f),
-            Reason::Resumed => f.write_str("automatic failover was resumed"),
-            Reason::SettingsChanged { what } => write!(f, "settings changed: {}", redact::differences(what)),
-            Reason::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),
-            Reason::Maintenance { node, on: true } => write!(f, "maintenance of {node} began"),
-            Reason::Maintenance { node, on: false } => write!(f, "maintenance of {node} ended"),
-            Reason::RestartAsked { nodes, leader_first } => {
+            Self::MemberNow { member, state } => write!(f, "{} is now {state}", member.node),
+            Self::ReinitAsked(n) => write!(f, "an operator wants {n} made anew"),
+            Self::SwitchoverAsked { to: Some(to), .. } => write!(f, "a switchover to {to} was asked for"),
+            Self::SwitchoverAsked { to: None, .. } => f.write_str("a switchover was asked for"),
+            Self::SwitchoverCancelled(why) => write!(f, "the switchover was called off: {why}"),
+            Self::Paused => f.write_str("automatic failover was paused"),
+            Self::Rds(step) => step.fmt(f),
+            Self::Resumed => f.write_str("automatic failover was resumed"),
+            Self::SettingsChanged { what } => write!(f, "settings changed: {}", redact::differences(what)),
+            Self::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),
+            Self::Maintenance { node, on: true } => write!(f, "maintenance of {node} began"),
+            Self::Maintenance { node, on: false } => write!(f, "maintenance of {node} ended"),
+            Self::RestartAsked { nodes, leader_first } => {
                 let order = if *leader_first { ", the leader's first" } else { "" };
                 write!(f, "the servers of {} are to be restarted{order}", names(nodes))
             }
-            Reason::Restarted(n) => write!(f, "the server of {n} was restarted"),
-            Reason::RestartCancelled { nodes, why } => restart_cancelled(f, nodes, why.as_deref()),
-            Reason::ReloadAsked => f.write_str("every server reads its configuration again"),
-            Reason::Planned(plan) => write!(f, "planned as number {}: {}", plan.id, plan.task),
-            Reason::Unplanned { plan, outcome: Some(how) } => write!(f, "due: {}: {how}", plan.task),
-            Reason::Unplanned { plan, outcome: None } => write!(f, "called off: {}", plan.task),
-            Reason::Incident(incident) => incident.fmt(f),
-            Reason::Standby(news) => news.fmt(f),
-            Reason::Invited(n) => write!(f, "{n} was given a one-time token"),
-            Reason::Redeemed(n) => write!(f, "{n} has shown its one-time token"),
-            Reason::Raised { level } => write!(f, "every member understands level {level} now"),
-            Reason::Refounded { generation, dead } => write!(
+            Self::Restarted(n) => write!(f, "the server of {n} was restarted"),
+            Self::RestartCancelled { nodes, why } => restart_cancelled(f, nodes, why.as_deref()),
+            Self::ReloadAsked => f.write_str("every server reads its configuration again"),
+            Self::Planned(plan) => write!(f, "planned as number {}: {}", plan.id, plan.task),
+            Self::Unplanned { plan, outcome: Some(how) } => write!(f, "due: {}: {how}", plan.task),
+            Self::Unplanned { plan, outcome: None } => write!(f, "called off: {}", plan.task),
+            Self::Incident(incident) => incident.fmt(f),
+            Self::Standby(event) => event.fmt(f),
+            Self::Invited(n) => write!(f, "{n} was given a one-time token"),
+            Self::Redeemed(n) => write!(f, "{n} has shown its one-time token"),
+            Self::Raised { level } => write!(f, "every member understands level {level} now"),
+            Self::Refounded { generation, dead } => write!(
                 f,
                 "the store was founded anew (generation {generation}); declared dead, with what only they had: {}",
                 names(dead)
             ),
-            Reason::Contested { own, rival } => {
+            Self::Contested { own, rival } => {
                 write!(f, "stores {own} and {rival} were founded apart: an operator has to decide")
             }
-            Reason::MayBeLost { leader, beyond, time_ms } => may_be_lost(f, leader, *beyond, *time_ms),
+            Self::MayBeLost { leader, beyond, time_ms } => may_be_lost(f, leader, *beyond, *time_ms),
         }
     }
 }

@@ -14,7 +14,7 @@ const LISTED_MAX: usize = 12;
 impl Settings {
     /// One line for each setting that differs in `new`, at most `LISTED_MAX` and one that counts the rest.
     #[must_use]
-    pub fn differences(&self, new: &Settings) -> Vec<String> {
+    pub fn differences(&self, new: &Self) -> Vec<String> {
         let mut all = self.all_differences(new);
         if all.len() > LISTED_MAX {
             let more = all.len() - LISTED_MAX;
@@ -26,7 +26,7 @@ impl Settings {
 
     /// The same with none left out, for whoever reviews a change.
     #[must_use]
-    pub fn all_differences(&self, new: &Settings) -> Vec<String> {
+    pub fn all_differences(&self, new: &Self) -> Vec<String> {
         let mut all = Vec::new();
         let mut tell = |name: &str, old: String, new: String| {
             if old != new {
@@ -43,8 +43,7 @@ impl Settings {
         }
         let names: BTreeSet<&String> = self.parameters.keys().chain(new.parameters.keys()).collect();
         for name in names {
-            let value =
-                |s: &Settings| s.parameters.get(name).map_or("unset".to_string(), |v| format!("'{v}'"));
+            let value = |s: &Self| s.parameters.get(name).map_or("unset".to_string(), |v| format!("'{v}'"));
             tell(name, value(self), value(new));
         }
         lines("pg_hba", &self.hba, &new.hba, &mut all);
@@ -52,7 +51,7 @@ impl Settings {
         let keys: BTreeSet<&String> = self.proxy.keys().chain(new.proxy.keys()).collect();
         for key in keys.into_iter().filter(|key| self.proxy.get(*key) != new.proxy.get(*key)) {
             // The history can be read without the token.
-            let value = |s: &Settings| match s.proxy.get(key) {
+            let value = |s: &Self| match s.proxy.get(key) {
                 None => "unset".to_string(),
                 Some(_) if is_proxy_sql(key) => "(not shown)".to_string(),
                 Some(value) => value.clone(),

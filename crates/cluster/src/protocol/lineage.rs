@@ -44,8 +44,8 @@ pub(crate) const TIMELINE_STRIDE: u32 = 2;
 impl Lineage {
     /// The past of a directory fresh from `initdb`.
     #[must_use]
-    pub fn initdb() -> Lineage {
-        Lineage { ancestors: Vec::new(), timeline: INITDB_TIMELINE }
+    pub fn initdb() -> Self {
+        Self { ancestors: Vec::new(), timeline: INITDB_TIMELINE }
     }
 
     /// Where this past left `timeline`; `None` while it is still on it, or never was.
@@ -72,7 +72,7 @@ impl Lineage {
     /// overrun. (Compared with the switch of *my* timeline in the other's
     /// history, not with the newest switch: protocol (h) 2.)
     #[must_use]
-    pub fn can_follow(&self, end: Lsn, other: &Lineage) -> bool {
+    pub fn can_follow(&self, end: Lsn, other: &Self) -> bool {
         let shared = self.ancestors.iter().all(|b| other.end_of(b.timeline) == Some(b.end));
         let newest_fits = match other.end_of(self.timeline) {
             Some(switch) => end <= switch,

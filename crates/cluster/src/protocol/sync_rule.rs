@@ -36,8 +36,8 @@ struct RawRule {
 
 impl TryFrom<RawRule> for SyncRule {
     type Error = UnsatisfiableRule;
-    fn try_from(raw: RawRule) -> Result<SyncRule, UnsatisfiableRule> {
-        SyncRule::new(raw.standbys, raw.acks)
+    fn try_from(raw: RawRule) -> Result<Self, UnsatisfiableRule> {
+        Self::new(raw.standbys, raw.acks)
     }
 }
 
@@ -54,20 +54,20 @@ impl SyncRule {
     ///
     /// # Errors
     /// `UnsatisfiableRule` when `acks` exceeds the number of standbys.
-    pub fn new(standbys: BTreeSet<MemberId>, acks: u32) -> Result<SyncRule, UnsatisfiableRule> {
+    pub fn new(standbys: BTreeSet<MemberId>, acks: u32) -> Result<Self, UnsatisfiableRule> {
         if acks == 0 {
-            return Ok(SyncRule::leader_only());
+            return Ok(Self::leader_only());
         }
         if acks as usize > standbys.len() {
             return Err(UnsatisfiableRule { acks, standbys: standbys.len() });
         }
-        Ok(SyncRule { standbys, acks })
+        Ok(Self { standbys, acks })
     }
 
     /// `(∅, 0)`.
     #[must_use]
-    pub fn leader_only() -> SyncRule {
-        SyncRule { standbys: BTreeSet::new(), acks: 0 }
+    pub fn leader_only() -> Self {
+        Self { standbys: BTreeSet::new(), acks: 0 }
     }
 
     /// Whether nobody but the leader need have a commit.
@@ -120,9 +120,9 @@ impl SyncRule {
     /// membership from each one's own list, so what it acks under is the hull
     /// `(S1 ∪ S2, min(k1, k2))`. That hull must be one of the two agreed rules.
     #[must_use]
-    pub fn is_elementary_to(&self, to: &SyncRule) -> bool {
+    pub fn is_elementary_to(&self, to: &Self) -> bool {
         let union = self.standbys.union(&to.standbys).cloned().collect();
-        let hull = SyncRule::new(union, self.acks.min(to.acks)).unwrap_or_else(|_| SyncRule::leader_only());
+        let hull = Self::new(union, self.acks.min(to.acks)).unwrap_or_else(|_| Self::leader_only());
         hull == *self || hull == *to || on(Mutant::AnyStep)
     }
 

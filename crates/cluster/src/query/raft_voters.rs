@@ -78,10 +78,10 @@ mod tests {
     use crate::member::{Member, MemberState};
     use crate::types::{MemberId, NodeId, Term};
 
-    fn state(seats: &[u64]) -> ClusterState {
+    fn state(raft_ids: &[u64]) -> ClusterState {
         let mut state = ClusterState::default();
         state.ctl.term = Term(1);
-        for &raft_id in seats {
+        for &raft_id in raft_ids {
             let member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
             state.members.insert(NodeId::new(&alloc::format!("n{raft_id}")).unwrap(), member);
         }

@@ -43,11 +43,11 @@ pub fn recruited(
     let mut needed = state.own_elections().first().filter(|_| inherits).map(|e| e.base).unwrap_or_default();
     let skipped = if on(Mutant::NewestRuleOnly) { state.rules.len().saturating_sub(1) } else { 0 };
     for rule in state.rules.iter().skip(skipped) {
-        let case = RuleEvidence { state, term, evidence, rule };
-        if !case.is_blocked() {
-            return Err(case.missing(UnprovenCondition::Blocked));
+        let for_rule = RuleEvidence { state, term, evidence, rule };
+        if !for_rule.is_blocked() {
+            return Err(for_rule.missing(UnprovenCondition::Blocked));
         }
-        let least = case.discovered().ok_or_else(|| case.missing(UnprovenCondition::Discovered))?;
+        let least = for_rule.discovered().ok_or_else(|| for_rule.missing(UnprovenCondition::Discovered))?;
         needed = needed.max(least);
     }
     Ok(needed)
@@ -91,8 +91,8 @@ pub(crate) fn relied_upon(
 
 /// Whose rule of async ran out by time, with its end not known: a loss there may be.
 pub(crate) fn of_unknown_end(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Option<MemberId> {
-    let mut cases = state.rules.iter().rev().map(|rule| RuleEvidence { state, term, evidence, rule });
-    cases.find(|c| c.time_fenced() && c.shown().is_none()).map(|c| c.rule.leader.clone())
+    let mut rules = state.rules.iter().rev().map(|rule| RuleEvidence { state, term, evidence, rule });
+    rules.find(|c| c.time_fenced() && c.shown().is_none()).map(|c| c.rule.leader.clone())
 }
 
 struct RuleEvidence<'a> {
@@ -186,8 +186,8 @@ impl RuleEvidence<'_> {
             return false;
         }
         let counts = |e: &&Evidence| {
-            let seated = self.state.member(&e.member).is_some_and(Member::votes);
-            seated && e.time_fenced && e.promise == self.term
+            let votes = self.state.member(&e.member).is_some_and(Member::votes);
+            votes && e.time_fenced && e.promise == self.term
         };
         let said: BTreeSet<&MemberId> = self.evidence.iter().filter(counts).map(|e| &e.member).collect();
         let all = self.state.members.values().filter(|m| m.votes()).count();

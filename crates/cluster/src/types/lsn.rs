@@ -24,11 +24,11 @@ pub struct Lsn(pub u64);
 
 impl Lsn {
     /// Before the first byte of any WAL.
-    pub const ZERO: Lsn = Lsn(0);
+    pub const ZERO: Self = Self(0);
 
     /// How many bytes `self` is ahead of `other`; 0 when it is not.
     #[must_use]
-    pub fn bytes_past(self, other: Lsn) -> u64 {
+    pub fn bytes_past(self, other: Self) -> u64 {
         self.0.saturating_sub(other.0)
     }
 }
@@ -40,24 +40,24 @@ pub struct BadLsn(pub String);
 
 impl FromStr for Lsn {
     type Err = BadLsn;
-    fn from_str(s: &str) -> Result<Lsn, BadLsn> {
+    fn from_str(s: &str) -> Result<Self, BadLsn> {
         let bad = || BadLsn(s.to_string());
         let (high, low) = s.split_once('/').ok_or_else(bad)?;
         let high = u32::from_str_radix(high, 16).map_err(|_| bad())?;
         let low = u32::from_str_radix(low, 16).map_err(|_| bad())?;
-        Ok(Lsn(u64::from(high) << 32 | u64::from(low)))
+        Ok(Self(u64::from(high) << 32 | u64::from(low)))
     }
 }
 
 impl TryFrom<String> for Lsn {
     type Error = BadLsn;
-    fn try_from(s: String) -> Result<Lsn, BadLsn> {
+    fn try_from(s: String) -> Result<Self, BadLsn> {
         s.parse()
     }
 }
 
 impl From<Lsn> for String {
-    fn from(lsn: Lsn) -> String {
+    fn from(lsn: Lsn) -> Self {
         lsn.to_string()
     }
 }
@@ -83,7 +83,7 @@ pub struct Position {
 }
 
 impl Ord for Position {
-    fn cmp(&self, other: &Position) -> core::cmp::Ordering {
+    fn cmp(&self, other: &Self) -> core::cmp::Ordering {
         if on(Mutant::LsnBeforeTerm) {
             return (self.lsn, self.term).cmp(&(other.lsn, other.term));
         }
@@ -92,7 +92,7 @@ impl Ord for Position {
 }
 
 impl PartialOrd for Position {
-    fn partial_cmp(&self, other: &Position) -> Option<core::cmp::Ordering> {
+    fn partial_cmp(&self, other: &Self) -> Option<core::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -100,8 +100,8 @@ impl PartialOrd for Position {
 impl Position {
     /// The position `lsn` in WAL written by `term`.
     #[must_use]
-    pub fn new(term: Term, lsn: Lsn) -> Position {
-        Position { term, lsn }
+    pub fn new(term: Term, lsn: Lsn) -> Self {
+        Self { term, lsn }
     }
 }
 

@@ -28,11 +28,11 @@ impl NodeId {
     ///
     /// # Errors
     /// `BadName` when it is empty, too long or holds another character.
-    pub fn new(name: &str) -> Result<NodeId, BadName> {
+    pub fn new(name: &str) -> Result<Self, BadName> {
         let first_ok = name.starts_with(|c: char| c.is_ascii_lowercase());
         let rest_ok = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
         if first_ok && rest_ok && !name.ends_with('-') && name.len() <= NODE_NAME_LENGTH_MAX {
-            Ok(NodeId(name.into()))
+            Ok(Self(name.into()))
         } else {
             Err(BadName(name.to_string()))
         }
@@ -52,15 +52,15 @@ pub struct BadName(pub String);
 
 impl FromStr for NodeId {
     type Err = BadName;
-    fn from_str(s: &str) -> Result<NodeId, BadName> {
-        NodeId::new(s)
+    fn from_str(s: &str) -> Result<Self, BadName> {
+        Self::new(s)
     }
 }
 
 impl TryFrom<String> for NodeId {
     type Error = BadName;
-    fn try_from(s: String) -> Result<NodeId, BadName> {
-        NodeId::new(&s)
+    fn try_from(s: String) -> Result<Self, BadName> {
+        Self::new(&s)
     }
 }
 
@@ -86,8 +86,8 @@ pub struct MemberId {
 impl MemberId {
     /// Names the `incarnation`-th life of `node`.
     #[must_use]
-    pub fn new(node: NodeId, incarnation: u32) -> MemberId {
-        MemberId { node, incarnation }
+    pub fn new(node: NodeId, incarnation: u32) -> Self {
+        Self { node, incarnation }
     }
 
     /// The physical slot through which this member streams, on every server.
@@ -100,11 +100,11 @@ impl MemberId {
 
 impl FromStr for MemberId {
     type Err = BadName;
-    fn from_str(s: &str) -> Result<MemberId, BadName> {
+    fn from_str(s: &str) -> Result<Self, BadName> {
         let bad = || BadName(s.to_string());
         let (node, number) = s.rsplit_once('_').ok_or_else(bad)?;
         let incarnation = number.parse().map_err(|_| bad())?;
-        Ok(MemberId { node: NodeId::new(node)?, incarnation })
+        Ok(Self { node: NodeId::new(node)?, incarnation })
     }
 }
 

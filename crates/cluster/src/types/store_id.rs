@@ -30,7 +30,7 @@ pub enum StoreRelation {
 impl StoreId {
     /// How `theirs` stands to this one.
     #[must_use]
-    pub fn relation_to(self, theirs: StoreId) -> StoreRelation {
+    pub fn relation_to(self, theirs: Self) -> StoreRelation {
         if self == theirs || self.generation == 0 || theirs.generation == 0 {
             return StoreRelation::Same;
         }

@@ -15,7 +15,7 @@ pub struct Term(pub u64);
 impl Term {
     /// The term after this one.
     #[must_use]
-    pub fn next(self) -> Term {
-        Term(self.0.saturating_add(1))
+    pub fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
     }
 }

@@ -19,21 +19,21 @@ pub struct Time(pub Duration);
 impl Time {
     /// How long ago `earlier` was; zero if it lies ahead.
     #[must_use]
-    pub fn since(self, earlier: Time) -> Duration {
+    pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
 impl Add<Duration> for Time {
-    type Output = Time;
-    fn add(self, d: Duration) -> Time {
-        Time(self.0.saturating_add(d))
+    type Output = Self;
+    fn add(self, d: Duration) -> Self {
+        Self(self.0.saturating_add(d))
     }
 }
 
 impl Sub<Duration> for Time {
-    type Output = Time;
-    fn sub(self, d: Duration) -> Time {
-        Time(self.0.saturating_sub(d))
+    type Output = Self;
+    fn sub(self, d: Duration) -> Self {
+        Self(self.0.saturating_sub(d))
     }
 }

@@ -51,10 +51,10 @@ pub fn evidence(view: &View<'_>, term: Term) -> Vec<Evidence> {
     // O-2: in async a report also fences by time, once the wait is over.
     let waited = view.phase() == Phase::Revoking
         && view.now.since(view.timers.phase_since) >= Duration::from_millis(view.timing().async_wait_ms);
-    let all = own.into_iter().chain(others).map(|(member, vows, said)| {
-        let mut e = evidence_of(&member, vows, said, term);
+    let all = own.into_iter().chain(others).map(|(member, durable, said)| {
+        let mut e = evidence_of(&member, durable, said, term);
         if view.state.member(&member).is_some_and(|m| m.kind == Kind::Witness) {
-            e.promise = vows.promise; // It has no ack path that would have to be cut.
+            e.promise = durable.promise; // It has no ack path that would have to be cut.
         }
         e.time_fenced = (waited || on(Mutant::AsyncUnwaited)) && e.promise == view.term();
         e
@@ -65,25 +65,19 @@ pub fn evidence(view: &View<'_>, term: Term) -> Vec<Evidence> {
 /// One report as evidence for `term`.
 pub(crate) fn evidence_of(
     member: &MemberId,
-    vows: &ElectionState,
+    durable: &ElectionState,
     said: Option<&RecruitReply>,
     term: Term,
 ) -> Evidence {
     let said = said.filter(|r| r.term == term);
-    let rebuilding = vows.rebuilding.is_some() || vows.quarantine.is_some();
-    let position = said.map_or(vows.resigned_at, |r| r.position).filter(|_| !rebuilding);
+    let rebuilding = durable.rebuilding.is_some() || durable.quarantine.is_some();
+    let position = said.map_or(durable.resigned_at, |r| r.position).filter(|_| !rebuilding);
     let lineage =
-        said.map(|r| r.lineage.clone()).or_else(|| vows.resigned_lineage.clone()).unwrap_or_default();
+        said.map(|r| r.lineage.clone()).or_else(|| durable.resigned_lineage.clone()).unwrap_or_default();
     // A promise counts once the ack path is cut, which is what `recruited` says.
-    let promise = if said.is_some() { vows.promise } else { Term(0) };
-    Evidence {
-        member: member.clone(),
-        promise,
-        resigned: vows.resigned,
-        position,
-        lineage,
-        time_fenced: false,
-    }
+    let promise = if said.is_some() { durable.promise } else { Term(0) };
+    let (member, resigned) = (member.clone(), durable.resigned);
+    Evidence { member, promise, resigned, position, lineage, time_fenced: false }
 }
 
 /// The `Elect` that is due, or what it waits for.
@@ -117,10 +111,8 @@ pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Positi
             None => (&view.me.recruited, &view.me.server),
         };
         let replayed = recruited.as_ref().map_or(Lsn::ZERO, |r| r.replay);
-        CandidateReadiness {
-            replayed,
-            lacks_a_slot: server.as_ref().is_some_and(|s| s.lacking_slot().is_some()),
-        }
+        let lacks_a_slot = server.as_ref().is_some_and(|s| s.lacking_slot().is_some());
+        CandidateReadiness { replayed, lacks_a_slot }
     };
     readiest(view.state, view.state.ctl.leader.as_ref(), &fits, awaits_preferred(view), readiness)
 }

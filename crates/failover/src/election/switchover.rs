@@ -59,7 +59,7 @@ pub(crate) fn observe(view: &View<'_>) -> Option<SwitchoverProgress> {
     let old = view.timers.switchover.filter(|p| p.asked_ms == target.asked_ms).unwrap_or(new);
     let heirs =
         view.data_voters().map(|(id, _)| id).filter(|id| target.to.as_ref().is_none_or(|to| id.node == *to));
-    let lag = heirs.filter_map(|id| field(view).lag_bytes(&id)).min().unwrap_or(u64::MAX);
+    let lag = heirs.filter_map(|id| successors(view).lag_bytes(&id)).min().unwrap_or(u64::MAX);
     let checkpoints = matches!(view.running, Some(Action::Prepare { .. } | Action::Checkpoint { .. }));
     Some(match (checkpoint_failure(view, &old), checkpoints) {
         (Some(_), _) => old,
@@ -70,9 +70,9 @@ pub(crate) fn observe(view: &View<'_>) -> Option<SwitchoverProgress> {
     })
 }
 
-fn checkpoint_failure<'a>(view: &View<'a>, preparation: &SwitchoverProgress) -> Option<&'a String> {
+fn checkpoint_failure<'a>(view: &View<'a>, progress: &SwitchoverProgress) -> Option<&'a String> {
     let failures = ["prepare", "checkpoint"].into_iter().filter_map(|kind| view.me.failures.get(kind));
-    failures.filter(|f| f.at >= preparation.advanced_at).map(|f| &f.why).next()
+    failures.filter(|f| f.at >= progress.advanced_at).map(|f| &f.why).next()
 }
 
 /// Calls off a switchover that has stopped advancing, whatever keeps the leader from it:
@@ -81,12 +81,12 @@ fn checkpoint_failure<'a>(view: &View<'a>, preparation: &SwitchoverProgress) -> 
 #[must_use]
 pub fn overdue(view: &View<'_>) -> Option<Change> {
     let target = due(view)?;
-    let preparation = view.timers.switchover.filter(|p| p.asked_ms == target.asked_ms)?;
+    let progress = view.timers.switchover.filter(|p| p.asked_ms == target.asked_ms)?;
     let handing_over = matches!(view.running, Some(Action::HandOver { .. }));
-    if view.now.since(preparation.advanced_at) < READY_LIMIT || handing_over {
+    if view.now.since(progress.advanced_at) < READY_LIMIT || handing_over {
         return None;
     }
-    let why = match (checkpoint_failure(view, &preparation), &target.to) {
+    let why = match (checkpoint_failure(view, &progress), &target.to) {
         (Some(why), _) => alloc::format!("the checkpoint before it failed: {why}"),
         _ if view.me.leading.is_none() => "the primary could not be queried".to_string(),
         (None, Some(to)) if *to == view.me.node || is_ready(view, to) => {
@@ -101,7 +101,7 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
 /// Why `to` is not ready.
 fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     let id = view.state.member_id(to).filter(|id| view.fresh(id, view.timing().suspicion_ms).is_some());
-    match id.map(|id| field(view).lag_bytes(&id)) {
+    match id.map(|id| successors(view).lag_bytes(&id)) {
         None => alloc::format!("the agent of {to} was not heard"),
         Some(Some(lag)) if lag >= READY_LAG_BYTES_MAX => {
             alloc::format!("{to} was not streaming closely enough: its replay stayed {} MB behind", lag >> 20)
@@ -123,7 +123,9 @@ fn aim(view: &View<'_>) -> Decision {
 fn best_successor(view: &View<'_>) -> Option<MemberId> {
     let others = || view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
     let ready = || others().filter(|id| is_ready(view, &id.node));
-    field(view).choose(ready().filter(|id| !lacks_a_slot(view, id))).or_else(|| field(view).choose(ready()))
+    successors(view)
+        .choose(ready().filter(|id| !lacks_a_slot(view, id)))
+        .or_else(|| successors(view).choose(ready()))
 }
 
 fn lacks_a_slot(view: &View<'_>, member: &MemberId) -> bool {
@@ -177,7 +179,7 @@ impl<'a> Successors<'a> {
     }
 }
 
-fn field<'a>(view: &View<'a>) -> Successors<'a> {
+fn successors<'a>(view: &View<'a>) -> Successors<'a> {
     Successors { state: view.state, leading: view.me.leading.as_ref() }
 }
 
@@ -186,7 +188,7 @@ fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let Some(id) = view.state.member_id(node) else { return false };
     let stays = view.state.member(&id).is_some_and(|m| m.is_data_voter() && !m.reinit);
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();
-    stays && heard && field(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
+    stays && heard && successors(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
 }
 
 /// The old leader is its own successor: its server was only to be restarted. It opens under the

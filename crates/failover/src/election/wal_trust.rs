@@ -125,8 +125,8 @@ pub(crate) fn needed(
 
 /// Why no term begins although we ask for one: a restored member keeps the embedded store from
 /// electing a Raft leader while the primary's host is away.
-pub(crate) fn explain(view: &View<'_>, verdict: &Decision) -> Option<WaitReason> {
-    let Some(Change::BeginTerm { trigger: Trigger::Missed { .. }, .. }) = &verdict.command else {
+pub(crate) fn explain(view: &View<'_>, decision: &Decision) -> Option<WaitReason> {
+    let Some(Change::BeginTerm { trigger: Trigger::Missed { .. }, .. }) = &decision.command else {
         return None;
     };
     let others = view.peers.iter().map(|(node, heard)| (node, heard.report.wal));
@@ -134,11 +134,8 @@ pub(crate) fn explain(view: &View<'_>, verdict: &Decision) -> Option<WaitReason>
     let restored: BTreeSet<NodeId> =
         all.filter(|(_, trust)| *trust == WalTrust::Restored).map(|(node, _)| node.clone()).collect();
     let awaited = BTreeSet::from([view.other_leader()?.node.clone()]);
-    (!restored.is_empty()).then(|| WaitReason::UnverifiedWal {
-        restored,
-        unverified: BTreeSet::new(),
-        awaited,
-    })
+    let unverified = BTreeSet::new();
+    (!restored.is_empty()).then_some(WaitReason::UnverifiedWal { restored, unverified, awaited })
 }
 
 /// The members that may hold commits which the others lack. One that has lost its copy is not

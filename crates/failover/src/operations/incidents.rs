@@ -83,8 +83,8 @@ impl Incidents {
         let mut findings = findings(me, seen);
         self.faults.retain(|subject, _| findings.contains_key(subject));
         let mut due = None;
-        while let Some((subject, finding)) = findings.pop_last() {
-            due = self.follow(subject, finding, seen).or(due);
+        while let Some((subject, health)) = findings.pop_last() {
+            due = self.follow(subject, health, seen).or(due);
         }
         due
     }
@@ -92,7 +92,7 @@ impl Incidents {
     fn follow(
         &mut self,
         subject: IncidentSubject,
-        finding: SubjectHealth,
+        health: SubjectHealth,
         seen: IncidentInput<'_>,
     ) -> Option<Incident> {
         let (state, now) = (seen.scene.state, seen.now);
@@ -101,7 +101,7 @@ impl Incidents {
         let is_closed =
             |f: &TrackedFault| open.is_none() && last.is_some_and(|i| i.began_ms == f.incident.began_ms);
         let known = self.faults.remove(&subject).filter(|f| !is_closed(f));
-        let mut fault = match (known, open, &finding) {
+        let mut fault = match (known, open, &health) {
             (Some(fault), ..) => fault,
             (None, Some(open), _) => TrackedFault { incident: open.clone(), began: now, gone: None },
             (None, None, SubjectHealth::Healthy) => return None,
@@ -112,7 +112,7 @@ impl Incidents {
         if let Some(open) = open {
             fault.incident.began_ms = open.began_ms;
         }
-        fault.update(&finding, seen);
+        fault.update(&health, seen);
         let onset = if subject == IncidentSubject::Writes { OUTAGE_ONSET } else { ONSET };
         let counts = open.is_some() || fault.gone.unwrap_or(now).since(fault.began) >= onset;
         let due = match fault.gone {
@@ -127,15 +127,15 @@ impl Incidents {
 }
 
 impl TrackedFault {
-    fn new(subject: IncidentSubject, why: &str, lasted: Duration, seen: IncidentInput<'_>) -> TrackedFault {
+    fn new(subject: IncidentSubject, why: &str, lasted: Duration, seen: IncidentInput<'_>) -> Self {
         let began_ms = seen.wall_ms.saturating_sub(u64::try_from(lasted.as_millis()).unwrap_or(u64::MAX));
         let why = why.chars().take(WHY_CHARS_MAX).collect();
         let incident = Incident { subject, why, began_ms, ended_ms: None, relapses: 0 };
-        TrackedFault { incident, began: seen.now - lasted, gone: None }
+        Self { incident, began: seen.now - lasted, gone: None }
     }
 
-    fn update(&mut self, finding: &SubjectHealth, seen: IncidentInput<'_>) {
-        match (finding, self.gone) {
+    fn update(&mut self, health: &SubjectHealth, seen: IncidentInput<'_>) {
+        match (health, self.gone) {
             (SubjectHealth::Healthy, None) => {
                 (self.gone, self.incident.ended_ms) = (Some(seen.now), Some(seen.wall_ms))
             }
@@ -166,31 +166,29 @@ fn findings(me: &NodeId, seen: IncidentInput<'_>) -> BTreeMap<IncidentSubject, S
         return BTreeMap::new();
     }
     if !state.is_led_by(me) {
-        return lost_primary(seen.scene)
-            .map(|finding| (IncidentSubject::Writes, finding))
-            .into_iter()
-            .collect();
+        let outage = lost_primary(seen.scene).map(|health| (IncidentSubject::Writes, health));
+        return outage.into_iter().collect();
     }
     let standbys = state.members.iter().filter(|(_, m)| m.kind.keeps_wal() && m.has_membership());
     let judge = |(node, m): (&NodeId, &Member)| {
-        let finding = if node == me { SubjectHealth::Healthy } else { standby(node, m, seen)? };
-        Some((IncidentSubject::Standby(node.clone()), finding))
+        let health = if node == me { SubjectHealth::Healthy } else { standby(node, m, seen)? };
+        Some((IncidentSubject::Standby(node.clone()), health))
     };
     let mut all: BTreeMap<IncidentSubject, SubjectHealth> = standbys.filter_map(judge).collect();
     let writes = seen.scene.alive(me).and_then(|own| writes(own, seen));
     if matches!(writes, Some(SubjectHealth::Healthy)) {
         all.insert(IncidentSubject::Proxies, seen.proxy_trouble.map_or(SubjectHealth::Healthy, faulty));
     }
-    all.extend(writes.map(|finding| (IncidentSubject::Writes, finding)));
+    all.extend(writes.map(|health| (IncidentSubject::Writes, health)));
     all
 }
 
 /// A majority misses the primary, and failover is paused.
-fn lost_primary(scene: ClusterSnapshot<'_>) -> Option<SubjectHealth> {
-    let ctl = &scene.state.ctl;
+fn lost_primary(snapshot: ClusterSnapshot<'_>) -> Option<SubjectHealth> {
+    let ctl = &snapshot.state.ctl;
     let leader = &ctl.leader.as_ref().filter(|_| ctl.paused)?.node;
-    let voters = || scene.state.members.iter().filter(|(_, m)| m.votes());
-    let misses = |n: &NodeId| scene.alive(n).and_then(|r| r.misses).is_some_and(|m| m.term == ctl.term);
+    let voters = || snapshot.state.members.iter().filter(|(_, m)| m.votes());
+    let misses = |n: &NodeId| snapshot.alive(n).and_then(|r| r.misses).is_some_and(|m| m.term == ctl.term);
     let missed = voters().filter(|(node, _)| misses(node)).count() * 2 > voters().count();
     missed.then(|| faulty(format!("the primary {leader} is unreachable and failover is paused")))
 }

@@ -23,8 +23,8 @@ pub const STEADY: Duration = Duration::from_secs(10);
 #[must_use]
 pub fn common(view: &View<'_>) -> Option<u32> {
     let counts = |s: &MemberState| !matches!(s, MemberState::WrittenOff);
-    let seated = view.state.members.iter().filter(|(_, m)| m.has_membership() && counts(&m.state));
-    let all = seated.map(|(node, m)| level_of(view, node, m.incarnation));
+    let members = view.state.members.iter().filter(|(_, m)| m.has_membership() && counts(&m.state));
+    let all = members.map(|(node, m)| level_of(view, node, m.incarnation));
     all.min().filter(|level| *level > view.state.level.max(FIRST_LEVEL))
 }
 

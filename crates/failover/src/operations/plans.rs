@@ -19,8 +19,7 @@ const TAKE_OVER_MS_MAX: u64 = 60_000;
 /// The next step of a plan whose time has come.
 #[must_use]
 pub fn due(view: &View<'_>) -> Option<Change> {
-    let all = view.state.plans.iter().filter(|p| p.at_ms <= view.wall_ms);
-    all.into_iter().find_map(|p| step(view, p))
+    view.state.plans.iter().filter(|p| p.at_ms <= view.wall_ms).find_map(|p| step(view, p))
 }
 
 fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {
@@ -39,8 +38,8 @@ fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {
         Task::Maintain { node, on } => {
             let begins = Change::Maintain { node: node.clone(), on: *on };
             let reports = reports_with_age(view);
-            let scene = ClusterSnapshot { state: view.state, reports: &reports };
-            match forecast::maintenance(scene, node) {
+            let snapshot = ClusterSnapshot { state: view.state, reports: &reports };
+            match forecast::maintenance(snapshot, node) {
                 // One that was begun by hand before is begun: its end stays.
                 Ok(_) | Err(ForecastError::Refused(CommandRefusal::NothingToDo(_))) => Ok(begins),
                 Err(_) if !on => Ok(begins),
@@ -64,9 +63,8 @@ fn step(view: &View<'_>, plan: &ScheduledTask) -> Option<Change> {
 /// Another takes over first, and then begins the maintenance: the plan stays until then.
 fn move_away(view: &View<'_>, plan: &ScheduledTask) -> Option<Result<Change, ForecastError>> {
     let reports = reports_with_age(view);
-    if let Err(why) =
-        forecast::maintenance(ClusterSnapshot { state: view.state, reports: &reports }, &view.me.node)
-    {
+    let snapshot = ClusterSnapshot { state: view.state, reports: &reports };
+    if let Err(why) = forecast::maintenance(snapshot, &view.me.node) {
         return Some(Err(why));
     }
     if view.wall_ms.saturating_sub(plan.at_ms) > TAKE_OVER_MS_MAX {
@@ -90,6 +88,6 @@ fn reports_with_age(view: &View<'_>) -> BTreeMap<NodeId, (Report, u64)> {
 
 fn restart(view: &View<'_>, order: &RestartRequest) -> Result<Change, ForecastError> {
     let reports = reports_with_age(view);
-    let scene = ClusterSnapshot { state: view.state, reports: &reports };
-    forecast::restart(scene, &view.me.node, order).map(|turns| turns.change)
+    let snapshot = ClusterSnapshot { state: view.state, reports: &reports };
+    forecast::restart(snapshot, &view.me.node, order).map(|plan| plan.change)
 }

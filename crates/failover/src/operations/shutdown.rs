@@ -67,47 +67,53 @@ struct Milestone {
 
 impl Shutdown {
     /// The next step of `me`. `wall_ms` is Unix milliseconds, for scheduled switchovers.
-    pub fn step(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, now: Time, wall_ms: u64) -> ShutdownStep {
-        let ctl = &scene.state.ctl;
+    pub fn step(
+        &mut self,
+        snapshot: ClusterSnapshot<'_>,
+        me: &NodeId,
+        now: Time,
+        wall_ms: u64,
+    ) -> ShutdownStep {
+        let ctl = &snapshot.state.ctl;
         let open = ctl.phase == Phase::Open;
         let due = ctl.target.as_ref().filter(|t| open && t.at_ms.is_none_or(|at| at <= wall_ms));
-        let resigned = report(scene, me).is_some_and(|r| r.vows.resigned >= ctl.term);
-        let idle = self.idle_for(scene, resigned, now);
-        if !(open && scene.state.is_led_by(me)) {
+        let resigned = report(snapshot, me).is_some_and(|r| r.vows.resigned >= ctl.term);
+        let idle = self.idle_for(snapshot, resigned, now);
+        if !(open && snapshot.state.is_led_by(me)) {
             let to_us = due.filter(|t| t.to.as_ref() == Some(me));
             let cancel = to_us.and_then(|t| self.cancel(t, format!("{me} is being stopped")));
-            return cancel.unwrap_or_else(|| self.await_successor(scene, me, idle));
+            return cancel.unwrap_or_else(|| self.await_successor(snapshot, me, idle));
         }
         if self.led.replace(ctl.term) != Some(ctl.term) {
             self.tried.clear();
         }
         if resigned {
-            return wait(scene, me, idle < TAKEOVER_STALL);
+            return wait(snapshot, me, idle < TAKEOVER_STALL);
         }
-        let Some(target) = due else { return self.begin(scene, me, idle) };
-        match target.to.as_ref().filter(|to| report(scene, to).is_none()) {
+        let Some(target) = due else { return self.begin(snapshot, me, idle) };
+        match target.to.as_ref().filter(|to| report(snapshot, to).is_none()) {
             Some(gone) => self
                 .cancel(target, format!("{gone} is not reachable"))
                 .unwrap_or(ShutdownStep::Stop("the successor is not reachable")),
-            None => wait(scene, me, idle < SWITCHOVER_STALL),
+            None => wait(snapshot, me, idle < SWITCHOVER_STALL),
         }
     }
 
-    fn await_successor(&self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> ShutdownStep {
-        let ctl = &scene.state.ctl;
+    fn await_successor(&self, snapshot: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> ShutdownStep {
+        let ctl = &snapshot.state.ctl;
         match self.led {
             None => ShutdownStep::Stop("this member is not the primary"),
             Some(_) if ctl.phase == Phase::Open => ShutdownStep::Stop("another member is the primary now"),
-            Some(led) => wait(scene, me, idle < TAKEOVER_STALL && ctl.term.0 <= led.0 + TERMS_MAX),
+            Some(led) => wait(snapshot, me, idle < TAKEOVER_STALL && ctl.term.0 <= led.0 + TERMS_MAX),
         }
     }
 
-    fn begin(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> ShutdownStep {
-        if scene.state.ctl.paused {
+    fn begin(&mut self, snapshot: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> ShutdownStep {
+        if snapshot.state.ctl.paused {
             return ShutdownStep::Stop("failover is paused");
         }
-        let candidates = self.candidates(scene, me);
-        let Some(successor) = best(scene, me, &candidates) else {
+        let candidates = self.candidates(snapshot, me);
+        let Some(successor) = best(snapshot, me, &candidates) else {
             let may_appear = !candidates.is_empty() && idle < CANDIDATE_WAIT;
             return if may_appear {
                 ShutdownStep::Wait
@@ -116,7 +122,7 @@ impl Shutdown {
             };
         };
         // The next term would discard a switchover that is scheduled for later anyway.
-        if let Some(later) = &scene.state.ctl.target {
+        if let Some(later) = &snapshot.state.ctl.target {
             let why = format!("{me} is being stopped and switches over now");
             return self
                 .cancel(later, why)
@@ -127,10 +133,10 @@ impl Shutdown {
     }
 
     /// Reachable members that may become the primary and have not been tried.
-    fn candidates(&self, scene: ClusterSnapshot<'_>, me: &NodeId) -> Vec<MemberId> {
-        let fit = scene.state.members.iter().filter(|(_, m)| m.is_data_voter() && m.leads());
-        let new = fit.filter(|(n, _)| *n != me && !self.tried.contains(*n) && report(scene, n).is_some());
-        new.filter_map(|(n, _)| scene.state.member_id(n)).collect()
+    fn candidates(&self, snapshot: ClusterSnapshot<'_>, me: &NodeId) -> Vec<MemberId> {
+        let fit = snapshot.state.members.iter().filter(|(_, m)| m.is_data_voter() && m.leads());
+        let new = fit.filter(|(n, _)| *n != me && !self.tried.contains(*n) && report(snapshot, n).is_some());
+        new.filter_map(|(n, _)| snapshot.state.member_id(n)).collect()
     }
 
     fn cancel(&mut self, target: &Switchover, why: String) -> Option<ShutdownStep> {
@@ -139,11 +145,11 @@ impl Shutdown {
     }
 
     /// How long nothing has advanced.
-    fn idle_for(&mut self, scene: ClusterSnapshot<'_>, resigned: bool, now: Time) -> Duration {
-        let ctl = &scene.state.ctl;
-        let leader = ctl.leader.as_ref().and_then(|l| report(scene, &l.node));
+    fn idle_for(&mut self, snapshot: ClusterSnapshot<'_>, resigned: bool, now: Time) -> Duration {
+        let ctl = &snapshot.state.ctl;
+        let leader = ctl.leader.as_ref().and_then(|l| report(snapshot, &l.node));
         let elected = leader.filter(|_| ctl.phase == Phase::Elected);
-        let stage = Milestone {
+        let milestone = Milestone {
             term: ctl.term,
             phase: ctl.phase,
             target: ctl.target.clone(),
@@ -151,17 +157,17 @@ impl Shutdown {
             work: leader.and_then(|r| r.progress.clone()),
             replay: elected.and_then(|r| r.server.as_ref()).map(|s| s.replay),
         };
-        self.advanced.take_if(|(before, _)| *before != stage);
-        now.since(self.advanced.get_or_insert((stage, now)).1)
+        self.advanced.take_if(|(before, _)| *before != milestone);
+        now.since(self.advanced.get_or_insert((milestone, now)).1)
     }
 }
 
-fn report<'a>(scene: ClusterSnapshot<'a>, node: &NodeId) -> Option<&'a Report> {
-    scene.reports.get(node).filter(|(_, age)| *age < REACHABLE_MS).map(|(report, _)| report)
+fn report<'a>(snapshot: ClusterSnapshot<'a>, node: &NodeId) -> Option<&'a Report> {
+    snapshot.reports.get(node).filter(|(_, age)| *age < REACHABLE_MS).map(|(report, _)| report)
 }
 
-fn wait(scene: ClusterSnapshot<'_>, me: &NodeId, advances: bool) -> ShutdownStep {
-    if !scene.reports.keys().any(|node| node != me && report(scene, node).is_some()) {
+fn wait(snapshot: ClusterSnapshot<'_>, me: &NodeId, advances: bool) -> ShutdownStep {
+    if !snapshot.reports.keys().any(|node| node != me && report(snapshot, node).is_some()) {
         return ShutdownStep::Stop("no other member is reachable");
     }
     if advances { ShutdownStep::Wait } else { ShutdownStep::Stop("the switchover makes no progress") }
@@ -169,18 +175,18 @@ fn wait(scene: ClusterSnapshot<'_>, me: &NodeId, advances: bool) -> ShutdownStep
 
 /// The candidate to switch over to. Replay lag or a missing logical slot does not rule one out, as it
 /// does for an operator's switchover: the alternative is a failover, which costs the same and more.
-fn best(scene: ClusterSnapshot<'_>, me: &NodeId, candidates: &[MemberId]) -> Option<NodeId> {
-    let field = Successors { state: scene.state, leading: report(scene, me)?.leading.as_ref() };
-    let mut state = scene.state.clone();
+fn best(snapshot: ClusterSnapshot<'_>, me: &NodeId, candidates: &[MemberId]) -> Option<NodeId> {
+    let successors = Successors { state: snapshot.state, leading: report(snapshot, me)?.leading.as_ref() };
+    let mut state = snapshot.state.clone();
     state.ctl.target = None;
     let accepted = |id: &&MemberId| {
         let change = Change::Switchover { to: Some(id.node.clone()), at_ms: None };
         state.apply(&Command { at_ms: 0, by: me.clone(), change }).is_ok()
     };
-    let streaming = candidates.iter().filter(|id| field.lag_bytes(id).is_some());
+    let streaming = candidates.iter().filter(|id| successors.lag_bytes(id).is_some());
     let ready: Vec<MemberId> = streaming.filter(accepted).cloned().collect();
     let lacks_slot =
-        |id: &MemberId| report(scene, &id.node).and_then(|r| r.server.as_ref()?.lacking_slot()).is_some();
-    let complete = field.choose(ready.iter().filter(|id| !lacks_slot(id)).cloned());
-    complete.or_else(|| field.choose(ready.into_iter())).map(|id| id.node)
+        |id: &MemberId| report(snapshot, &id.node).and_then(|r| r.server.as_ref()?.lacking_slot()).is_some();
+    let complete = successors.choose(ready.iter().filter(|id| !lacks_slot(id)).cloned());
+    complete.or_else(|| successors.choose(ready.into_iter())).map(|id| id.node)
 }

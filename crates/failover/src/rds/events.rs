@@ -19,7 +19,7 @@ pub enum RecoveryEvent {
 }
 
 /// `DescribeEvents` returns the message of an event but not its number, which is given in the comments.
-const STAGES: [(&str, RecoveryEvent); 11] = [
+const MESSAGES: [(&str, RecoveryEvent); 11] = [
     ("failover started", RecoveryEvent::Started),               // 0013
     ("failover to standby complete", RecoveryEvent::Completed), // 0015
     ("recovery of the db instance has started", RecoveryEvent::Recovering), // 0020
@@ -36,23 +36,23 @@ const STAGES: [(&str, RecoveryEvent); 11] = [
 impl RecoveryEvent {
     /// `None` for a message about anything else.
     #[must_use]
-    pub fn of(message: &str) -> Option<RecoveryEvent> {
+    pub fn of(message: &str) -> Option<Self> {
         let message = message.to_lowercase();
-        STAGES.into_iter().find(|(words, _)| message.contains(words)).map(|(_, stage)| stage)
+        MESSAGES.into_iter().find(|(words, _)| message.contains(words)).map(|(_, kind)| kind)
     }
 
     /// The stage that holds after `events`, oldest first, and the event that began it.
     ///
     /// A refusal is skipped: it concerns a new request, and does not end the work in progress.
-    pub fn current<T>(events: &[T], message: impl Fn(&T) -> &str) -> Option<(RecoveryEvent, &T)> {
-        let mut stages = events.iter().filter_map(|event| Some((RecoveryEvent::of(message(event))?, event)));
-        stages.rfind(|(stage, _)| *stage != RecoveryEvent::Refused)
+    pub fn current<T>(events: &[T], message: impl Fn(&T) -> &str) -> Option<(Self, &T)> {
+        let mut recognised = events.iter().filter_map(|event| Some((Self::of(message(event))?, event)));
+        recognised.rfind(|(kind, _)| *kind != Self::Refused)
     }
 
     /// Whether RDS is still working on the instance.
     #[must_use]
     pub fn is_in_progress(self) -> bool {
-        matches!(self, RecoveryEvent::Started | RecoveryEvent::Recovering)
+        matches!(self, Self::Started | Self::Recovering)
     }
 }
 

@@ -43,17 +43,15 @@ pub fn rejoin(view: &View<'_>) -> Decision {
         return Decision::wait(WaitReason::Membership);
     };
     let Some(server) = view.server() else { return Decision::wait(WaitReason::FirstProbe) };
-    if let Some(verdict) = barred(view, &me, record, server) {
-        return verdict;
+    if let Some(decision) = barred(view, &me, record, server) {
+        return decision;
     }
-    let need = need(view, record, server, leader);
-    match need {
+    match next_step(view, record, server, leader) {
         RejoinStep::Nothing => update_member_state(view, &me, record, server),
         RejoinStep::Follow => follow(view, &upstream::choose(view, leader), server),
         RejoinStep::Wait(why) => Decision::wait(why),
-        RejoinStep::Rewind | RejoinStep::Clone => {
-            rebuild(view, &me, record, leader, need == RejoinStep::Clone)
-        }
+        RejoinStep::Rewind => rebuild(view, &me, record, leader, false),
+        RejoinStep::Clone => rebuild(view, &me, record, leader, true),
     }
 }
 
@@ -77,11 +75,9 @@ pub(crate) fn barred(
 /// then in case something was lost.
 fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision {
     let term = view.term();
-    let told = view
-        .me
-        .following
-        .as_ref()
-        .is_some_and(|(t, l, at)| *t == term && l == leader && view.now.since(*at) < FOLLOW_AGAIN);
+    let following = view.me.following.as_ref();
+    let told =
+        following.is_some_and(|(t, l, at)| *t == term && l == leader && view.now.since(*at) < FOLLOW_AGAIN);
     // A restart that is under way has the server down; it is not broken off.
     let restarting = matches!(view.running, Some(Action::Follow { term: t, afresh: true, .. }) if *t == term);
     let afresh = restarting || is_stuck(view, leader, server);
@@ -111,7 +107,7 @@ enum RejoinStep {
     Wait(WaitReason),
 }
 
-fn need(view: &View<'_>, record: &Member, server: &ServerReport, leader: &MemberId) -> RejoinStep {
+fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &MemberId) -> RejoinStep {
     // Before the term is open nobody is let out of its rule, and it may open by us.
     let bound = |me| view.phase() != Phase::Open && view.state.is_bound(&me, view.me.vows.attached);
     let remake = record.reinit && view.me.rebuilt != view.term() && !view.my_id().is_some_and(bound);
@@ -240,11 +236,8 @@ fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, c
     if clone {
         let tries = view.me.failures.get("clone");
         if let Some(f) = tries.filter(|f| f.count >= CLONE_TRIES_MAX) {
-            return Decision::wait(WaitReason::Operator(alloc::format!(
-                "cloning failed {} times: {}",
-                f.count,
-                f.why
-            )));
+            let why = alloc::format!("cloning failed {} times: {}", f.count, f.why);
+            return Decision::wait(WaitReason::Operator(why));
         }
         return Decision::act(view, Action::Clone { term, leader });
     }

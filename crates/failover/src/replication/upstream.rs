@@ -46,12 +46,12 @@ pub(crate) fn observe(view: &View<'_>) -> UpstreamHealth {
 pub fn choose(view: &View<'_>, leader: &MemberId) -> MemberId {
     let Some(up) = tagged(view).filter(|up| up != leader) else { return leader.clone() };
     let within = |at: Option<Time>, span| at.is_some_and(|t| view.now.since(t) < span);
-    let course = view.timers.upstream;
+    let health = view.timers.upstream;
     let there = is_told(view, &up) || view.server().is_some_and(|s| streams_from(view, s, &up));
-    let steady = course.well_since.is_some_and(|t| view.now.since(t) >= STEADY);
-    let good = if there { within(course.well_at, UPSTREAM_TIMEOUT) } else { steady };
+    let steady = health.well_since.is_some_and(|t| view.now.since(t) >= STEADY);
+    let good = if there { within(health.well_at, UPSTREAM_TIMEOUT) } else { steady };
     let bound = view.my_id().is_some_and(|me| view.state.is_in_rules(&me));
-    if good && !bound && !within(course.useless_at, RETRY_INTERVAL) { up } else { leader.clone() }
+    if good && !bound && !within(health.useless_at, RETRY_INTERVAL) { up } else { leader.clone() }
 }
 
 /// Whether our server streams in this term, from `from` as far as that can be told.

@@ -30,8 +30,8 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
     let (Some(me), Some(record), Some(server)) = (view.my_id(), view.my_member(), view.server()) else {
         return Decision::wait(WaitReason::Membership);
     };
-    if let Some(verdict) = rejoin::barred(view, &me, record, server) {
-        return verdict;
+    if let Some(decision) = rejoin::barred(view, &me, record, server) {
+        return decision;
     }
     if let Some(Action::Track {
         deed: FollowAction::Restart | FollowAction::Rewind | FollowAction::Clone,
@@ -42,15 +42,13 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
     }
     let stand = |state| Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
     let act = |deed| {
-        Decision::act(
-            view,
-            Action::Track { term: view.term(), address: address(view, follows, server), deed },
-        )
+        let address = address(view, follows, server);
+        Decision::act(view, Action::Track { term: view.term(), address, deed })
     };
     let waiting = match rebuild(view, follows, record, server) {
         Ok(Some(_)) if record.state != MemberState::Clone => return Decision::ask(stand(MemberState::Clone)),
         Ok(Some(_)) if view.me.tracking.look.is_none() => return Decision::default(),
-        Ok(Some(deed)) => return act(deed),
+        Ok(Some(action)) => return act(action),
         Ok(None) => None,
         Err(waiting) => Some(waiting),
     };
@@ -62,16 +60,16 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
             act(FollowAction::Restart)
         };
     }
-    let mut verdict = stream(view, follows, record, server).map(act).unwrap_or_default();
+    let mut decision = stream(view, follows, record, server).map(act).unwrap_or_default();
     // Catching up would end the order to be made anew.
     let queued = record.reinit && matches!(waiting, Some(WaitReason::Rebuilt(_)));
-    verdict.waiting = waiting.or(verdict.waiting);
+    decision.waiting = waiting.or(decision.waiting);
     // One that takes connections is consistent, and that is all that a promotion asks of it.
     if server.state == ServerState::Standby && !queued {
         let steps = [(MemberState::Clone, MemberState::Catchup), (MemberState::Catchup, MemberState::Voter)];
-        verdict.command = steps.into_iter().find(|(from, _)| *from == record.state).map(|(_, to)| stand(to));
+        decision.command = steps.into_iter().find(|(from, _)| *from == record.state).map(|(_, to)| stand(to));
     }
-    verdict
+    decision
 }
 
 /// Where the source's leader answered; without one, a server that has more of our history; else as before.
@@ -82,14 +80,8 @@ fn address(view: &View<'_>, follows: &Follows, server: &ServerReport) -> String 
     };
     let before = tracking.told.as_ref().filter(|told| told.0 == view.term()).map(|told| &told.1);
     let mut known = follows.source.proxies.iter().chain(&follows.source.servers);
-    tracking
-        .source_server()
-        .filter(gives)
-        .map(|s| &s.address)
-        .or(before)
-        .or(known.next())
-        .cloned()
-        .unwrap_or_default()
+    let answered = tracking.source_server().filter(gives).map(|s| &s.address);
+    answered.or(before).or(known.next()).cloned().unwrap_or_default()
 }
 
 fn stream(
@@ -131,18 +123,18 @@ fn rebuild(
         return Ok(Some(FollowAction::Clone));
     }
     let tracking = &view.me.tracking;
-    let Some(sight) = tracking.source_server().filter(|s| s.primary && s.checkpointed) else {
+    let Some(remote) = tracking.source_server().filter(|s| s.primary && s.checkpointed) else {
         return if asked { Err(WaitReason::Source) } else { Ok(None) };
     };
     let must = unable || asked;
-    let Some(deed) = must.then_some(FollowAction::Clone).or(repair_action(sight, server)) else {
+    let Some(action) = must.then_some(FollowAction::Clone).or(repair_action(remote, server)) else {
         return Ok(None);
     };
     // The archive may still help; and what was just rebuilt tells its past only once it has replayed.
-    if (deed == FollowAction::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
+    if (action == FollowAction::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
         return Ok(None);
     }
-    if rebuild_needs_consent(follows, sight, server) {
+    if rebuild_needs_consent(follows, remote, server) {
         return Err(WaitReason::Operator(format!(
             "'{}' lacks writes that are here; 'tanist site follow LINK --rewind' gives them up",
             follows.source.cluster
@@ -158,26 +150,26 @@ fn rebuild(
             return Err(WaitReason::Rebuilt(report.member.node.clone()));
         }
     }
-    Ok(Some(deed))
+    Ok(Some(action))
 }
 
 /// Whether a rebuild would cost more than the tail of a failover, and no operator has said that it may.
-pub(super) fn rebuild_needs_consent(follows: &Follows, sight: &SourceServer, server: &ServerReport) -> bool {
+pub(super) fn rebuild_needs_consent(follows: &Follows, remote: &SourceServer, server: &ServerReport) -> bool {
     let own =
-        follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !sight.has(last));
-    let tail = server.end.bytes_past(sight.shared(&server.lineage, server.end));
+        follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !remote.has(last));
+    let tail = server.end.bytes_past(remote.shared(&server.lineage, server.end));
     own || (follows.rewinds_below <= server.lineage.timeline && tail > TAIL_BYTES_MAX)
 }
 
 /// What it takes for a server to get WAL of this source again.
-fn repair_action(sight: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
+fn repair_action(remote: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
     if server.streaming.is_some() {
         return None;
     }
-    if sight.has_left(&server.lineage, server.end) {
+    if remote.has_left(&server.lineage, server.end) {
         return Some(FollowAction::Rewind);
     }
     let replayed = server.state == ServerState::Standby && server.end <= server.replay;
-    let gone = server.end < sight.oldest && server.lineage.can_follow(server.end, &sight.lineage);
+    let gone = server.end < remote.oldest && server.lineage.can_follow(server.end, &remote.lineage);
     (replayed && gone).then_some(FollowAction::Clone)
 }

@@ -39,9 +39,9 @@ fn object<T>(code: &'static str, what: String, advice: &'static str) -> Result<T
 /// Of several looks the one that knows most: a leader's, else that with the most WAL.
 pub fn best(looks: impl IntoIterator<Item = SourceProbe>) -> SourceProbe {
     let rank = |look: &SourceProbe| {
-        let sight = look.as_ref().ok();
-        let known =
-            sight.map(|s| (s.primary, s.lineage.timeline, s.end, s.unanimous, s.notice.is_none(), s.streams));
+        let remote = look.as_ref().ok();
+        let known = remote
+            .map(|s| (s.primary, s.lineage.timeline, s.end, s.unanimous, s.notice.is_none(), s.streams));
         (known, is_refusal(look))
     };
     looks.into_iter().max_by_key(rank).unwrap_or_else(|| Err("nobody is there to ask".into()))
@@ -57,42 +57,42 @@ fn is_refusal(look: &SourceProbe) -> bool {
 /// A notice may be stale: any one server can be promoted alone, and the others need not have heard of it.
 /// So it takes all of them to confirm it, and one that answers without it voids it.
 pub fn gather(source: &Source, looks: &BTreeMap<String, SourceProbe>) -> SourceProbe {
-    let mut sight = best(looks.values().cloned())?;
+    let mut remote = best(looks.values().cloned())?;
     let direct =
         || looks.iter().filter(|(address, _)| source.servers.contains(address)).map(|(_, look)| look);
     if direct().any(|look| is_refusal(look) || look.as_ref().is_ok_and(|s| s.notice.is_none())) {
-        sight.notice = None;
+        remote.notice = None;
     }
-    let same = direct().flatten().filter(|s| s.notice == sight.notice).count();
-    sight.unanimous = sight.notice.as_ref().is_some_and(|n| n.servers <= same);
-    Ok(sight)
+    let same = direct().flatten().filter(|s| s.notice == remote.notice).count();
+    remote.unanimous = remote.notice.as_ref().is_some_and(|n| n.servers <= same);
+    Ok(remote)
 }
 
 /// Where the writes of both clusters ended, if this server says that the source follows us.
-fn claimed_end(state: &ClusterState, follows: &Follows, sight: &SourceServer) -> Option<WalPoint> {
-    let notice = sight.notice.as_ref().filter(|n| !sight.primary && n.source == state.cluster)?;
-    notice.last_write.max(follows.last_write).filter(|last| sight.lineage.timeline <= last.timeline)
+fn claimed_end(state: &ClusterState, follows: &Follows, remote: &SourceServer) -> Option<WalPoint> {
+    let notice = remote.notice.as_ref().filter(|n| !remote.primary && n.source == state.cluster)?;
+    notice.last_write.max(follows.last_write).filter(|last| remote.lineage.timeline <= last.timeline)
 }
 
 /// What a look proves of the end of the source's WAL.
 pub(super) fn source_end(state: &ClusterState, follows: &Follows, look: &SourceProbe) -> SourceEnd {
-    let Ok(sight) = look else { return SourceEnd::Unknown };
-    match claimed_end(state, follows, sight) {
-        Some(last) if sight.unanimous => SourceEnd::Final(last.lsn),
+    let Ok(remote) = look else { return SourceEnd::Unknown };
+    match claimed_end(state, follows, remote) {
+        Some(last) if remote.unanimous => SourceEnd::Final(last.lsn),
         Some(_) => SourceEnd::Unknown,
-        None => SourceEnd::Moving(sight.end),
+        None => SourceEnd::Moving(remote.end),
     }
 }
 
 /// Whether `node` may give up its copy for a new one.
 pub(crate) fn reinit(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     follows: &Follows,
     node: &NodeId,
 ) -> Result<(), StandbyError> {
-    let sound = scene.state.members.get(node).is_some_and(Member::is_data_voter);
+    let sound = snapshot.state.members.get(node).is_some_and(Member::is_data_voter);
     // Of any other the member itself judges, when it can.
-    let Some((report, _)) = scene.reports.get(node).filter(|(_, age)| sound && *age < ALIVE_MS) else {
+    let Some((report, _)) = snapshot.reports.get(node).filter(|(_, age)| sound && *age < ALIVE_MS) else {
         return Ok(());
     };
     let Some(server) = report.server.as_ref().filter(|s| s.state == ServerState::Standby) else {
@@ -104,7 +104,7 @@ pub(crate) fn reinit(
             let what = format!("{node} reaches no leader of '{name}' to be copied from");
             object("TAN0699", what, "Ask again when it does, or after 'tanist site promote'")
         }
-        Some(sight) if rebuild_needs_consent(follows, sight, server) => {
+        Some(remote) if rebuild_needs_consent(follows, remote, server) => {
             let what = format!("{node} has writes that '{name}' lacks");
             object("TAN0699", what, "'tanist site follow LINK --rewind' gives them up")
         }
@@ -125,10 +125,10 @@ pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, StandbyError
 }
 
 /// The servers that run, of those members that are heard and `count`.
-fn servers(scene: ClusterSnapshot<'_>, count: fn(&Member) -> bool) -> impl Iterator<Item = &ServerReport> {
-    let heard = scene.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| r);
+fn servers(snapshot: ClusterSnapshot<'_>, count: fn(&Member) -> bool) -> impl Iterator<Item = &ServerReport> {
+    let heard = snapshot.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| r);
     let whole = heard
-        .filter(move |r| r.vows.rebuilding.is_none() && scene.state.member(&r.member).is_some_and(count));
+        .filter(move |r| r.vows.rebuilding.is_none() && snapshot.state.member(&r.member).is_some_and(count));
     whole
         .filter_map(|r| r.server.as_ref())
         .filter(|s| matches!(s.state, ServerState::Standby | ServerState::Primary))
@@ -139,31 +139,31 @@ fn replayed(server: &ServerReport) -> WalPoint {
     WalPoint { timeline: server.lineage.owner_of(Lsn(server.replay.0.saturating_sub(1))), lsn: server.replay }
 }
 
-/// What following `source` would come to, in words. `scene` must be from before `source_server`, or a cluster that
+/// What following `source` would come to, in words. `snapshot` must be from before `remote`, or a cluster that
 /// streams would seem to be ahead.
 ///
 /// # Errors
 /// This cluster has WAL that it would lose, or nobody would take writes.
 pub fn follow(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     source: &Source,
-    sight: &SourceServer,
+    remote: &SourceServer,
     rewinds: bool,
     force: bool,
 ) -> Result<String, StandbyError> {
-    let (name, writes) = (&source.cluster, scene.state.standby().is_none());
-    let Some(own) = servers(scene, Member::is_data_voter).max_by_key(|s| replayed(s)) else {
+    let (name, writes) = (&source.cluster, snapshot.state.standby().is_none());
+    let Some(own) = servers(snapshot, Member::is_data_voter).max_by_key(|s| replayed(s)) else {
         if writes {
             return object("TAN0695", "no server of this cluster runs".into(), "'tanist status' shows why");
         }
         return Ok(format!("its members are copied from '{name}' where they have to be"));
     };
-    let follows_us = sight.notice.as_ref().is_some_and(|n| n.source == scene.state.cluster);
-    if follows_us && !sight.primary && sight.lineage.can_follow(sight.end, &own.lineage) {
-        let lag = own.replay.bytes_past(sight.end);
+    let follows_us = remote.notice.as_ref().is_some_and(|n| n.source == snapshot.state.cluster);
+    if follows_us && !remote.primary && remote.lineage.can_follow(remote.end, &own.lineage) {
+        let lag = own.replay.bytes_past(remote.end);
         let lacks =
-            format!("lacks {lag} bytes of WAL{}", if sight.streams { "" } else { " and does not stream" });
-        if writes && !force && (lag > LAG_BYTES_MAX || !sight.streams) {
+            format!("lacks {lag} bytes of WAL{}", if remote.streams { "" } else { " and does not stream" });
+        if writes && !force && (lag > LAG_BYTES_MAX || !remote.streams) {
             let advice = "Ask again when it has caught up; with --force nobody takes writes until it has";
             return object("TAN0696", format!("'{name}' {lacks}"), advice);
         }
@@ -171,13 +171,13 @@ pub fn follow(
             "nothing is lost, and no writes are taken until 'tanist site promote' on '{name}', which {lacks}"
         ));
     }
-    let shared = sight.shared(&own.lineage, own.replay);
+    let shared = remote.shared(&own.lineage, own.replay);
     let bytes = own.replay.bytes_past(shared);
     if bytes == 0 && !writes {
         return Ok(format!("'{name}' has all that is here"));
     }
     let ahead = format!("this cluster is ahead of '{name}' by {bytes} bytes of WAL, from {shared} on");
-    if sight.lineage.timeline <= own.lineage.timeline {
+    if remote.lineage.timeline <= own.lineage.timeline {
         return object("TAN0693", ahead, "That one is on no later timeline: have it follow this one instead");
     }
     if !rewinds {
@@ -191,33 +191,30 @@ pub fn follow(
 /// # Errors
 /// Nobody could lead; or, unless `force`, more would be lost than has to be.
 pub fn promote(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     look: &SourceProbe,
     force: bool,
 ) -> Result<(PromotionOrder, String), StandbyError> {
-    let state = scene.state;
+    let state = snapshot.state;
     let Some(follows) = state.standby() else {
         return object("TAN0122", "this is no standby cluster".into(), "'tanist status' shows who leads");
     };
     let name = &follows.source.cluster;
-    let Some(own) = servers(scene, |m| m.is_data_voter() && m.leads()).max_by_key(|s| replayed(s)) else {
-        return object(
-            "TAN0695",
-            "no member that may lead has a copy that runs".into(),
-            "'tanist status' shows why",
-        );
+    let Some(own) = servers(snapshot, |m| m.is_data_voter() && m.leads()).max_by_key(|s| replayed(s)) else {
+        let what = "no member that may lead has a copy that runs".into();
+        return object("TAN0695", what, "'tanist status' shows why");
     };
-    let (least, sight) = (replayed(own), look.as_ref().ok());
-    let last_write = sight.and_then(|s| claimed_end(state, follows, s)).max(follows.last_write);
+    let (least, remote) = (replayed(own), look.as_ref().ok());
+    let last_write = remote.and_then(|s| claimed_end(state, follows, s)).max(follows.last_write);
     let end = source_end(state, follows, look);
-    let fork = sight.filter(|s| s.has_left(&own.lineage, own.end)).map(|s| s.shared(&own.lineage, own.end));
+    let fork = remote.filter(|s| s.has_left(&own.lineage, own.end)).map(|s| s.shared(&own.lineage, own.end));
     let loss =
         Promoted { term: state.ctl.term, source: name.clone(), shared: fork.unwrap_or(least.lsn), end };
-    if let Some(how) = sign_of_life(scene, look, end).filter(|_| !force) {
+    if let Some(how) = sign_of_life(snapshot, look, end).filter(|_| !force) {
         let advice = "Demote it first, with 'tanist site follow' there; with --force both take writes";
         return object("TAN0694", format!("'{name}' {how}"), advice);
     }
-    let most = servers(scene, Member::is_data_voter).map(replayed).max().max(last_write);
+    let most = servers(snapshot, Member::is_data_voter).map(replayed).max().max(last_write);
     if let Some(most) = most.filter(|most| least < *most && !force) {
         let what = format!(
             "there is WAL up to {}, and who may lead here has replayed it up to {}",
@@ -230,7 +227,7 @@ pub fn promote(
     if end == SourceEnd::Unknown {
         let why = look.as_ref().err().map_or(UNCONFIRMED, String::as_str);
         words += &format!(" ({why})");
-        let silent = |n: &NodeId| scene.reports.get(n).is_none_or(|(_, age)| *age >= ALIVE_MS);
+        let silent = |n: &NodeId| snapshot.reports.get(n).is_none_or(|(_, age)| *age >= ALIVE_MS);
         for (node, _) in state.members.iter().filter(|(n, m)| m.is_data_voter() && silent(n)) {
             words += &format!("; {node} is not heard and may have more");
         }
@@ -249,13 +246,13 @@ pub fn needs_consent(state: &ClusterState, order: PromotionOrder) -> bool {
 }
 
 /// Why the source may take writes, in words.
-fn sign_of_life(scene: ClusterSnapshot<'_>, look: &SourceProbe, end: SourceEnd) -> Option<String> {
+fn sign_of_life(snapshot: ClusterSnapshot<'_>, look: &SourceProbe, end: SourceEnd) -> Option<String> {
     match look {
-        Ok(sight) if sight.primary => Some("still takes writes".into()),
+        Ok(remote) if remote.primary => Some("still takes writes".into()),
         Ok(_) => matches!(end, SourceEnd::Moving(_))
             .then(|| format!("runs and may take writes again: {UNCONFIRMED}")),
         Err(why) if is_refusal(look) => Some(format!("answers, so it may take writes ({why})")),
-        Err(_) => servers(scene, Member::is_data_voter)
+        Err(_) => servers(snapshot, Member::is_data_voter)
             .any(|s| s.streaming.is_some())
             .then(|| "still sends WAL".into()),
     }

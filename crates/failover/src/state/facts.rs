@@ -109,8 +109,8 @@ pub enum ActionOutcome {
 impl LocalState {
     /// An agent that knows nothing yet but its name and its promises.
     #[must_use]
-    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: ElectionState) -> LocalState {
-        LocalState {
+    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: ElectionState) -> Self {
+        Self {
             node,
             boot,
             level: FIRST_LEVEL,
@@ -232,16 +232,16 @@ impl LocalState {
                 self.failures.remove(kind);
                 self.achieve(now, action, outcome);
             }
-            Err(setback) => self.fail(now, kind, setback),
+            Err(error) => self.fail(now, kind, error),
         }
     }
 
     /// Takes note of a deed that could not be done.
-    pub(crate) fn fail(&mut self, at: Time, kind: &'static str, setback: ActionError) {
+    pub(crate) fn fail(&mut self, at: Time, kind: &'static str, error: ActionError) {
         let (count, of_the_data) = self.failures.get(kind).map_or((0, 0), |f| (f.count, f.of_the_data));
-        let (count, blamed) = (count.saturating_add(1), u32::from(setback.of_the_data));
+        let (count, blamed) = (count.saturating_add(1), u32::from(error.of_the_data));
         let of_the_data = of_the_data.saturating_add(blamed);
-        self.failures.insert(kind, ActionFailures { count, of_the_data, at, why: setback.why });
+        self.failures.insert(kind, ActionFailures { count, of_the_data, at, why: error.why });
     }
 
     /// Takes note of what a deed brought.

@@ -34,9 +34,9 @@ impl SourceTracking {
         }
     }
 
-    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, deed: FollowAction) {
+    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, action: FollowAction) {
         self.told = Some((term, address, now));
-        if deed == FollowAction::Restart {
+        if action == FollowAction::Restart {
             self.restarted = self.leading();
         }
     }

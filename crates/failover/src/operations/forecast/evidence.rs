@@ -11,31 +11,32 @@ use crate::state::ClusterSnapshot;
 
 /// The position that the next primary must reach; `None` if the election would have to wait.
 pub(super) fn required_position(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &[Evidence],
 ) -> Option<Position> {
-    let trust = |node: &NodeId| scene.reports.get(node).map_or(WalTrust::Unverified, |(r, _)| r.wal);
+    let trust = |node: &NodeId| snapshot.reports.get(node).map_or(WalTrust::Unverified, |(r, _)| r.wal);
     wal_trust::needed(after, after.ctl.term, evidence, trust).ok()
 }
 
 /// What `member` will report for `term` if it answers as it must: promised,
 /// its ack path cut, and resigned from all that it ever led (C-22).
-pub(super) fn expected_evidence(scene: ClusterSnapshot<'_>, report: &Report, term: Term) -> Evidence {
-    let led = scene.state.last_elected(&report.member).unwrap_or_default();
-    let vows = ElectionState {
+pub(super) fn expected_evidence(snapshot: ClusterSnapshot<'_>, report: &Report, term: Term) -> Evidence {
+    let led = snapshot.state.last_elected(&report.member).unwrap_or_default();
+    let durable = ElectionState {
         promise: report.vows.promise.max(term),
         resigned: report.vows.resigned.max(led),
         ..report.vows.clone()
     };
-    let mut evidence = evidence_of(&report.member, &vows, None, term);
-    evidence.promise = vows.promise;
+    let mut evidence = evidence_of(&report.member, &durable, None, term);
+    evidence.promise = durable.promise;
     evidence.time_fenced = true;
-    let unusable = vows.rebuilding.is_some() || vows.quarantine.is_some();
+    let unusable = durable.rebuilding.is_some() || durable.quarantine.is_some();
     if let Some(server) = report.server.as_ref().filter(|s| !unusable && s.end > Lsn::ZERO) {
         // By the last byte: at a switch point the history knows the child already (C-1).
         let owner = server.lineage.owner_of(Lsn(server.end.0 - 1));
-        evidence.position = term_of(owner, scene.state.own_elections()).map(|t| Position::new(t, server.end));
+        evidence.position =
+            term_of(owner, snapshot.state.own_elections()).map(|t| Position::new(t, server.end));
         evidence.lineage = server.lineage.clone();
     }
     evidence

@@ -56,22 +56,22 @@ pub struct FailoverForecast {
 /// # Errors
 /// Why it must not, or could not, be done.
 pub fn failover(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     asked: &FailoverRequest,
 ) -> Result<FailoverForecast, ForecastError> {
     let command = |change| Command { at_ms: 0, by: asked.by.clone(), change };
-    let after = scene.state.apply(&command(asked.change()))?;
-    refuse_minority(scene)?;
-    refuse_living(scene, asked)?;
-    let heard = scene.reports.values().map(|(r, _)| r).filter(|r| scene.is_reachable(&r.member));
+    let after = snapshot.state.apply(&command(asked.change()))?;
+    refuse_minority(snapshot)?;
+    refuse_living(snapshot, asked)?;
+    let heard = snapshot.reports.values().map(|(r, _)| r).filter(|r| snapshot.is_reachable(&r.member));
     let answers = heard.filter(|r| !after.ctl.written_off.contains(&r.member));
-    let evidence: Vec<Evidence> = answers.map(|r| expected_evidence(scene, r, asked.term)).collect();
-    let needed = required_position(scene, &after, &evidence);
-    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(scene, &after, &evidence)))?;
-    let evidence = fast_forwarded(scene, &after, evidence, needed);
-    let best = chosen(scene, &after, &evidence, needed)?;
+    let evidence: Vec<Evidence> = answers.map(|r| expected_evidence(snapshot, r, asked.term)).collect();
+    let needed = required_position(snapshot, &after, &evidence);
+    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(snapshot, &after, &evidence)))?;
+    let evidence = fast_forwarded(snapshot, &after, evidence, needed);
+    let best = chosen(snapshot, &after, &evidence, needed)?;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
-    let loss = loss::of(scene, &after, &evidence, best, &asked.accept_loss);
+    let loss = loss::of(snapshot, &after, &evidence, best, &asked.accept_loss);
     let ballot = Ballot {
         term: asked.term,
         leader: leader.clone(),
@@ -86,13 +86,13 @@ pub fn failover(
 
 /// Where only one who can't lead has all that is needed, the others fetch it first.
 pub(super) fn fast_forwarded(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
     mut evidence: Vec<Evidence>,
     needed: Position,
 ) -> Vec<Evidence> {
     let term = after.ctl.term;
-    let heard = |m: &MemberId| scene.is_reachable(m);
+    let heard = |m: &MemberId| snapshot.is_reachable(m);
     let Some((holder, behind)) = short(after, term, &evidence, needed, heard, heard) else {
         return evidence;
     };
@@ -106,29 +106,30 @@ pub(super) fn fast_forwarded(
 
 /// Asked of a minority, the command would wait in a log, and could be agreed on
 /// when those it declares dead are back: the loss would then be for nothing.
-fn refuse_minority(scene: ClusterSnapshot<'_>) -> Result<(), ForecastError> {
-    let seats = scene.state.members.iter().filter(|(_, m)| m.has_membership());
-    let seats: Vec<&NodeId> = seats.map(|(n, _)| n).collect();
-    let heard = seats.iter().filter(|n| scene.age(n).is_some_and(|age| age < REACHABLE_MS)).count();
-    if heard * 2 > seats.len() {
+fn refuse_minority(snapshot: ClusterSnapshot<'_>) -> Result<(), ForecastError> {
+    let members = snapshot.state.members.iter().filter(|(_, m)| m.has_membership());
+    let members: Vec<&NodeId> = members.map(|(n, _)| n).collect();
+    let heard = members.iter().filter(|n| snapshot.age(n).is_some_and(|age| age < REACHABLE_MS)).count();
+    if heard * 2 > members.len() {
         Ok(())
     } else {
-        Err(ForecastError::NoMajority { heard, seats: seats.len() })
+        Err(ForecastError::NoMajority { heard, seats: members.len() })
     }
 }
 
 /// One whose agent speaks and whose copy counts has to be asked, not buried. A
 /// copy that can't be believed (quarantined, being made anew) may be given up.
-fn refuse_living(scene: ClusterSnapshot<'_>, asked: &FailoverRequest) -> Result<(), ForecastError> {
+fn refuse_living(snapshot: ClusterSnapshot<'_>, asked: &FailoverRequest) -> Result<(), ForecastError> {
     for node in &asked.accept_loss {
-        let Some((report, heard_ms)) = scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS) else {
+        let Some((report, heard_ms)) = snapshot.reports.get(node).filter(|(_, age)| *age < ALIVE_MS) else {
             continue;
         };
-        let id = scene.state.member_id(node);
-        let needed = id.as_ref().is_some_and(|id| scene.state.is_needed(id)) || !lives_on(scene.state, node);
-        let witness = scene.state.members.get(node).is_some_and(|m| m.kind == Kind::Witness);
+        let id = snapshot.state.member_id(node);
+        let needed =
+            id.as_ref().is_some_and(|id| snapshot.state.is_needed(id)) || !lives_on(snapshot.state, node);
+        let witness = snapshot.state.members.get(node).is_some_and(|m| m.kind == Kind::Witness);
         let counts =
-            witness || is_valid(scene.state, asked.term, &expected_evidence(scene, report, asked.term));
+            witness || is_valid(snapshot.state, asked.term, &expected_evidence(snapshot, report, asked.term));
         if id.as_ref() == Some(&report.member) && needed && counts {
             return Err(ForecastError::Alive { node: node.clone(), heard_ms: *heard_ms });
         }
@@ -143,24 +144,24 @@ fn lives_on(state: &ClusterState, node: &NodeId) -> bool {
 
 /// Who is needed and can't be counted on.
 pub(super) fn absent(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &[Evidence],
 ) -> Vec<AbsentMember> {
     let counts = |m: &MemberId| evidence.iter().any(|e| e.member == *m && is_valid(after, after.ctl.term, e));
     let gone = after.needed().filter(|m| !after.ctl.written_off.contains(*m) && !counts(m));
     let nodes: BTreeSet<NodeId> = gone.map(|m| m.node.clone()).collect();
-    nodes.into_iter().map(|node| AbsentMember { heard_ms: scene.age(&node), node }).collect()
+    nodes.into_iter().map(|node| AbsentMember { heard_ms: snapshot.age(&node), node }).collect()
 }
 
 /// Who would be elected.
 pub(super) fn chosen<'a>(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &'a [Evidence],
     needed: Position,
 ) -> Result<&'a Evidence, ForecastError> {
-    let fits = fit(after, after.ctl.term, evidence, needed, |m| scene.is_reachable(m));
+    let fits = fit(after, after.ctl.term, evidence, needed, |m| snapshot.is_reachable(m));
     if let Some(node) = after.ctl.preferred.as_ref().filter(|n| !fits.iter().any(|e| e.member.node == **n)) {
         let its = evidence.iter().find(|e| e.member.node == *node);
         let why = match its {

@@ -49,7 +49,7 @@ impl fmt::Display for WalAtRisk {
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Loss::Of(all) = self else { return f.write_str("nothing acknowledged is lost") };
+        let Self::Of(all) = self else { return f.write_str("nothing acknowledged is lost") };
         f.write_str("acknowledged commits that only a dead node has are lost (")?;
         for (i, one) in all.iter().enumerate() {
             let comma = if i == 0 { "" } else { "; " };
@@ -61,7 +61,7 @@ impl fmt::Display for Loss {
 
 /// Nothing, if C-3 holds without anybody's being declared dead.
 pub(super) fn of(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &[Evidence],
     best: &Evidence,
@@ -70,17 +70,17 @@ pub(super) fn of(
     let mut careful = after.clone();
     careful.ctl.written_off.clear();
     let base = best.position.unwrap_or_default();
-    if required_position(scene, &careful, evidence).is_some_and(|needed| base >= needed) {
+    if required_position(snapshot, &careful, evidence).is_some_and(|needed| base >= needed) {
         return Loss::Nothing;
     }
-    let data = |n: &&NodeId| scene.state.members.get(*n).is_some_and(|m| m.kind.keeps_wal());
+    let data = |n: &&NodeId| snapshot.state.members.get(*n).is_some_and(|m| m.kind.keeps_wal());
     let had = |node: &NodeId| {
-        let said = scene.reports.get(node);
+        let said = snapshot.reports.get(node);
         let known_bytes = said.and_then(|(r, _)| {
-            let p = expected_evidence(scene, r, after.ctl.term).position?;
+            let p = expected_evidence(snapshot, r, after.ctl.term).position?;
             (p.term <= base.term).then(|| if p < base { 0 } else { p.lsn.bytes_past(base.lsn) })
         });
-        WalAtRisk { node: node.clone(), known_bytes, heard_ms: scene.age(node) }
+        WalAtRisk { node: node.clone(), known_bytes, heard_ms: snapshot.age(node) }
     };
     Loss::Of(dead.iter().filter(data).map(had).collect())
 }

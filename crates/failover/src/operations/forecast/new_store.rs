@@ -76,10 +76,10 @@ impl NewStoreError {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            NewStoreError::Majority { .. } | NewStoreError::JustStarted => "TAN0654",
-            NewStoreError::Newer { .. } => "TAN0655",
-            NewStoreError::Unnamed(_) => "TAN0656",
-            NewStoreError::Unwise(why) => why.code(),
+            Self::Majority { .. } | Self::JustStarted => "TAN0654",
+            Self::Newer { .. } => "TAN0655",
+            Self::Unnamed(_) => "TAN0656",
+            Self::Unwise(why) => why.code(),
         }
     }
 
@@ -87,16 +87,16 @@ impl NewStoreError {
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
-            NewStoreError::Majority { .. } => {
+            Self::Majority { .. } => {
                 "Nothing was changed; 'tanist status' shows how things are, and what hinders one that is heard is in its log".into()
             }
-            NewStoreError::JustStarted => "Ask again in a few seconds".into(),
-            NewStoreError::Newer { node, .. } => alloc::format!("Ask the agent of {node}, with --api URL"),
-            NewStoreError::Unnamed(dead) => alloc::format!(
+            Self::JustStarted => "Ask again in a few seconds".into(),
+            Self::Newer { node, .. } => alloc::format!("Ask the agent of {node}, with --api URL"),
+            Self::Unnamed(dead) => alloc::format!(
                 "Nothing was changed; if all of these are gone for good: tanist force-new-store --dead {}",
                 list(dead)
             ),
-            NewStoreError::Unwise(why) => why.advice(),
+            Self::Unwise(why) => why.advice(),
         }
     }
 }
@@ -104,29 +104,29 @@ impl NewStoreError {
 impl fmt::Display for NewStoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NewStoreError::Majority { heard, voters } => write!(
+            Self::Majority { heard, voters } => write!(
                 f,
                 "no new store is needed: {} of {voters} voters are heard ({}), which is a majority",
                 heard.len(),
                 list(heard)
             ),
-            NewStoreError::JustStarted => {
+            Self::JustStarted => {
                 f.write_str("this agent has only just started and does not know yet who is there")
             }
-            NewStoreError::Newer { node, has, own } => write!(
+            Self::Newer { node, has, own } => write!(
                 f,
                 "{node} knows of more that was agreed (term {}, revision {}; here: term {}, revision {})",
                 has.0, has.1, own.0, own.1
             ),
-            NewStoreError::Unnamed(dead) if dead.is_empty() => {
+            Self::Unnamed(dead) if dead.is_empty() => {
                 f.write_str("everybody is heard, so nobody is to be declared dead")
             }
-            NewStoreError::Unnamed(dead) => write!(
+            Self::Unnamed(dead) => write!(
                 f,
                 "those who are not heard are {}, and exactly these have to be declared dead",
                 list(dead)
             ),
-            NewStoreError::Unwise(why) => why.fmt(f),
+            Self::Unwise(why) => why.fmt(f),
         }
     }
 }
@@ -140,11 +140,10 @@ impl fmt::Display for DeadMember {
 
 impl fmt::Display for NewStoreForecast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = |these: Vec<String>| these.join("; ");
         let generation = self.state.store.generation;
         write!(f, "{} found the store anew (generation {generation})", list(&self.survivors))?;
         if !self.dead.is_empty() {
-            let dead = all(self.dead.iter().map(ToString::to_string).collect());
+            let dead = self.dead.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             write!(f, "; declared dead, and let in again only as new members: {dead}")?;
         }
         if !self.freed.is_empty() {
@@ -174,30 +173,30 @@ pub struct NewStore<'a> {
 /// # Errors
 /// Why it must not be done.
 pub fn forecast_new_store(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     asked: &NewStore<'_>,
     voters: &[u64],
     named: Option<&BTreeSet<NodeId>>,
 ) -> Result<NewStoreForecast, NewStoreError> {
-    let (state, me) = (scene.state, asked.by);
-    let there = |n: &NodeId| n == me || scene.age(n).is_some_and(|age| age < ALIVE_MS);
-    if scene.reports.get(me).is_none_or(|(own, _)| own.up_ms < LISTENED_MS) {
+    let (state, me) = (snapshot.state, asked.by);
+    let there = |n: &NodeId| n == me || snapshot.age(n).is_some_and(|age| age < ALIVE_MS);
+    if snapshot.reports.get(me).is_none_or(|(own, _)| own.up_ms < LISTENED_MS) {
         return Err(NewStoreError::JustStarted);
     }
     refuse_majority(state, voters, there)?;
-    refuse_older(scene, me, there)?;
-    let seated = || state.members.iter().filter(|(_, m)| m.has_membership()).map(|(n, _)| n.clone());
-    let (survivors, dead): (BTreeSet<NodeId>, BTreeSet<NodeId>) = seated().partition(there);
+    refuse_older(snapshot, me, there)?;
+    let members = || state.members.iter().filter(|(_, m)| m.has_membership()).map(|(n, _)| n.clone());
+    let (survivors, dead): (BTreeSet<NodeId>, BTreeSet<NodeId>) = members().partition(there);
     if named.is_some_and(|named| *named != dead) {
         return Err(NewStoreError::Unnamed(dead));
     }
     let after = state.with_new_store(me, &dead, asked.at_ms, asked.id)?;
     let forecast =
-        after.standby().is_none().then(|| elected(scene, &after, &survivors, &dead)).transpose()?;
-    let end = |n: &NodeId| scene.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
+        after.standby().is_none().then(|| elected(snapshot, &after, &survivors, &dead)).transpose()?;
+    let end = |n: &NodeId| snapshot.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
     let gone = |n: &NodeId| DeadMember {
         end: end(n),
-        who: AbsentMember { node: n.clone(), heard_ms: scene.age(n) },
+        who: AbsentMember { node: n.clone(), heard_ms: snapshot.age(n) },
     };
     let may = |s: &ClusterState, n: &NodeId| s.members.get(n).map(|m| (m.leads(), m.acknowledges()));
     let freed = survivors.iter().filter(|n| may(state, n) != may(&after, n)).cloned().collect();
@@ -220,13 +219,13 @@ fn refuse_majority(
 }
 
 fn refuse_older(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     me: &NodeId,
     there: impl Fn(&NodeId) -> bool,
 ) -> Result<(), NewStoreError> {
-    let own = (scene.state.ctl.term, scene.state.revision);
-    let same = |id: StoreId| id == scene.state.store;
-    let others = scene.reports.iter().filter(|(n, (r, _))| *n != me && there(n) && same(r.store));
+    let own = (snapshot.state.ctl.term, snapshot.state.revision);
+    let same = |id: StoreId| id == snapshot.state.store;
+    let others = snapshot.reports.iter().filter(|(n, (r, _))| *n != me && there(n) && same(r.store));
     let best = others.max_by_key(|(_, (r, _))| (r.term_seen, r.revision_seen));
     match best.map(|(n, (r, _))| (n, (r.term_seen, r.revision_seen))) {
         Some((node, has)) if has > own => Err(NewStoreError::Newer { node: node.clone(), has, own }),
@@ -236,25 +235,21 @@ fn refuse_older(
 
 /// Who would lead, if all survivors answer as they must.
 fn elected(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
     survivors: &BTreeSet<NodeId>,
     dead: &BTreeSet<NodeId>,
 ) -> Result<FailoverForecast, ForecastError> {
     let term = after.ctl.term;
-    let heard = scene.reports.values().map(|(r, _)| r).filter(|r| survivors.contains(&r.member.node));
+    let heard = snapshot.reports.values().map(|(r, _)| r).filter(|r| survivors.contains(&r.member.node));
     let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
     let evidence: Vec<Evidence> =
-        heard.filter(|r| data(&r.member.node)).map(|r| expected_evidence(scene, r, term)).collect();
-    let needed = required_position(scene, after, &evidence);
-    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(scene, after, &evidence)))?;
-    let evidence = fast_forwarded(scene, after, evidence, needed);
-    let best = chosen(scene, after, &evidence, needed)?;
-    let loss = loss::of(scene, after, &evidence, best, dead);
-    Ok(FailoverForecast {
-        term,
-        leader: best.member.node.clone(),
-        position: best.position.unwrap_or_default(),
-        loss,
-    })
+        heard.filter(|r| data(&r.member.node)).map(|r| expected_evidence(snapshot, r, term)).collect();
+    let needed = required_position(snapshot, after, &evidence);
+    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(snapshot, after, &evidence)))?;
+    let evidence = fast_forwarded(snapshot, after, evidence, needed);
+    let best = chosen(snapshot, after, &evidence, needed)?;
+    let loss = loss::of(snapshot, after, &evidence, best, dead);
+    let (leader, position) = (best.member.node.clone(), best.position.unwrap_or_default());
+    Ok(FailoverForecast { term, leader, position, loss })
 }

@@ -59,13 +59,13 @@ impl ForecastError {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            ForecastError::Refused(why) => why.code(),
-            ForecastError::Alive { .. } => "TAN0123",
-            ForecastError::WouldLose(_) => "TAN0617",
-            ForecastError::NoMajority { .. } => "TAN0124",
-            ForecastError::Standby(why) => why.code,
-            ForecastError::Needed(_) => "TAN0625",
-            ForecastError::Awaited { .. } => "TAN0633",
+            Self::Refused(why) => why.code(),
+            Self::Alive { .. } => "TAN0123",
+            Self::WouldLose(_) => "TAN0617",
+            Self::NoMajority { .. } => "TAN0124",
+            Self::Standby(why) => why.code,
+            Self::Needed(_) => "TAN0625",
+            Self::Awaited { .. } => "TAN0633",
         }
     }
 
@@ -73,22 +73,22 @@ impl ForecastError {
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
-            ForecastError::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
-            ForecastError::Needed(needed) => needed.advice(),
-            ForecastError::Awaited { .. } => {
+            Self::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
+            Self::Needed(needed) => needed.advice(),
+            Self::Awaited { .. } => {
                 "Bring another standby back first; a restart may let writes wait for that moment, with --yes".into()
             }
-            ForecastError::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
-            ForecastError::Alive { node, .. } => alloc::format!(
+            Self::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
+            Self::Alive { node, .. } => alloc::format!(
                 "Leave it out of --accept-loss; if its host must not be used any more, stop its agent and server first, or take it out with 'tanist member remove {node}'"
             ),
-            ForecastError::NoMajority { .. } => {
+            Self::NoMajority { .. } => {
                 "Bring agents back until more than half are there; a witness on a new host counts once it has joined".into()
             }
-            ForecastError::WouldLose(absent) if absent.is_empty() => {
+            Self::WouldLose(absent) if absent.is_empty() => {
                 "Try again when 'tanist status' shows that the remaining servers have started".into()
             }
-            ForecastError::WouldLose(absent) => {
+            Self::WouldLose(absent) => {
                 let names: Vec<&str> = absent.iter().map(|a| a.node.as_str()).collect();
                 let (one, list) = (names.len() == 1, names.join(","));
                 let (it, has, is) =

@@ -45,17 +45,21 @@ pub enum ReinitImpact {
 /// # Errors
 /// Why it can't be done: as `ClusterState::apply` says, or that it would wait for
 /// another standby that is not there.
-pub fn reinit(scene: ClusterSnapshot<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpact, ForecastError> {
-    let state = scene.state;
+pub fn reinit(
+    snapshot: ClusterSnapshot<'_>,
+    by: &NodeId,
+    node: &NodeId,
+) -> Result<ReinitImpact, ForecastError> {
+    let state = snapshot.state;
     let change = Change::Reinit { node: node.clone() };
     state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     if let Some(follows) = state.standby() {
-        standby_cluster::forecast::reinit(scene, follows, node).map_err(ForecastError::Standby)?;
+        standby_cluster::forecast::reinit(snapshot, follows, node).map_err(ForecastError::Standby)?;
         return Ok(ReinitImpact::Free);
     }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
-    let leader = state.ctl.leader.as_ref().filter(|l| scene.is_reachable(l));
-    let leading = leader.and_then(|l| scene.reports.get(&l.node)).and_then(|(r, _)| r.leading.as_ref());
+    let leader = state.ctl.leader.as_ref().filter(|l| snapshot.is_reachable(l));
+    let leading = leader.and_then(|l| snapshot.reports.get(&l.node)).and_then(|(r, _)| r.leading.as_ref());
     let (Some(id), Some(newest), Some(leader)) = (state.member_id(node), newest, leader) else {
         return Ok(ReinitImpact::Later);
     };
@@ -68,7 +72,7 @@ pub fn reinit(scene: ClusterSnapshot<'_>, by: &NodeId, node: &NodeId) -> Result<
     // As the leader judges it (`sync_standbys::wanted`): nobody is let in while paused.
     let takes_its_place = |m: &MemberId| {
         let may = newest.rule.names(m) || !state.ctl.paused;
-        may && state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(scene, leading, m)
+        may && state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(snapshot, leading, m)
     };
     if others.iter().any(takes_its_place) {
         return Ok(ReinitImpact::Leaves);
@@ -77,31 +81,26 @@ pub fn reinit(scene: ClusterSnapshot<'_>, by: &NodeId, node: &NodeId) -> Result<
         return Ok(ReinitImpact::LeaderAlone);
     }
     let lone = state.rules.len() == 1 && newest.rule.standbys().iter().eq([&id]);
-    let acknowledges = replies(scene, leading, &id);
+    let acknowledges = replies(snapshot, leading, &id);
     if lone && (!acknowledges || others.is_empty()) {
         return Ok(ReinitImpact::CommitsWait);
     }
-    if !lone && !state.is_bound(&id, attached(scene, &id)) {
+    if !lone && !state.is_bound(&id, attached(snapshot, &id)) {
         return Ok(ReinitImpact::Free);
     }
-    let paused = others.iter().any(|m| replies(scene, leading, m));
+    let paused = others.iter().any(|m| replies(snapshot, leading, m));
     let away = others.into_iter().map(|m| m.node).collect();
-    Err(ForecastError::Needed(RequiredStandby {
-        node: node.clone(),
-        acknowledges,
-        rule: newest.rule.clone(),
-        paused,
-        away,
-    }))
+    let (node, rule) = (node.clone(), newest.rule.clone());
+    Err(ForecastError::Needed(RequiredStandby { node, acknowledges, rule, paused, away }))
 }
 
 /// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no
 /// use to the cluster may go, and only while the primary and another standby have theirs.
 #[must_use]
-pub fn may_discard(scene: ClusterSnapshot<'_>, node: &NodeId) -> bool {
-    let state = scene.state;
+pub fn may_discard(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> bool {
+    let state = snapshot.state;
     let streams = |node: &NodeId| {
-        scene.alive(node).is_some_and(|r| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
+        snapshot.alive(node).is_some_and(|r| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
     };
     let is_needed = state.member_id(node).is_none_or(|id| state.is_needed(&id));
     let has_other = state.members.iter().any(|(other, member)| member.is_data_voter() && streams(other));
@@ -114,12 +113,12 @@ fn stays(member: &Member) -> bool {
 }
 
 /// Whether the leader's server has heard it within the limit, as the leader says.
-fn replies(scene: ClusterSnapshot<'_>, leading: &LeaderReport, member: &MemberId) -> bool {
-    leading.hears(member, scene.state.settings.timing.shrink_ms)
+fn replies(snapshot: ClusterSnapshot<'_>, leading: &LeaderReport, member: &MemberId) -> bool {
+    leading.hears(member, snapshot.state.settings.timing.shrink_ms)
 }
 
 /// The newest term to whose leader it attached; one that is not heard may have in any.
-fn attached(scene: ClusterSnapshot<'_>, member: &MemberId) -> Term {
-    let said = scene.reports.get(&member.node).filter(|(r, _)| r.member == *member);
-    said.map_or(scene.state.ctl.term, |(r, _)| r.vows.attached)
+fn attached(snapshot: ClusterSnapshot<'_>, member: &MemberId) -> Term {
+    let said = snapshot.reports.get(&member.node).filter(|(r, _)| r.member == *member);
+    said.map_or(snapshot.state.ctl.term, |(r, _)| r.vows.attached)
 }

@@ -38,11 +38,11 @@ pub struct RestartPlan {
 /// # Errors
 /// Why it must not be done.
 pub fn restart(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     by: &NodeId,
     order: &RestartRequest,
 ) -> Result<RestartPlan, ForecastError> {
-    let state = scene.state;
+    let state = snapshot.state;
     if state.ctl.phase != Phase::Open && state.standby().is_none() {
         return Err(CommandRefusal::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
     }
@@ -53,30 +53,31 @@ pub fn restart(
     let named = |n: &NodeId| order.nodes.is_empty() || order.nodes.contains(n);
     let servers =
         state.members.iter().filter(|(n, m)| m.kind == Kind::Data && m.has_membership() && named(n));
-    let (up, down): (Vec<&NodeId>, Vec<&NodeId>) = servers.map(|(n, _)| n).partition(|n| pid(scene, n) != 0);
+    let (up, down): (Vec<&NodeId>, Vec<&NodeId>) =
+        servers.map(|(n, _)| n).partition(|n| pid(snapshot, n) != 0);
     if up.is_empty() {
         return Err(CommandRefusal::NothingToDo("none of these servers runs".into()).into());
     }
     if !order.anyway {
-        up.iter().try_for_each(|n| must_not_be_awaited(scene, n))?;
+        up.iter().try_for_each(|n| must_not_be_awaited(snapshot, n))?;
     }
-    let servers: BTreeMap<NodeId, u32> = up.into_iter().map(|n| (n.clone(), pid(scene, n))).collect();
+    let servers: BTreeMap<NodeId, u32> = up.into_iter().map(|n| (n.clone(), pid(snapshot, n))).collect();
     let change = Change::Restart { servers, leader_first: order.leader_first, anyway: order.anyway };
     let after = state.apply(&Command { at_ms: 0, by: by.clone(), change: change.clone() })?;
     let order = after.restarts().into_iter().cloned().collect();
     Ok(RestartPlan { order, down: down.into_iter().cloned().collect(), change })
 }
 
-fn pid(scene: ClusterSnapshot<'_>, node: &NodeId) -> u32 {
-    scene.alive(node).and_then(|r| r.server.as_ref()).map_or(0, |s| s.postmaster_pid)
+fn pid(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> u32 {
+    snapshot.alive(node).and_then(|r| r.server.as_ref()).map_or(0, |s| s.postmaster_pid)
 }
 
-fn must_not_be_awaited(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), ForecastError> {
-    let state = scene.state;
+fn must_not_be_awaited(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), ForecastError> {
+    let state = snapshot.state;
     if state.standby().is_some() {
         return Ok(());
     }
-    let leader = state.ctl.leader.as_ref().and_then(|l| scene.reports.get(&l.node));
+    let leader = state.ctl.leader.as_ref().and_then(|l| snapshot.reports.get(&l.node));
     let leading = leader.and_then(|(r, _)| r.leading.as_ref());
     let id = state.member_id(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))?;
     match missing(state, leading, state.settings.timing.shrink_ms, &id) {
@@ -91,14 +92,14 @@ fn must_not_be_awaited(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), 
 ///
 /// # Errors
 /// That too few would be left to acknowledge commits then, or are there to do so.
-pub fn maintenance(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<bool, ForecastError> {
-    let state = scene.state;
+pub fn maintenance(snapshot: ClusterSnapshot<'_>, node: &NodeId) -> Result<bool, ForecastError> {
+    let state = snapshot.state;
     if state.ctl.leader.as_ref().is_none_or(|l| l.node != *node) {
         let change = Change::Maintain { node: node.clone(), on: true };
         state.apply(&Command { at_ms: 0, by: node.clone(), change })?;
         // One that is not there is missed already.
-        if pid(scene, node) != 0 {
-            must_not_be_awaited(scene, node)?;
+        if pid(snapshot, node) != 0 {
+            must_not_be_awaited(snapshot, node)?;
         }
         return Ok(false);
     }

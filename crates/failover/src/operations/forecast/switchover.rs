@@ -22,14 +22,14 @@ pub(crate) const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Why it can't be done: as `ClusterState::apply` says, or that nobody who
 /// could take over is healthy.
 pub fn switchover(
-    scene: ClusterSnapshot<'_>,
+    snapshot: ClusterSnapshot<'_>,
     by: &NodeId,
     to: Option<&NodeId>,
 ) -> Result<NodeId, CommandRefusal> {
     let change = Change::Switchover { to: to.cloned(), at_ms: None };
-    scene.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
-    let leader = scene.state.ctl.leader.as_ref().filter(|_| scene.state.ctl.phase == Phase::Open);
-    let said = leader.filter(|l| scene.is_reachable(l)).and_then(|l| scene.reports.get(&l.node));
+    snapshot.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
+    let leader = snapshot.state.ctl.leader.as_ref().filter(|_| snapshot.state.ctl.phase == Phase::Open);
+    let said = leader.filter(|l| snapshot.is_reachable(l)).and_then(|l| snapshot.reports.get(&l.node));
     let Some(leading) = said.and_then(|(r, _)| r.leading.as_ref()) else {
         let why = match said.and_then(|(r, _)| r.server.as_ref()?.trouble.as_ref()) {
             Some(trouble) => alloc::format!("the primary cannot be queried ({trouble})"),
@@ -37,28 +37,28 @@ pub fn switchover(
         };
         return Err(CommandRefusal::NoCandidate(why.into()));
     };
-    let field = Successors { state: scene.state, leading: Some(leading) };
-    let others = scene.state.members.keys().filter_map(|n| scene.state.member_id(n));
-    let voter = |m: &MemberId| scene.state.member(m).is_some_and(Member::is_data_voter);
+    let successors = Successors { state: snapshot.state, leading: Some(leading) };
+    let others = snapshot.state.members.keys().filter_map(|n| snapshot.state.member_id(n));
+    let voter = |m: &MemberId| snapshot.state.member(m).is_some_and(Member::is_data_voter);
     let others: Vec<MemberId> = others.filter(|m| Some(m) != leader && voter(m)).collect();
     let asked = others.iter().filter(|m| to.is_none_or(|n| m.node == *n));
-    let why_not: Vec<String> = asked.clone().filter_map(|m| unready(scene, &field, m)).collect();
-    let mut ready = asked.filter(|m| unready(scene, &field, m).is_none());
+    let why_not: Vec<String> = asked.clone().filter_map(|m| unready(snapshot, &successors, m)).collect();
+    let mut ready = asked.filter(|m| unready(snapshot, &successors, m).is_none());
     let best = match to {
         Some(_) => ready.next().cloned(),
-        None => field.choose(ready.cloned()),
+        None => successors.choose(ready.cloned()),
     };
     let why = if why_not.is_empty() { "no other data node may lead".into() } else { why_not.join(", ") };
     best.map(|m| m.node).ok_or(CommandRefusal::NoCandidate(why.into()))
 }
 
 /// Why `member` could not take over soon.
-fn unready(scene: ClusterSnapshot<'_>, field: &Successors<'_>, member: &MemberId) -> Option<String> {
+fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &MemberId) -> Option<String> {
     let node = &member.node;
-    if !scene.is_reachable(member) {
+    if !snapshot.is_reachable(member) {
         return Some(alloc::format!("{node}'s agent is not heard"));
     }
-    let server = scene.reports.get(node).and_then(|(report, _)| report.server.as_ref());
+    let server = snapshot.reports.get(node).and_then(|(report, _)| report.server.as_ref());
     if let Some(slot) = server.and_then(ServerReport::lacking_slot) {
         let how = match server.is_some_and(|s| s.unsynced_slots.is_empty()) {
             true => alloc::format!("'tanist restart {node}' gives it a copy"),
@@ -66,7 +66,7 @@ fn unready(scene: ClusterSnapshot<'_>, field: &Successors<'_>, member: &MemberId
         };
         return Some(alloc::format!("{node} would lose logical slot {slot} ({how})"));
     }
-    let Some(lag) = field.lag_bytes(member) else {
+    let Some(lag) = successors.lag_bytes(member) else {
         return Some(alloc::format!("{node} does not stream from the leader"));
     };
     (lag >= LAG_BYTES_MAX).then(|| alloc::format!("{node} lags by {} MB", lag >> 20))
