@@ -40,7 +40,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("fuzz", &["proxy", "wal", "route", "wire", "cluster"]),
     // The fake must share no mistake with our client.
     ("fake-aws", &[]),
-    ("fault-matrix", &["drill", "playground", "checker", "api", "cluster"]),
+    ("fault-matrix", &["drill", "playground", "checker", "api", "guard", "cluster"]),
     ("e2e", &["fault-matrix", "drill", "playground", "checker", "api", "host-config", "peers", "postgres", "guard",
         "wal", "os", "cluster"]),
     ("xtask", &[]),

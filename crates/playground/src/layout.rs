@@ -124,6 +124,7 @@ impl Plan {
         self.nodes.iter().find(|n| n.name.as_str() == name)
     }
 
+    /// The network namespaces of the nodes; an error if the cluster was created without `--isolate`.
     pub fn isolated_network(&self) -> Result<Network, PlaygroundError> {
         self.network.ok_or_else(|| PlaygroundError::Network("this cluster was made without --isolate".into()))
     }

@@ -16,7 +16,7 @@ pub struct Pids {
     pub postmaster: Option<i32>,
 }
 
-/// A child with `label` among its arguments. By everybody's own parent: the
+/// A child with `word` among its arguments. By everybody's own parent: the
 /// kernel's list of children may leave some out while others come and go.
 pub(crate) fn child_of(parent: i32, word: &str) -> Option<i32> {
     everybody().find(|pid| {

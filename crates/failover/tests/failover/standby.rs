@@ -222,7 +222,7 @@ fn own_writes_and_long_stretches_are_given_up_only_by_an_operator() {
     }
 }
 
-/// What `check_loss_bound` makes of a cluster of which n1 is heard, with this server and no look.
+/// What `judge` makes of a cluster of which n1 is heard, with this server and no look.
 fn foreseen<T>(state: &ClusterState, own: ServerReport, judge: impl Fn(ClusterSnapshot<'_>) -> T) -> T {
     let report = Report { server: Some(own), ..Report::first(id("n1")) };
     judge(ClusterSnapshot { state, reports: &BTreeMap::from([(node("n1"), (report, 0))]) })

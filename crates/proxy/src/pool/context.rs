@@ -88,7 +88,7 @@ impl PoolContext {
         }
     }
 
-    /// Advances the clock and does the periodic work of all pools. With `remove_unused`, idle connections are checked too.
+    /// Advances the clock and does the periodic work of all pools. With `tidy`, idle connections are checked too.
     pub fn tick(self: &Rc<Self>, tidy: bool) {
         self.now.set(Instant::now());
         for pool in self.pools() {

@@ -15,7 +15,7 @@ use super::Pool;
 use super::context::PoolContext;
 use super::pooled::PooledServer;
 
-/// The shortest time between two regular polls. `Pool::tidy` runs once a second, and this allows for its jitter.
+/// The shortest time between two regular polls. `Pool::close_expired` runs once a second, and this allows for its jitter.
 const POLL_INTERVAL: Duration = Duration::from_millis(900);
 /// The time between polls after a client of this proxy has sent an administrative statement.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -61,7 +61,7 @@ pub fn find(stage: &LocalCluster, node: &PlannedNode, target: ProcessTarget) -> 
     }
 }
 
-/// The server's processes with `label` in their titles, `postgres: n1: walsender …`.
+/// The server's processes with `word` in their titles, `postgres: n1: walsender …`.
 fn by_title(stage: &LocalCluster, node: &PlannedNode, word: &str) -> Vec<i32> {
     let all = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
     let has = |pid: &i32| {

@@ -1,7 +1,7 @@
 //! What can go wrong, one kind a file, each in the words of scenarios.
 //!
 //! A kind draws lines for a storm and does what a line says. What lasts ends by
-//! itself (`for 2s`) or with `heal_all`, which ends everything.
+//! itself (`for 2s`) or with `calm`, which ends everything.
 
 mod agent;
 mod backend;
