@@ -229,7 +229,8 @@ fn source_conninfo(
 
 /// Keeps the primary's own timeouts, however short, from ending a copy whose disk or network stalls.
 fn session_options(features: &VersionFeatures) -> String {
-    let mut options = "-c statement_timeout=0".to_string();
+    // The primary would spend half a second compiling the query with which pg_rewind lists its files.
+    let mut options = "-c statement_timeout=0 -c jit=off".to_string();
     if features.settings_of_12 {
         options += &format!(" -c tcp_user_timeout=0 -c wal_sender_timeout={}s", STALL_LIMIT.as_secs());
     }
