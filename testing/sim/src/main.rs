@@ -133,6 +133,8 @@ struct RunSummary {
     changes: Vec<u64>,
     operations: Vec<u64>,
     events: u64,
+    /// The sum of the runs' digests. A change that keeps the behaviour keeps it.
+    digest: u64,
     simulated_us: u64,
     lost_in_async: u64,
     violations: u64,
@@ -151,6 +153,7 @@ impl RunSummary {
         self.changes.push(changes);
         self.operations.push(operations);
         self.events += events;
+        self.digest = self.digest.wrapping_add(world.trace.digest());
         self.lost_in_async += lost_in_async;
         self.simulated_us += world.now;
         if let Err(failure) = outcome {
@@ -245,7 +248,7 @@ fn summary(t: &mut RunSummary, seconds: f64, w: &Options) {
         "{{\"seeds\": {}, \"first_seed\": {}, \"mutation\": {}, \"simulated_hours\": {:.2}, \"median_faults\": {}, \
          \"median_terms\": {}, \"median_rule_changes\": {}, \"median_operations\": {}, \"events\": {}, \
          \"lost_in_async\": {}, \"violations\": {}, \"liveness_failures\": {}, \"failed_seeds\": {:?}, \
-         \"seeds_per_minute\": {:.0}, \"seconds\": {:.1}}}",
+         \"digest\": \"{:016x}\", \"seeds_per_minute\": {:.0}, \"seconds\": {:.1}}}",
         t.seeds,
         w.seeds.start,
         w.mutation.map_or("null".to_string(), |m| format!("\"{}\"", m.name())),
@@ -259,6 +262,7 @@ fn summary(t: &mut RunSummary, seconds: f64, w: &Options) {
         t.violations,
         t.liveness,
         t.failed.iter().take(20).collect::<Vec<_>>(),
+        t.digest,
         t.seeds as f64 * 60.0 / seconds.max(0.001),
         seconds,
     );
