@@ -4,9 +4,9 @@ use fault_matrix::fault;
 use host_config::store::StoreSection;
 
 use crate::harness::{TestCluster, run_test, tanist, try_tanist, wait_until, wait_until_quiet};
-use crate::servers::{Etcd, is_there};
+use crate::servers::{EtcdCluster, is_there};
 
-async fn begin(name: &str, etcd: &Etcd) -> TestCluster {
+async fn begin(name: &str, etcd: &EtcdCluster) -> TestCluster {
     let store: StoreSection = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
     TestCluster::begin_with(name, |options| options.store = Some(store)).await
 }
@@ -16,7 +16,7 @@ fn leaders_change_over_etcd_and_its_quorum_may_be_lost() {
     if !is_there("leaders_change_over_etcd_and_its_quorum_may_be_lost") {
         return;
     }
-    let mut etcd = Etcd::start(3, None);
+    let mut etcd = EtcdCluster::start(3, None);
     run_test(async {
         let cluster = begin("etcd", &etcd).await;
         cluster.hand_over().await;
@@ -53,7 +53,7 @@ fn a_restored_etcd_is_not_believed_until_an_operator_says_so() {
     if !is_there("a_restored_etcd_is_not_believed_until_an_operator_says_so") {
         return;
     }
-    let mut etcd = Etcd::start(1, None);
+    let mut etcd = EtcdCluster::start(1, None);
     run_test(async {
         let cluster = begin("etcd-restored", &etcd).await;
         etcd.kill(0);

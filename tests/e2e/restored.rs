@@ -10,7 +10,7 @@ use host_config::store::StoreSection;
 use playground::layout::PlannedNode;
 
 use crate::harness::{TestCluster, run_test, sql_beside, try_tanist, wait_until};
-use crate::servers::{Etcd, is_there};
+use crate::servers::{EtcdCluster, is_there};
 
 /// What a snapshot is taken of, below a member's directory.
 const EVERYTHING: &str = "";
@@ -100,7 +100,7 @@ fn a_restored_standby_waits_for_the_primary_over_etcd() {
     if !is_there("a_restored_standby_waits_for_the_primary_over_etcd") {
         return;
     }
-    let etcd = Etcd::start(1, None);
+    let etcd = EtcdCluster::start(1, None);
     run_test(async {
         let store: StoreSection = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
         waits_for_the_primary(TestCluster::begin_with("restored-etcd", |o| o.store = Some(store)).await)

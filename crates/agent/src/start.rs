@@ -129,14 +129,11 @@ pub async fn run(
     };
     let agent = Agent::new(Controller::new(facts(&config, &context.durable_state)), context);
     let mut state = store.watch();
-    // What is agreed at the start is news as well: nothing may follow it, as where a store was
-    // founded anew or its log is folded.
+    // The initial state counts as a change: in a new or compacted store, no other may follow it.
     state.mark_changed();
     agent.run(Channels { events, state, look, again, read, asks, guard: guard_tx }).await;
-    match store.health().unfit {
-        Some(why) => Err(leave_cluster(&config, &guard, &store, why).await),
-        None => Ok(()),
-    }
+    let Some(why) = store.health().unfit else { return Ok(()) };
+    Err(leave_cluster(&config, &guard, &store, why).await)
 }
 
 /// What we know of ourselves at the start.

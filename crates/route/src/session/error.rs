@@ -40,13 +40,7 @@ impl Session {
             Some(ExpectedReply::Sync { .. } | ExpectedReply::LocalReply { .. } | ExpectedReply::CopyEnd)
             | None => {}
             Some(ExpectedReply::Refused(bytes)) => {
-                let bytes = bytes.clone();
-                if self.holds_answers() {
-                    self.held.push(&bytes);
-                } else {
-                    self.pipeline.note_forwarded(back::ERROR);
-                    out.to_client.make(|to| to.extend_from_slice(&bytes));
-                }
+                self.send_own_error(&bytes.clone(), out);
                 self.batch_failed(backend);
                 return ServerDisposition::Swallow;
             }
@@ -82,6 +76,15 @@ impl Session {
             }
         }
         ServerDisposition::show_if(self.is_for_client())
+    }
+
+    fn send_own_error(&mut self, error: &[u8], out: &mut SendPlans) {
+        if self.holds_answers() {
+            self.held.push(error);
+        } else {
+            self.pipeline.note_forwarded(back::ERROR);
+            out.to_client.make(|to| to.extend_from_slice(error));
+        }
     }
 
     fn query_failed(&mut self, requester: Requester, message: &Message<'_>, backend: &mut Backend) {
