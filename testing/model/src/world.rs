@@ -2,7 +2,7 @@
 //! what is on its way.
 //!
 //! As small as it can be, and equal states are equal bytes: what can make no
-//! difference any more is set to zero (`normal`).
+//! difference any more is set to zero (`normalise`).
 
 use serde::{Deserialize, Serialize};
 

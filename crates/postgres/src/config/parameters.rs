@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::version::VersionFeatures;
 
-/// The setting in which the servers of a standby cluster show a `cluster::standby::Notice`, as JSON.
+/// The setting in which the servers of a standby cluster show a `cluster::standby_cluster::StandbyNotice`, as JSON.
 pub(crate) const NOTICE: &str = "tanist.follows";
 
 /// Either end of a replication stream between members gives up on a silent peer after this long.

@@ -228,7 +228,7 @@ impl World {
         self.tell(at, life, ControllerEvent::Vows(vows));
     }
 
-    /// Heartbeat, guard, and looks at what is silent (`Agent::breathe`).
+    /// Heartbeat, guard, and looks at what is silent (`Agent::after_events`).
     fn breathe(&mut self, at: HostIndex) {
         let now = self.hosts[at].clock.local(self.now);
         let pace = self.pace(at);
@@ -337,7 +337,7 @@ impl World {
         self.after(delay, SimEvent::Probe(at, probe));
     }
 
-    /// `watchers::probe`.
+    /// `probes::probe`.
     pub(crate) fn probe(&mut self, at: HostIndex, probe: u64) {
         let host = &self.hosts[at];
         if host.agent.probe != probe || !host.is_awake() || host.kind == Kind::Witness {

@@ -19,7 +19,7 @@ const GUARD_ANSWERS: Duration = Duration::from_secs(8);
 const GUARD_LOOKS: Micros = ms(1000);
 
 impl World {
-    /// The deadline, which is also a sign of life (`watchers::arm`).
+    /// The deadline, which is also a sign of life (`probes::arm`).
     pub(crate) fn arm(&mut self, at: HostIndex, now: Time) {
         let host = &mut self.hosts[at];
         if now.since(host.agent.armed) < ARM {
@@ -39,7 +39,7 @@ impl World {
     }
 
     /// The guard owes an answer: the agent keeps the deadline itself (`guard::agent_deadline`),
-    /// and ends in the end, the server before it (`watchers::arm`).
+    /// and ends in the end, the server before it (`probes::arm`).
     fn keep_deadline_alone(&mut self, at: HostIndex, now: Time) {
         let host = &self.hosts[at];
         if now.since(host.guard.heard) > GUARD_ANSWERS {

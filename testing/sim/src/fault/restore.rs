@@ -8,7 +8,7 @@ use super::{Fault, host_at, wipe};
 pub(super) const FAULT: Fault = Fault {
     name: "restore",
     verbs: &["snapshot", "restore", "roll-back"],
-    // Storms place these lines themselves (`storm::with_restores`).
+    // Storms place these lines themselves (`generate::with_restores`).
     draw: |_, _| None,
     act: |world, line| {
         Some((|| {

@@ -22,8 +22,8 @@ use crate::state::history::ObservedEvent;
 use crate::world::World;
 use crate::world::point::InjectionPoint;
 
-/// `stream::CUT_LIMIT`, `executor::BARRIER_LIMIT`, `executor::HAND_OVER_LIMIT`,
-/// `life::SENT_LIMIT`, `rule::LAGGING_LIMIT`, `rule::CHANGE_LIMIT`, `opening::RELOAD_LIMIT`.
+/// `follow::CUT_LIMIT`, `executor::BARRIER_LIMIT`, `executor::HAND_OVER_LIMIT`,
+/// `start_stop::SENT_LIMIT`, `sync_standbys::LAGGING_LIMIT`, `sync_standbys::CHANGE_LIMIT`, `sync_standbys::RELOAD_LIMIT`.
 const CUT_LIMIT: Micros = ms(5000);
 const BARRIER_LIMIT: Micros = ms(5000);
 const HAND_OVER_LIMIT: Micros = ms(3000);
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// As `tell_end`: promises, a fresh look, and the end itself.
+    /// As `report_outcome`: promises, a fresh look, and the end itself.
     fn end_action(
         &mut self,
         at: HostIndex,

@@ -14,7 +14,7 @@ use crate::state::front::conn::{Conn, PREPARED_MAX};
 use crate::state::front::proxy::{Borrower, HOLD_LIMIT, PoolWaiter};
 use crate::world::World;
 
-/// Longest that connecting and logging in may take (`login::LOGIN_LIMIT`), in tries.
+/// Longest that connecting and logging in may take (`server_connect_timeout`), in tries.
 const LOGIN_TRIES: u32 = 50;
 /// Between two of these.
 const LOGIN_AGAIN: Micros = ms(100);

@@ -23,7 +23,7 @@ use crate::state::front::op::SendKind;
 use crate::state::front::proxy::{Borrower, Proxy};
 use crate::world::World;
 
-/// How often queues are looked through and words grow older (`reactor::TICK`).
+/// How often queues are looked through and words grow older (`stats::TICK`).
 const TICK: Micros = ms(100);
 
 impl World {

@@ -13,7 +13,7 @@ use crate::state::front::conn::UpstreamPacket;
 use crate::state::front::proxy::Borrower;
 use crate::world::World;
 
-/// Between two looks, while the transaction is still under way (`settle::LOOK_AGAIN`).
+/// Between two looks, while the transaction is still under way (`resolve_commit::LOOK_AGAIN`).
 const LOOK_AGAIN: Micros = ms(20);
 
 impl World {

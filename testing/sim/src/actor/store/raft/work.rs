@@ -13,7 +13,7 @@ use crate::state::event::SimEvent;
 use crate::state::history::Violation;
 use crate::world::World;
 
-/// `store::embedded::FOLD_ENTRIES` is more than a storm has.
+/// `store::embedded::COMPACT_ENTRIES` is more than a storm has.
 const FOLD_ENTRIES: usize = 60;
 /// A thread that can't go on is looked at again after so long.
 const HELD: Micros = ms(20);
