@@ -100,7 +100,6 @@ pub struct HbaFileRule {
 /// What a server says of itself. Each field is one of the questions in the crate `postgres`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(rename = "CheckupServer")]
 pub struct ServerDiagnostics {
     /// As in `server_version_num`.
     pub version: u32,
@@ -161,7 +160,6 @@ pub struct ConfigFileError {
 /// One replication slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(rename = "CheckupSlot")]
 pub struct SlotDiagnostics {
     /// Its name.
     pub name: String,

@@ -33,7 +33,6 @@ pub const KEYS: [&str; 9] = [
 /// `GET /v1/settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(rename = "SettingsDocument")]
 pub struct SettingsDocument {
     /// Those in force.
     pub settings: Settings,
@@ -52,7 +51,6 @@ pub struct SettingsDocument {
 /// `PUT /v1/settings`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "SettingsBody")]
 pub struct SettingsBody {
     /// All of them.
     pub settings: Settings,

@@ -25,7 +25,12 @@ pub fn log_to_stderr() {
 /// What is logged: `$TANIST_LOG` as in `warn` or `info,store=debug`, else `info`.
 fn log_filter() -> Targets {
     let info = Targets::new().with_default(LevelFilter::INFO);
-    std::env::var("TANIST_LOG").ok().and_then(|asked| asked.parse().ok()).unwrap_or(info)
+    std::env::var("TANIST_LOG").ok().and_then(|text| parse_filter(&text)).unwrap_or(info)
+}
+
+/// `neighbours` is the released name of the crate `integrations`.
+fn parse_filter(text: &str) -> Option<Targets> {
+    text.replace("neighbours", "integrations").parse().ok()
 }
 
 /// The usual lines, unless stderr is the journal.
@@ -80,4 +85,16 @@ fn escaped(text: &str) -> String {
         }
     }
     line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_may_use_the_released_name_of_a_crate() {
+        let filter = parse_filter("warn,neighbours=debug").unwrap();
+        assert!(filter.would_enable("integrations::dns", &tracing::Level::DEBUG));
+        assert!(!filter.would_enable("store", &tracing::Level::INFO));
+    }
 }

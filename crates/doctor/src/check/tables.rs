@@ -36,7 +36,7 @@ pub fn unlogged(facts: &ClusterFacts) -> Vec<Finding> {
 pub fn prepared(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |p: &PreparedTransaction| {
-        let gid = literal(&p.gid);
+        let gid = literal(&p.gid).trim_start().to_owned();
         let age = span(p.age_ms);
         Finding::harm(
             "TAN0762",
