@@ -40,20 +40,20 @@ soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@tools/rds --soak
 
-bench: ## every figure of docs/benchmarks.md, beside Patroni in the same run (hours; BENCH="--help" for less)
+bench: ## every figure of docs/reference/benchmarks.md, beside Patroni in the same run (hours; BENCH="--help" for less)
 	@tools/install bench
 	@$(MAKE) --no-print-directory release
 	@BENCH='$(BENCH)' bench/run --binary $(BINARY) $(BENCH)
 
-bench-proxy: ## every figure of docs/proxy-benchmarks.md, beside PgBouncer and HAProxy (half an hour; BENCH="--help" for less)
+bench-proxy: ## every figure of docs/reference/proxy-benchmarks.md, beside PgBouncer and HAProxy (half an hour; BENCH="--help" for less)
 	@tools/install proxy
 	@$(MAKE) --no-print-directory release
 	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy --binary $(BINARY) $(BENCH)
 
-faults: ## every fault on a real cluster, written to docs/fault-matrix.md; goes on where it was (root, hours; ARGS="--only link")
+faults: ## every fault on a real cluster, written to docs/internals/fault-matrix.md; goes on where it was (root, hours; ARGS="--only link")
 	@tools/install test
 	@$(MAKE) --no-print-directory release
-	cargo run --locked --profile sim --package fault-matrix -- --binary $(BINARY) --state docs/fault-matrix.jsonl --table docs/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
+	cargo run --locked --profile sim --package fault-matrix -- --binary $(BINARY) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
 
 install: release ## put the binary into $(PREFIX)/bin
 	install -D -m 755 $(BINARY) $(DESTDIR)$(PREFIX)/bin/tanist

@@ -3,7 +3,7 @@
 Every round plays each measure on every contender, in short turns where that is
 possible, and each round in another order. Only ratios within a round are
 compared. Raw results go to target/bench/proxy.json,
-the table to docs/proxy-benchmarks.md.
+the table to docs/reference/proxy-benchmarks.md.
 
 Never leaves a process or a folder behind, also on Ctrl-C.
 """
@@ -51,7 +51,7 @@ def options():
     parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"), help="our program")
     parser.add_argument("--pgbouncer", default="", help="a PgBouncer that you built, instead of bench/pgbouncer's")
     parser.add_argument("--floor", default="", help=argparse.SUPPRESS)
-    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "proxy-benchmarks.md"), help="the table")
+    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "proxy-benchmarks.md"), help="the table")
     chosen = parser.parse_args()
     for what, names in known.items():
         wanted = [name for name in getattr(chosen, what).split(",") if name]

@@ -1,7 +1,7 @@
 """Runs the benchmarks: `make bench`, with BENCH="..." for these options.
 
 Makes each cluster in a temporary folder, plays every event on it as often as
-asked, and writes raw results to target/bench and a table to docs/benchmarks.md.
+asked, and writes raw results to target/bench and a table to docs/reference/benchmarks.md.
 A run that fails is recorded, its logs are kept, and its cluster is replaced.
 
 Never leaves a process, a folder or a network namespace behind, also on Ctrl-C.
@@ -42,7 +42,7 @@ def options():
     parser.add_argument("--peer-runs", type=int, default=3, help="runs of each event on the peer, per setting")
     parser.add_argument("--busy-minutes", type=float, default=30, help="pgbench -c 32")
     parser.add_argument("--rest-minutes", type=float, default=5, help="how long processes are watched at rest")
-    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "benchmarks.md"), help="the table")
+    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "benchmarks.md"), help="the table")
     parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"),
                         help="the program to measure")
     chosen = parser.parse_args()

@@ -1,6 +1,6 @@
 # What an operator of a Tanist cluster must be woken by, and no more.
 #
-# Every rule says what to do. The figures are explained in docs/metrics.md; the rules are
+# Every rule says what to do. The figures are explained in docs/reference/metrics.md; the rules are
 # tried out in alerts.test.yml, with `promtool test rules`. `tanist export prometheus`
 # prints a scrape configuration that goes with them: the jobs are called tanist and
 # tanist-proxy, and `up` has the label `cluster`.

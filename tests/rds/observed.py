@@ -1,4 +1,4 @@
-"""Three observers of `shop`, a proxy, and a client that writes through it and keeps a ledger; set up as docs/rds.md says."""
+"""Three observers of `shop`, a proxy, and a client that writes through it and keeps a ledger; set up as docs/concepts/rds.md says."""
 
 import contextlib
 import itertools

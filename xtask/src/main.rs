@@ -1,7 +1,7 @@
 //! Chores: what a reviewer would otherwise have to remember.
 //!
 //! `tidy` reads every tracked file and reports what breaks the house rules of
-//! `docs/style.md`; it never writes. `fix` writes what a machine may write:
+//! `docs/internals/style.md`; it never writes. `fix` writes what a machine may write:
 //! formatting, trailing blanks, the index of the error pages.
 //!
 //! Never builds or tests the product: that is the Makefile's business.
@@ -50,6 +50,6 @@ fn tidy() -> anyhow::Result<ExitCode> {
         println!("tidy: {} files, nothing to say", tree.files.len());
         return Ok(ExitCode::SUCCESS);
     }
-    println!("tidy: {} findings; the rules and their reasons: docs/style.md", findings.len());
+    println!("tidy: {} findings; the rules and their reasons: docs/internals/style.md", findings.len());
     Ok(ExitCode::FAILURE)
 }

@@ -1,4 +1,4 @@
-//! What an agent does in a cluster over RDS, beside being a witness (docs/rds.md).
+//! What an agent does in a cluster over RDS, beside being a witness (docs/concepts/rds.md).
 //!
 //! ```text
 //!   SQL, RDS, CloudWatch ─▶ Watch, one for each instance ─▶ our report ─▶ every observer's Panel

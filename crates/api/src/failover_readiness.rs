@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::bytes;
 
-/// From the election to the first acknowledged write, where nothing is left to replay (docs/benchmarks.md: the
+/// From the election to the first acknowledged write, where nothing is left to replay (docs/reference/benchmarks.md: the
 /// leader's processes killed, less the silence until it is missed).
 const PROMOTION_MS: u64 = 380;
 

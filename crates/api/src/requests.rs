@@ -161,7 +161,7 @@ pub struct CommandOutcome {
 /// Why a verb was not done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
-    /// The code under which `errors/` explains it.
+    /// The error code.
     pub code: String,
     /// What happened, in one sentence.
     pub what: String,

@@ -1,4 +1,4 @@
-//! The invariants of docs/protocol.md that a client's history can show to be broken, one to a file.
+//! The invariants of docs/internals/protocol.md that a client's history can show to be broken, one to a file.
 
 pub mod ack_durable;
 pub mod append;

@@ -1,4 +1,4 @@
-//! A cluster whose servers Amazon runs: what its observers agree on (docs/rds.md).
+//! A cluster whose servers Amazon runs: what its observers agree on (docs/concepts/rds.md).
 //!
 //! ```text
 //!   Open ── Revoke ─▶ Revoking ── Elect ─▶ Elected ── Try, Depose, Open ─▶ Open, with another primary

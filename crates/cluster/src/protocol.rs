@@ -1,4 +1,4 @@
-//! The data of the failover protocol (docs/protocol.md): synchronous standby rules, elections,
+//! The data of the failover protocol (docs/internals/protocol.md): synchronous standby rules, elections,
 //! timeline histories, and what each member persists.
 
 pub mod ballot;

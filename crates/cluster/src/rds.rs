@@ -1,4 +1,4 @@
-//! Clusters on Amazon RDS (docs/rds.md): combines the reports of the reachable observers, and exports
+//! Clusters on Amazon RDS (docs/concepts/rds.md): combines the reports of the reachable observers, and exports
 //! the types that describe the instances.
 
 use alloc::collections::BTreeMap;

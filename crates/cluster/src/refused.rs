@@ -189,7 +189,7 @@ impl CommandRefusal {
         Self::CandidateUnfit { node: node.clone(), why: why.into() }
     }
 
-    /// The code under which `errors/` explains it.
+    /// The error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

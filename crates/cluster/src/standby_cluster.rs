@@ -1,5 +1,5 @@
 //! A standby cluster: one that follows another cluster, its source, and has no leader
-//! (docs/standby-cluster.md).
+//! (docs/concepts/standby-cluster.md).
 //!
 //! ```text
 //!   ordinary ──Follow──▶ Demoting ──Demoted──▶ Following ──Promote──▶ Promoting ──TakeOver──▶ ordinary

@@ -1,4 +1,4 @@
-//! The clarifications C-2 to C-18 of docs/protocol.md that `ClusterState::apply`
+//! The clarifications C-2 to C-18 of docs/internals/protocol.md that `ClusterState::apply`
 //! holds: each test fails when its clarification is undone.
 
 mod common;

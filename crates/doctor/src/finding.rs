@@ -18,7 +18,7 @@ pub enum Severity {
 /// A finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// The code under which `errors/` explains it.
+    /// The error code.
     pub code: String,
     /// How much it would hurt.
     pub level: Severity,

@@ -1,4 +1,4 @@
-//! When the primary of a cluster over RDS is gone, and who follows it (docs/rds.md).
+//! When the primary of a cluster over RDS is gone, and who follows it (docs/concepts/rds.md).
 //!
 //! A promotion at RDS takes minutes and can't be taken back, so everything that speaks for the primary
 //! forbids one. Holding clients can be taken back, and comes first.

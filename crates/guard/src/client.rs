@@ -34,7 +34,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// The code under which `errors/` explains it.
+    /// The error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         "TAN0414"

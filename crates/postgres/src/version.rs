@@ -2,7 +2,7 @@
 //!
 //! Nothing else in this crate compares version numbers: a difference that is
 //! not a column here does not exist for us. `tools/versions` runs whole clusters
-//! on every row (docs/postgresql-versions.md).
+//! on every row (docs/reference/postgresql-versions.md).
 //!
 //! Never guesses: a version outside the table is refused.
 

@@ -1,5 +1,5 @@
 //! A proxy's lease on strict reads: until when nobody can have been elected after the leader that it knows
-//! (docs/protocol.md, C-19 and C-20).
+//! (docs/internals/protocol.md, C-19 and C-20).
 //!
 //! ```text
 //!   asked at 0 ms ─── on its way ─── given at 40 ms, for 300 ms ▶ valid until 300 ms, not 340

@@ -2,7 +2,7 @@
 //!
 //! Each cluster is three real store handles, as its agents have them, on a state with a full history. They rest,
 //! then some fail over one after the other, then all at once, and then their leaders read as in durability
-//! async. What etcd did is read from its own metrics and from `/proc`. The figures of `docs/etcd.md` are from here.
+//! async. What etcd did is read from its own metrics and from `/proc`. The figures of `docs/concepts/etcd.md` are from here.
 
 #![allow(clippy::unwrap_used)] // a measurement that can't be made ends
 

@@ -1,7 +1,7 @@
 //! A stateful fake of Amazon RDS and CloudWatch, with a real PostgreSQL behind each instance.
 //!
 //! It is as slow to tell and as quick to refuse as Amazon, so that a client which copes here has few
-//! surprises left. `docs/fake-aws.md` lists where it differs. It never leaves loopback.
+//! surprises left. `docs/internals/fake-aws.md` lists where it differs. It never leaves loopback.
 //!
 //! [`FakeAws`] runs it with the given [`Options`]; a [`Fault`] breaks or heals a part of it.
 //!

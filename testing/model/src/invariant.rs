@@ -1,4 +1,4 @@
-//! What must hold in every state, named as in docs/protocol.md, section 5.
+//! What must hold in every state, named as in docs/internals/protocol.md, section 5.
 
 use crate::bounds::NODES_MAX;
 use crate::explorer::Explorer;

@@ -11,7 +11,7 @@
 //! `explorer` holds what a search keeps; `agents`, `commands` and `postgres` generate the successors of a
 //! state; `invariant` checks each of them; `search` visits them breadth first.
 //!
-//! What is left out, and why nothing is lost by that: docs/model-check.md.
+//! What is left out, and why nothing is lost by that: docs/internals/model-check.md.
 
 #![forbid(unsafe_code)]
 

@@ -106,7 +106,7 @@ mod tests {
         for (word, _) in LOCAL {
             expect(check, &[("a.md", &format!("see\n{word}x"))], "a.md:2: a p");
         }
-        expect(check, &[("a.md", "see docs/style.md")], "");
+        expect(check, &[("a.md", "see docs/internals/style.md")], "");
     }
 
     #[test]

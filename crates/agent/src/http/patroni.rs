@@ -1,5 +1,5 @@
 //! Patroni's REST API: balancers, scripts and dashboards that know it find here the paths, status
-//! codes and fields that they read there (docs/patroni.md).
+//! codes and fields that they read there (docs/reference/patroni.md).
 //!
 //! `tools/patroni-api` asks a real Patroni and an agent the same questions.
 

@@ -40,7 +40,7 @@ pub enum ForceNewStoreError {
 }
 
 impl ForceNewStoreError {
-    /// The code under which `errors/` explains it.
+    /// The error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

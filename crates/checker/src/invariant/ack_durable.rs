@@ -1,6 +1,6 @@
 //! I1 AckDurable: a write that was acknowledged is there, on every member.
 //!
-//! Source: docs/protocol.md, section 5.
+//! Source: docs/internals/protocol.md, section 5.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

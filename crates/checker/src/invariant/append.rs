@@ -1,7 +1,7 @@
 //! Lists of appended values: nothing lost, nothing twice, nothing from nowhere,
 //! and everybody saw the same order.
 //!
-//! Source: docs/protocol.md, section 5 (I1, I9, I12); K. Kingsbury and
+//! Source: docs/internals/protocol.md, section 5 (I1, I9, I12); K. Kingsbury and
 //! P. Alvaro, "Elle", 2020, for what a list can show.
 
 use alloc::collections::{BTreeMap, BTreeSet};

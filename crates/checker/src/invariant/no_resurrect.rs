@@ -1,6 +1,6 @@
 //! I12 NoResurrect: a write that was reported failed is never seen later.
 //!
-//! Source: docs/protocol.md, section 5.
+//! Source: docs/internals/protocol.md, section 5.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -3,7 +3,7 @@
 //! Each term has a timeline of its own (C-2), so an acknowledgement that tells
 //! its timeline tells its term. What was asked for after somebody had been
 //! answered on a later timeline is never acknowledged on an older one.
-//! Source: docs/protocol.md, section 5.
+//! Source: docs/internals/protocol.md, section 5.
 
 use alloc::vec::Vec;
 use core::time::Duration;

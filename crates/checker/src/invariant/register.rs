@@ -2,7 +2,7 @@
 //!
 //! Each read gives at least what was acknowledged, or read by somebody, before
 //! it was sent, and at most what was sent before it ended.
-//! Source: docs/protocol.md, section 5; M. Herlihy and J. Wing,
+//! Source: docs/internals/protocol.md, section 5; M. Herlihy and J. Wing,
 //! "Linearizability", 1990, for registers of one writer.
 
 use alloc::vec::Vec;

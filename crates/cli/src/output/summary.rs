@@ -9,9 +9,9 @@ use api::status::MemberStatus;
 
 use crate::output::{Clock, sentence};
 
-/// Nobody acknowledges what the leader commits (errors/TAN0626.md).
+/// Nobody acknowledges what the leader commits (TAN0626).
 const UNACKNOWLEDGED: &str = "TAN0626";
-/// No writes are taken (errors/TAN0610.md): the first answer says so already.
+/// No writes are taken (TAN0610): the first answer says so already.
 const HEADLINE_CODE: &str = "TAN0610";
 
 /// Whether writes are taken, who leads, since when.

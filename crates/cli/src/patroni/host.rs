@@ -62,7 +62,7 @@ fn api_access(document: &mut MergedConfig, config: &mut HostConfig) {
     let is_set = |value: &Value| !value.is_null() && truth(value) != Some(false) && value != "none";
     let restrictions = ["restapi.verify_client", "restapi.allowlist", "restapi.allowlist_include_members"];
     if restrictions.iter().any(|key| is_set(document.get(key))) {
-        document.note("the API does not check client certificates or addresses: changes need only the cluster's token, and reads are open. Set read_token_file in [api] to require a token for reads, and restrict the port with a firewall (docs/security.md)");
+        document.note("the API does not check client certificates or addresses: changes need only the cluster's token, and reads are open. Set read_token_file in [api] to require a token for reads, and restrict the port with a firewall (docs/concepts/security.md)");
     }
     let Some(cert) = document.text("restapi.certfile").filter(|file| !file.is_empty()) else { return };
     // Without a keyfile, Patroni reads the key from the certificate's file.

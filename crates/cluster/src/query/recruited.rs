@@ -14,7 +14,7 @@
 //! discovered   valid position ∈ B(ρ)             resigned s, with one  a valid position of a term > s
 //! ```
 //!
-//! The proof that this loses nothing is in docs/protocol.md, section 2.
+//! The proof that this loses nothing is in docs/internals/protocol.md, section 2.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,5 +1,5 @@
 //! Every check, the most dangerous first. A new one is a function and a line here,
-//! a page in `errors/` and a line in docs/doctor.md.
+//! a page in `errors/` and a line in docs/reference/doctor.md.
 
 mod access;
 mod archive;

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::outcome::DrillReport;
 use crate::traffic::request::{RequestKind, RequestRecord};
 
-/// In the order of their ends. Times are microseconds since the load began; docs/drill.md has the fields.
+/// In the order of their ends. Times are microseconds since the load began; docs/reference/drill.md has the fields.
 #[must_use]
 pub fn operations(outcome: &DrillReport) -> String {
     outcome.requests.iter().map(|request| line(request) + "\n").collect()

@@ -1,4 +1,4 @@
-//! The clarifications C-22 to C-25 of docs/protocol.md, each on one moment in
+//! The clarifications C-22 to C-25 of docs/internals/protocol.md, each on one moment in
 //! the life of a cluster: the test fails when its clarification is undone.
 
 use std::collections::BTreeMap;

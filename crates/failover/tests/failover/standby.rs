@@ -1,4 +1,4 @@
-//! A standby cluster, each test on one moment of its life (docs/standby-cluster.md).
+//! A standby cluster, each test on one moment of its life (docs/concepts/standby-cluster.md).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

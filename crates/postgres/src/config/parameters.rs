@@ -1,5 +1,5 @@
 //! Which settings are ours, which are only our defaults, and which the cluster
-//! may choose. docs/postgresql-settings.md gives the reason for each.
+//! may choose. docs/reference/postgresql-settings.md gives the reason for each.
 //!
 //! Never touches a file.
 

@@ -2,7 +2,7 @@
 //!
 //! PostgreSQL keeps to `--max-rate` by sending an eighth of a second's share as fast as it can, and
 //! then sleeping (`THROTTLING_FREQUENCY` in basebackup_throttle.c). Commits that meet such a burst wait
-//! behind it, for a processor or in the network's queues (docs/upkeep.md). It has no setting for this, so
+//! behind it, for a processor or in the network's queues (docs/reference/operation-costs.md). It has no setting for this, so
 //! we set `SO_MAX_PACING_RATE` (socket(7)) on the walsender's socket.
 //!
 //! That takes Linux 5.6 and the right to trace the server (pidfd_getfd(2)), which root has outside of

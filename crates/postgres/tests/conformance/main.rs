@@ -1,7 +1,7 @@
-//! What `docs/protocol.md` says of PostgreSQL, asked of PostgreSQL: each statement on which
+//! What `docs/internals/protocol.md` says of PostgreSQL, asked of PostgreSQL: each statement on which
 //! the protocol and the simulator's model of a server rest is one test here, on a real server.
 //!
-//! One file for each subject. The table `docs/conformance.md` says which statement is held by
+//! One file for each subject. The table `docs/internals/conformance.md` says which statement is held by
 //! which test. `TANIST_CONFORMANCE_BIN` names the programs of another version; where
 //! versions differ, the test says what holds on which.
 //!

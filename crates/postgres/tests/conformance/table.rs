@@ -19,7 +19,7 @@ fn the_table_names_every_test() {
             tests_of(path.file_stem().unwrap().to_str().unwrap(), &fs::read_to_string(&path).unwrap())
         })
         .collect();
-    let table = fs::read_to_string(here.join("../../docs/conformance.md")).unwrap();
+    let table = fs::read_to_string(here.join("../../docs/internals/conformance.md")).unwrap();
     let named: BTreeSet<String> = table
         .split('`')
         .filter(|word| {

@@ -1,7 +1,7 @@
 //! The table of all settings.
 //!
 //! One row defines a setting. It generates the field and its parser, and it drives SHOW CONFIG, SET, RELOAD, the
-//! PgBouncer import and `docs/proxy-settings.md`:
+//! PgBouncer import and `docs/reference/proxy-settings.md`:
 //!
 //! ```text
 //! /// The description, for the reference page.

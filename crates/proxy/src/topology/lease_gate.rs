@@ -1,5 +1,5 @@
 //! Strict reads: what a client sends to the leader goes only while a lease says that nobody else leads
-//! (docs/protocol.md, C-20).
+//! (docs/internals/protocol.md, C-20).
 //!
 //! ```text
 //!   a statement has come in ▶ its database is strict, and no lease covers the term ▶ it waits

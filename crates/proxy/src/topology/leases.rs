@@ -1,4 +1,4 @@
-//! The lease that this proxy holds, for all of its threads (docs/protocol.md, C-19).
+//! The lease that this proxy holds, for all of its threads (docs/internals/protocol.md, C-19).
 //!
 //! Asked for while some database is to be read from strictly, and by nobody else.
 

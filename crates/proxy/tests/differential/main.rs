@@ -1,5 +1,5 @@
 //! Checks that a client gets from the proxy what it would get from PostgreSQL directly. Generated workloads run both
-//! ways, and a difference is shrunk to a short script. docs/conformance.md describes the environment variables.
+//! ways, and a difference is shrunk to a short script. docs/internals/conformance.md describes the environment variables.
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 

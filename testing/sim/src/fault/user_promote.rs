@@ -15,7 +15,7 @@ pub(super) const FAULT: Fault = Fault {
             let host = &world.hosts[at];
             // In the moment between an election and its promotion others stream from it,
             // and all of them would come to be on a timeline that nobody gave out: what
-            // only an operator can mend (docs/protocol.md).
+            // only an operator can mend (docs/internals/protocol.md).
             let elected = world.truth.is_led_by(&host.name);
             let changing = world.truth.ctl.phase != Phase::Open;
             let moment = elected || changing || !host.server.senders.is_empty();

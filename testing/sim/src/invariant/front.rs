@@ -1,4 +1,4 @@
-//! What applications may rely on that come through a proxy (docs/protocol.md, 6).
+//! What applications may rely on that come through a proxy (docs/internals/protocol.md, 6).
 //!
 //! Told is what they read, byte by byte, behind `route::Session`; true is what the logs
 //! hold. A write of theirs that they were told is done is one that I1 looks at from then on.

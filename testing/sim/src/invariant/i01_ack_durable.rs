@@ -1,7 +1,7 @@
 //! I1 AckDurable: for all acknowledged w and every later opened term u, w is in
 //! the log of leader(u) at its opening, and never leaves it.
 //!
-//! Source: docs/protocol.md, section 5. Looked at when a leader is elected, which
+//! Source: docs/internals/protocol.md, section 5. Looked at when a leader is elected, which
 //! shows a loss before anything is built on it, when a term opens, and in the end.
 //! In async what was acknowledged by lease may be lost, but not when the leader
 //! handed over or said itself where its log ends.

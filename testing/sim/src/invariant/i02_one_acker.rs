@@ -1,6 +1,6 @@
 //! I2 OneAcker: at no time can two servers acknowledge a commit.
 //!
-//! Source: docs/protocol.md, section 5. Seen by what is acknowledged: once a
+//! Source: docs/internals/protocol.md, section 5. Seen by what is acknowledged: once a
 //! leader of a later term has acknowledged anything, none of an earlier one may,
 //! but for what the later one has: acknowledgements of standbys that lay in a
 //! socket when they were recruited (2.1).

@@ -1,7 +1,7 @@
 //! I3 TermLeader: one leader a term; a server is promoted in t only after the
 //! store has elected it for t, and at most once in t.
 //!
-//! Source: docs/protocol.md, section 5 and C-4.
+//! Source: docs/internals/protocol.md, section 5 and C-4.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! I4 Intersect: every configuration in force at any walsender of the leader of
 //! term t is one that is agreed, and so blocked by the next election.
 //!
-//! Source: docs/protocol.md, section 5 and (i).
+//! Source: docs/internals/protocol.md, section 5 and (i).
 
 use crate::base::server::SyncStandbyNames;
 use crate::state::history::ObservedEvent;

@@ -1,7 +1,7 @@
 //! I5 Promise: after a node has reported for t it forwards no acknowledgement
 //! for any earlier term, across restarts.
 //!
-//! Source: docs/protocol.md, section 5, C-4 and C-5.
+//! Source: docs/internals/protocol.md, section 5, C-4 and C-5.
 
 use crate::state::history::ObservedEvent;
 use crate::world::World;

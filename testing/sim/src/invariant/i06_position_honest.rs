@@ -1,7 +1,7 @@
 //! I6 PosHonest: a reported position is at or after everything that node ever
 //! acknowledged in that lineage, and bears the term of its last record.
 //!
-//! Source: docs/protocol.md, section 5 and C-1.
+//! Source: docs/internals/protocol.md, section 5 and C-1.
 
 use crate::base::wal::Wal;
 use crate::state::history::ObservedEvent;

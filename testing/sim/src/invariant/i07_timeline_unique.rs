@@ -1,7 +1,7 @@
 //! I7 TliUnique: over all disks a timeline has one parent, one switch point and
 //! one term.
 //!
-//! Source: docs/protocol.md, section 5 and (k). A user's own `pg_promote()` takes
+//! Source: docs/internals/protocol.md, section 5 and (k). A user's own `pg_promote()` takes
 //! whatever number PostgreSQL finds; elections refuse such a past (C-2).
 
 use cluster::Lsn;

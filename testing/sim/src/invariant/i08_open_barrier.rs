@@ -1,7 +1,7 @@
 //! I8 OpenBarrier: a term is opened only after a record of its own has reached an
 //! ack set of a rule of its own, so every commit that recovery made visible has.
 //!
-//! Source: docs/protocol.md, section 5, C6 and C7.
+//! Source: docs/internals/protocol.md, section 5, C6 and C7.
 
 use cluster::MemberId;
 use cluster::command::Change;

@@ -1,7 +1,7 @@
 //! I9 StrictRead, as far as there is no proxy: a client that is connected to a
 //! server of a term that is over reads from it only until its guard's deadline.
 //!
-//! Source: docs/protocol.md, section 5, 2.4 ("direct connections") and C-25. The
+//! Source: docs/internals/protocol.md, section 5, 2.4 ("direct connections") and C-25. The
 //! strict form, with read grants and route leases, comes with the proxy.
 
 use crate::base::clock::{Micros, ms};

@@ -3,7 +3,7 @@
 //! down, `standby.signal` is there. In durability quorum such a rule is taken on only
 //! where there is nobody else, or never was (C-15).
 //!
-//! Source: docs/protocol.md, section 5, 1.4 and C-9.
+//! Source: docs/internals/protocol.md, section 5, 1.4 and C-9.
 
 use cluster::report::ServerState;
 use cluster::{ClusterState, Durability};

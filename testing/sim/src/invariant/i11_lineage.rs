@@ -1,7 +1,7 @@
 //! I11 Lineage: whoever streams shares the leader's past, and so does a directory
 //! that was rewound or copied.
 //!
-//! Source: docs/protocol.md, section 5, (h) and C-11.
+//! Source: docs/internals/protocol.md, section 5, (h) and C-11.
 
 use crate::state::history::ObservedEvent;
 use crate::world::World;

@@ -1,6 +1,6 @@
 //! I12 NoResurrect: a write that a client was told has failed is never seen.
 //!
-//! Source: docs/protocol.md, section 5 and 6.4. One whose connection was lost is
+//! Source: docs/internals/protocol.md, section 5 and 6.4. One whose connection was lost is
 //! not failed but ambiguous.
 
 use crate::state::client::WriteOutcome;

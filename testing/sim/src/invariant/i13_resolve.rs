@@ -1,7 +1,7 @@
 //! I13 Resolve: what the transaction ids of each term say of an ambiguous write
 //! (C-17) is what became of it.
 //!
-//! Source: docs/protocol.md, section 5 and 6.2. Let h be the first term after the
+//! Source: docs/internals/protocol.md, section 5 and 6.2. Let h be the first term after the
 //! write's own in the surviving past: an id at or above h's first one is lost; one
 //! below it is whatever `pg_xact_status` says, which knows numbers only. Before all
 //! that: where the write's own timeline is not in the surviving past, it is lost.

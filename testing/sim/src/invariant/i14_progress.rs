@@ -1,7 +1,7 @@
 //! I14 Progress: with all faults over the cluster opens, and there is no endless
 //! election on the way there.
 //!
-//! Source: docs/protocol.md, section 5 and C-14. That it opens, takes writes and
+//! Source: docs/internals/protocol.md, section 5 and C-14. That it opens, takes writes and
 //! has everybody back within a bound is what the end of every storm expects; here
 //! it must not need more terms than this. And what is not needed must not be: no term
 //! begins by itself while that is paused, none because a leader is missed of whom

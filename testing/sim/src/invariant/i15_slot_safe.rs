@@ -1,7 +1,7 @@
 //! I15 SlotSafe: nobody who streams holds what its leader's log does not have on
 //! the same lineage.
 //!
-//! Source: docs/protocol.md, section 5 and (k). Logical consumers come with failover
+//! Source: docs/internals/protocol.md, section 5 and (k). Logical consumers come with failover
 //! slots; physical ones are looked at here: a standby is never ahead of its leader's
 //! flushed end, since walsenders send only what is flushed.
 

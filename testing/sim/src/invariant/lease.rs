@@ -1,7 +1,7 @@
 //! F8 Lease: while a proxy holds a lease, nobody is elected after the term that it is for, or that term's leader is
 //! dead. So whatever it sends to that leader then sees all that was acknowledged before.
 //!
-//! Source: docs/protocol.md, section 5, I9 in its strict form, C-12 and C-19 to C-21. The lease is what the proxy
+//! Source: docs/internals/protocol.md, section 5, I9 in its strict form, C-12 and C-19 to C-21. The lease is what the proxy
 //! believes, by its own clock; the elections are those that were agreed.
 
 use cluster::Term;

@@ -1,4 +1,4 @@
-//! The invariants: I1 to I15 of docs/protocol.md, one file each, and F1 to F8 for those who
+//! The invariants: I1 to I15 of docs/internals/protocol.md, one file each, and F1 to F8 for those who
 //! come through a proxy, looked at in every moment of a world.
 //!
 //! An invariant sees what really happened, not what agents believe. It never looks into
@@ -28,7 +28,7 @@ use crate::world::World;
 
 type InvariantCheck = fn(&World, &ObservedEvent) -> Option<String>;
 
-/// Every invariant, by the name that docs/protocol.md gives it.
+/// Every invariant, by the name that docs/internals/protocol.md gives it.
 const INVARIANTS: [(&str, InvariantCheck); 23] = [
     ("I1 AckDurable", i01_ack_durable::check),
     ("I2 OneAcker", i02_one_acker::check),

@@ -121,7 +121,7 @@ fn families(page: &str) -> BTreeSet<(String, String)> {
 
 #[test]
 fn every_figure_is_explained_and_every_explained_one_is_there() {
-    let text = include_str!("../../../../../docs/metrics.md");
+    let text = include_str!("../../../../../docs/reference/metrics.md");
     let row = |l: &str| {
         let (name, rest) = l.strip_prefix("| `")?.split_once("` | ")?;
         Some((name.to_string(), rest.split_once(" |")?.0.to_string()))
@@ -173,8 +173,8 @@ fn named(text: &str) -> BTreeSet<&str> {
 #[test]
 fn alerts_and_dashboard_ask_for_figures_that_exist() {
     let (agents, proxies) = (
-        include_str!("../../../../../docs/metrics.md"),
-        include_str!("../../../../../docs/proxy-metrics.md"),
+        include_str!("../../../../../docs/reference/metrics.md"),
+        include_str!("../../../../../docs/reference/proxy-metrics.md"),
     );
     let alerts = include_str!("../../../../../packaging/prometheus/alerts.yml");
     let dashboard = include_str!("../../../../../packaging/grafana/tanist.json");

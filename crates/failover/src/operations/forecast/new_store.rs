@@ -72,7 +72,7 @@ pub enum NewStoreError {
 }
 
 impl NewStoreError {
-    /// The code under which `errors/` explains it.
+    /// The error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

@@ -55,7 +55,7 @@ pub enum ForecastError {
 }
 
 impl ForecastError {
-    /// The code under which `errors/` explains it.
+    /// The error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

@@ -1,11 +1,11 @@
-//! Generates `docs/proxy-settings.md`, and checks that the file is current.
+//! Generates `docs/reference/proxy-settings.md`, and checks that the file is current.
 
 use super::value::{Kind, Value};
 use super::{Setting, flatten};
 use crate::config::Config;
 use crate::config::settings::CLUSTER_WIDE;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/proxy-settings.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/proxy-settings.md");
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p proxy --lib reference";
 
 const INTRODUCTION: &str = "\
@@ -96,5 +96,5 @@ fn the_reference_page_is_current() {
         std::fs::write(PAGE, page()).unwrap();
     }
     let is_current = std::fs::read_to_string(PAGE).is_ok_and(|text| text == page());
-    assert!(is_current, "docs/proxy-settings.md is out of date; regenerate it with `{REGENERATE}`");
+    assert!(is_current, "docs/reference/proxy-settings.md is out of date; regenerate it with `{REGENERATE}`");
 }
