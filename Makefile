@@ -2,30 +2,34 @@
 # The longer scripts are in tools/.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo check test storm soak faults bench bench-proxy install deb release
+.PHONY: help demo check test docs storm soak faults bench bench-proxy install deb release
 
 PREFIX ?= /usr/local
 DESTDIR ?=
 BINARY = $(or $(CARGO_TARGET_DIR),target)/release/tanist
 
-help: ## this list
+help: ## show this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
 
-demo: ## a cluster of three on this machine: load, switchover, a crash, a lost node, a verdict
+demo: ## run a local cluster under load through a switchover, a crash and a host failure
 	@tools/install demo
 	cargo run --locked --package tanist -- demo $(ARGS)
 
-check: ## format, lints, house rules, pure tests; no root, no network, nothing installed
+check: ## check formatting, lints and house rules, and run the tests that need no server
 	@tools/check
 
-test: ## all that CI runs: installs what the tests need, then check, then real servers
+test: ## install the test dependencies and run everything that CI runs
 	@tools/install test
 	@tools/test
 
-storm: ## whole clusters by chance, a fixed set of seeds (SEEDS=1..5001)
+docs: ## regenerate the pages of docs/reference that come from the source code
+	TANIST_WRITE_DOCS=1 cargo test --locked --quiet --workspace --lib --bins --features tanist/aws reference_page_is_current
+	cargo xtask fix
+
+storm: ## run randomized simulations (SEEDS=1..5001)
 	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
-soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on PostgreSQL 16, 17 and 18, the proxy's differential test (WORKLOADS=1..10001), whole clusters on 11 to 18, and the long stories and pages of the handbook
+soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy workloads (WORKLOADS=1..10001), slow guides
 	@tools/soak $(or $(HOURS),1)
 	@tools/install test
 	@tools/conformance
@@ -40,26 +44,26 @@ soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@tools/rds --soak
 
-bench: ## every figure of docs/reference/benchmarks.md, beside Patroni in the same run (hours; BENCH="--help" for less)
+bench: ## measure failovers against Patroni (hours; BENCH="--help" lists options)
 	@tools/install bench
 	@$(MAKE) --no-print-directory release
 	@BENCH='$(BENCH)' bench/run --binary $(BINARY) $(BENCH)
 
-bench-proxy: ## every figure of docs/reference/proxy-benchmarks.md, beside PgBouncer and HAProxy (half an hour; BENCH="--help" for less)
+bench-proxy: ## measure the proxy against PgBouncer and HAProxy (half an hour; BENCH="--help" lists options)
 	@tools/install proxy
 	@$(MAKE) --no-print-directory release
 	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy --binary $(BINARY) $(BENCH)
 
-faults: ## every fault on a real cluster, written to docs/internals/fault-matrix.md; goes on where it was (root, hours; ARGS="--only link")
+faults: ## run or resume the fault matrix on real clusters (root, hours; ARGS="--only link")
 	@tools/install test
 	@$(MAKE) --no-print-directory release
 	cargo run --locked --profile sim --package fault-matrix -- --binary $(BINARY) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
 
-install: release ## put the binary into $(PREFIX)/bin
+install: release ## install the binary in $(PREFIX)/bin
 	install -D -m 755 $(BINARY) $(DESTDIR)$(PREFIX)/bin/tanist
 
-deb: release ## a package for Debian and Ubuntu, beside the binary
+deb: release ## build a package for Debian and Ubuntu
 	@tools/deb $(BINARY) $(dir $(BINARY))
 
-release: ## the optimised binary; PGO=1 records a profile first and builds with it, which takes twice as long
+release: ## build the optimized binary; PGO=1 adds profile-guided optimization and takes twice as long
 	@tools/release $(if $(PGO),--profile-guided)

@@ -1,139 +1,118 @@
-//! Error codes and their pages: what an operator reads at night.
+//! Checks the error reference against the source code.
 //!
-//! Every `TANnnnn` that the program may say has a page under `errors/` with
-//! three headings, every page belongs to a code, and the index lists them all
-//! (`cargo xtask fix` writes it).
+//! Every `TANnnnn` that the program can report has an entry on the page of its area, every entry belongs to such a
+//! code, and the index lists them all (`cargo xtask fix` writes it).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::finding::TidyFinding;
-use crate::source::{line_of, words};
-use crate::tree::{TrackedFile, Tree};
+use crate::source::line_of;
+use crate::tree::Tree;
 
-/// The list of all pages.
-pub const INDEX: &str = "errors/README.md";
-const HEADINGS: [&str; 3] = ["What happened", "Why", "What to do"];
-/// Where each hundred of codes comes from.
-const RANGES: [(&str, &str); 10] = [
-    ("TAN00", "Usage, configuration, command line"),
-    ("TAN01", "Refusals of the cluster state"),
-    ("TAN02", "Store and consensus"),
-    ("TAN03", "Peers"),
-    ("TAN04", "PostgreSQL"),
-    ("TAN05", "Guard"),
-    ("TAN06", "Agent and API"),
-    ("TAN07", "Stage, drill, demo"),
-    ("TAN08", "Proxy, and neighbours"),
-    ("TAN09", "AWS"),
+/// The list of all codes.
+pub const INDEX: &str = "docs/reference/errors/README.md";
+const DIRECTORY: &str = "docs/reference/errors";
+/// The prefix, page and title of each area.
+const AREAS: [(&str, &str, &str); 10] = [
+    ("TAN00", "cli.md", "Command line and configuration"),
+    ("TAN01", "cluster.md", "Cluster state"),
+    ("TAN02", "store.md", "State store"),
+    ("TAN03", "peers.md", "Connections between members"),
+    ("TAN04", "postgresql.md", "PostgreSQL"),
+    ("TAN05", "guard.md", "Guard"),
+    ("TAN06", "agent.md", "Agent and HTTP API"),
+    ("TAN07", "diagnostics.md", "Playground, drills and doctor"),
+    ("TAN08", "proxy.md", "Proxy and integrations"),
+    ("TAN09", "aws.md", "AWS"),
 ];
 
-/// Codes without a page, pages without a code, pages without their headings, and a stale index.
-pub fn check(tree: &Tree) -> Vec<TidyFinding> {
-    let said = codes_used(tree);
-    let mut findings = Vec::new();
-    for (code, (path, line)) in &said {
-        if tree.get(&page_path(code)).is_none() {
-            let text = format!("{code} has no page: write {}", page_path(code));
-            findings.push(TidyFinding::new(path, *line, text));
-        }
+/// The text under the heading of one code.
+struct Entry<'a> {
+    code: &'a str,
+    line: usize,
+    body: &'a str,
+}
+
+impl Entry<'_> {
+    fn title(&self) -> Option<&str> {
+        Some(self.body.trim_start().strip_prefix("**")?.split_once("**")?.0.trim_end_matches('.'))
     }
-    for (file, code) in pages(tree) {
-        findings.extend(page(file, code));
-        if !said.contains_key(code) {
+}
+
+/// Finds undocumented codes, invalid entries and a stale index.
+pub fn check(tree: &Tree) -> Vec<TidyFinding> {
+    let used = codes_used(tree);
+    let (mut findings, mut documented) = (Vec::new(), BTreeSet::new());
+    for (prefix, page, _) in AREAS {
+        for entry in entries(tree, page) {
+            let fault = if !documented.insert(entry.code) {
+                "has two entries"
+            } else if !used.contains_key(entry.code) {
+                "is not used in the source code"
+            } else if !entry.code.starts_with(prefix) {
+                "belongs on another page"
+            } else if entry.title().is_none() || !entry.body.contains("\nFix: ") {
+                "needs a bold title and a paragraph that begins with `Fix: `"
+            } else {
+                continue;
+            };
             findings.push(TidyFinding::new(
-                &file.path,
-                1,
-                format!("no code says {code}: remove the page, or use the code"),
+                &format!("{DIRECTORY}/{page}"),
+                entry.line,
+                format!("{} {fault}", entry.code),
             ));
         }
     }
+    for (code, (path, line)) in used.iter().filter(|(code, _)| !documented.contains(code.as_str())) {
+        findings.push(TidyFinding::new(path, *line, format!("{code} has no entry in {DIRECTORY}")));
+    }
     if tree.get(INDEX).map_or("", |f| &f.text) != index(tree) {
-        findings.push(TidyFinding::new(
-            INDEX,
-            1,
-            "the index is not that of the pages: run `cargo xtask fix`",
-        ));
+        findings.push(TidyFinding::new(INDEX, 1, "the index is out of date: run `cargo xtask fix`"));
     }
     findings
 }
 
-/// The index of all pages, as it should be.
+/// Renders the index.
 pub fn index(tree: &Tree) -> String {
-    let pages = pages(tree);
-    let mut text = String::from(
-        "# Error codes\n\nWhat happened, why, and what to do. Written by `cargo xtask fix` from the pages.\n",
-    );
-    for (prefix, title) in RANGES {
-        let mut rows = pages.iter().filter(|(_, code)| code.starts_with(prefix)).peekable();
-        if rows.peek().is_some() {
-            text += &format!("\n## {title}\n\n");
-        }
-        for (file, code) in rows {
-            text += &format!("- [{code}]({code}.md): {}\n", title_of(file, code));
+    let mut text = String::from("<!-- Generated by `cargo xtask fix`. Do not edit. -->\n\n# Error codes\n");
+    for (_, page, title) in AREAS {
+        text += &format!("\n## {title}\n\n");
+        for entry in entries(tree, page) {
+            let (code, title) = (entry.code, entry.title().unwrap_or_default());
+            text += &format!("- [{code}]({page}#{}): {title}\n", code.to_lowercase());
         }
     }
     text
 }
 
-/// Every code in the program's own words, with one place where it is said.
+fn entries<'a>(tree: &'a Tree, page: &str) -> Vec<Entry<'a>> {
+    let text = tree.get(&format!("{DIRECTORY}/{page}")).map_or("", |f| &f.text);
+    let entry = |(at, heading): (usize, &str)| {
+        let section = text[at + heading.len()..].split(heading).next().unwrap_or_default();
+        let (code, body) = section.split_once('\n').unwrap_or((section, ""));
+        Entry { code, line: line_of(text, at + 1), body }
+    };
+    text.match_indices("\n## ").map(entry).collect()
+}
+
+/// Every code in a string of the program, with one place where it appears.
 fn codes_used(tree: &Tree) -> BTreeMap<String, (String, usize)> {
-    let mut said = BTreeMap::new();
+    let mut used = BTreeMap::new();
     for (file, rust) in
         tree.rust().filter(|(f, _)| ["crates/", "testing/"].iter().any(|d| f.path.starts_with(d)))
     {
         for (at, _) in rust.spoken.match_indices("TAN") {
             if let Some(code) = rust.spoken.get(at..at + 7).filter(|c| is_code(c)) {
                 let place = (file.path.clone(), line_of(&rust.spoken, at));
-                said.entry(code.to_owned()).or_insert(place);
+                used.entry(code.to_owned()).or_insert(place);
             }
         }
     }
-    said
+    used
 }
 
 fn is_code(text: &str) -> bool {
     text.strip_prefix("TAN").is_some_and(|n| n.len() == 4 && n.bytes().all(|b| b.is_ascii_digit()))
-}
-
-fn page_path(code: &str) -> String {
-    format!("errors/{code}.md")
-}
-
-fn pages(tree: &Tree) -> Vec<(&TrackedFile, &str)> {
-    let code_of =
-        |f: &'_ TrackedFile| is_code(f.path.strip_prefix("errors/")?.strip_suffix(".md")?).then_some(());
-    tree.files.iter().filter(|f| code_of(f).is_some()).map(|f| (f, &f.path[7..14])).collect()
-}
-
-fn page(file: &TrackedFile, code: &str) -> Vec<TidyFinding> {
-    let mut findings = Vec::new();
-    let first = file.text.lines().next().unwrap_or_default();
-    if !first.starts_with("# ") || words(first, code).next().is_none() || title_of(file, code).is_empty() {
-        findings.push(TidyFinding::new(
-            &file.path,
-            1,
-            format!("no title: open with `# {code}: what happened, in few words`"),
-        ));
-    }
-    let headings: Vec<&str> = file
-        .text
-        .lines()
-        .filter(|l| l.starts_with("## "))
-        .map(|l| l.trim_start_matches('#').trim())
-        .collect();
-    if headings != HEADINGS {
-        let text = format!(
-            "the headings of an error page are: {}",
-            HEADINGS.map(|h| format!("`## {h}`")).join(", ")
-        );
-        findings.push(TidyFinding::new(&file.path, 1, text));
-    }
-    findings
-}
-
-fn title_of<'a>(file: &'a TrackedFile, code: &str) -> &'a str {
-    let first = file.text.lines().next().unwrap_or_default();
-    first.trim_start_matches("# ").trim_start_matches(code).trim_start_matches([':', ' ', '—', '-']).trim()
 }
 
 #[cfg(test)]
@@ -143,40 +122,38 @@ mod tests {
 
     const CODE: (&str, &str) =
         ("crates/a/src/error.rs", "//! TAN0999 is no code.\n#[error(\"TAN0201: no\")]\n");
-    const PAGE: &str = "# TAN0201: the disk is full\n\n## What happened\n\n## Why\n\n## What to do\n";
+    const STORE: &str = "docs/reference/errors/store.md";
+    const PAGE: &str = "# Store\n\n## TAN0201\n\n**The disk is full.** Details.\n\nFix: Free some space.\n";
 
     #[track_caller]
-    fn page(text: &str, expected: &str) {
-        let index = index(&crate::tree::tree(&[("errors/TAN0201.md", text)]));
-        expect(check, &[CODE, ("errors/TAN0201.md", text), (INDEX, &index)], expected);
+    fn page(path: &str, text: &str, expected: &str) {
+        let index = index(&crate::tree::tree(&[(path, text)]));
+        expect(check, &[CODE, (path, text), (INDEX, &index)], expected);
     }
 
     #[test]
-    fn every_code_has_a_page() {
-        page(PAGE, "");
-        expect(check, &[CODE], "crates/a/src/error.rs:2: TAN0201 has no page: write errors/TAN0201.md");
+    fn every_code_has_one_entry_on_the_page_of_its_area() {
+        page(STORE, PAGE, "");
+        page(STORE, "", "crates/a/src/error.rs:2: TAN0201 has no entry");
+        page(STORE, &PAGE.repeat(2), "TAN0201 has two entries");
+        page("docs/reference/errors/cli.md", PAGE, "TAN0201 belongs on another page");
     }
 
     #[test]
-    fn every_page_has_a_code() {
-        let index = index(&crate::tree::tree(&[("errors/TAN0201.md", PAGE)]));
-        expect(check, &[("errors/TAN0201.md", PAGE), (INDEX, &index)], "TAN0201.md:1: no code says TAN0201");
+    fn every_entry_has_a_code() {
+        page(STORE, &PAGE.replace("0201", "0202"), "store.md:3: TAN0202 is not used");
     }
 
     #[test]
-    fn a_page_answers_three_questions() {
-        page("# TAN0201: x\n## Why\n## What to do\n", "the headings of an error page are");
-        page("# TAN0201\n\n## What happened\n## Why\n## What to do\n", "no title: open with `# TAN0201");
-        page("# TAN0202: x\n\n## What happened\n## Why\n## What to do\n", "no title");
+    fn an_entry_has_a_title_and_a_fix() {
+        page(STORE, &PAGE.replace("**", ""), "needs a bold title");
+        page(STORE, &PAGE.replace("Fix: ", ""), "needs a bold title");
     }
 
     #[test]
     fn the_index_follows_the_pages() {
-        let index = index(&crate::tree::tree(&[("errors/TAN0201.md", PAGE)]));
-        assert!(
-            index.contains("## Store and consensus\n\n- [TAN0201](TAN0201.md): the disk is full\n"),
-            "{index}"
-        );
-        expect(check, &[CODE, ("errors/TAN0201.md", PAGE)], "errors/README.md:1: the index");
+        let index = index(&crate::tree::tree(&[(STORE, PAGE)]));
+        assert!(index.contains("- [TAN0201](store.md#tan0201): The disk is full\n"), "{index}");
+        expect(check, &[CODE, (STORE, PAGE)], "errors/README.md:1: the index");
     }
 }

@@ -1,4 +1,4 @@
-//! Documents name only files that exist.
+//! Documents name only files and headings that exist.
 //!
 //! Documents drift unless something holds them. Links are followed from the
 //! file that makes them; a path in backquotes that begins with one of our
@@ -9,17 +9,15 @@ use crate::source::line_of;
 use crate::tree::{TrackedFile, Tree};
 
 const HISTORY: &str = "CHANGELOG.md";
-const DIRECTORIES: [&str; 12] = [
+const DIRECTORIES: [&str; 10] = [
     "crates/",
     "testing/",
     "tests/e2e/",
     "docs/",
-    "errors/",
     "xtask/",
     "tools/",
     "scenarios/",
     "bench/",
-    "notes/",
     "packaging/",
     ".ci/",
 ];
@@ -33,8 +31,10 @@ pub fn check(tree: &Tree) -> Vec<TidyFinding> {
 fn document(tree: &Tree, file: &TrackedFile) -> Vec<TidyFinding> {
     let mut findings = Vec::new();
     for (at, target) in links(&file.text) {
-        let path = resolve(&file.path, target);
-        if !path.as_deref().is_some_and(|p| tree.exists(p)) {
+        let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
+        let path = if page.is_empty() { Some(file.path.clone()) } else { resolve(&file.path, page) };
+        let has_anchor = |path: &str| tree.get(path).is_some_and(|f| anchors(&f.text).any(|a| a == anchor));
+        if !path.as_deref().is_some_and(|p| if anchor.is_empty() { tree.exists(p) } else { has_anchor(p) }) {
             let text = format!("a link to {target}, which is not there: repair or remove it");
             findings.push(TidyFinding::new(&file.path, line_of(&file.text, at), text));
         }
@@ -48,13 +48,20 @@ fn document(tree: &Tree, file: &TrackedFile) -> Vec<TidyFinding> {
     findings
 }
 
-/// Targets of `[text](target)` inside the checkout, without their anchors.
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(text: &str) -> impl Iterator<Item = String> {
+    text.lines().filter(|line| line.starts_with('#')).map(|line| {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    })
+}
+
+/// Targets of `[text](target)` inside the checkout.
 fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.match_indices("](").filter_map(|(at, _)| {
         let rest = &text[at + 2..];
         let target = &rest[..rest.find([')', '\n', ' '])?];
-        let outside = target.contains("://") || target.starts_with("mailto:") || target.starts_with('#');
-        let target = target.split('#').next().unwrap_or_default();
+        let outside = target.contains("://") || target.starts_with("mailto:");
         (!outside && !target.is_empty()).then_some((at, target))
     })
 }
@@ -79,7 +86,7 @@ fn quoted(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Whether a quote is one path of ours: no blank, no pattern, no placeholder.
 fn is_path(quote: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    DIRECTORIES.iter().any(|f| quote.starts_with(f)) && quote.chars().all(plain) && !quote.contains("nnnn")
+    DIRECTORIES.iter().any(|f| quote.starts_with(f)) && quote.chars().all(plain)
 }
 
 /// `target` as seen from the folder of `from`; `None` when it leaves the checkout.
@@ -105,14 +112,21 @@ mod tests {
     fn doc(text: &str, expected: &str) {
         expect(
             check,
-            &[("docs/a.md", text), ("docs/b.md", ""), ("crates/x/src/lib.rs", ""), ("README.md", "")],
+            &[
+                ("docs/a.md", text),
+                ("docs/b.md", ""),
+                ("crates/x/src/lib.rs", ""),
+                ("README.md", "# The `top`!"),
+            ],
             expected,
         );
     }
 
     #[test]
     fn links_lead_somewhere() {
-        doc("[b](b.md) [r](../README.md#top) [x](../crates/x/) [w](https://a.b/c) [t](#t)", "");
+        doc("[b](b.md) [r](../README.md#the-top) [x](../crates/x/) [w](https://a.b/c) [t](#t)\n## T", "");
+        doc("[r](../README.md#end)", "which is not there");
+        doc("[t](#t)", "which is not there");
         doc("\n[b](c.md)", "docs/a.md:2: a link to c.md, which is not there");
         doc("[b](../../b.md)", "which is not there");
     }
@@ -120,10 +134,7 @@ mod tests {
     #[test]
     fn paths_in_quotes_are_there() {
         doc("`crates/x/src/lib.rs`, `crates/x/`, `docs/b.md`", "");
-        doc(
-            "`errors/TANnnnn.md`, `notes/unreleased/*.md`, `crates/{a,b}`, `bench/<name>`, `cargo run x/y`",
-            "",
-        );
+        doc("`docs/*.md`, `crates/{a,b}`, `bench/<name>`, `cargo run x/y`", "");
         doc("a\n\n`crates/y/src/lib.rs`", "docs/a.md:3: crates/y/src/lib.rs is named here but is not there");
         doc("```text\n`crates/y`\n```\n", "");
     }

@@ -8,7 +8,6 @@ mod codes;
 mod crates;
 mod links;
 mod modules;
-mod notes;
 mod purity;
 mod shape;
 mod words;
@@ -29,7 +28,6 @@ pub fn all(tree: &Tree) -> Vec<TidyFinding> {
         words::check,
         codes::check,
         links::check,
-        notes::check,
         blanks::check,
     ];
     let mut findings: Vec<TidyFinding> = checks.iter().flat_map(|check| check(tree)).collect();
