@@ -3,7 +3,7 @@ cluster n1 n2 n3 witness u witness v durability quorum
 lead n1
 write w1
 reinit n2
-expect history "changing from 'any 1 of n2, n3' to 'any 1 of n3'" within 2s
+expect history "from ANY 1 (n2, n3) to ANY 1 (n3)" within 2s
 kill n3
 write w2 on n1
 expect term 2 leader n1|n2 within 30s

@@ -2,7 +2,8 @@
 cluster n1 n2 n3 durability quorum
 lead n1
 crowd
-expect refused "too many members"
+expect refused TAN0120
+expect refused "members"
 write w1
 kill n1
 expect leader n2|n3 within 10s

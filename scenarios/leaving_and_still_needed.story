@@ -9,5 +9,5 @@ remove n3
 expect accepted
 expect serving within 30s
 expect rule n2 within 60s
-expect history "n3 was taken out" within 60s
+expect history "n3 removed" within 60s
 end

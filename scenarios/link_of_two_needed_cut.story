@@ -6,7 +6,7 @@ cut n1 n2
 wait 5s
 write w1
 expect acked w1 within 3s
-expect history "any 1 of n2, n3', agreed by n3"
+expect history "to ANY 1 (n2, n3), agreed by {n3"
 expect term 1 for 5s
 heal
 expect rule all within 30s

@@ -12,8 +12,8 @@ wait 5s
 expect no leader
 failover
 expect refused TAN0617
-expect refused "n1 (last heard"
-expect refused "n2 (last heard"
+expect refused "n1 (last heartbeat"
+expect refused "n2 (last heartbeat"
 failover n3 losing n1
 expect refused TAN0617
 failover losing n1,n2,n3
@@ -27,10 +27,10 @@ when begin-term any nonsense 7
 failover losing n1,n2
 forfeit w2
 expect accepted
-expect said "n3 leads term 2"
+expect said "n3 becomes primary in term 2"
 expect said "n2: at least"
 expect leader n3 within 5s      # alone: nobody else is left to acknowledge
 expect durable w1
 start n2                        # banned: it comes back as somebody new
-expect history "n2 joined with an empty disk (life 2)" within 40s
+expect history "n2 joined as incarnation 2" within 40s
 expect rule n2 within 40s

@@ -10,14 +10,14 @@ wait 5s
 expect no leader
 failover
 expect refused TAN0617
-expect refused "n1 (never heard by this agent)"
+expect refused "n1 (no heartbeat received"
 failover losing n1
 expect accepted
-expect said "n2 leads term 2"
-expect said "n1: unknown, this agent never heard it"
+expect said "n2 becomes primary in term 2"
+expect said "n1: unknown, no heartbeat received"
 expect leader n2 within 5s
 expect durable w1
 start n1                        # banned: it comes back as somebody new
-expect history "n1 joined with an empty disk (life 2)" within 20s
+expect history "n1 joined as incarnation 2" within 20s
 expect rule n1 within 40s
 write w2

@@ -11,7 +11,7 @@ pause
 kill n1
 wait 5s
 failover losing n1
-expect said "nothing acknowledged is lost"
+expect said "no acknowledged commits are lost"
 expect term 2 leader n2|n3 within 3s
 expect durable w1
 resume

@@ -16,4 +16,4 @@ wait 800ms
 switchover n3      # it has just died and is still in the rule
 wait 15s
 expect term 1 leader n1
-expect history "called off"
+expect history "switchover canceled"

@@ -5,11 +5,11 @@ lead n1
 load 4 40ms
 restart
 expect accepted
-expect history "the server of n2 was restarted" within 20s
-expect history "the server of n3 was restarted" within 20s
+expect history "n2 restarted" within 20s
+expect history "n3 restarted" within 20s
 expect term 2 leader n2|n3 within 20s
 expect restarted within 20s
-expect history "the server of n1 was restarted"
+expect history "n1 restarted"
 expect serving within 5s
 expect rule all within 10s
 # A second one, while one is under way, is refused and changes nothing.

@@ -8,7 +8,7 @@ restart
 expect serving within 2s
 expect serving for 3s
 expect term 1 leader n1 for 60s
-expect history "the restart of n1, n2, n3 was given up: it was the turn of n2 for 90 s, and its agent is not heard" within 60s
+expect history "restart of [n1, n2, n3] failed: timed out after 90 s waiting for n2: its agent is unreachable" within 60s
 expect serving within 1s
 start n2
 expect rule all within 30s

@@ -18,6 +18,6 @@ expect refused "n1 ("
 failover losing n1
 forfeit w2
 expect accepted
-expect said "are lost"
+expect said "dead member are lost"
 expect leader n2|n3 within 10s
 expect durable w1

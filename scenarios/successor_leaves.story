@@ -6,6 +6,6 @@ switchover n2
 remove n2
 expect term 1 for 9s
 write w2
-expect history "called off" within 5s
+expect history "switchover canceled" within 5s
 expect gone n2 within 5s
 expect term 1 leader n1

@@ -6,7 +6,7 @@ switchover n2
 kill n2
 kill n3
 crash n1 agent
-expect history "called off" within 20s
+expect history "switchover canceled" within 20s
 expect term 1
 start n2
 start n3

@@ -10,7 +10,7 @@ kill n1
 wait 1200ms
 switchover n1
 expect refused TAN0118
-expect refused "n1's agent is not heard"
+expect refused "the agent of n1 is unreachable"
 kill n3
 wait 1200ms
 switchover

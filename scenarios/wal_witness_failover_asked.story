@@ -10,6 +10,6 @@ heal
 wait 1s
 failover n2
 expect accepted
-expect said "n2 leads"
+expect said "n2 becomes primary"
 expect leader n2 within 3s
 expect durable w2

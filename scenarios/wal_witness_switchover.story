@@ -11,6 +11,8 @@ expect leader n1 within 3s
 expect durable w2
 wait 500ms
 switchover w
-expect refused "no database"
+expect refused TAN0107
+expect refused "witness"
 failover w
-expect refused "no database"
+expect refused TAN0107
+expect refused "witness"

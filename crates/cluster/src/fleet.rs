@@ -52,25 +52,25 @@ pub struct Fleet {
     pub any_loss: bool,
 }
 
-/// How observers log in, and when they act.
+/// Login and failover settings of the RDS observers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Policy {
-    /// Any role that may log in.
+    /// Role that observers log in as. It needs no privileges.
     pub user: String,
-    /// Any database that it may connect to.
+    /// Database that observers connect to.
     pub database: String,
-    /// On each observer's host, mode 0600; without it IAM tokens are used.
+    /// Password file on each observer's host, mode 0600. If unset, IAM authentication is used.
     pub password_file: Option<String>,
-    /// RDS's root certificates on each observer's host, PEM.
+    /// PEM file with the RDS root certificates on each observer's host.
     pub ca_file: String,
-    /// No replica is promoted unasked that may lack commits of a longer time than this.
+    /// Maximum replica lag (RPO) allowed in an automatic failover, in milliseconds.
     pub loss_bound_ms: u64,
-    /// A primary that answers nothing for so long is missed.
+    /// Milliseconds without a response after which the primary is considered down.
     pub gone_after_ms: u64,
-    /// How long RDS has to begin the failover of a Multi-AZ primary.
+    /// Milliseconds to wait for RDS to start the failover of a Multi-AZ primary.
     pub patience_ms: u64,
-    /// By region: a security group without rules, for a deposed primary.
+    /// For each region, a security group without rules that is used to fence a former primary.
     pub fence_groups: BTreeMap<String, String>,
 }
 
@@ -107,17 +107,17 @@ impl Policy {
     pub fn check(&self) -> Result<(), String> {
         let least_s = self.least_loss_ms().div_ceil(1000) + 1;
         if !(2_000..=600_000).contains(&self.gone_after_ms) {
-            return Err("a primary is missed after 2 to 600 s".into());
+            return Err("--gone-after must be between 2 s and 600 s".into());
         }
         if self.patience_ms > 86_400_000 {
-            return Err("RDS is waited for a day at most".into());
+            return Err("--patience must not exceed 24 hours".into());
         }
         if self.loss_bound_ms < least_s * 1000 {
-            return Err(format!("a loss bound under {least_s} s is used up before a failure is noticed"));
+            return Err(format!("--loss-bound must be at least {least_s} s to allow for failure detection"));
         }
         if [&self.user, &self.database, &self.ca_file].iter().any(|word| word.is_empty()) {
             return Err(
-                "--ca-file (RDS's root certificates), --user and --database must name something".into()
+                "--ca-file (the RDS root certificates), --user and --database must not be empty".into()
             );
         }
         Ok(())

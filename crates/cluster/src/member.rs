@@ -10,38 +10,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::NodeId;
 
-/// A node as registered: what it is and where.
+/// The kind, addresses and tags with which a member is registered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Registration {
-    /// What it is.
+    /// Kind of member.
     pub kind: Kind,
-    /// Where it is.
+    /// Addresses that the member listens on.
     pub addresses: Addresses,
-    /// What it may do.
+    /// Failover and replication options of the member.
     pub tags: Tags,
 }
 
-/// Where a node listens. `host:port` each, empty while unknown.
+/// Addresses of a member, each as `host:port`, or empty if not yet known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Addresses {
-    /// Other agents.
+    /// Address for connections from other agents.
     pub peers: String,
-    /// The HTTP API.
+    /// Address of the HTTP API.
     pub api: String,
-    /// PostgreSQL; empty on a witness.
+    /// Address of PostgreSQL; empty on a witness.
     pub postgres: String,
 }
 
-/// What a member is.
+/// Kind of member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// A voter with PostgreSQL.
+    /// A member that runs PostgreSQL.
     #[default]
     Data,
-    /// A voter without.
+    /// A voting member without PostgreSQL.
     Witness,
-    /// A voter without, which keeps WAL and acknowledges it as a standby does (protocol (g)).
+    /// A witness that also stores WAL and acknowledges commits like a synchronous standby.
     WalWitness,
 }
 
@@ -56,29 +56,29 @@ impl Kind {
     }
 }
 
-/// What a member may do. An operator may change it at any time.
+/// Failover and replication options of a member. They can be changed at any time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Tags {
-    /// Must not lead unless an operator names it.
+    /// Promote this member only if an operator names it.
     pub no_failover: bool,
-    /// Among equals the highest leads.
+    /// Among otherwise equal candidates, the one with the highest priority is promoted.
     pub priority: i32,
-    /// Where it stands.
+    /// Availability zone or other location of the member.
     pub zone: String,
-    /// No commit waits for it.
+    /// Never use this member as a synchronous standby.
     pub no_sync: bool,
-    /// A member of a second site: it has no vote in the store, no commit waits for it, and it
-    /// leads only if an operator names it.
+    /// Marks a member of a secondary site. It does not vote in the state store, is not a synchronous
+    /// standby, and is promoted only if an operator names it.
     pub no_vote: bool,
-    /// It replays commits so many seconds after they were made; 0: at once. Such a one neither
-    /// leads by itself nor acknowledges.
+    /// Replay delay in seconds; 0 disables it. A delayed standby is neither promoted automatically
+    /// nor used as a synchronous standby.
     pub delay_s: u32,
-    /// It streams from this member's server while that is well, not from the leader's.
-    /// No commit waits for it, unless nobody else is left to acknowledge.
+    /// Member to stream from instead of the primary, while that member is healthy (cascading
+    /// replication). A cascading standby becomes synchronous only if no other standby is left.
     pub upstream: Option<NodeId>,
-    /// While the sites change places: who is to be the first site in the end. One of them carries
-    /// this from the first step to the last, so that whoever finds it can go on.
+    /// During `tanist site move`, the members of the new primary site. One of them keeps this tag
+    /// until the move completes, so that an interrupted move can be resumed.
     pub moving_to: Vec<NodeId>,
 }
 
@@ -118,7 +118,7 @@ impl fmt::Display for Tags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = self.named();
         if all.is_empty() {
-            return f.write_str("with nothing");
+            return f.write_str("(none)");
         }
         let each: Vec<String> = all.iter().map(|(name, value)| format!("{name}={value}")).collect();
         f.write_str(&each.join(" "))

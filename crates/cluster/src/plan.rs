@@ -57,12 +57,12 @@ pub enum Task {
 impl fmt::Display for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Restart { nodes, .. } if nodes.is_empty() => f.write_str("restart every server"),
+            Self::Restart { nodes, .. } if nodes.is_empty() => f.write_str("restart all members"),
             Self::Restart { nodes, .. } => {
                 let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
                 write!(f, "restart {}", names.join(", "))
             }
-            Self::Reload => f.write_str("reload every server"),
+            Self::Reload => f.write_str("reload all members"),
             Self::Pause => f.write_str("pause automatic failover"),
             Self::Resume => f.write_str("resume automatic failover"),
             Self::Maintain { node, on: true } => write!(f, "begin maintenance of {node}"),

@@ -123,13 +123,15 @@ impl<'a> Observers<'a> {
     /// # Errors
     /// Why not, in words that follow its name.
     pub fn promotable(&self, name: &NodeId, within_ms: u64) -> Result<SqlStatus, String> {
-        let (answer, _) = self.answer(name).ok_or("does not answer")?;
-        let (said, _) =
-            self.aws_status(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
+        let (answer, _) = self.answer(name).ok_or("is unreachable")?;
+        let (said, _) = self
+            .aws_status(name)
+            .filter(|(_, age)| *age < within_ms)
+            .ok_or("has no recent status from RDS")?;
         match self.exclusion(name) {
             Some(why) => Err(why.into()),
             None if is_ready(&said.status) || answer.wrote => Ok(answer),
-            None => Err(alloc::format!("is '{}'", said.status)),
+            None => Err(alloc::format!("has status '{}'", said.status)),
         }
     }
 }

@@ -19,13 +19,13 @@ pub(crate) type Result<T> = core::result::Result<T, CommandRefusal>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CommandRefusal {
     /// Claim of what exists.
-    #[error("cluster '{0}' exists already")]
+    #[error("cluster '{0}' already exists")]
     ClusterExists(String),
     /// Anything before the claim.
-    #[error("there is no cluster yet")]
+    #[error("the cluster has not been initialized")]
     NoCluster,
     /// Somebody was faster.
-    #[error("it was asked for term {asked}, and the cluster is in term {current}")]
+    #[error("the request is for term {asked}, but the current term is {current}")]
     WrongTerm {
         /// By the command.
         asked: Term,
@@ -33,7 +33,7 @@ pub enum CommandRefusal {
         current: Term,
     },
     /// The term is not that far, or farther.
-    #[error("that can't be done while term {term} is {phase:?}")]
+    #[error("the operation is not allowed while term {term} is in phase {phase:?}")]
     WrongPhase {
         /// Which term.
         term: Term,
@@ -41,13 +41,13 @@ pub enum CommandRefusal {
         phase: Phase,
     },
     /// C-13.
-    #[error("no term may begin: {0}")]
+    #[error("cannot start a new term: {0}")]
     NoTrigger(RefusalText),
     /// C-3.
-    #[error("the election can't be shown to keep every acknowledged commit: {0}")]
+    #[error("the election could lose acknowledged commits: {0}")]
     NotRecruited(MissingEvidence),
     /// The candidate can't lead.
-    #[error("{node} can't lead: {why}")]
+    #[error("{node} cannot be promoted: {why}")]
     CandidateUnfit {
         /// Who.
         node: NodeId,
@@ -55,7 +55,7 @@ pub enum CommandRefusal {
         why: RefusalText,
     },
     /// The timeline is not the next one.
-    #[error("timeline {asked} was asked for and {next} is next")]
+    #[error("timeline {asked} was requested, but the next timeline is {next}")]
     WrongTimeline {
         /// By the command.
         asked: u32,
@@ -63,7 +63,7 @@ pub enum CommandRefusal {
         next: u32,
     },
     /// A rule nobody could keep.
-    #[error("the commit rule '{rule}' can't be taken: {why}")]
+    #[error("invalid synchronous standby set '{rule}': {why}")]
     BadRule {
         /// Which.
         rule: SyncRule,
@@ -71,30 +71,28 @@ pub enum CommandRefusal {
         why: RefusalText,
     },
     /// No such rule is active.
-    #[error("the commit rule number {0} is not (or no longer) in force")]
+    #[error("synchronous standby set number {0} is not active")]
     WrongRule(u64),
     /// Only the leader may.
-    #[error("only the leader of term {0} may ask for that")]
+    #[error("only the primary of term {0} can make this request")]
     NotLeader(Term),
     /// No such node.
-    #[error("there is no node '{0}' in this cluster")]
+    #[error("member '{0}' does not exist")]
     NoSuchNode(NodeId),
     /// An older life.
-    #[error("{0} is not the current incarnation of that node")]
+    #[error("{0} is not the current incarnation of the member")]
     StaleIncarnation(MemberId),
     /// It exists.
-    #[error("node '{0}' is a member already")]
+    #[error("member '{0}' already exists")]
     MemberExists(NodeId),
     /// C-10.
-    #[error(
-        "{0} may hold the only other copy of an acknowledged commit: it must leave the commit rule first"
-    )]
+    #[error("{0} is still a synchronous standby and may have the only other copy of an acknowledged commit")]
     StillInRule(MemberId),
     /// The leader can't be taken out.
-    #[error("{0} leads: switch over to another node first")]
+    #[error("{0} is the primary; run 'tanist switchover' first")]
     LeaderStays(NodeId),
     /// A change of standing that is none.
-    #[error("{member} can't become {to}")]
+    #[error("invalid member state transition: {member} cannot change to '{to}'")]
     BadMemberState {
         /// Whose.
         member: MemberId,
@@ -102,27 +100,25 @@ pub enum CommandRefusal {
         to: RefusalText,
     },
     /// A switchover that has nowhere to go.
-    #[error("no standby can take over now: {0}")]
+    #[error("no standby can be promoted: {0}")]
     NoCandidate(RefusalText),
     /// Nothing to cancel.
-    #[error("no switchover is planned")]
+    #[error("no switchover is scheduled")]
     NoSwitchover,
     /// Settings.
-    #[error("these settings can't be accepted: {0}")]
+    #[error("invalid settings: {0}")]
     BadSettings(String),
     /// A scheduled or running one is there.
-    #[error("a switchover is planned already; cancel it first")]
+    #[error("a switchover is already scheduled or in progress; cancel it first")]
     SwitchoverPlanned,
     /// It is for servers of our own.
-    #[error(
-        "the servers of this cluster are Amazon's: 'tanist failover' and 'tanist rds' are the verbs for them"
-    )]
+    #[error("the operation is not supported on an Amazon RDS cluster; use 'tanist failover' or 'tanist rds'")]
     OverRds,
     /// It would change nothing.
     #[error("nothing to do: {0}")]
     NothingToDo(RefusalText),
     /// Too few would be left to acknowledge.
-    #[error("without {node} only {left} standbys could acknowledge commits, and {acks} must")]
+    #[error("too few synchronous standbys without {node}: {left} available, {acks} required")]
     RuleBroken {
         /// Who would be missing.
         node: NodeId,
@@ -132,7 +128,7 @@ pub enum CommandRefusal {
         acks: u32,
     },
     /// Tags that can't be.
-    #[error("{node} can't be tagged so: {why}")]
+    #[error("invalid tags for {node}: {why}")]
     BadTags {
         /// Whose.
         node: NodeId,
@@ -140,7 +136,7 @@ pub enum CommandRefusal {
         why: RefusalText,
     },
     /// A one-time token that is not good (any more).
-    #[error("the token for {node} is not good: {why}")]
+    #[error("invalid join token for {node}: {why}")]
     BadTicket {
         /// Whose.
         node: NodeId,
@@ -148,13 +144,13 @@ pub enum CommandRefusal {
         why: RefusalText,
     },
     /// Nothing of that number is planned.
-    #[error("there is no plan number {0}")]
+    #[error("scheduled operation {0} does not exist")]
     NoSuchPlan(u64),
     /// Somebody was faster.
-    #[error("the settings have changed since these were read")]
+    #[error("the settings were changed by another request after they were read")]
     StaleSettings,
     /// Two stores were founded anew, apart from each other.
-    #[error("another store was founded anew beside this one ({rival}, this is {own})")]
+    #[error("conflicting state stores were created by force-new-store: {own} (this one) and {rival}")]
     Contested {
         /// This one.
         own: StoreId,
@@ -162,10 +158,10 @@ pub enum CommandRefusal {
         rival: StoreId,
     },
     /// It takes a leader, or would make one.
-    #[error("this cluster follows '{0}' and has no leader of its own until 'tanist site promote'")]
+    #[error("this is a standby cluster of '{0}' and has no primary until 'tanist site promote' is run")]
     Follows(String),
     /// What is to be followed is no copy of ours.
-    #[error("that cluster has another database: its system identifier is {theirs}, and ours is {ours}")]
+    #[error("system identifier mismatch: the source cluster has {theirs}, this cluster has {ours}")]
     OtherDatabase {
         /// Our system identifier.
         ours: u64,
@@ -174,7 +170,8 @@ pub enum CommandRefusal {
     },
     /// Not every member's build understands it yet.
     #[error(
-        "this needs level {level}, and the cluster is on level {agreed} until every member runs a newer Tanist"
+        "the operation requires level {level}, but the cluster is at level {agreed}; upgrade Tanist \
+         on every member"
     )]
     TooNew {
         /// What it needs.

@@ -18,20 +18,20 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::lineage::Lineage;
 use crate::types::{Lsn, Term, Timeline};
 
-/// The cluster that is followed, and how it is reached.
+/// Connection details of the source cluster that a standby cluster follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Source {
-    /// Its name.
+    /// Name of the source cluster.
     pub cluster: String,
-    /// System identifier of its database.
+    /// PostgreSQL system identifier of the source cluster.
     pub sysid: u64,
-    /// The write ports of its proxies, `host:port`.
+    /// Write endpoints of its proxies, as `host:port`.
     pub proxies: Vec<String>,
-    /// Its servers, which are asked while no proxy leads anywhere.
+    /// Addresses of its PostgreSQL servers, used when no proxy reaches a primary.
     pub servers: Vec<String>,
-    /// The authorities of their certificates, PEM; empty on loopback, where there is no TLS.
+    /// CA certificates of the source cluster, in PEM format; empty on loopback, where TLS is not used.
     pub authority: String,
-    /// As whom we log in.
+    /// Role that the standby cluster logs in as.
     pub role: String,
     /// SHA-256 of that role's random password.
     pub password_sha256: String,
@@ -208,18 +208,23 @@ impl fmt::Display for Promoted {
             SourceEnd::Unknown => {
                 write!(
                     f,
-                    "the loss is unknown beyond {shared}: '{source}' could not be asked what it wrote after that"
+                    "data loss after {shared} is unknown: the final WAL position of '{source}' could not be \
+                     determined"
                 )
             }
             SourceEnd::Final(end) if end <= *shared => {
-                write!(f, "nothing is lost: writes ended at {end}, and all up to there is here")
+                write!(
+                    f,
+                    "no data is lost: writes ended at {end} and this cluster has all WAL up to that position"
+                )
             }
             SourceEnd::Final(end) => {
                 write!(f, "{} bytes of WAL are lost, from {shared} to {end}", end.bytes_past(*shared))
             }
             SourceEnd::Moving(end) => write!(
                 f,
-                "all that '{source}' writes beyond {shared} is lost: {} bytes of WAL when it was asked, and it may go on",
+                "everything that '{source}' writes after {shared} is lost: {} bytes of WAL so far, and it \
+                 may still accept writes",
                 end.bytes_past(*shared)
             ),
         }
@@ -231,15 +236,15 @@ impl fmt::Display for Promoted {
 #[serde(rename_all = "kebab-case")]
 pub enum StandbyEvent {
     /// It is to follow the cluster of this name.
-    #[display("this cluster is to follow '{_0}'")]
+    #[display("this cluster was configured as a standby cluster of '{_0}'")]
     Follows(String),
     /// Its leader has stopped there.
     #[display("this cluster was demoted: its writes ended at {_0}")]
     Demoted(Lsn),
     /// An operator asked for its promotion.
-    #[display("an operator wants this cluster promoted")]
+    #[display("an operator requested promotion of this cluster")]
     Asked,
     /// Somebody was elected.
-    #[display("this cluster follows '{}' no longer; {_0}", _0.source)]
+    #[display("this cluster no longer follows '{}'; {_0}", _0.source)]
     Promoted(Promoted),
 }

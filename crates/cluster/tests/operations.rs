@@ -4,7 +4,7 @@ mod common;
 
 use cluster::command::{Change, Invitation, Tags};
 use cluster::plan::Task;
-use cluster::{ClusterState, Durability, Reason, Settings};
+use cluster::{ClusterState, CommandRefusal, Durability, Reason, Settings};
 use common::{ask, cluster, code, member, must, node, three};
 
 fn maintain(name: &str, on: bool) -> Change {
@@ -87,8 +87,9 @@ fn settings_go_back_and_two_who_edit_at_once_do_not_overwrite_each_other() {
     let s = must(&s, "n1", set(with("8MB"), read));
     assert_eq!(code(ask(&s, "n2", set(with("9MB"), read))), "TAN0129");
     assert_eq!(s.old_settings.back().map(|o| &o.settings), Some(&first));
-    let told = s.history.back().map(|e| e.reason.to_string());
-    assert_eq!(told.as_deref(), Some("settings changed: work_mem: unset to '8MB'"));
+    let told = s.history.back().map(|e| e.reason.clone());
+    let Some(Reason::SettingsChanged { what }) = told else { panic!("{told:?}") };
+    assert!(matches!(&what[..], [one] if one.contains("work_mem") && one.contains("8MB")), "{what:?}");
     let mut s = s;
     for i in 0..40 {
         let since = s.settings_since;
@@ -106,7 +107,7 @@ fn proxy_settings_need_their_level_and_the_history_shows_no_sql() {
     assert_eq!(code(ask(&s, "n1", set.clone())), "TAN0130");
     let s = must(&must(&s, "n1", Change::Raise { level: 3 }), "n1", set);
     let told = s.history.back().map(|e| e.reason.to_string()).unwrap_or_default();
-    assert!(told.contains("proxy.pool.size: unset to 40"), "{told}");
+    assert!(told.contains("proxy.pool.size") && told.contains("40"), "{told}");
     assert!(told.contains("connect_query") && !told.contains("hush"), "{told}");
 }
 
@@ -136,9 +137,10 @@ fn plans_are_numbered_and_struck_off_once() {
     assert_eq!(code(ask(&s, "n1", plan(Task::Maintain { node: node("n9"), on: true }))), "TAN0112");
     let strike = |id| Change::Unplan { id, outcome: None };
     let s = must(&s, "n1", strike(1));
-    assert_eq!(
-        s.history.back().map(|e| e.reason.to_string()).unwrap(),
-        "called off: pause automatic failover"
+    let last = &s.history.back().unwrap().reason;
+    assert!(
+        matches!(last, Reason::Unplanned { plan, outcome: None } if plan.task == Task::Pause),
+        "{last:?}"
     );
     assert_eq!(code(ask(&s, "n1", strike(1))), "TAN0128");
     assert_eq!(s.plans.iter().map(|p| p.id).collect::<Vec<_>>(), [2]);
@@ -153,10 +155,13 @@ fn what_is_due_is_done_once_and_what_is_refused_then_is_struck_off_too() {
     let s = must(&s, "n1", Change::Plan { at_ms: 9, task: Task::Pause });
     let s = due(&s, 1).unwrap();
     assert!(s.ctl.paused && s.plans.len() == 1);
-    assert_eq!(code(due(&s, 1)), "TAN0128", "whoever is second does nothing");
+    assert_eq!(code(due(&s, 1)), "TAN0128", "a second attempt does nothing");
     let s = due(&s, 2).unwrap();
-    let told = s.history.back().map(|e| e.reason.to_string()).unwrap();
-    assert_eq!(told, "due: pause automatic failover: nothing to do: it is paused already");
+    let refusal = ask(&s, "n1", Change::Pause).unwrap_err();
+    assert_eq!(refusal.code(), "TAN0122");
+    let last = &s.history.back().unwrap().reason;
+    let Reason::Unplanned { plan, outcome } = last else { panic!("{last:?}") };
+    assert_eq!((&plan.task, outcome), (&Task::Pause, &Some(refusal.to_string())));
     let s = must(&s, "n1", Change::Plan { at_ms: 9, task: Task::Resume });
     assert!(must(&s, "n1", Change::Resume).plans.is_empty(), "what was to end it has nothing left to end");
 }
@@ -211,7 +216,8 @@ fn tags_leave_somebody_to_lead_and_no_delay_that_postgresql_can_not_count() {
     let tag = |s: &ClusterState, name: &str, tags| ask(s, "n1", Change::SetTags { node: node(name), tags });
     let never = || Tags { no_failover: true, ..Tags::default() };
     let s = tag(&tag(&three(), "n2", never()).unwrap(), "n3", never()).unwrap();
-    assert!(tag(&s, "n1", never()).unwrap_err().to_string().contains("nobody would be left"));
+    assert!(matches!(tag(&s, "n1", never()), Err(CommandRefusal::BadTags { .. })));
+    assert!(tag(&three(), "n1", never()).is_ok(), "other members can still be promoted");
     let days = |days: u32| Tags { delay_s: days * 86_400, ..Tags::default() };
     assert!(tag(&three(), "n3", days(24)).is_ok() && tag(&three(), "n3", days(25)).is_err());
 }

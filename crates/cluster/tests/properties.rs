@@ -1,6 +1,6 @@
 //! Properties of `ClusterState::apply` under any commands in any order: it never
 //! panics, a refusal changes nothing, numbers never repeat or go back, one
-//! leader a term, and somebody's rule is always in force.
+//! leader a term, and a rule is always in force.
 
 mod common;
 
@@ -197,7 +197,7 @@ impl CommandGenerator<'_> {
 
 /// What must hold in every state that was agreed.
 fn check_invariants(s: &ClusterState) {
-    assert!(!s.rules.is_empty(), "somebody's rule is always in force");
+    assert!(!s.rules.is_empty(), "a rule is always in force");
     let subs: BTreeSet<u64> = s.rules.iter().map(|r| r.sub).collect();
     assert_eq!(subs.len(), s.rules.len(), "no rule number twice");
     assert!(s.rules.iter().all(|r| r.sub <= s.sub_next && !r.rule.names(&r.leader)));

@@ -66,8 +66,8 @@ fn a_planned_change_names_who_handed_over() {
 fn a_resignation_says_no_more_than_is_known() {
     let s = three();
     let s = must(&s, "n1", begin(&s, resigned("n1", 1)));
-    let said = s.history.back().expect("it is noted").reason.to_string();
-    assert_eq!(said, "n1 is to lead no longer: the server of n1 has ended and its agent resigned");
+    let reason = &s.history.back().expect("it is noted").reason;
+    assert_eq!(*reason, Reason::TermBegan { trigger: resigned("n1", 1), old_leader: Some(node("n1")) });
 }
 
 /// The same standing stands for a rewind and for a new copy.
@@ -75,6 +75,6 @@ fn a_resignation_says_no_more_than_is_known() {
 fn a_member_that_may_be_rewound_is_not_said_to_be_cloned() {
     let s = cluster(&["n1", "n2"], Durability::Async);
     let s = must(&s, "n2", set_state("n2", MemberState::Clone, 1));
-    let said = s.history.back().expect("it is noted").reason.to_string();
-    assert_eq!(said, "n2 is now being rebuilt");
+    let reason = &s.history.back().expect("it is noted").reason;
+    assert_eq!(*reason, Reason::MemberNow { member: member("n2"), state: "being rebuilt".into() });
 }

@@ -75,7 +75,8 @@ fn outsider(view: &View<'_>) -> Option<Decision> {
 fn contested(view: &View<'_>) -> Option<Decision> {
     let rival = view.state.contested?;
     let why = WaitReason::Operator(alloc::format!(
-        "another store was founded anew beside this one ({rival}); 'tanist force-new-store' on the side that is to stay"
+        "a conflicting state store exists ({rival}); run 'tanist force-new-store' on the side that you want \
+         to keep"
     ));
     if matches!(view.server_state(), ServerState::Down | ServerState::Empty) {
         return Some(Decision::wait(why));
@@ -188,7 +189,7 @@ fn promote(view: &View<'_>) -> Decision {
     let Some(rule) = view.state.newest_rule() else { return Decision::wait(WaitReason::Cluster) };
     match server.state {
         ServerState::Empty if view.term() == Term(1) => Decision::act(view, Action::Initdb),
-        ServerState::Empty => Decision::wait(WaitReason::Operator("its data directory is empty".into())),
+        ServerState::Empty => Decision::wait(WaitReason::Operator("the data directory is empty".into())),
         ServerState::Down if server.unfit => {
             Decision::wait(WaitReason::Operator(server.trouble.clone().unwrap_or_default()))
         }

@@ -96,7 +96,7 @@ fn must_be_gone(observers: &Observers<'_>) -> Result<(), String> {
         return Err("for 'tanist resume' or 'tanist failover': automatic failover is paused".into());
     }
     if observers.member_count() < OBSERVERS_MIN {
-        return Err(format!("for 'tanist failover': fewer than {OBSERVERS_MIN} observers decide nothing"));
+        return Err(format!("for 'tanist failover': automatic failover requires {OBSERVERS_MIN} observers"));
     }
     if observers.fleet.is_deposed() {
         return Ok(());
@@ -105,15 +105,15 @@ fn must_be_gone(observers: &Observers<'_>) -> Result<(), String> {
     let fed =
         observers.fleet.replicas().find(|(name, _)| observers.has_moved(name, policy.gone_after_ms * 2 / 3));
     let sign = if observers.writes(primary) {
-        "some observer still writes there".into()
+        "an observer can still write to it".into()
     } else if let Some((replica, _)) = fed {
-        format!("{replica} still gets WAL from it")
+        format!("{replica} still receives WAL from it")
     } else if observers.aws_statuses(primary).any(|(said, age)| said.has_clients && age < REACH_MS) {
-        "CloudWatch still counts clients there".into()
+        "CloudWatch still reports client connections to it".into()
     } else {
         return Ok(());
     };
-    Err(format!("for the way to {primary} to be mended, or for 'tanist failover': {sign}"))
+    Err(format!("for {primary} to become reachable, or for 'tanist failover': {sign}"))
 }
 
 fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
@@ -128,7 +128,7 @@ fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
         must_be_gone(observers)?;
         if !fleet.is_deposed() {
             missed(observers).ok_or_else(|| {
-                format!("for {} to take writes, or for most observers to miss it", fleet.primary)
+                format!("for {} to accept writes, or for a majority to report it down", fleet.primary)
             })?;
             leave_to_rds(observers, ages)?;
         }
@@ -136,7 +136,7 @@ fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
         if let Some((name, _)) = fleet.replicas().find(|(name, _)| is_promoted(name)) {
             let old = &fleet.primary;
             return Err(format!(
-                "for 'tanist failover --to {name} --accept-loss {old}': it has been promoted already"
+                "for 'tanist failover --to {name} --accept-loss {old}': {name} is already promoted"
             ));
         }
     }
@@ -147,18 +147,18 @@ fn elect(observers: &Observers<'_>, ages: Ages) -> Result<FleetChange, String> {
     };
     let may = |name: &NodeId| ctl.preferred.as_ref().is_none_or(|to| to == name) && !rests(name);
     let way_back = if fleet.is_deposed() {
-        format!("; 'tanist failover --to {}' goes back to the old primary", fleet.primary)
+        format!("; 'tanist failover --to {}' reinstates the old primary", fleet.primary)
     } else {
         String::new()
     };
     let (candidate, loss_ms) = best(observers, may, bound, ages)
-        .map_err(|why| format!("for a replica that can be promoted: {why}{way_back}"))?;
+        .map_err(|why| format!("for a read replica that can be promoted: {why}{way_back}"))?;
     let lsn = |name: &NodeId| observers.answer(name).map(|(answer, _)| answer.lsn);
     let is_awaited =
         |name: &NodeId| observers.aws_status(name).is_none_or(|(_, age)| age >= gone_ms(observers, ages));
     match fleet.replicas().find(|(name, _)| may(name) && lsn(name) > lsn(&candidate) && is_awaited(name)) {
         Some((name, _)) if ages.closed < API_TIMEOUT_MS => {
-            Err(format!("for RDS to say how {name} is, which has most"))
+            Err(format!("for RDS to report the status of {name}, which has the most WAL"))
         }
         Some(_) | None => Ok(FleetChange::Elect { candidate, loss_ms }),
     }
@@ -188,17 +188,18 @@ fn leave_to_rds(observers: &Observers<'_>, ages: Ages) -> Result<(), String> {
     let (limit, what) = match condition(status) {
         Meant => {
             return Err(format!(
-                "for {name} to be back by that name, or for 'tanist failover': RDS calls it '{status}'"
+                "for {name} to become available under that name, or for 'tanist failover': its RDS status \
+                 is '{status}'"
             ));
         }
         Broken => return Ok(()),
         _ if reported(|s| s.failing_over) => {
             let work = if multi_az { "Multi-AZ failover" } else { "recovery" };
-            (policy.work_limit_ms(), format!("to end its {work} of {name}"))
+            (policy.work_limit_ms(), format!("to finish its {work} of {name}"))
         }
-        Busy => (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'")),
+        Busy => (policy.work_limit_ms(), format!("to make {name} available (status '{status}')")),
         Up if recovers || reported(|s| s.restarting) => {
-            (policy.patience_ms, format!("to bring {name} back, which is starting"))
+            (policy.patience_ms, format!("to finish starting {name}"))
         }
         Up if multi_az => (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby")),
         // A snapshot suspends the I/O of a Single-AZ instance, for seconds to minutes.
@@ -209,7 +210,7 @@ fn leave_to_rds(observers: &Observers<'_>, ages: Ages) -> Result<(), String> {
         Up if said.is_some_and(|(_, age)| age < gone_ms(observers, ages)) => {
             (API_TIMEOUT_MS, format!("to list the events of {name}"))
         }
-        Up => (API_TIMEOUT_MS, format!("to say how {name} is")),
+        Up => (API_TIMEOUT_MS, format!("to report the status of {name}")),
     };
     if ages.closed < limit { Err(format!("up to {} s for RDS {what}", limit / 1000)) } else { Ok(()) }
 }
@@ -237,7 +238,7 @@ fn best(
             Err(why) => unfit.push(format!("{name} {why}")),
         }
     }
-    let none = || if unfit.is_empty() { "there is no such replica now".into() } else { unfit.join("; ") };
+    let none = || if unfit.is_empty() { "none is currently eligible".into() } else { unfit.join("; ") };
     fit.into_iter().max().map(|(_, _, loss_ms, name)| (name.clone(), loss_ms.0)).ok_or_else(none)
 }
 
@@ -254,12 +255,12 @@ fn check_loss_bound(
         .promotable(name, if is_open { REACH_MS } else { gone_ms(observers, ages).min(REACH_MS) })?;
     let loss_ms =
         observers.complete_ms(name).map(|ms| ms.saturating_add(PROXY_LEASE_MS).saturating_sub(ages.closed));
-    let lift = || format!("('tanist failover --accept-loss {}' takes it)", observers.fleet.primary);
+    let lift = || format!("(override with 'tanist failover --accept-loss {}')", observers.fleet.primary);
     match (loss_ms, bound_ms) {
-        (None, Some(_)) => Err(format!("can't tell what it lacks {}", lift())),
+        (None, Some(_)) => Err(format!("has unknown replication lag {}", lift())),
         (Some(1..), Some(0)) => Err("is catching up".into()),
         (Some(ms), Some(bound)) if ms > bound => Err(format!(
-            "may lack {} s, beyond the loss bound of {} s {}",
+            "may be missing {} s of commits, which exceeds the loss bound of {} s {}",
             ms.div_ceil(1000),
             bound / 1000,
             lift()
@@ -279,7 +280,7 @@ fn promote(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetCh
     let limit = fleet.policy.work_limit_ms();
     if ages.phase > limit || matches!(condition(status), Broken | Meant) {
         let seconds = ages.phase / 1000;
-        let why = format!("{name} is '{status}' and takes no writes after {seconds} s");
+        let why = format!("{name} has status '{status}' and does not accept writes after {seconds} s");
         return Ok(FleetChange::Abandon(why));
     }
     if let Some(why) = observers.exclusion(name).filter(|_| fleet.tries == 0) {
@@ -294,14 +295,14 @@ fn promote(observers: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<FleetCh
     let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && is_ready(status);
     let is_unwanted = !observers.state.ctl.asked || fleet.tries > 0;
     if is_due && is_unwanted && !fleet.is_deposed() && observers.writes(&fleet.primary) {
-        return Ok(FleetChange::Abandon(format!("RDS has not begun, and {} takes writes", fleet.primary)));
+        return Ok(FleetChange::Abandon(format!("RDS has not started it and {} is writable", fleet.primary)));
     }
     let has_other = fleet.replicas().any(|(other, _)| observers.promotable(other, REACH_MS).is_ok());
     if is_due && has_other && !fleet.is_deposed() && described.is_none_or(|(_, age)| age >= REACH_MS) {
-        return Ok(FleetChange::Abandon(format!("RDS does not answer for {name}")));
+        return Ok(FleetChange::Abandon(format!("RDS reports no status for {name}")));
     }
     if is_due && reconcile::reaches(observers, me, name) {
         return Ok(FleetChange::Try);
     }
-    Err(format!("up to {} s for RDS to promote {name}, which it calls '{status}'", limit / 1000))
+    Err(format!("up to {} s for RDS to promote {name} (status '{status}')", limit / 1000))
 }

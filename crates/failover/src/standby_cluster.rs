@@ -46,7 +46,7 @@ pub(crate) fn follow(view: &View<'_>) -> Option<Decision> {
 fn quarantine(view: &View<'_>) -> Option<Change> {
     let attached = view.me.vows.attached;
     let by_hand = view.server_state() == ServerState::Primary && attached == view.term();
-    let state = MemberState::Quarantined { why: "its server was promoted by hand".into() };
+    let state = MemberState::Quarantined { why: "PostgreSQL was promoted manually".into() };
     Some(Change::SetMemberState { member: view.my_id().filter(|_| by_hand)?, state, attached })
 }
 

@@ -57,19 +57,19 @@ impl Decision {
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum WaitReason {
     /// The own server has not been probed yet.
-    #[display("for the first look at the own server")]
+    #[display("for the first health check of the local server")]
     FirstProbe,
     /// Nobody has claimed the cluster yet.
-    #[display("for somebody to make the cluster")]
+    #[display("for the cluster to be initialized")]
     Cluster,
     /// This node is no member (any more).
-    #[display("for this node to be a member")]
+    #[display("for this host to become a member")]
     Membership,
     /// An operator must decide about this member.
     #[display("for an operator: {_0}")]
     Operator(String),
     /// C-3 does not hold yet.
-    #[display("for more reports: {_0}")]
+    #[display("for more members to report their WAL positions: {_0}")]
     Positions(MissingEvidence),
     /// C-3 holds only by WAL that may be an older copy.
     #[display("{}", unverified_wal(restored, unverified, &list(awaited)))]
@@ -82,13 +82,13 @@ pub enum WaitReason {
         awaited: BTreeSet<NodeId>,
     },
     /// Nobody who reported can lead.
-    #[display("for a node that may lead")]
+    #[display("for a member that is eligible for promotion")]
     Candidate,
     /// The elected leader is opening its server.
-    #[display("for {_0} to open its server")]
+    #[display("for {_0} to finish its promotion")]
     Opening(NodeId),
     /// A deed failed and will be tried again.
-    #[display("to try '{what}' again: {why}")]
+    #[display("to retry '{what}': {why}")]
     Retry {
         /// What kind.
         what: &'static str,
@@ -96,31 +96,31 @@ pub enum WaitReason {
         why: String,
     },
     /// Must leave the commit rule before its directory is rebuilt (C-10) or its server restarted.
-    #[display("to be let out of the commit rule first")]
+    #[display("to be removed from the synchronous standbys")]
     LeavingRule,
     /// Too few would acknowledge commits while the own server restarts.
-    #[display("for others to acknowledge commits while its server restarts")]
+    #[display("for enough other synchronous standbys before restarting PostgreSQL")]
     Acknowledgers,
     /// We have put a newer rule in force than the newest that we know is agreed.
-    #[display("for the store, which has agreed to more than this node knows")]
+    #[display("for the latest cluster state from the store")]
     News,
     /// The leader has not said what its history is.
-    #[display("for the leader of term {_0} to tell its history")]
+    #[display("for the primary of term {_0} to report its timeline history")]
     LeaderLineage(Term),
     /// The leader must checkpoint before it can be rewound to.
-    #[display("for the leader's first checkpoint")]
+    #[display("for the primary's first checkpoint")]
     LeaderCheckpoint,
     /// The store must be read before the server may acknowledge by lease (C-26).
-    #[display("for a first read of the store, from which its lease runs")]
+    #[display("to acquire the primary lease by reading the state store")]
     Lease,
     /// Reads that were granted under the rule before must come to their end (C-21).
-    #[display("for reads to end that rest on the rule before")]
+    #[display("for read leases from the previous synchronous standbys to expire")]
     Reads,
     /// Members of a standby cluster are rebuilt one at a time.
     #[display("for {_0} to be rebuilt first")]
     Rebuilt(NodeId),
     /// The cluster that ours follows must answer.
-    #[display("for the cluster that it follows")]
+    #[display("for the source cluster")]
     Source,
     /// The successor of a switchover must take over.
     #[display("for {_0} to take over")]

@@ -91,13 +91,13 @@ impl fmt::Display for RdsRequest {
             RdsAction::Create(source, _) => write!(f, "create {id} as a read replica of {source}"),
             RdsAction::Promote(_) => write!(f, "promote {id}"),
             RdsAction::Delete => write!(f, "delete {id}"),
-            RdsAction::MultiAz(true) => write!(f, "turn Multi-AZ on for {id}"),
-            RdsAction::MultiAz(false) => write!(f, "turn Multi-AZ off for {id}"),
+            RdsAction::MultiAz(true) => write!(f, "enable Multi-AZ for {id}"),
+            RdsAction::MultiAz(false) => write!(f, "disable Multi-AZ for {id}"),
             RdsAction::FailOver => write!(f, "reboot {id} with failover"),
             RdsAction::FailOverCluster(to) => {
                 write!(f, "fail {id} over to {}", to.as_deref().unwrap_or("a reader"))
             }
-            RdsAction::Isolate(group) => write!(f, "put {id} behind security group {group}"),
+            RdsAction::Isolate(group) => write!(f, "isolate {id} with security group {group}"),
             RdsAction::Rename(name) => write!(f, "rename {id} to {name}"),
             RdsAction::Stop => write!(f, "stop {id}"),
         }
@@ -109,32 +109,32 @@ impl fmt::Display for FleetChange {
         match self {
             Self::Revoke { missed_by, silent_ms } => {
                 let who: Vec<&str> = missed_by.iter().map(NodeId::as_str).collect();
-                write!(f, "the primary did not answer {} for {silent_ms} ms", who.join(", "))
+                write!(f, "the primary was unreachable from {} for {silent_ms} ms", who.join(", "))
             }
             Self::Ask { any_loss: true, .. } => {
-                f.write_str("an operator asked for a failover, whatever it loses")
+                f.write_str("an operator requested a failover and accepted any data loss")
             }
-            Self::Ask { .. } => f.write_str("an operator asked for a failover"),
+            Self::Ask { .. } => f.write_str("an operator requested a failover"),
             Self::Elect { candidate, loss_ms } => {
-                write!(f, "{candidate} is to be promoted, and ")?;
+                write!(f, "{candidate} is selected for promotion and ")?;
                 match loss_ms {
-                    Some(0) => f.write_str("has all that went through a proxy"),
-                    Some(ms) => write!(f, "lacks commits of the last {} s at most", ms.div_ceil(1000)),
-                    None => f.write_str("what it lacks is not known"),
+                    Some(0) => f.write_str("has every commit made through a proxy"),
+                    Some(ms) => write!(f, "is missing at most {} s of commits", ms.div_ceil(1000)),
+                    None => f.write_str("may be missing an unknown number of commits"),
                 }
             }
-            Self::Try => f.write_str("RDS is asked for the promotion"),
-            Self::Depose => f.write_str("RDS has begun the promotion, and the old primary is given up"),
-            Self::Reinstate => {
-                f.write_str("the old primary may lead again, once it has its name and security groups back")
-            }
+            Self::Try => f.write_str("promotion requested from RDS"),
+            Self::Depose => f.write_str("RDS started the promotion; the old primary is retired"),
+            Self::Reinstate => f.write_str(
+                "the old primary can be reinstated once its name and security groups are restored",
+            ),
             Self::Abandon(why) => write!(f, "the promotion was abandoned: {why}"),
-            Self::Open(primary) => write!(f, "{primary} takes writes"),
-            Self::Survey(_) => f.write_str("the instances have changed"),
+            Self::Open(primary) => write!(f, "{primary} accepts writes"),
+            Self::Survey(_) => f.write_str("the list of instances changed"),
             Self::Set(policy) => {
-                write!(f, "the policy was set, with a loss bound of {} s", policy.loss_bound_ms / 1000)
+                write!(f, "RDS policy changed; the loss bound is {} s", policy.loss_bound_ms / 1000)
             }
-            Self::Ordered(order) => write!(f, "RDS was told to {order}"),
+            Self::Ordered(order) => write!(f, "RDS request sent: {order}"),
         }
     }
 }

@@ -43,7 +43,7 @@ impl TryFrom<RawRule> for SyncRule {
 
 /// A rule that asks for more acknowledgements than it names standbys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a commit rule can't wait for {acks} acknowledgements from {standbys} standbys")]
+#[error("cannot require {acks} acknowledgments from {standbys} synchronous standbys")]
 pub struct UnsatisfiableRule {
     acks: u32,
     standbys: usize,
@@ -143,10 +143,10 @@ impl SyncRule {
 impl fmt::Display for SyncRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_leader_only() {
-            return f.write_str("leader only");
+            return f.write_str("primary only");
         }
         let names: alloc::vec::Vec<String> = self.standbys.iter().map(|m| m.node.to_string()).collect();
-        write!(f, "any {} of {}", self.acks, names.join(", "))
+        write!(f, "ANY {} ({})", self.acks, names.join(", "))
     }
 }
 

@@ -86,7 +86,7 @@ pub fn missing_acknowledgements(state: &ClusterState, leading: &LeaderReport) ->
     let missing: Vec<String> =
         rule.standbys().iter().filter(|m| !replies(m)).map(|m| m.node.to_string()).collect();
     Some(format!(
-        "commits wait for {} more of {}, which the leader's server hears nothing of",
+        "commits need {} more of these synchronous standbys, which are not replying to the primary: {}",
         (rule.acks() as usize).saturating_sub(rule.standbys().len() - missing.len()),
         missing.join(", ")
     ))

@@ -35,7 +35,7 @@ impl Lsn {
 
 /// Text that is no LSN.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no WAL position: expected two hexadecimal numbers with a slash between, as in 0/3000060")]
+#[error("invalid WAL position '{0}': expected two hexadecimal numbers and a slash, as in 0/3000060")]
 pub struct BadLsn(pub String);
 
 impl FromStr for Lsn {

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 /// PostgreSQL's 63 bytes for `application_name` and slot names.
 pub(crate) const NODE_NAME_LENGTH_MAX: usize = 40;
 
-/// A node's name: lower-case letters, digits and inner dashes, starting with a
-/// letter. No underscore, so `MemberId` and slot names stay unambiguous.
+/// A member name: up to 40 lowercase letters, digits and inner hyphens, starting with a letter.
+/// Underscores are excluded to keep replication slot names unambiguous.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema, Debug, Display)]
 #[serde(try_from = "String")]
 #[debug("{_0}")]
@@ -47,7 +47,10 @@ impl NodeId {
 
 /// A name that is no node name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no node name: use up to 40 lower-case letters, digits and inner dashes, a letter first")]
+#[error(
+    "invalid member name '{0}': use up to 40 lowercase letters, digits and inner hyphens, starting with a \
+     letter"
+)]
 pub struct BadName(pub String);
 
 impl FromStr for NodeId {

@@ -79,10 +79,10 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let wrong_timeline = view.state.election().zip(timeline).is_some_and(|(e, t)| t != e.tli);
     let misplaced = match server.state {
         _ if matches!(view.running, Some(Action::Promote { .. })) || on(Mutant::CrashUnfenced) => None,
-        ServerState::Primary | ServerState::Promoting if !promoted => Some("it was promoted by hand"),
+        ServerState::Primary | ServerState::Promoting if !promoted => Some("it was promoted manually"),
         ServerState::Primary if wrong_timeline => Some("it is not on the timeline of its term"),
         ServerState::Standby if promoted => {
-            Some("its promotion was interrupted, or it was restarted by hand")
+            Some("its promotion was interrupted, or it was restarted manually")
         }
         // What it would grow from is nobody's.
         ServerState::Standby if strayed(view) => Some("it is not on the timeline that it was elected on"),
@@ -98,7 +98,7 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view));
     misplaced
         .or(hung.then_some("its postmaster was stopped or accepted no connections"))
-        .or(nowhere.then_some("no synchronous standby replied, and only a new term can name others"))
+        .or(nowhere.then_some("no synchronous standby replied, and replacing them requires a new term"))
         .or_else(|| isolation::is_isolated(view).then_some("its standbys could not reach it"))
 }
 

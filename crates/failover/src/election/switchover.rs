@@ -87,13 +87,13 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
         return None;
     }
     let why = match (checkpoint_failure(view, &progress), &target.to) {
-        (Some(why), _) => alloc::format!("the checkpoint before it failed: {why}"),
+        (Some(why), _) => alloc::format!("the preliminary checkpoint failed: {why}"),
         _ if view.me.leading.is_none() => "the primary could not be queried".to_string(),
         (None, Some(to)) if *to == view.me.node || is_ready(view, to) => {
             "a change of the synchronous standbys did not finish".to_string()
         }
         (None, Some(to)) => obstacle(view, to),
-        (None, None) => "no standby was streaming closely enough".to_string(),
+        (None, None) => "no standby was streaming with low enough lag".to_string(),
     };
     Some(Change::CancelSwitchover { why })
 }
@@ -102,9 +102,9 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
 fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     let id = view.state.member_id(to).filter(|id| view.fresh(id, view.timing().suspicion_ms).is_some());
     match id.map(|id| successors(view).lag_bytes(&id)) {
-        None => alloc::format!("the agent of {to} was not heard"),
+        None => alloc::format!("the agent of {to} was unreachable"),
         Some(Some(lag)) if lag >= READY_LAG_BYTES_MAX => {
-            alloc::format!("{to} was not streaming closely enough: its replay stayed {} MB behind", lag >> 20)
+            alloc::format!("{to} did not catch up: its replay lag was {} MB", lag >> 20)
         }
         Some(Some(_)) => alloc::format!("{to} is being rebuilt or removed"),
         Some(None) => alloc::format!("{to} was not streaming"),

@@ -124,21 +124,21 @@ fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
     let (_, since) = view.timers.turn.as_ref().filter(|(n, _)| n == next)?;
     let lasts = view.timers.failing_since.is_some_and(|since| view.now.since(since) >= FAILED_LIMIT);
     if let Some(why) = failing(view).filter(|_| lasts) {
-        return Some(alloc::format!("the server of {next} does not come back ({why})"));
+        return Some(alloc::format!("PostgreSQL on {next} failed to restart ({why})"));
     }
     if view.now.since(*since) < TURN_LIMIT {
         return None;
     }
     let id = view.state.member_id(next)?;
     let why = match view.fresh(&id, view.timing().patience_ms) {
-        _ if *next == view.me.node => "no standby could take over from it",
-        None => "its agent is not heard",
+        _ if *next == view.me.node => "no standby was available for a switchover",
+        None => "its agent is unreachable",
         Some(r) if r.server.as_ref().is_none_or(|s| s.streaming.is_none()) => {
-            "its server does not follow the leader"
+            "it is not streaming from the primary"
         }
-        Some(_) => "too few others acknowledge commits meanwhile",
+        Some(_) => "too few other synchronous standbys are available",
     };
-    Some(alloc::format!("it was the turn of {next} for {} s, and {why}", TURN_LIMIT.as_secs()))
+    Some(alloc::format!("timed out after {} s waiting for {next}: {why}", TURN_LIMIT.as_secs()))
 }
 
 /// Why the server whose turn it is does not run as a standby, if it says so.

@@ -126,7 +126,7 @@ impl Shutdown {
             let why = format!("{me} is being stopped and switches over now");
             return self
                 .cancel(later, why)
-                .unwrap_or(ShutdownStep::Stop("a scheduled switchover is in the way"));
+                .unwrap_or(ShutdownStep::Stop("a scheduled switchover could not be canceled"));
         }
         self.tried.insert(successor.clone());
         ShutdownStep::SwitchTo(successor)

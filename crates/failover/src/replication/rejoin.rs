@@ -190,8 +190,8 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
         return None;
     }
     let why = alloc::format!(
-        "its data directory belongs to another database (system identifier {}, this cluster's is {known}); \
-         move it away, or 'tanist reinit {}' to replace it",
+        "the data directory belongs to another cluster (system identifier {}, expected {known}); move it \
+         aside, or run 'tanist reinit {}' to replace it",
         server.sysid,
         me.node
     );

@@ -136,7 +136,8 @@ fn rebuild(
     }
     if rebuild_needs_consent(follows, remote, server) {
         return Err(WaitReason::Operator(format!(
-            "'{}' lacks writes that are here; 'tanist site follow LINK --rewind' gives them up",
+            "this member has writes that are missing from '{}'; run 'tanist site follow LINK --rewind' to \
+             discard them",
             follows.source.cluster
         )));
     }

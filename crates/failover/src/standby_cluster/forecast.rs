@@ -44,7 +44,7 @@ pub fn best(looks: impl IntoIterator<Item = SourceProbe>) -> SourceProbe {
             .map(|s| (s.primary, s.lineage.timeline, s.end, s.unanimous, s.notice.is_none(), s.streams));
         (known, is_refusal(look))
     };
-    looks.into_iter().max_by_key(rank).unwrap_or_else(|| Err("nobody is there to ask".into()))
+    looks.into_iter().max_by_key(rank).unwrap_or_else(|| Err("no server is available to query".into()))
 }
 
 /// Somebody is there, and there was no login.
@@ -101,12 +101,12 @@ pub(crate) fn reinit(
     let name = &follows.source.cluster;
     match report.source.iter().flatten().find(|s| s.primary) {
         None => {
-            let what = format!("{node} reaches no leader of '{name}' to be copied from");
-            object("TAN0699", what, "Ask again when it does, or after 'tanist site promote'")
+            let what = format!("{node} cannot reach a primary of '{name}' to clone from");
+            object("TAN0699", what, "Retry when it is reachable, or after 'tanist site promote'")
         }
         Some(remote) if rebuild_needs_consent(follows, remote, server) => {
-            let what = format!("{node} has writes that '{name}' lacks");
-            object("TAN0699", what, "'tanist site follow LINK --rewind' gives them up")
+            let what = format!("{node} has writes that are missing from '{name}'");
+            object("TAN0699", what, "Run 'tanist site follow LINK --rewind' to discard them")
         }
         Some(_) => Ok(()),
     }
@@ -119,7 +119,11 @@ pub(crate) fn reinit(
 pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, StandbyError> {
     let promoting = state.standby().is_some_and(|f| f.stage != StandbyPhase::Following);
     if promoting && !force {
-        return object("TAN0698", "this cluster is being promoted".into(), "--force calls that off");
+        return object(
+            "TAN0698",
+            "this cluster is being promoted".into(),
+            "Use --force to cancel the promotion",
+        );
     }
     Ok(promoting)
 }
@@ -154,36 +158,51 @@ pub fn follow(
     let (name, writes) = (&source.cluster, snapshot.state.standby().is_none());
     let Some(own) = servers(snapshot, Member::is_data_voter).max_by_key(|s| replayed(s)) else {
         if writes {
-            return object("TAN0695", "no server of this cluster runs".into(), "'tanist status' shows why");
+            return object(
+                "TAN0695",
+                "PostgreSQL is not running on any member of this cluster".into(),
+                "Run 'tanist status' to see the cause",
+            );
         }
-        return Ok(format!("its members are copied from '{name}' where they have to be"));
+        return Ok(format!("its members are cloned from '{name}' as needed"));
     };
     let follows_us = remote.notice.as_ref().is_some_and(|n| n.source == snapshot.state.cluster);
     if follows_us && !remote.primary && remote.lineage.can_follow(remote.end, &own.lineage) {
         let lag = own.replay.bytes_past(remote.end);
-        let lacks =
-            format!("lacks {lag} bytes of WAL{}", if remote.streams { "" } else { " and does not stream" });
+        let lacks = format!(
+            "is {lag} bytes of WAL behind{}",
+            if remote.streams { "" } else { " and is not streaming" }
+        );
         if writes && !force && (lag > LAG_BYTES_MAX || !remote.streams) {
-            let advice = "Ask again when it has caught up; with --force nobody takes writes until it has";
+            let advice = "Retry when it has caught up. With --force, neither cluster is writable until then";
             return object("TAN0696", format!("'{name}' {lacks}"), advice);
         }
         return Ok(format!(
-            "nothing is lost, and no writes are taken until 'tanist site promote' on '{name}', which {lacks}"
+            "no data is lost, and writes are unavailable until you run 'tanist site promote' on '{name}', \
+             which {lacks}"
         ));
     }
     let shared = remote.shared(&own.lineage, own.replay);
     let bytes = own.replay.bytes_past(shared);
     if bytes == 0 && !writes {
-        return Ok(format!("'{name}' has all that is here"));
+        return Ok(format!("'{name}' has all of this cluster's WAL"));
     }
-    let ahead = format!("this cluster is ahead of '{name}' by {bytes} bytes of WAL, from {shared} on");
+    let ahead = format!("this cluster is ahead of '{name}' by {bytes} bytes of WAL, starting at {shared}");
     if remote.lineage.timeline <= own.lineage.timeline {
-        return object("TAN0693", ahead, "That one is on no later timeline: have it follow this one instead");
+        return object(
+            "TAN0693",
+            ahead,
+            "The other cluster is not on a later timeline. Make it follow this cluster instead",
+        );
     }
     if !rewinds {
-        return object("TAN0693", ahead, "Save what you need of it; --rewind then gives it up");
+        return object(
+            "TAN0693",
+            ahead,
+            "Save any data that you need, then use --rewind to discard this WAL",
+        );
     }
-    Ok(format!("all that it has from {shared} on is given up, {bytes} bytes of WAL so far"))
+    Ok(format!("its writes after {shared} are discarded ({bytes} bytes of WAL so far)"))
 }
 
 /// The order for a promotion now, and what it would lose, in words.
@@ -197,12 +216,16 @@ pub fn promote(
 ) -> Result<(PromotionOrder, String), StandbyError> {
     let state = snapshot.state;
     let Some(follows) = state.standby() else {
-        return object("TAN0122", "this is no standby cluster".into(), "'tanist status' shows who leads");
+        return object(
+            "TAN0122",
+            "this cluster is not a standby cluster".into(),
+            "Run 'tanist status' to see the primary",
+        );
     };
     let name = &follows.source.cluster;
     let Some(own) = servers(snapshot, |m| m.is_data_voter() && m.leads()).max_by_key(|s| replayed(s)) else {
-        let what = "no member that may lead has a copy that runs".into();
-        return object("TAN0695", what, "'tanist status' shows why");
+        let what = "PostgreSQL is not running on any member eligible for promotion".into();
+        return object("TAN0695", what, "Run 'tanist status' to see the cause");
     };
     let (least, remote) = (replayed(own), look.as_ref().ok());
     let last_write = remote.and_then(|s| claimed_end(state, follows, s)).max(follows.last_write);
@@ -211,16 +234,19 @@ pub fn promote(
     let loss =
         Promoted { term: state.ctl.term, source: name.clone(), shared: fork.unwrap_or(least.lsn), end };
     if let Some(how) = sign_of_life(snapshot, look, end).filter(|_| !force) {
-        let advice = "Demote it first, with 'tanist site follow' there; with --force both take writes";
+        let advice = "Demote it first by running 'tanist site follow' there. With --force, both clusters \
+             accept writes (split brain)";
         return object("TAN0694", format!("'{name}' {how}"), advice);
     }
     let most = servers(snapshot, Member::is_data_voter).map(replayed).max().max(last_write);
     if let Some(most) = most.filter(|most| least < *most && !force) {
         let what = format!(
-            "there is WAL up to {}, and who may lead here has replayed it up to {}",
+            "WAL exists up to {}, but the best candidate for promotion has replayed only up to {}",
             most.lsn, least.lsn
         );
-        let advice = "Ask again when it has caught up. If it can't, 'tanist site promote' on the demoted cluster opens that one again and loses nothing; --force here gives the rest up";
+        let advice = "Retry when replay has caught up. If it cannot, run 'tanist site promote' on the \
+             demoted cluster to reopen it without data loss, or use --force here to discard the \
+             remaining WAL";
         return object("TAN0696", what, advice);
     }
     let mut words = format!("{loss}");
@@ -229,11 +255,11 @@ pub fn promote(
         words += &format!(" ({why})");
         let silent = |n: &NodeId| snapshot.reports.get(n).is_none_or(|(_, age)| *age >= ALIVE_MS);
         for (node, _) in state.members.iter().filter(|(n, m)| m.is_data_voter() && silent(n)) {
-            words += &format!("; {node} is not heard and may have more");
+            words += &format!("; {node} is unreachable and may have more WAL");
         }
     }
     if follows.reopens(least.timeline) {
-        words += &format!("; this takes its demotion back, so '{name}' must not be promoted");
+        words += &format!("; this reverses the demotion, so '{name}' must not be promoted");
     }
     Ok((PromotionOrder { least, end, fork }, words))
 }
@@ -248,10 +274,10 @@ pub fn needs_consent(state: &ClusterState, order: PromotionOrder) -> bool {
 /// Why the source may take writes, in words.
 fn sign_of_life(snapshot: ClusterSnapshot<'_>, look: &SourceProbe, end: SourceEnd) -> Option<String> {
     match look {
-        Ok(remote) if remote.primary => Some("still takes writes".into()),
+        Ok(remote) if remote.primary => Some("still accepts writes".into()),
         Ok(_) => matches!(end, SourceEnd::Moving(_))
-            .then(|| format!("runs and may take writes again: {UNCONFIRMED}")),
-        Err(why) if is_refusal(look) => Some(format!("answers, so it may take writes ({why})")),
+            .then(|| format!("is running and may accept writes again: {UNCONFIRMED}")),
+        Err(why) if is_refusal(look) => Some(format!("is reachable and may accept writes ({why})")),
         Err(_) => servers(snapshot, Member::is_data_voter)
             .any(|s| s.streaming.is_some())
             .then(|| "still sends WAL".into()),

@@ -342,7 +342,7 @@ fn c18_a_minority_is_not_asked_to_give_anybody_up() {
     let asked = FailoverRequest { by: node("n2"), term: Term(2), to: None, accept_loss: [node("n3")].into() };
     let judged =
         |reports| forecast::failover(forecast::ClusterSnapshot { state: &state, reports: &reports }, &asked);
-    assert_eq!(judged(said(5_000)), Err(ForecastError::NoMajority { heard: 0, seats: 3 }));
+    assert_eq!(judged(said(5_000)), Err(ForecastError::NoMajority { heard: 0, members: 3 }));
     assert!(!matches!(judged(said(0)), Err(ForecastError::NoMajority { .. })));
 }
 

@@ -68,7 +68,7 @@ impl LeaseFixture {
 
     fn report_of(&mut self, name: &str, now_ms: u64) -> Report {
         let agent = self.agents.get_mut(&node(name)).expect("it is there");
-        agent.next_report(at(now_ms)).expect("it has a seat")
+        agent.next_report(at(now_ms)).expect("it is a member")
     }
 
     /// What `from` says reaches `to`.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use cluster::command::{Change, Command};
 use cluster::health::Stalls;
-use cluster::incident::INCIDENT_LEVEL;
+use cluster::incident::{INCIDENT_LEVEL, Incident, IncidentSubject};
 use cluster::report::{
     LeaderReport, Progress, Report, ServerReport, ServerState, StandbyProgress, Suspicion,
 };
 use cluster::state::Phase;
-use cluster::{ClusterState, Lsn, NodeId, Term, Time};
+use cluster::{ClusterState, Lsn, NodeId, Reason, Term, Time};
 use failover::forecast::ClusterSnapshot;
 use failover::incidents::{IncidentInput, Incidents};
 use failover::shutdown::{Shutdown, ShutdownStep};
@@ -102,8 +102,12 @@ impl OperationsFixture {
         }
     }
 
-    fn history(&self) -> Vec<String> {
-        self.state.history.iter().map(|e| e.reason.to_string()).collect()
+    fn history(&self) -> Vec<Incident> {
+        let incident = |reason: &Reason| {
+            let Reason::Incident(incident) = reason else { panic!("not an incident: {reason:?}") };
+            incident.clone()
+        };
+        self.state.history.iter().map(|e| incident(&e.reason)).collect()
     }
 }
 
@@ -147,6 +151,11 @@ fn a_stopping_primary_tries_each_successor_once() {
     assert_eq!(cluster.stop("n1", 0), ShutdownStep::Stop("no standby can take over"));
 }
 
+/// The subject of an incident and, if it has ended, its duration in seconds.
+fn summary(incident: &Incident) -> (IncidentSubject, Option<u64>) {
+    (incident.subject.clone(), incident.ended_ms.map(|end| (end - incident.began_ms).div_ceil(1000)))
+}
+
 #[test]
 fn a_lost_standby_and_its_return_are_recorded_and_a_short_absence_is_not() {
     let mut cluster = OperationsFixture::new();
@@ -156,8 +165,9 @@ fn a_lost_standby_and_its_return_are_recorded_and_a_short_absence_is_not() {
         cluster.set_reachable("n2", true);
         cluster.timers("n1", 30, true);
     }
-    let back = "standby n2 is back after 60 s (cause: its agent is unreachable)";
-    assert_eq!(cluster.history(), ["standby n2 lost: its agent is unreachable", back]);
+    let (history, n2) = (cluster.history(), IncidentSubject::Standby(node("n2")));
+    assert_eq!(history.iter().map(summary).collect::<Vec<_>>(), [(n2.clone(), None), (n2, Some(60))]);
+    assert!(history.iter().all(|i| i.why == "its agent is unreachable" && i.relapses == 0), "{history:?}");
 }
 
 #[test]
@@ -173,7 +183,10 @@ fn a_link_that_flaps_all_day_leaves_few_entries() {
         cluster.timers("n1", 3700, true);
         let history = cluster.history();
         assert!(history.len() <= 30, "{history:#?}");
-        assert!(history.last().is_some_and(|last| last.ends_with("times in that period")), "{history:#?}");
+        assert!(
+            history.last().is_some_and(|last| last.ended_ms.is_some() && last.relapses > 0),
+            "{history:#?}"
+        );
     }
 }
 
@@ -191,7 +204,7 @@ fn an_outage_without_a_majority_is_recorded_afterwards_unless_a_new_term_began()
         cluster.timers("n1", 20, true);
         let history = cluster.history();
         assert_eq!(history.len(), usize::from(!new_term), "{history:?}");
-        assert!(history.iter().all(|entry| entry.starts_with("outage ended: writes resumed after 20 s")));
+        assert!(history.iter().all(|entry| summary(entry) == (IncidentSubject::Writes, Some(20))));
     }
 }
 
@@ -208,8 +221,12 @@ fn standbys_record_a_primary_that_is_lost_while_failover_is_paused() {
     cluster.incidents = Incidents::default();
     cluster.timers("n1", 10, true);
     let history = cluster.history();
-    assert_eq!(history[0], "outage: the primary n1 is unreachable and failover is paused");
-    assert!(history.len() == 2 && history[1].starts_with("outage ended"), "{history:?}");
+    assert_eq!(summary(&history[0]), (IncidentSubject::Writes, None));
+    assert_eq!(history[0].why, "the primary n1 is unreachable and failover is paused");
+    assert!(
+        history.len() == 2 && matches!(summary(&history[1]), (IncidentSubject::Writes, Some(_))),
+        "{history:?}"
+    );
 }
 
 #[test]

@@ -120,10 +120,10 @@ impl RdsFixture {
 
     fn begin_promotion(&mut self) {
         self.set_aws_status("near", |s| s.status = "modifying".into());
-        assert!(!self.run_steps(0).contains("given up"), "it may be busy with something else");
+        assert!(!self.run_steps(0).contains("is retired"), "it may be busy with something else");
         let order = RdsRequest { id: InstanceId::parse("near", "east"), deed: RdsAction::Promote(1) };
         assert_eq!(self.take(self.state.revision, FleetChange::Ordered(order)), Ok(()));
-        self.check(0, "the old primary is given up");
+        self.check(0, "the old primary is retired");
     }
 
     #[track_caller]
@@ -147,7 +147,7 @@ fn a_promotion_needs_a_majority_that_misses_the_primary_and_nobody_who_writes_th
             }
         }
         let is_gone = views.iter().filter(|view| **view == 0).count() >= 2 && !views.contains(&1);
-        assert_eq!(world.run_steps(0).contains("is to be promoted"), is_gone, "{views:?}");
+        assert_eq!(world.run_steps(0).contains("is selected"), is_gone, "{views:?}");
         assert_eq!(world.state.ctl.phase == Phase::Open, !is_gone, "{views:?}");
     }
 }
@@ -163,10 +163,10 @@ fn what_speaks_for_the_primary_is_waited_for() {
         ),
         (
             |w| w.set_aws_status_once("shop", 900, |s| s.failing_over = true),
-            "to end its recovery",
+            "to finish its recovery",
             Some(1_200_000),
         ),
-        (|w| w.set_aws_status_once("shop", 900, |s| s.restarting = true), "is starting", Some(300_000)),
+        (|w| w.set_aws_status_once("shop", 900, |s| s.restarting = true), "finish starting", Some(300_000)),
         (|w| w.set_aws_status_once("shop", 900, |s| s.has_clients = true), "CloudWatch", None),
         (
             |w| w.set_aws_status("shop", |s| s.events_unknown = true),
@@ -179,43 +179,42 @@ fn what_speaks_for_the_primary_is_waited_for() {
             Some(300_000),
         ),
         (|w| w.set_aws_status("shop", |s| s.backing_up = true), "to finish its backup", Some(300_000)),
-        (|w| w.set_aws_status("shop", |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
-        (|w| w.set_aws_status("shop", |s| s.restarting = true), "is starting", Some(300_000)),
-        (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "is starting", Some(300_000)),
+        (|w| w.set_aws_status("shop", |s| s.failing_over = true), "to finish its recovery", Some(1_200_000)),
+        (|w| w.set_aws_status("shop", |s| s.restarting = true), "finish starting", Some(300_000)),
+        (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "finish starting", Some(300_000)),
         (|w| w.state.ctl.paused = true, "paused", None),
-        (|w| w.see(&["o3"], "far", |s| s.moved_ms = Some(100)), "far still gets WAL", None),
+        (|w| w.see(&["o3"], "far", |s| s.moved_ms = Some(100)), "far still receives WAL", None),
         (|w| w.set_aws_status("shop", |s| s.has_clients = true), "CloudWatch", None),
         (|w| w.set_aws_status("shop", |s| s.status = "upgrading".into()), "'upgrading'", None),
-        (|w| w.see(&OBSERVERS, "far", |s| *s = answering(true, 9, 0)), "promoted already", None),
+        (|w| w.see(&OBSERVERS, "far", |s| *s = answering(true, 9, 0)), "already promoted", None),
         (|w| w.set_aws_status("shop", |s| s.status = "new-in-2030".into()), "'new-in-2030'", Some(1_200_000)),
         (|w| w.set_aws_status("shop", |s| s.multi_az = true), "Multi-AZ standby", Some(300_000)),
         (
             |w| w.set_aws_status("shop", |s| (s.multi_az, s.failing_over) = (true, true)),
-            "to end its Multi-AZ",
+            "to finish its Multi-AZ",
             Some(1_200_000),
         ),
-        (|w| w.see(&OBSERVERS, "shop", |s| s.said = None), "to say how shop is", Some(10_000)),
+        (|w| w.see(&OBSERVERS, "shop", |s| s.said = None), "the status of shop", Some(10_000)),
     ];
     for (change, words, limit) in cases {
         let mut world = RdsFixture::with_silent_primary();
         change(&mut world);
         world.check(limit.unwrap_or(u64::MAX) - 1, words);
         assert_ne!(world.state.ctl.phase, Phase::Elected, "{words}");
-        limit.into_iter().for_each(|limit| world.check(limit, "near is to be promoted"));
+        limit.into_iter().for_each(|limit| world.check(limit, "near is selected"));
     }
 }
 
 #[test]
 fn the_replica_with_most_wal_is_taken_and_none_beyond_the_bound() {
-    RdsFixture::with_silent_primary()
-        .check(0, "near is to be promoted, and lacks commits of the last 5 s at most");
+    RdsFixture::with_silent_primary().check(0, "near is selected for promotion and is missing at most 5 s");
     let mut world = RdsFixture::with_silent_primary();
     world.see(&OBSERVERS, "near", |s| *s = answering(false, 8, 3000));
-    world.check(0, "far is to be promoted");
+    world.check(0, "far is selected");
     let mut world = RdsFixture::with_silent_primary();
     world.see(&OBSERVERS, "near", |s| *s = answering(false, 1, 29_000));
     world.set_aws_status("far", |s| s.status = "backing-up".into());
-    world.check(0, "far is 'backing-up'; near may lack 31 s, beyond the loss bound");
+    world.check(0, "far has status 'backing-up'; near may be missing 31 s");
     let elect = FleetChange::Elect { candidate: node("near"), loss_ms: Some(31_000) };
     assert!(world.take(world.state.revision, elect).is_err(), "the store refuses it too");
 }
@@ -224,25 +223,25 @@ fn the_replica_with_most_wal_is_taken_and_none_beyond_the_bound() {
 fn only_a_write_of_the_new_term_opens_it_again() {
     let mut world = RdsFixture::with_silent_primary();
     world.set_aws_status("shop", |s| s.multi_az = true);
-    world.check(0, "did not answer");
+    world.check(0, "was unreachable");
     world
         .see(&["o2"], "shop", |s| s.answer = Some((SqlStatus { wrote: true, ..SqlStatus::default() }, 2900)));
-    assert!(!world.run_steps(50).contains("shop takes writes"));
-    world.check(3000, "shop takes writes");
+    assert!(!world.run_steps(50).contains("shop accepts writes"));
+    world.check(3000, "shop accepts writes");
 }
 
 #[test]
 fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
     let mut world = RdsFixture::with_silent_primary();
-    assert_eq!(world.run_steps(0).matches("RDS is asked").count(), 1);
+    assert_eq!(world.run_steps(0).matches("promotion requested").count(), 1);
     assert!(world.take(world.state.revision - 1, FleetChange::Try).is_err(), "another, who decided the same");
     world.begin_promotion();
     world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
     world.set_aws_status("near", |s| s.status = "failed".into());
-    world.check(100, "far is to be promoted");
+    world.check(100, "far is selected");
     world.see(&["o3"], "far", |s| *s = answering(true, 9, 0));
     world.see(&["o1", "o2"], "far", |s| s.answer = None);
-    world.check(100, "far takes writes");
+    world.check(100, "far accepts writes");
     let fence = |resource: &str| {
         let instance = RdsInstance {
             id: InstanceId::parse("shop", "east"),
@@ -280,31 +279,31 @@ fn a_replica_whose_api_went_with_the_primary_is_passed_over() {
     let mut world = RdsFixture::with_silent_primary();
     world.see(&OBSERVERS, "near", |s| s.said.get_or_insert_default().1 = 13_000);
     world.see(&OBSERVERS, "far", |s| *s = answering(false, 8, 3000));
-    world.check(0, "how near is, which has most");
-    world.check(10_000, "far is to be promoted");
+    world.check(0, "near, which has the most WAL");
+    world.check(10_000, "far is selected");
 }
 
 #[test]
 fn an_operator_gets_the_primary_back_when_no_promotion_succeeds() {
     let mut world = RdsFixture::with_silent_primary();
-    world.check(0, "RDS is asked");
+    world.check(0, "promotion requested");
     world.begin_promotion();
     ["near", "far"].into_iter().for_each(|name| world.set_aws_status(name, |s| s.status = "failed".into()));
     world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
-    world.check(100, "for a replica that can be promoted");
+    world.check(100, "for a read replica that can be promoted");
     assert_eq!(world.take(world.state.revision, FleetChange::Reinstate), Ok(()));
-    world.check(100, "shop takes writes");
+    world.check(100, "shop accepts writes");
 }
 
 #[test]
 fn replicas_that_rds_refuses_are_not_tried_in_turns_without_a_pause() {
     let mut world = RdsFixture::with_silent_primary();
-    for next in ["near is to be", "far is to be"] {
+    for next in ["near is selected", "far is selected"] {
         world.check(0, next);
         assert_eq!(world.take(world.state.revision, FleetChange::Abandon("denied".into())), Ok(()));
     }
-    world.check(29_999, "for a replica that can be promoted");
-    world.check(30_000, "near is to be");
+    world.check(29_999, "for a read replica that can be promoted");
+    world.check(30_000, "near is selected");
 }
 
 fn description(name: &str, status: &str) -> InstanceDescription {
@@ -323,9 +322,9 @@ fn storage_optimization_delays_neither_promotion_nor_fence_nor_replacement() {
     const STATUS: &str = "storage-optimization";
     let mut world = RdsFixture::with_silent_primary();
     world.set_aws_status("near", |s| s.status = STATUS.into());
-    world.check(0, "near is to be promoted");
+    world.check(0, "near is selected");
     world.see(&OBSERVERS, "near", |s| *s = answering(true, 9, 0));
-    world.check(100, "near takes writes");
+    world.check(100, "near accepts writes");
     let described = [("shop", STATUS), ("near", STATUS), ("shop-t2", "not-found")]
         .map(|(name, status)| (node(name), description(name, status)))
         .into();
@@ -426,9 +425,9 @@ fn a_replacement_asks_only_for_storage_that_rds_accepts() {
 fn only_a_recent_reading_of_the_events_counts() {
     let mut world = RdsFixture::with_silent_primary();
     world.set_aws_status_once("shop", 30_000, |s| s.backing_up = true);
-    world.check(0, "near is to be promoted");
+    world.check(0, "near is selected");
     // In the second case, the events were read before the primary fell silent.
-    for (age_ms, words) in [(900, "near is to be promoted"), (4000, "to list the events")] {
+    for (age_ms, words) in [(900, "near is selected"), (4000, "to list the events")] {
         let mut world = RdsFixture::with_silent_primary();
         world.set_aws_status("shop", |s| s.events_unknown = true);
         world.set_aws_status_once("shop", age_ms, |s| s.events_unknown = false);
@@ -458,14 +457,14 @@ fn a_replica_that_any_observer_excludes_is_not_promoted() {
     let mut world = RdsFixture::with_silent_primary();
     exclude(&mut world, "near");
     world.see(&OBSERVERS, "near", |s| s.answer = answering(true, 9, 0).answer);
-    world.check(0, "far is to be promoted");
+    world.check(0, "far is selected");
     let mut world = RdsFixture::with_silent_primary();
     ["near", "far"].into_iter().for_each(|name| exclude(&mut world, name));
     world.check(0, "far is tagged; near is tagged");
     let elect = FleetChange::Elect { candidate: node("near"), loss_ms: Some(5000) };
     assert_eq!(world.take(world.state.revision, elect), Ok(()));
     let story = world.run_steps(0);
-    assert!(story.contains("abandoned: near is tagged") && !story.contains("RDS is asked"), "{story}");
+    assert!(story.contains("abandoned: near is tagged") && !story.contains("promotion requested"), "{story}");
 }
 
 #[test]

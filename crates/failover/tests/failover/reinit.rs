@@ -53,7 +53,7 @@ fn a_standby_that_commits_can_not_do_without_is_not_promised_to_leave() {
     assert_eq!(foreseen(&three, &["n2", "n3"]), Ok(ReinitImpact::Leaves));
     let refused = foreseen(&three, &["n2"]).expect_err("n3 is away");
     assert_eq!(refused.code(), "TAN0625");
-    assert!(refused.to_string().contains("commits wait for any 1 of n2, n3"), "{refused}");
+    assert!(refused.to_string().contains("ANY 1 (n2, n3)"), "{refused}");
     assert!(refused.advice().contains("member remove n3"), "{}", refused.advice());
     // Nobody acknowledges: taken out, n3 would still not get out of the rule.
     let refused = foreseen(&three, &[]).expect_err("both are away");
@@ -62,7 +62,11 @@ fn a_standby_that_commits_can_not_do_without_is_not_promised_to_leave() {
     let shrunk = state(&["n1", "n2", "n3"], &["n2"], Durability::Quorum);
     assert_eq!(foreseen(&shrunk, &["n2"]).map_err(|e| e.code()), Err("TAN0625"));
     assert_eq!(foreseen(&shrunk, &["n2", "n3"]), Ok(ReinitImpact::Leaves), "n3 is let in first");
-    assert_eq!(foreseen(&shrunk, &[]), Ok(ReinitImpact::CommitsWait), "they do already, and this mends it");
+    assert_eq!(
+        foreseen(&shrunk, &[]),
+        Ok(ReinitImpact::CommitsWait),
+        "commits already block, and this fixes it"
+    );
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn what_kept_one_server_from_starting_is_not_carried_on_to_the_next_leaders() {
     (scene.timers.turn, scene.timers.failing_since) = (Some((node("n2"), at(40_000))), Some(at(55_000)));
     assert_eq!(lead(&scene.view()), None);
     scene.timers.failing_since = Some(at(50_000));
-    let why = Some("the server of n2 does not come back (no such group)".to_string());
+    let why = Some("PostgreSQL on n2 failed to restart (no such group)".to_string());
     assert_eq!(lead(&scene.view()), Some(Change::CancelRestart { why }));
 }
 

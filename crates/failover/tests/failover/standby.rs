@@ -156,15 +156,15 @@ fn a_promotion_says_what_it_loses() {
             ..leader(of_west(), 900)
         })
     };
-    check(demoted("shop", 900), false, "nothing is lost");
+    check(demoted("shop", 900), false, "no data is lost");
     check(demoted("shop", 950), false, "TAN0696");
     check(demoted("shop", 950), true, "50 bytes of WAL are lost, from 0/384 to 0/3B6");
     check(demoted("a third", 900), false, "TAN0694");
     check(Ok(SourceServer { primary: false, ..leader(of_west(), 900) }), false, "TAN0694");
-    check(Ok(leader(past(&[(2, 500), (35, 800)], 37), 1000)), true, "beyond 0/320 is lost: 200 bytes");
+    check(Ok(leader(past(&[(2, 500), (35, 800)], 37), 1000)), true, "after 0/320 is lost: 200 bytes");
     let refused = Err("FATAL:  password authentication failed".into());
     check(forecast::best([refused, Err("no route".into())]), false, "TAN0694");
-    check(Err("no route".into()), false, "unknown beyond 0/384");
+    check(Err("no route".into()), false, "after 0/384 is unknown");
 }
 
 /// What n2, which may be rebuilt, does a minute after it saw this; `busy`: n1 is being rebuilt.
@@ -336,7 +336,7 @@ fn nobody_is_demoted_for_a_cluster_that_may_never_catch_up() {
         })
         .map_err(|why| why.code)
     };
-    assert!(said(600, true, false).is_ok_and(|words| words.contains("lacks 100 bytes")));
+    assert!(said(600, true, false).is_ok_and(|words| words.contains("is 100 bytes")));
     assert_eq!([said(600, false, false), said(1 << 30, true, false)], [Err("TAN0696"), Err("TAN0696")]);
     assert!(said(1 << 30, false, true).is_ok());
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster::command::{Change, Kind, MemberState, Registration, Tags};
 use cluster::state::Phase;
-use cluster::{Durability, NodeId, Settings};
+use cluster::{Durability, NodeId, Reason, Settings};
 
 use super::outage;
 use crate::actor::operator;
@@ -418,7 +418,9 @@ fn condition(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
         "restarted" => Box::new(|w| w.truth.next_restart().is_none()),
         "accepted" => Box::new(|w| w.refused.is_none()),
         "said" => Box::new(move |w| w.said.contains(&word)),
-        "history" => Box::new(move |w| w.truth.history.iter().any(|e| e.reason.to_string().contains(&word))),
+        "history" => {
+            Box::new(move |w| w.truth.history.iter().any(|e| history_key(&e.reason).contains(&word)))
+        }
         other => return Err(format!("'{other}' can't be expected")),
     })
 }
@@ -459,4 +461,21 @@ fn rule_is(line: &ScenarioLine) -> ExpectationCheck {
         let holds = |r: &cluster::ActiveRule| names(r) == if everybody { others(r) } else { wanted.clone() };
         w.truth.rules.len() == 1 && w.truth.newest_rule().is_some_and(holds)
     })
+}
+
+/// The text that `expect history` searches. It is built from the entry's fields, so that scenarios do not
+/// depend on how `tanist history` words them.
+fn history_key(reason: &Reason) -> String {
+    match reason {
+        Reason::Elected { leader, planned: false, .. } => format!("{leader} elected"),
+        Reason::RuleBegan { from, to, agreed_by } => format!("from {from} to {to}, agreed by {agreed_by:?}"),
+        Reason::MemberJoined(m) => format!("{} joined as incarnation {}", m.node, m.incarnation),
+        Reason::MemberNow { member, state } => format!("{} is now {state}", member.node),
+        Reason::MemberRemoved(node) => format!("{node} removed"),
+        Reason::Maintenance { node, on: true } => format!("maintenance of {node} began"),
+        Reason::Restarted(node) => format!("{node} restarted"),
+        Reason::RestartCancelled { nodes, why: Some(why) } => format!("restart of {nodes:?} failed: {why}"),
+        Reason::SwitchoverCancelled(why) => format!("switchover canceled: {why}"),
+        other => format!("{other:?}"),
+    }
 }

@@ -39,7 +39,7 @@ impl FailoverRequest {
 
 /// What a failover would come to.
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
-#[display("{leader} leads term {term} from {}; {loss}", position.lsn)]
+#[display("{leader} becomes primary in term {term} at {}; {loss}", position.lsn)]
 pub struct FailoverForecast {
     /// The term that would begin.
     pub term: Term,
@@ -113,7 +113,7 @@ fn refuse_minority(snapshot: ClusterSnapshot<'_>) -> Result<(), ForecastError> {
     if heard * 2 > members.len() {
         Ok(())
     } else {
-        Err(ForecastError::NoMajority { heard, seats: members.len() })
+        Err(ForecastError::NoMajority { heard, members: members.len() })
     }
 }
 
@@ -165,12 +165,12 @@ pub(super) fn chosen<'a>(
     if let Some(node) = after.ctl.preferred.as_ref().filter(|n| !fits.iter().any(|e| e.member.node == **n)) {
         let its = evidence.iter().find(|e| e.member.node == *node);
         let why = match its {
-            None => "its agent is not heard",
-            Some(e) if !is_valid(after, after.ctl.term, e) => "its copy can't be believed now",
-            Some(_) => "it lacks WAL that others have",
+            None => "its agent is unreachable",
+            Some(e) if !is_valid(after, after.ctl.term, e) => "its WAL position cannot currently be trusted",
+            Some(_) => "it is missing WAL that other members have",
         };
         return Err(CommandRefusal::CandidateUnfit { node: node.clone(), why: why.into() }.into());
     }
-    let why = "nobody who is heard may lead and has everything";
+    let why = "no reachable member is eligible and has all required WAL";
     best(after, after.ctl.leader.as_ref(), &fits, true).ok_or(CommandRefusal::NoCandidate(why.into()).into())
 }

@@ -37,25 +37,26 @@ impl fmt::Display for WalAtRisk {
         match (self.known_bytes, self.heard_ms) {
             (Some(bytes), Some(ms)) => write!(
                 f,
-                "{node}: at least {bytes} bytes of WAL, and what it wrote since it was last heard {}.{} s ago",
+                "{node}: at least {bytes} bytes of WAL, plus any written since its last heartbeat {}.{} s \
+                 ago",
                 ms / 1000,
                 ms % 1000 / 100
             ),
-            (None, Some(_)) => write!(f, "{node}: unknown, its last word can't be compared"),
-            (_, None) => write!(f, "{node}: unknown, this agent never heard it"),
+            (None, Some(_)) => write!(f, "{node}: unknown, no comparable WAL position reported"),
+            (_, None) => write!(f, "{node}: unknown, no heartbeat received by this agent"),
         }
     }
 }
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Of(all) = self else { return f.write_str("nothing acknowledged is lost") };
-        f.write_str("acknowledged commits that only a dead node has are lost (")?;
+        let Self::Of(all) = self else { return f.write_str("no acknowledged commits are lost") };
+        f.write_str("acknowledged commits that exist only on a dead member are lost (")?;
         for (i, one) in all.iter().enumerate() {
             let comma = if i == 0 { "" } else { "; " };
             write!(f, "{comma}{one}")?;
         }
-        f.write_str("), and a leader and a standby that are only cut off may still acknowledge to each other")
+        f.write_str("); a primary and a standby that are only partitioned may still acknowledge commits")
     }
 }
 

@@ -88,12 +88,13 @@ impl NewStoreError {
     pub fn advice(&self) -> String {
         match self {
             Self::Majority { .. } => {
-                "Nothing was changed; 'tanist status' shows how things are, and what hinders one that is heard is in its log".into()
+                "Nothing was changed. Check 'tanist status' and the logs of the reachable members".into()
             }
-            Self::JustStarted => "Ask again in a few seconds".into(),
-            Self::Newer { node, .. } => alloc::format!("Ask the agent of {node}, with --api URL"),
+            Self::JustStarted => "Retry in a few seconds".into(),
+            Self::Newer { node, .. } => alloc::format!("Send the request to {node} with --api URL"),
             Self::Unnamed(dead) => alloc::format!(
-                "Nothing was changed; if all of these are gone for good: tanist force-new-store --dead {}",
+                "Nothing was changed. If all of these members are permanently lost, run: tanist \
+                 force-new-store --dead {}",
                 list(dead)
             ),
             Self::Unwise(why) => why.advice(),
@@ -106,26 +107,25 @@ impl fmt::Display for NewStoreError {
         match self {
             Self::Majority { heard, voters } => write!(
                 f,
-                "no new store is needed: {} of {voters} voters are heard ({}), which is a majority",
+                "no new store is needed: {} of {voters} voters are reachable ({}), which is a majority",
                 heard.len(),
                 list(heard)
             ),
             Self::JustStarted => {
-                f.write_str("this agent has only just started and does not know yet who is there")
+                f.write_str("this agent just started and does not yet know which members are reachable")
             }
             Self::Newer { node, has, own } => write!(
                 f,
-                "{node} knows of more that was agreed (term {}, revision {}; here: term {}, revision {})",
+                "{node} has newer cluster state (term {}, revision {}) than this member (term {}, revision \
+                 {})",
                 has.0, has.1, own.0, own.1
             ),
             Self::Unnamed(dead) if dead.is_empty() => {
-                f.write_str("everybody is heard, so nobody is to be declared dead")
+                f.write_str("all members are reachable, so none can be declared dead")
             }
-            Self::Unnamed(dead) => write!(
-                f,
-                "those who are not heard are {}, and exactly these have to be declared dead",
-                list(dead)
-            ),
+            Self::Unnamed(dead) => {
+                write!(f, "--dead must list exactly the unreachable members: {}", list(dead))
+            }
             Self::Unwise(why) => why.fmt(f),
         }
     }
@@ -134,24 +134,28 @@ impl fmt::Display for NewStoreError {
 impl fmt::Display for DeadMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(end) = self.end else { return self.who.fmt(f) };
-        write!(f, "{}, its WAL then ended at {end}", self.who)
+        write!(f, "{}, last known WAL position {end}", self.who)
     }
 }
 
 impl fmt::Display for NewStoreForecast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let generation = self.state.store.generation;
-        write!(f, "{} found the store anew (generation {generation})", list(&self.survivors))?;
+        write!(f, "a new state store is created on {} (generation {generation})", list(&self.survivors))?;
         if !self.dead.is_empty() {
             let dead = self.dead.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-            write!(f, "; declared dead, and let in again only as new members: {dead}")?;
+            write!(f, "; declared dead, and able to rejoin only as new members: {dead}")?;
         }
         if !self.freed.is_empty() {
-            write!(f, "; what kept {} from leading or acknowledging is lifted", list(&self.freed))?;
+            write!(
+                f,
+                "; restrictions on promotion and synchronous replication are removed from {}",
+                list(&self.freed)
+            )?;
         }
         match &self.forecast {
             Some(forecast) => write!(f, "; {forecast}"),
-            None => f.write_str("; it stays a standby cluster"),
+            None => f.write_str("; the cluster remains a standby cluster"),
         }
     }
 }

@@ -17,7 +17,7 @@ pub enum ForecastError {
     #[from]
     Refused(CommandRefusal),
     /// A node that is declared dead and is not.
-    #[display("{node} is alive: its agent was heard {heard_ms} ms ago, so it can't be declared dead")]
+    #[display("{node} cannot be declared dead: its agent sent a heartbeat {heard_ms} ms ago")]
     Alive {
         /// Which.
         node: NodeId,
@@ -28,12 +28,12 @@ pub enum ForecastError {
     #[display("a failover now could lose acknowledged commits{}", held_by(_0))]
     WouldLose(Vec<AbsentMember>),
     /// Too few agents are heard to agree on anything.
-    #[display("{heard} of {seats} agents are heard, too few to agree on a failover")]
+    #[display("no quorum for a failover: only {heard} of {members} agents are reachable")]
     NoMajority {
         /// How many are, this one included.
         heard: usize,
         /// Of how many.
-        seats: usize,
+        members: usize,
     },
     /// A copy is to be made anew whose member commits can't do without.
     Needed(RequiredStandby),
@@ -41,9 +41,7 @@ pub enum ForecastError {
     #[display("{}", _0.what)]
     Standby(StandbyError),
     /// Commits would have to wait for a server that is to be restarted.
-    #[display(
-        "without the server of {node} {there} other standbys can acknowledge commits now, and {needed} must"
-    )]
+    #[display("too few synchronous standbys while {node} is stopped: {there} available, {needed} required")]
     Awaited {
         /// Whose.
         node: NodeId,
@@ -76,25 +74,30 @@ impl ForecastError {
             Self::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
             Self::Needed(needed) => needed.advice(),
             Self::Awaited { .. } => {
-                "Bring another standby back first; a restart may let writes wait for that moment, with --yes".into()
+                "Restore another standby first. For a restart, --yes proceeds and blocks writes until the \
+                 standby is back"
+                    .into()
             }
-            Self::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
+            Self::Refused(_) => "Nothing was changed. Run 'tanist status' to see the cluster state".into(),
             Self::Alive { node, .. } => alloc::format!(
-                "Leave it out of --accept-loss; if its host must not be used any more, stop its agent and server first, or take it out with 'tanist member remove {node}'"
+                "Omit {node} from --accept-loss. To retire its host, first stop its agent and PostgreSQL, \
+                 or run 'tanist member remove {node}'"
             ),
             Self::NoMajority { .. } => {
-                "Bring agents back until more than half are there; a witness on a new host counts once it has joined".into()
+                "Start agents until a majority is reachable. A witness on a new host counts only after it \
+                 has joined"
+                    .into()
             }
             Self::WouldLose(absent) if absent.is_empty() => {
-                "Try again when 'tanist status' shows that the remaining servers have started".into()
+                "Retry when 'tanist status' shows that the remaining servers have started".into()
             }
             Self::WouldLose(absent) => {
                 let names: Vec<&str> = absent.iter().map(|a| a.node.as_str()).collect();
                 let (one, list) = (names.len() == 1, names.join(","));
-                let (it, has, is) =
-                    if one { ("it", "it has", "it is") } else { ("them", "they have", "they are") };
+                let (has, is) = if one { ("it has", "it is") } else { ("they have", "they are") };
                 alloc::format!(
-                    "Bring {} back, or name {it} with --accept-loss {list} if {is} gone for good, with what only {has}",
+                    "Bring {} back online or, if {is} permanently lost, use --accept-loss {list} to discard \
+                     the commits that only {has}",
                     names.join(" and ")
                 )
             }
@@ -107,7 +110,7 @@ fn held_by(absent: &[AbsentMember]) -> String {
         return ", or could not be completed".into();
     }
     let all: Vec<String> = absent.iter().map(ToString::to_string).collect();
-    alloc::format!(" that only a missing node has: {}", all.join(", "))
+    alloc::format!(" that exist only on an unavailable member: {}", all.join(", "))
 }
 
 /// A node that is needed and can't be counted on.
@@ -122,11 +125,11 @@ pub struct AbsentMember {
 impl fmt::Display for AbsentMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.heard_ms {
-            None => write!(f, "{} (never heard by this agent)", self.node),
+            None => write!(f, "{} (no heartbeat received by this agent)", self.node),
             Some(ms) if ms >= REACHABLE_MS => {
-                write!(f, "{} (last heard {}.{} s ago)", self.node, ms / 1000, ms % 1000 / 100)
+                write!(f, "{} (last heartbeat {}.{} s ago)", self.node, ms / 1000, ms % 1000 / 100)
             }
-            Some(_) => write!(f, "{} (heard, but its copy can't be believed now)", self.node),
+            Some(_) => write!(f, "{} (reachable, but its WAL position cannot be trusted)", self.node),
         }
     }
 }
@@ -134,7 +137,7 @@ impl fmt::Display for AbsentMember {
 /// Nobody could acknowledge in a member's place.
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
 #[display(
-    "{node} can't be made anew now: commits wait for {rule}, and nobody else could acknowledge in its place"
+    "cannot re-clone {node} now: the synchronous standbys are {rule}, and no other standby can replace it"
 )]
 pub struct RequiredStandby {
     /// Who is to be made anew.
@@ -152,17 +155,21 @@ pub struct RequiredStandby {
 impl RequiredStandby {
     fn advice(&self) -> String {
         if self.paused {
-            return "Nothing was changed; 'tanist resume' first: while paused nobody is let into the commit rule".into();
+            return "Nothing was changed. Run 'tanist resume' first: no synchronous standby is added while \
+                 failover is paused"
+                .into();
         }
         let names: Vec<&str> = self.away.iter().map(NodeId::as_str).collect();
         let Some(first) = names.first() else {
-            return "Nothing was changed; ask again when another standby streams".into();
+            return "Nothing was changed. Retry when another standby is streaming".into();
         };
-        let mut advice = alloc::format!("Nothing was changed; ask again when {} streams", names.join(" or "));
+        let mut advice =
+            alloc::format!("Nothing was changed. Retry when {} is streaming", names.join(" or "));
         // Where nobody acknowledges no change of the rule can be proven, so nobody gets out.
         if self.acknowledges {
             advice += &alloc::format!(
-                ", or after 'tanist member remove {first}' if it is gone for good; commits wait then until the copy is made"
+                ". If {first} is permanently lost, run 'tanist member remove {first}' and retry; commits \
+                 then block until the re-clone finishes"
             );
         }
         advice

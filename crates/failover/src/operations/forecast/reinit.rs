@@ -20,22 +20,24 @@ use crate::state::ClusterSnapshot;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum ReinitImpact {
     /// At once: no rule waits for it.
-    #[display("is made anew; no commit waits for it")]
+    #[display("will be re-cloned; commits are not affected")]
     Free,
     /// Others acknowledge in its place.
-    #[display("leaves the commit rule and is then made anew")]
+    #[display("will be removed from the synchronous standbys and then re-cloned")]
     Leaves,
     /// Nobody does, and the durability lets the leader go on alone.
     #[display(
-        "leaves the commit rule and is then made anew; until it is back commits are on the leader's disk alone"
+        "will be removed from the synchronous standbys and then re-cloned; until it is back, commits are \
+         stored only on the primary"
     )]
     LeaderAlone,
     /// It is the only one and stays in the rule: copied beside its old directory.
-    #[display("is made anew; commits wait until it has caught up, as nobody else may acknowledge them")]
+    #[display("will be re-cloned; commits block until it catches up, as no other standby can replace it")]
     CommitsWait,
     /// No leader is open, or this agent does not hear it.
     #[display(
-        "is made anew once a leader is open that lets it out of the commit rule; this agent hears of none now"
+        "will be re-cloned once a primary removes it from the synchronous standbys; this agent currently \
+         reaches no writable primary"
     )]
     Later,
 }

@@ -56,7 +56,9 @@ pub fn restart(
     let (up, down): (Vec<&NodeId>, Vec<&NodeId>) =
         servers.map(|(n, _)| n).partition(|n| pid(snapshot, n) != 0);
     if up.is_empty() {
-        return Err(CommandRefusal::NothingToDo("none of these servers runs".into()).into());
+        return Err(
+            CommandRefusal::NothingToDo("PostgreSQL is not running on any of these members".into()).into()
+        );
     }
     if !order.anyway {
         up.iter().try_for_each(|n| must_not_be_awaited(snapshot, n))?;

@@ -33,7 +33,7 @@ pub fn switchover(
     let Some(leading) = said.and_then(|(r, _)| r.leading.as_ref()) else {
         let why = match said.and_then(|(r, _)| r.server.as_ref()?.trouble.as_ref()) {
             Some(trouble) => alloc::format!("the primary cannot be queried ({trouble})"),
-            None => "the leader is not heard by this agent, so nobody can hand over".into(),
+            None => "the primary is unreachable from this agent".into(),
         };
         return Err(CommandRefusal::NoCandidate(why.into()));
     };
@@ -48,7 +48,7 @@ pub fn switchover(
         Some(_) => ready.next().cloned(),
         None => successors.choose(ready.cloned()),
     };
-    let why = if why_not.is_empty() { "no other data node may lead".into() } else { why_not.join(", ") };
+    let why = if why_not.is_empty() { "no other data member is eligible".into() } else { why_not.join(", ") };
     best.map(|m| m.node).ok_or(CommandRefusal::NoCandidate(why.into()))
 }
 
@@ -56,18 +56,18 @@ pub fn switchover(
 fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &MemberId) -> Option<String> {
     let node = &member.node;
     if !snapshot.is_reachable(member) {
-        return Some(alloc::format!("{node}'s agent is not heard"));
+        return Some(alloc::format!("the agent of {node} is unreachable"));
     }
     let server = snapshot.reports.get(node).and_then(|(report, _)| report.server.as_ref());
     if let Some(slot) = server.and_then(ServerReport::lacking_slot) {
         let how = match server.is_some_and(|s| s.unsynced_slots.is_empty()) {
-            true => alloc::format!("'tanist restart {node}' gives it a copy"),
-            false => "it gets a copy once the subscriber has read on".into(),
+            true => alloc::format!("run 'tanist restart {node}' to copy the slot"),
+            false => "the slot is copied once its subscriber advances".into(),
         };
         return Some(alloc::format!("{node} would lose logical slot {slot} ({how})"));
     }
     let Some(lag) = successors.lag_bytes(member) else {
-        return Some(alloc::format!("{node} does not stream from the leader"));
+        return Some(alloc::format!("{node} is not streaming from the primary"));
     };
     (lag >= LAG_BYTES_MAX).then(|| alloc::format!("{node} lags by {} MB", lag >> 20))
 }
