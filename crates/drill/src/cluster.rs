@@ -72,7 +72,7 @@ impl TargetCluster {
                     return Err(ClientError::Refused(p).into());
                 }
                 Err(ClientError::Refused(p)) if p.code == "TAN0503" => {
-                    Err("its configuration does not say allow_drills = true".to_string())
+                    Err("allow_drills is not enabled in its configuration".to_string())
                 }
                 Err(why) => Err(why.to_string()),
             };
@@ -125,7 +125,7 @@ impl TargetCluster {
         loop {
             let why = match self.client.current_status().await {
                 Ok(status) => missing(&status, before.status.sync.names.len()),
-                Err(_) => Some("no agent answers".to_string()),
+                Err(_) => Some("no agent is reachable".to_string()),
             };
             match why.or_else(|| self.stage.as_ref()?.missing_server()) {
                 Some(why) if began.elapsed() > limit => return Err(why),
@@ -173,26 +173,26 @@ impl InitialState {
     /// Why a step can't be done on this cluster, if it can't.
     pub(crate) fn obstacle(&self, cluster: &TargetCluster, step: &Step) -> Option<String> {
         let Some(node) = Self::aim(&self.status, step) else {
-            return Some(format!("there is no '{}' in this cluster", step.on));
+            return Some(format!("no member matches '{}'", step.on));
         };
         if step.fault == Fault::JumpClock {
             return match (&cluster.stage, clock::library()) {
-                (None, _) => Some("a host's clock is only moved on a playground".to_string()),
+                (None, _) => Some("jump-clock requires a playground".to_string()),
                 (_, None) => Some("libfaketime (package faketime) is not installed".to_string()),
                 (Some(_), Some(_)) => None,
             };
         }
         if step.fault == Fault::Switchover && self.status.members.len() < 2 {
-            return Some("there is nobody to switch over to".to_string());
+            return Some("there is no standby to switch over to".to_string());
         }
         let fault = step.fault.by_guard()?;
         match self.abilities.get(&node.name) {
             Some(Ok(all)) => match all.iter().find(|a| a.fault == fault) {
                 Some(ability) => ability.why_not.as_ref().map(|why| format!("{}: {why}", node.name)),
-                None => Some(format!("{}'s program is older and does not know this fault", node.name)),
+                None => Some(format!("the Tanist version on {} does not support this fault", node.name)),
             },
             Some(Err(why)) => Some(format!("{}: {why}", node.name)),
-            None => Some(format!("{} was not asked", node.name)),
+            None => Some(format!("{} was not queried for supported faults", node.name)),
         }
     }
 }
@@ -211,10 +211,10 @@ pub(crate) fn missing(status: &Status, names: usize) -> Option<String> {
         return Some(why);
     }
     if status.degraded {
-        return Some("commits are on the leader's disk alone".to_string());
+        return Some("commits are stored only on the primary".to_string());
     }
     let fewer = status.sync.names.len() < names;
-    fewer.then(|| format!("commits wait for {} only", status.sync.names.join(", ")))
+    fewer.then(|| format!("the synchronous standbys are only {}", status.sync.names.join(", ")))
 }
 
 #[cfg(test)]
@@ -238,7 +238,7 @@ mod tests {
     fn a_cluster_is_whole_when_everybody_is_in_their_place() {
         let whole = status(&[("n1", "running"), ("n2", "streaming"), ("n3", "streaming")]);
         assert_eq!(missing(&whole, 2), None);
-        assert!(missing(&whole, 3).is_some_and(|why| why.contains("n2, n3 only")));
+        assert!(missing(&whole, 3).is_some_and(|why| why.contains("n2, n3")));
         let hurt = status(&[("n1", "running"), ("n2", "unreachable")]);
         assert!(missing(&hurt, 2).is_some_and(|why| why.contains("n2 is unreachable")));
         assert!(missing(&Status::default(), 0).is_some());

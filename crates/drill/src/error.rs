@@ -5,7 +5,8 @@
 pub enum DrillError {
     /// The plan's file.
     #[error(
-        "TAN0720: the plan '{path}' can't be read: {why}. Nothing was touched; 'tanist drill --list' names the built-in ones"
+        "TAN0720: could not read plan '{path}': {why}. Nothing was changed. Run 'tanist drill --list' to \
+         see the built-in plans"
     )]
     Unreadable {
         /// Which.
@@ -14,9 +15,7 @@ pub enum DrillError {
         why: String,
     },
     /// What is in it.
-    #[error(
-        "TAN0721: the plan '{path}' is not right: {why}. Nothing was touched; correct it and start again"
-    )]
+    #[error("TAN0721: invalid plan '{path}': {why}. Nothing was changed. Correct the plan and retry")]
     Wrong {
         /// Which.
         path: String,
@@ -24,7 +23,7 @@ pub enum DrillError {
         why: String,
     },
     /// A name that nothing has.
-    #[error("TAN0722: there is no plan '{name}'. Nothing was touched; there are {known}, or name a file")]
+    #[error("TAN0722: plan '{name}' does not exist. Nothing was changed. Specify a file or one of: {known}")]
     NoPlan {
         /// Which was asked for.
         name: String,
@@ -33,16 +32,18 @@ pub enum DrillError {
     },
     /// Something is wrong already.
     #[error(
-        "TAN0723: the cluster is not whole, and a drill would make it worse: {0}. Nothing was touched; 'tanist status' tells what to do"
+        "TAN0723: a drill requires a healthy cluster: {0}. Nothing was changed. Run 'tanist status' for \
+         details"
     )]
     NotWhole(String),
     /// Where clients write.
     #[error(
-        "TAN0724: the drill's load can't run: {0}. Nothing was broken; say where clients write with --url URL, and the password with $PGPASSWORD"
+        "TAN0724: could not start the workload: {0}. No fault was injected. Specify the write endpoint with \
+         --url URL and the password in $PGPASSWORD"
     )]
     NoWrites(String),
     /// The report.
-    #[error("TAN0725: the report '{path}' can't be written: {why}. {so}")]
+    #[error("TAN0725: could not write report '{path}': {why}. {so}")]
     Report {
         /// Which.
         path: String,
@@ -53,11 +54,12 @@ pub enum DrillError {
     },
     /// Nobody said yes.
     #[error(
-        "TAN0726: {0}, and that was not confirmed. Nothing was touched; --yes confirms it, --dry-run only tells"
+        "TAN0726: confirmation required: {0}. Nothing was changed. Use --yes to confirm or --dry-run to \
+         preview"
     )]
     Unconfirmed(String),
     /// Nothing is left of the plan.
-    #[error("TAN0727: nothing of the plan '{plan}' can be done here: {why}. Nothing was touched")]
+    #[error("TAN0727: no step of plan '{plan}' can run on this cluster: {why}. Nothing was changed")]
     Nothing {
         /// Which.
         plan: String,
@@ -66,12 +68,13 @@ pub enum DrillError {
     },
     /// There is one already.
     #[error(
-        "TAN0728: another drill runs on this cluster ('{0}'). Nothing was touched; wait until it is over"
+        "TAN0728: drill '{0}' is already running on this cluster. Nothing was changed. Wait for it to finish"
     )]
     Another(String),
     /// A member that the load's user can't log in at.
     #[error(
-        "TAN0729: {member} can't be read back at {address}: {why}. Nothing was touched; a drill ends with that, so let the user of --url log in there"
+        "TAN0729: could not query {member} at {address}: {why}. Nothing was changed. A drill verifies the \
+         data on every member, so allow the user in --url to log in there"
     )]
     Unread {
         /// Whose server.

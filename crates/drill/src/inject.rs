@@ -42,8 +42,8 @@ pub async fn inject(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -
     let done = cluster.only(node).call(endpoints::inject_fault(&body)).await;
     done.map_err(|e| e.to_string())?;
     Ok(match (comes_back, &cluster.stage) {
-        (true, Some(_)) => format!("the guard of {}; the playground starts it again", node.name),
-        (true, None) => format!("the guard of {}; its host's service manager starts it again", node.name),
+        (true, Some(_)) => format!("the guard of {}; the playground restarts the member", node.name),
+        (true, None) => format!("the guard of {}; the service manager restarts the member", node.name),
         (false, _) => format!("the guard of {}", node.name),
     })
 }
@@ -51,7 +51,7 @@ pub async fn inject(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -
 async fn switch_over(cluster: &TargetCluster) -> Result<String, String> {
     let body = SwitchoverBody::default();
     let done = cluster.client.call(endpoints::switchover(&body)).await;
-    done.map(|_| "the cluster, as asked".to_string()).map_err(|e| e.to_string())
+    done.map(|_| "the cluster, on request".to_string()).map_err(|e| e.to_string())
 }
 
 /// Makes ready what a fault needs that can only be had before it: a clock that can jump.
@@ -108,7 +108,7 @@ fn jump(local: &LocalCluster, node: &MemberStatus, lasts: Duration) -> Result<St
     Clock::new(&file.with_extension("right")).map_err(message)?;
     later(lasts, &right).map_err(|e| e.to_string())?;
     Clock::new(&file).and_then(|c| c.set(JUMP_S)).map_err(message)?;
-    Ok("the playground, by libfaketime".to_string())
+    Ok("the playground, using libfaketime".to_string())
 }
 
 fn start_again(local: &LocalCluster, node: &str) -> Vec<String> {

@@ -166,7 +166,7 @@ pub fn commit_outcome<T>(done: &TimedResult<T>) -> CommitOutcome {
 /// # Errors
 /// PostgreSQL's own words.
 pub async fn read_back_of(url: &str, clients: RangeInclusive<u32>) -> Result<BTreeSet<(u32, u64)>, String> {
-    let client = ConnectTarget::new(url)?.connect().await.ok_or("the server can't be reached")?;
+    let client = ConnectTarget::new(url)?.connect().await.ok_or("the server is unreachable")?;
     let (first, last) = clients.into_inner();
     let all = format!("SELECT client, seq FROM ledger WHERE client BETWEEN {first} AND {last}");
     let rows = client.query(&all, &[]).await.map_err(|e| e.to_string())?;

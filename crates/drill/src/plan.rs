@@ -160,15 +160,15 @@ impl Fault {
     #[must_use]
     pub fn describe(self, node: &str) -> String {
         match self {
-            Self::Switchover => format!("planned switchover away from {node}"),
-            Self::KillPostmaster => format!("the postmaster of {node} is killed (SIGKILL)"),
-            Self::KillNode => format!("every process of {node} is killed at once, as when its host is lost"),
-            Self::KillAgent => format!("the agent of {node} is killed and stays away"),
-            Self::FreezeAgent => format!("the agent of {node} stands still (SIGSTOP)"),
-            Self::FreezePostmaster => format!("the postmaster of {node} stands still (SIGSTOP)"),
-            Self::CutNetwork => format!("the network of {node} is cut, and nobody is told"),
-            Self::SlowDisk => format!("the disk of {node} does 25 writes a second and no more"),
-            Self::JumpClock => format!("the wall clock of {node} jumps an hour ahead"),
+            Self::Switchover => format!("switch over from {node}"),
+            Self::KillPostmaster => format!("kill the postmaster of {node} (SIGKILL)"),
+            Self::KillNode => format!("kill all processes of {node} to simulate a host failure"),
+            Self::KillAgent => format!("kill the agent of {node} and keep it down"),
+            Self::FreezeAgent => format!("freeze the agent of {node} (SIGSTOP)"),
+            Self::FreezePostmaster => format!("freeze the postmaster of {node} (SIGSTOP)"),
+            Self::CutNetwork => format!("partition {node} from the network by dropping packets"),
+            Self::SlowDisk => format!("throttle the disk of {node} to 25 writes per second"),
+            Self::JumpClock => format!("move the wall clock of {node} one hour ahead"),
         }
     }
 }
@@ -192,11 +192,11 @@ impl Step {
         let title = self.title();
         if self.fault == Fault::Switchover && self.on != "leader" {
             return Err(format!(
-                "{title} is a switchover, which is always away from the leader: 'on' has no place there"
+                "step {title} is a switchover, which always applies to the primary: remove 'on'"
             ));
         }
         if self.fault.needs_duration() && self.for_s == 0.0 {
-            return Err(format!("{title} would be over at once: for_s says how many seconds it lasts"));
+            return Err(format!("step {title} requires for_s, the duration of the fault in seconds"));
         }
         Ok(())
     }
@@ -228,22 +228,26 @@ impl Plan {
     pub fn check(&self) -> Result<(), String> {
         let within = |name: &str, value: f64, max: f64| {
             let good = (0.0..=max).contains(&value);
-            if good { Ok(()) } else { Err(format!("{name} is {value}, and may be from 0 to {max} seconds")) }
+            if good {
+                Ok(())
+            } else {
+                Err(format!("{name} is {value}, but must be between 0 and {max} seconds"))
+            }
         };
         let load = &self.load;
         if !(1..=CLIENTS_MAX).contains(&load.clients) {
-            return Err(format!("there are 1 to {CLIENTS_MAX} clients, not {}", load.clients));
+            return Err(format!("clients is {}, but must be between 1 and {CLIENTS_MAX}", load.clients));
         }
         if !(0.0..1.0).contains(&load.read_share) {
             let share = load.read_share;
-            return Err(format!("read_share is {share}: from 0 to below 1, as the verdict rests on writes"));
+            return Err(format!("read_share is {share}, but must be at least 0 and less than 1"));
         }
         within("ramp_s", load.ramp_s, TIME_S_MAX)?;
         within("duration_s", load.duration_s, TIME_S_MAX)?;
         within("max_gap_s", self.limits.max_gap_s.unwrap_or(0.0), TIME_S_MAX)?;
         within("max_stale_s", self.limits.max_stale_s.unwrap_or(0.0), TIME_S_MAX)?;
         if self.steps.len() > STEPS_MAX {
-            return Err(format!("a plan has {STEPS_MAX} steps at most, not {}", self.steps.len()));
+            return Err(format!("the plan has {} steps, but the maximum is {STEPS_MAX}", self.steps.len()));
         }
         for step in &self.steps {
             within(&format!("for_s of {}", step.title()), step.for_s, FAULT_S_MAX)?;
@@ -267,12 +271,12 @@ mod tests {
         check("name = 'a'\n[[step]]\nfault = 'explode'", "line 3: fault: unknown variant `explode`");
         check("name = 'a'\n[load]\nclinets = 3", "line 3: unknown field `clinets`");
         check("about = 'a'", "missing field `name`");
-        check("name = 'a'\n[load]\nclients = 0", "1 to 1000 clients");
-        check("name = 'a'\n[load]\nread_share = 1.0", "the verdict rests on writes");
+        check("name = 'a'\n[load]\nclients = 0", "clients is 0");
+        check("name = 'a'\n[load]\nread_share = 1.0", "read_share is 1");
         check("name = 'a'\n[[step]]\nfault = 'kill-node'\nfor_s = 61", "for_s of kill-node is 61");
         check("name = 'a'\n[limits]\nmax_gap_s = -1", "max_gap_s is -1");
-        check("name = 'a'\n[[step]]\nfault = 'freeze-agent'", "freeze-agent would be over at once");
-        check("name = 'a'\n[[step]]\nfault = 'switchover'\non = 'n2'", "always away from the leader");
+        check("name = 'a'\n[[step]]\nfault = 'freeze-agent'", "freeze-agent requires for_s");
+        check("name = 'a'\n[[step]]\nfault = 'switchover'\non = 'n2'", "'on'");
     }
 
     #[test]

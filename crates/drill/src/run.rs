@@ -67,11 +67,11 @@ pub async fn ready(
     if let Some(step) =
         plan.steps.iter().find(|s| !is_role(s) && InitialState::aim(&survey.status, s).is_none())
     {
-        let why = format!("{} is on '{}', and this cluster has no such member", step.title(), step.on);
+        let why = format!("step {} targets member '{}', which does not exist", step.title(), step.on);
         return Err(DrillError::Wrong { path: plan.name, why });
     }
     let mut left_out = Vec::new();
-    let unasked = "this destroys something on a cluster that is no playground; name the plan to have it done";
+    let unasked = "outside a playground, a destructive fault runs only if you specify the plan by name";
     plan.steps.retain(|step| {
         let gentle = named || cluster.stage.is_some() || step.fault == Fault::Switchover;
         let why = if gentle { survey.obstacle(&cluster, step) } else { Some(unasked.to_string()) };
@@ -122,7 +122,7 @@ pub async fn play(
     let mut healed = true;
     for (i, step) in (1..).zip(&plan.steps) {
         if !healed {
-            left_out.push(SkippedStep::new(step, "the cluster was not whole after the step before"));
+            left_out.push(SkippedStep::new(step, "the cluster did not recover from an earlier step"));
             continue;
         }
         tokio::time::sleep(Duration::from_secs_f64(step.calm_s)).await;
@@ -133,7 +133,7 @@ pub async fn play(
                 played.push(one);
             }
             Err(why) => {
-                tell(&Progress::StepFinished(format!("left out: {why}")));
+                tell(&Progress::StepFinished(format!("skipped: {why}")));
                 undone.push(SkippedStep::new(step, &why));
             }
         }
@@ -141,7 +141,7 @@ pub async fn play(
     tokio::time::sleep(TAIL).await;
     go_on(&load, &plan).await;
     let took = load.began.elapsed();
-    tell(&Progress::StepStarted(took, "every member is read back".to_string()));
+    tell(&Progress::StepStarted(took, "verify the data on every member".to_string()));
     let requests = load.finish().await;
     let cpu = cpu_time().saturating_sub(began_cpu);
     let now = cluster.client.current_status().await.unwrap_or_else(|_| survey.status.clone());
@@ -193,7 +193,7 @@ async fn take(
     tell: &dyn Fn(&Progress),
 ) -> Result<StepResult, String> {
     let status = cluster.client.current_status().await.map_err(|e| e.to_string())?;
-    let node = InitialState::aim(&status, step).ok_or(format!("there is no '{}' now", step.on))?;
+    let node = InitialState::aim(&status, step).ok_or(format!("no member matches '{}'", step.on))?;
     let (at, what) = (load.began.elapsed(), step.fault.describe(&node.name));
     tell(&Progress::StepStarted(at, format!("{place} {what}")));
     let made = match prepare(cluster, before, step, &node).await {
@@ -216,17 +216,17 @@ async fn take(
     let now = cluster.client.current_status().await.map_err(|e| e.to_string())?;
     let stayed = step.fault == Fault::Switchover && now.leader == status.leader;
     let trouble = match &whole {
-        Err(why) => Some(format!("not whole again within {} s: {why}", HEAL_LIMIT.as_secs())),
-        Ok(_) if stayed => Some(format!("{} leads still: the switchover was called off", node.name)),
+        Err(why) => Some(format!("not recovered within {} s: {why}", HEAL_LIMIT.as_secs())),
+        Ok(_) if stayed => Some(format!("the switchover was canceled; {} is still the primary", node.name)),
         Ok(_) => None,
     };
     let whole = whole.ok().map(|at| at.saturating_duration_since(load.began));
-    let leader = now.leader.unwrap_or_else(|| "nobody".to_string());
+    let leader = now.leader.unwrap_or_else(|| "none".to_string());
     let gap = load.gap_since(at).as_secs_f64();
-    let healed = whole.map_or("NOT whole again".to_string(), |w| {
-        format!("whole again after {:.1} s", w.saturating_sub(at).as_secs_f64())
+    let healed = whole.map_or("NOT recovered".to_string(), |w| {
+        format!("recovered after {:.1} s", w.saturating_sub(at).as_secs_f64())
     });
-    tell(&Progress::StepFinished(format!("writes away {gap:.2} s, {leader} leads, {healed}")));
+    tell(&Progress::StepFinished(format!("write downtime {gap:.2} s, primary {leader}, {healed}")));
     Ok(StepResult {
         name: step.title(),
         what,
@@ -243,7 +243,7 @@ async fn take(
 async fn flows(load: &TrafficLoad) -> Result<(), DrillError> {
     while load.answered() < FLOW {
         if load.began.elapsed() > DEAD {
-            return Err(DrillError::NoWrites(format!("nothing was answered within {} s", DEAD.as_secs())));
+            return Err(DrillError::NoWrites(format!("too few responses within {} s", DEAD.as_secs())));
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -253,9 +253,9 @@ async fn flows(load: &TrafficLoad) -> Result<(), DrillError> {
 /// Until all clients have come: the verdict speaks of the plan's whole load.
 async fn ramp_up(load: &TrafficLoad, plan: &Plan, tell: &dyn Fn(&Progress)) {
     if plan.load.ramp_s > 0.0 {
-        tell(&Progress::StepStarted(load.began.elapsed(), "clients come one by one".to_string()));
+        tell(&Progress::StepStarted(load.began.elapsed(), "ramp up the clients".to_string()));
         tokio::time::sleep_until(load.whole.into()).await;
-        tell(&Progress::StepFinished(format!("{} are at work", plan.load.clients)));
+        tell(&Progress::StepFinished(format!("{} running", plan.load.clients)));
     }
 }
 

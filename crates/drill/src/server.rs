@@ -42,7 +42,7 @@ impl ConnectTarget {
     /// What is wrong with it, or with the CA's file.
     pub fn new(url: &str) -> Result<Self, String> {
         if !url.contains("://") {
-            return Err("it is no URL such as postgresql://USER@HOST:PORT/DATABASE".to_string());
+            return Err("expected a URL such as postgresql://USER@HOST:PORT/DATABASE".to_string());
         }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let mut kept = Vec::new();
@@ -131,7 +131,7 @@ impl ConnectTarget {
                 return Ok(client);
             }
             if began.elapsed() > limit {
-                return Err(format!("no server answered as it should within {limit:?}"));
+                return Err(format!("could not connect to a suitable server within {limit:?}"));
             }
             tokio::time::sleep(AGAIN).await;
         }

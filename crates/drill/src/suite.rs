@@ -19,7 +19,8 @@ pub fn all() -> Vec<Plan> {
     let whole = default();
     let alone = |i: usize| {
         let step = whole.steps[i].clone();
-        let about = step.fault.describe(&format!("the {}", step.on));
+        let role = if step.on == "leader" { "primary" } else { step.on.as_str() };
+        let about = step.fault.describe(&format!("the {role}"));
         Plan { name: step.title(), about, steps: vec![step], ..whole.clone() }
     };
     let steps: Vec<Plan> = (0..whole.steps.len()).map(alone).collect();
@@ -54,7 +55,7 @@ mod tests {
             ["default", "switchover", "postmaster", "node", "network", "agent", "replica", "disk", "clock"];
         assert_eq!(names, wanted);
         assert_eq!(find("node").unwrap().steps.len(), 1);
-        assert!(find("nodes").unwrap_err().to_string().contains("TAN0722: there is no plan 'nodes'"));
+        assert!(find("nodes").unwrap_err().to_string().contains("TAN0722: plan 'nodes'"));
         assert!(find("no/such").unwrap_err().to_string().starts_with("TAN0720"));
     }
 }

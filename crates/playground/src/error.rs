@@ -8,14 +8,15 @@ use std::time::Duration;
 pub enum PlaygroundError {
     /// No PostgreSQL.
     #[error(
-        "TAN0701: no PostgreSQL was found in the usual places. Install it ('make demo' does), or say where it is with --pg-bin DIR"
+        "TAN0701: could not find a PostgreSQL installation. Install PostgreSQL ('make demo' does so), or \
+         specify its bin directory with --pg-bin DIR"
     )]
     NoPostgres,
     /// A wrong number.
-    #[error("TAN0702: a local cluster has 1 to 7 nodes, not {0}")]
+    #[error("TAN0702: invalid number of members {0}: a local cluster must have 1 to 7")]
     Nodes(u16),
     /// The file system.
-    #[error("TAN0703: the folder '{path}' can't be used: {why}. Name another with --dir DIR")]
+    #[error("TAN0703: could not use directory '{path}': {why}. Specify another with --dir DIR")]
     Folder {
         /// Which.
         path: String,
@@ -23,11 +24,12 @@ pub enum PlaygroundError {
         why: String,
     },
     /// No such cluster here.
-    #[error("TAN0704: there is no local cluster in '{0}'. 'tanist playground up --dir DIR' makes one")]
+    #[error("TAN0704: no local cluster exists in '{0}'. Create one with 'tanist playground up --dir DIR'")]
     None(String),
     /// It did not become whole.
     #[error(
-        "TAN0705: the cluster was not whole after {waited:?}: {why}. Its logs are in {dir}/NODE/tanist.log"
+        "TAN0705: the cluster did not become healthy within {waited:?}: {why}. See the logs in \
+         {dir}/NODE/tanist.log"
     )]
     Unhealthy {
         /// How long.
@@ -38,34 +40,39 @@ pub enum PlaygroundError {
         dir: String,
     },
     /// Certificates, passwords.
-    #[error("TAN0706: what the nodes need could not be made: {0}")]
+    #[error("TAN0706: could not provision the local cluster: {0}")]
     Material(String),
     /// No network of its own for each node.
     #[error(
-        "TAN0712: the nodes can't be put into network namespaces of their own: {0}. Run it as root with iproute2 installed, or leave --isolate away"
+        "TAN0712: could not set up network namespaces: {0}. Run as root with iproute2 installed, or omit \
+         --isolate"
     )]
     Network(String),
     /// No disk of its own for a node.
     #[error(
-        "TAN0717: a disk for one node alone could not be made or broken: {0}. It takes root, mkfs.ext4, mount and fsfreeze"
+        "TAN0717: could not create a member's test disk or inject a disk fault: {0}. This requires root, \
+         mkfs.ext4, mount and fsfreeze"
     )]
     Disk(String),
     /// Nobody there to keep its state.
-    #[error("TAN0719: {0}. Nothing was written; start that etcd, or name another with --store etcd=URL")]
+    #[error("TAN0719: {0}. Nothing was written. Start etcd, or specify another with --store etcd=URL")]
     Etcd(String),
     /// Somebody else's folder.
     #[error(
-        "TAN0713: the folder '{0}' is not empty and holds no local cluster. Nothing was written; name an empty or a new one with --dir DIR"
+        "TAN0713: directory '{0}' is not empty and contains no local cluster. Nothing was written. Specify \
+         an empty or new directory with --dir DIR"
     )]
     NotEmpty(String),
     /// A port that somebody listens on, or that is none.
     #[error(
-        "TAN0714: a port can't be had: {0}. Nothing was written; name others with --base-port, 0 takes free ones"
+        "TAN0714: could not allocate a port: {0}. Nothing was written. Choose other ports with --base-port \
+         (0 selects free ports)"
     )]
     Port(String),
     /// It is there, and is not what was asked for.
     #[error(
-        "TAN0715: the local cluster in '{dir}' is another than was asked for: {how}. Nothing was started; leave the flag away to start it as it is, or make another with --dir DIR"
+        "TAN0715: the local cluster in '{dir}' does not match the given options: {how}. Nothing was \
+         started. Omit the option to start the existing cluster, or create another with --dir DIR"
     )]
     Differs {
         /// Which.
@@ -74,7 +81,7 @@ pub enum PlaygroundError {
         how: String,
     },
     /// No such node.
-    #[error("TAN0707: there is no node '{0}' in this local cluster")]
+    #[error("TAN0707: member '{0}' does not exist in this local cluster")]
     NoNode(String),
 }
 

@@ -86,7 +86,8 @@ impl PlannedProxy {
             None => Ok(PlannedProxy { write: 6432, read: 6433 }),
             Some(0) => Ok(PlannedProxy { write: free_port()?, read: free_port()? }),
             Some(p) => {
-                let beyond = || std::io::Error::other(format!("ports from {p} on reach beyond 65535"));
+                let beyond =
+                    || std::io::Error::other(format!("the port range starting at {p} exceeds 65535"));
                 let read = p.checked_add(4).ok_or_else(beyond)?;
                 Ok(PlannedProxy { write: read - 1, read })
             }
@@ -126,7 +127,8 @@ impl Plan {
 
     /// The network namespaces of the nodes; an error if the cluster was created without `--isolate`.
     pub fn isolated_network(&self) -> Result<Network, PlaygroundError> {
-        self.network.ok_or_else(|| PlaygroundError::Network("this cluster was made without --isolate".into()))
+        self.network
+            .ok_or_else(|| PlaygroundError::Network("the cluster was created without --isolate".into()))
     }
 
     /// The data nodes.
@@ -143,21 +145,25 @@ impl Plan {
     pub(crate) fn differs(&self, asked: &ClusterOptions) -> Option<String> {
         let nodes = self.data_nodes().count();
         if let Some(n) = asked.nodes.filter(|n| usize::from(*n) != nodes) {
-            return Some(format!("it has {nodes} data nodes, not {n}"));
+            return Some(format!("it has {nodes} data members, not {n}"));
         }
         if asked.wal_witness && self.nodes.iter().all(|n| n.kind != Kind::WalWitness) {
-            return Some("it has no witness that keeps WAL".to_string());
+            return Some("it has no WAL witness".to_string());
         }
         if let Some(d) = asked.durability.filter(|d| *d != self.durability) {
             return Some(format!("its durability is {}, not {}", self.durability, d));
         }
         if let Some(bin) = asked.pg_bin.as_ref().filter(|b| !same(b, &self.pg_bin)) {
-            return Some(format!("its programs are in {}, not {}", self.pg_bin.display(), bin.display()));
+            return Some(format!(
+                "its PostgreSQL binaries are in {}, not {}",
+                self.pg_bin.display(),
+                bin.display()
+            ));
         }
         let endpoints =
             |s: &Option<StoreSection>| s.as_ref().map(|s| s.endpoints.clone()).unwrap_or_default();
         if asked.store.is_some() && endpoints(&asked.store) != endpoints(&self.store) {
-            let there = self.store.as_ref().map_or("its agents".into(), |s| s.endpoints.join(", "));
+            let there = self.store.as_ref().map_or("the embedded store".into(), |s| s.endpoints.join(", "));
             return Some(format!("its state is kept in {there}"));
         }
         let first = self.nodes.first().map_or(0, |n| n.api);
@@ -165,7 +171,7 @@ impl Plan {
             return Some(format!("its first port is {first}, not {port}"));
         }
         let shared = asked.isolate && self.network.is_none();
-        shared.then(|| "its nodes have no network namespaces of their own".to_string())
+        shared.then(|| "it was created without --isolate".to_string())
     }
 
     /// What a libpq URL says about TLS: nothing on loopback, and the cluster's
@@ -229,7 +235,7 @@ pub(crate) fn ports(base: Option<u16>, i: u16) -> std::io::Result<(u16, u16, u16
         Some(0) => Ok((free_port()?, free_port()?, free_port()?)),
         Some(p) => {
             let first = p.checked_add(10 * i).filter(|first| *first <= u16::MAX - 2);
-            let beyond = || std::io::Error::other(format!("ports from {p} on reach beyond 65535"));
+            let beyond = || std::io::Error::other(format!("the port range starting at {p} exceeds 65535"));
             first.map(|first| (first, first + 1, first + 2)).ok_or_else(beyond)
         }
     }

@@ -30,7 +30,7 @@ pub struct Network {
 
 fn ip(arguments: &[&str]) -> Result<String, PlaygroundError> {
     let out = Command::new("ip").args(arguments).output();
-    let out = out.map_err(|e| PlaygroundError::Network(format!("'ip' can't be run ({e})")))?;
+    let out = out.map_err(|e| PlaygroundError::Network(format!("could not run 'ip' ({e})")))?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
@@ -48,7 +48,7 @@ impl Network {
         if let Some(left) = Network::of(dir) {
             return Ok(left);
         }
-        let mut last = PlaygroundError::Network("every number is taken".to_string());
+        let mut last = PlaygroundError::Network("all playground networks are in use".to_string());
         for number in 1..=NETWORKS_MAX {
             let network = Network { number };
             // Making a bridge of a name that exists fails, so this is a claim.

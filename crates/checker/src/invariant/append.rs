@@ -33,10 +33,10 @@ pub fn impossible(appends: &[Append], lists: &Lists) -> Vec<String> {
         let mut once = BTreeSet::new();
         for value in list {
             if !tried.contains(value) {
-                found.push(format!("list {key} holds {value}, which was refused or never appended"));
+                found.push(format!("list {key} contains {value}, which was rejected or never appended"));
             }
             if !once.insert(value) {
-                found.push(format!("list {key} holds {value} twice"));
+                found.push(format!("list {key} contains {value} twice"));
             }
         }
         found.extend(
@@ -51,10 +51,10 @@ pub fn impossible(appends: &[Append], lists: &Lists) -> Vec<String> {
 fn unlike(append: &Append, list: &[u64]) -> Option<String> {
     let (key, value) = (append.key, append.value);
     if append.seen.last() != Some(&value) {
-        return Some(format!("appending {value} to list {key} did not show it last"));
+        return Some(format!("{value} was not the last element of list {key} after it was appended"));
     }
     let begins = list.len() >= append.seen.len() && list.iter().zip(&append.seen).all(|(a, b)| a == b);
-    (!begins).then(|| format!("list {key} is not at the end what the client that appended {value} saw"))
+    (!begins).then(|| format!("list {key} no longer begins with what the append of {value} returned"))
 }
 
 /// Who was answered before another asked stands before the other.
@@ -72,7 +72,7 @@ fn out_of_order(mine: &[&Append]) -> Vec<String> {
         let before = longest.partition_point(|(ended, _)| *ended < a.sent);
         before > 0 && longest[before - 1].1 >= a.seen.len()
     };
-    let say = |a: &Append| format!("list {}: {} stands before what was there already", a.key, a.value);
+    let say = |a: &Append| format!("list {}: {} precedes a value appended earlier", a.key, a.value);
     answered.iter().filter(|a| late(a)).map(|a| say(a)).collect()
 }
 

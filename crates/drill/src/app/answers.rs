@@ -35,14 +35,14 @@ pub async fn answer(records: &RecordStore, request: Request<Incoming>) -> HttpRe
         }
         (_, Some(key)) if reads => records.find(key).await.map(|id| match id {
             Some(id) => done("id", id),
-            None => refuse(StatusCode::NOT_FOUND, "nothing was written under that key"),
+            None => refuse(StatusCode::NOT_FOUND, "no write exists with this key"),
         }),
         ("/api" | "/health", _) | (_, Some(_)) => {
-            let mut no = refuse(StatusCode::METHOD_NOT_ALLOWED, "that method does nothing here");
+            let mut no = refuse(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path");
             no.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, POST"));
             Ok(no)
         }
-        (_, None) => Ok(refuse(StatusCode::NOT_FOUND, "there is nothing at this path")),
+        (_, None) => Ok(refuse(StatusCode::NOT_FOUND, "path not found")),
     };
     said.unwrap_or_else(|why| failed(&why))
 }
@@ -53,23 +53,23 @@ async fn write(records: &RecordStore, request: Request<Incoming>) -> HttpRespons
         None => random(),
         Some(Ok(key)) if (1..=KEY_BYTES_MAX).contains(&key.len()) => key.to_string(),
         Some(_) => {
-            return refuse(StatusCode::BAD_REQUEST, "an Idempotency-Key is 1 to 255 printable characters");
+            return refuse(StatusCode::BAD_REQUEST, "Idempotency-Key must be 1 to 255 printable characters");
         }
     };
     let coming = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
     let Ok(come) = tokio::time::timeout(BODY_LIMIT, coming).await else {
-        return refuse(StatusCode::REQUEST_TIMEOUT, "the body did not come within 10 s");
+        return refuse(StatusCode::REQUEST_TIMEOUT, "the request body was not received within 10 s");
     };
     let body = match come {
         Ok(body) => body.to_bytes(),
         Err(why) if why.is::<LengthLimitError>() => {
-            return refuse(StatusCode::PAYLOAD_TOO_LARGE, "a write has at most 64 kB");
+            return refuse(StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds 64 kB");
         }
-        Err(_) => return refuse(StatusCode::BAD_REQUEST, "the request ended early"),
+        Err(_) => return refuse(StatusCode::BAD_REQUEST, "the request body is incomplete"),
     };
     match records.write(&key, &body).await {
         Ok(Some(id)) => done("id", id),
-        Ok(None) => refuse(StatusCode::UNPROCESSABLE_ENTITY, "that key was used for another write"),
+        Ok(None) => refuse(StatusCode::UNPROCESSABLE_ENTITY, "the key was already used with another body"),
         Err(why) => failed(&why),
     }
 }
@@ -99,7 +99,12 @@ fn failed(why: &RecordError) -> HttpResponse {
 }
 
 fn refuse(status: StatusCode, what: &str) -> HttpResponse {
-    problem(status, "TAN0025", what, "GET /api reads, POST /api writes, GET /api/KEY looks for one write")
+    problem(
+        status,
+        "TAN0025",
+        what,
+        "Use GET /api to read, POST /api to write, or GET /api/KEY to look up a write",
+    )
 }
 
 fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> HttpResponse {

@@ -41,7 +41,7 @@ const BREATH: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub enum AppError {
     /// The address.
-    #[error("TAN0021: the application can't listen on {address}: {why}. Name another address with --listen")]
+    #[error("TAN0021: could not listen on {address}: {why}. Specify another address with --listen")]
     Listen {
         /// Which.
         address: String,
@@ -50,7 +50,8 @@ pub enum AppError {
     },
     /// The cluster's URL.
     #[error(
-        "TAN0022: the URL of the database can't be used: {0}. It looks like postgresql://USER@127.0.0.1:6432/DATABASE, with the password in $PGPASSWORD"
+        "TAN0022: invalid database URL: {0}. Use the form postgresql://USER@127.0.0.1:6432/DATABASE, with \
+         the password in $PGPASSWORD"
     )]
     Url(String),
     /// The cluster.

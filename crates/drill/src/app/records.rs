@@ -61,17 +61,17 @@ impl RecordError {
     pub fn what(&self) -> String {
         match self {
             Self::Late(why) => {
-                format!("the database did not do it within {} s: {why}", WAIT_LIMIT.as_secs())
+                format!("the database request timed out after {} s: {why}", WAIT_LIMIT.as_secs())
             }
-            Self::Sql(why) => format!("PostgreSQL refused: {why}"),
+            Self::Sql(why) => format!("PostgreSQL returned an error: {why}"),
         }
     }
 
     /// What to do.
     pub fn advice(&self) -> &'static str {
         match self {
-            Self::Late(_) => "Look with 'tanist status'; a write may be sent again under its Idempotency-Key",
-            Self::Sql(_) => "Look at the user's rights and at PostgreSQL's log",
+            Self::Late(_) => "Check 'tanist status'. A write can be retried with the same Idempotency-Key",
+            Self::Sql(_) => "Check the user's privileges and the PostgreSQL log",
         }
     }
 }
@@ -136,7 +136,7 @@ impl RecordStore {
         values: &[&(dyn ToSql + Sync)],
     ) -> Result<Option<Row>, RecordError> {
         let end = Instant::now() + WAIT_LIMIT;
-        let mut last = "every connection is busy, or none can be had".to_string();
+        let mut last = "no database connection is available".to_string();
         while Instant::now() < end {
             let until = end.min(Instant::now() + TRY_LIMIT);
             match timeout_at(until, self.once(which, values)).await {
@@ -144,7 +144,7 @@ impl RecordStore {
                 Ok(Ok(None)) => {}
                 Ok(Err(e)) if is_passing(&e) => last = error_message(&e),
                 Ok(Err(e)) => return Err(RecordError::Sql(error_message(&e))),
-                Err(_) => last = "no answer came".to_string(),
+                Err(_) => last = "the server did not respond".to_string(),
             }
             tokio::time::sleep(AGAIN).await;
         }

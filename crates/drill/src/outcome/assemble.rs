@@ -84,7 +84,7 @@ pub fn assemble(
         gaps_ms.insert("load".to_string(), gap_of_load(&history, recording.took));
     }
     let undone: Vec<String> =
-        recording.undone.iter().map(|u| format!("{} was not done: {}", u.name, u.why)).collect();
+        recording.undone.iter().map(|u| format!("step {} did not run: {}", u.name, u.why)).collect();
     left_out.extend(recording.undone.iter().cloned());
     let earlier = i64::try_from(recording.began_ms).unwrap_or(i64::MAX);
     let event = |e: &HistoryEntry| {
@@ -189,20 +189,20 @@ fn misses(o: &DrillReport) -> Vec<String> {
     let mut all = Vec::new();
     let limits = &o.plan.limits;
     if o.acknowledged == 0 {
-        all.push("no write was acknowledged, so nothing was shown".to_string());
+        all.push("no write was acknowledged, so nothing could be verified".to_string());
     }
     if o.lost > limits.max_lost {
-        all.push(format!("{} acknowledged writes are lost; {} may be", o.lost, limits.max_lost));
+        all.push(format!("{} acknowledged writes were lost (max_lost is {})", o.lost, limits.max_lost));
     }
     for m in &o.members {
         let counts = [
-            (m.duplicated, "writes twice"),
-            (m.reordered, "writes out of their order"),
-            (m.resurrected, "writes that were refused"),
+            (m.duplicated, "duplicate writes"),
+            (m.reordered, "out-of-order writes"),
+            (m.resurrected, "writes that were reported as failed"),
         ];
         let found = counts.iter().filter(|(n, _)| *n > 0);
-        all.extend(found.map(|(n, what)| format!("{} holds {n} {what}", m.member)));
-        all.extend(m.unread.iter().map(|why| format!("{} could not be read back: {why}", m.member)));
+        all.extend(found.map(|(n, what)| format!("{} has {n} {what}", m.member)));
+        all.extend(m.unread.iter().map(|why| format!("could not verify {}: {why}", m.member)));
     }
     all.extend(o.steps.iter().filter_map(|s| s.trouble.as_ref().map(|t| format!("{}: {t}", s.name))));
     #[allow(clippy::cast_precision_loss)] // of times, which are small
@@ -210,15 +210,15 @@ fn misses(o: &DrillReport) -> Vec<String> {
     if let Some(max) = limits.max_gap_s {
         let long = o.gaps_ms.iter().filter(|(_, ms)| seconds(**ms) > max);
         let told = |(name, ms): (&String, &u64)| {
-            format!("{name}: writes were away for {:.2} s; {max} s is the limit", seconds(*ms))
+            format!("{name}: write downtime was {:.2} s (max_gap_s is {max})", seconds(*ms))
         };
         all.extend(long.map(told));
     }
     if let Some(max) = limits.max_errors.filter(|max| o.errors.total() > *max) {
-        all.push(format!("{} requests ended in an error; {max} may", o.errors.total()));
+        all.push(format!("{} requests ended in an error (max_errors is {max})", o.errors.total()));
     }
     if let Some(max) = limits.max_stale_s.filter(|max| seconds(o.stale.worst_ms) > *max) {
-        all.push(format!("a read was {:.2} s behind; {max} s is the limit", seconds(o.stale.worst_ms)));
+        all.push(format!("a read was stale by {:.2} s (max_stale_s is {max})", seconds(o.stale.worst_ms)));
     }
     all
 }
@@ -284,8 +284,7 @@ mod tests {
         (o.lost, o.errors.unknown) = (2, 1);
         o.members.push(MemberFindings { member: "n2".into(), duplicated: 1, ..MemberFindings::default() });
         let all = misses(&o).join("\n");
-        for wanted in
-            ["2 acknowledged", "n2 holds 1 writes twice", "away for 1.50 s; 1 s", "1 requests ended"]
+        for wanted in ["2 acknowledged", "n2 has 1 duplicate", "1.50 s (max_gap_s is 1)", "1 requests ended"]
         {
             assert!(all.contains(wanted), "{wanted}: {all}");
         }

@@ -83,7 +83,7 @@ pub async fn read_back(
 
 /// What a server holds, in the order in which it was written.
 async fn rows(url: &str, ask: &str) -> Result<Vec<RowKey>, String> {
-    let client = ConnectTarget::new(url)?.connect().await.ok_or("its server can't be reached")?;
+    let client = ConnectTarget::new(url)?.connect().await.ok_or("the server is unreachable")?;
     let rows = client.query(ask, &[]).await.map_err(|e| error_message(&e))?;
     Ok(rows.iter().filter_map(row_key).collect())
 }

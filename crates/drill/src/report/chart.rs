@@ -32,8 +32,8 @@ pub fn ribbon(o: &DrillReport) -> String {
     let total = number(o.took_ms.max(1));
     let x = |ms: f64| LEFT + (RIGHT - LEFT) * (ms / total).clamp(0.0, 1.0);
     let mut out = format!(
-        "<svg class=\"ribbon\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"Leaders, throughput, \
-         latency and errors over {}\">\n",
+        "<svg class=\"ribbon\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"Primary, \
+         throughput, latency and errors over {}\">\n",
         span(total)
     );
     out += &faults(o, &x);
@@ -74,7 +74,7 @@ fn label(y: f64, text: &str) -> String {
 
 fn leaders(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
     let (top, height) = LEADERS;
-    let mut out = label(top + height / 2.0 + 4.0, "leads");
+    let mut out = label(top + height / 2.0 + 4.0, "primary");
     let names: Vec<&str> = o.terms.iter().filter_map(|l| l.leader.as_deref()).sorted().dedup().collect();
     let ends = o.terms.iter().skip(1).map(|l| l.at_ms).chain([o.took_ms]);
     for (i, (sample, end)) in o.terms.iter().zip(ends).enumerate() {
@@ -85,8 +85,8 @@ fn leaders(o: &DrillReport, x: &dyn Fn(f64) -> f64) -> String {
         let wide = (to - from - 1.0).max(0.5);
         let _ = write!(
             out,
-            "<rect class=\"leader s{shade}\" x=\"{from:.1}\" y=\"{top}\" width=\"{wide:.1}\" height=\"{height}\" rx=\"3\">\
-             <title>{} leads term {}</title></rect>",
+            "<rect class=\"leader s{shade}\" x=\"{from:.1}\" y=\"{top}\" width=\"{wide:.1}\" \
+             height=\"{height}\" rx=\"3\"><title>Primary {}, term {}</title></rect>",
             escape(leader),
             sample.term
         );
@@ -162,7 +162,8 @@ fn rates(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     let base = y(0.0);
     heading(
         top,
-        "Answered requests a second: <tspan class=\"key-a\">writes</tspan>, and <tspan class=\"key-b\">reads</tspan> on top",
+        "Requests per second: <tspan class=\"key-a\">writes</tspan> and <tspan \
+         class=\"key-b\">reads</tspan> (stacked)",
     ) + &grid(y(most), &format!("{most:.0}"))
         + &grid(y(most / 2.0), &format!("{:.0}", most / 2.0))
         + &grid(base, "0")
@@ -192,10 +193,8 @@ fn latencies(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
         }
         path
     };
-    let mut out = heading(
-        top,
-        "Time to an answer: <tspan class=\"key-a\">half are faster (p50)</tspan>, <tspan class=\"key-c\">all but 1 % are (p99)</tspan>",
-    );
+    let mut out =
+        heading(top, "Latency: <tspan class=\"key-a\">p50</tspan>, <tspan class=\"key-c\">p99</tspan>");
     let mut tens = low;
     while tens <= high {
         let ms = 10_f64.powf(tens);
@@ -210,8 +209,8 @@ fn errors(all: &[TimeSlice], x: &dyn Fn(f64) -> f64, total: f64) -> String {
     let (top, height) = ERRORS;
     let most = all.iter().map(|s| s.errors).max().unwrap_or(0);
     let sum: u64 = all.iter().map(|s| s.errors).sum();
-    let told = if sum == 0 { "none".to_string() } else { format!("{sum} in all") };
-    let mut out = heading(top, &format!("Errors that clients were told: {told}")) + &grid(top + height, "0");
+    let told = if sum == 0 { "none".to_string() } else { format!("{sum} total") };
+    let mut out = heading(top, &format!("Client errors: {told}")) + &grid(top + height, "0");
     if most > 0 {
         out += &grid(top, &most.to_string());
     }

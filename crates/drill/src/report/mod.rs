@@ -25,7 +25,7 @@ pub use page::page;
 /// `Report`.
 pub fn can_be_written(path: &Path) -> Result<(), DrillError> {
     let there = path.exists();
-    let so = "Nothing was touched; name another file";
+    let so = "Nothing was changed. Specify another file";
     OpenOptions::new().append(true).create(true).open(path).map_err(|e| refused(path, &e, so))?;
     if !there {
         let _ = std::fs::remove_file(path);
@@ -38,7 +38,7 @@ pub fn can_be_written(path: &Path) -> Result<(), DrillError> {
 /// # Errors
 /// `Report`.
 pub fn write(path: &Path, text: &str) -> Result<(), DrillError> {
-    let so = "The drill is over and its verdict stands; name another file the next time";
+    let so = "The drill finished and its verdict is valid. Specify another file for the next run";
     std::fs::write(path, text).map_err(|e| refused(path, &e, so))
 }
 
@@ -130,7 +130,7 @@ mod tests {
             members: vec![MemberFindings::default()],
             ..DrillReport::default()
         };
-        assert!(page(&outcome).contains("each read back on every member"));
+        assert!(page(&outcome).contains("verified on every member"));
         outcome.members[0].unread = Some("it is away".into());
         let html = page(&outcome);
         assert!(!html.contains("on every member") && !html.contains("write was lost"), "{html}");

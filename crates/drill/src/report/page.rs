@@ -47,14 +47,14 @@ fn head(o: &DrillReport) -> String {
         n => format!("{} acknowledged writes were lost.", count(n)),
     };
     let whole = match (o.healed, o.steps.is_empty()) {
-        (true, true) => "Nothing was broken.",
-        (true, false) => "The cluster healed by itself.",
-        (false, _) => "The cluster is not whole again.",
+        (true, true) => "No faults were injected.",
+        (true, false) => "The cluster recovered automatically.",
+        (false, _) => "The cluster did not recover.",
     };
     let longest = o.gaps_ms.iter().max_by_key(|(_, ms)| **ms);
     let gap = longest.map_or("none".to_string(), |(_, ms)| span(number(*ms)));
-    let of = longest.map_or("nothing was broken".to_string(), |(name, _)| {
-        format!("longest time without a write ({})", escape(name))
+    let of = longest.map_or("no faults injected".to_string(), |(name, _)| {
+        format!("longest write downtime ({})", escape(name))
     });
     let broken = o.steps.len();
     let mut out = format!(
@@ -72,22 +72,23 @@ fn head(o: &DrillReport) -> String {
     }
     let figure = |value: &str, what: &str| format!("<div><dd>{value}</dd><dt>{what}</dt></div>\n");
     let faults = match o.left_out.len() {
-        0 => "faults made".to_string(),
-        n => format!("faults made, <a href=\"#left-out\">{n} left out</a>"),
+        0 => "faults injected".to_string(),
+        n => format!("faults injected, <a href=\"#left-out\">{n} skipped</a>"),
     };
     out += "<dl class=\"figures\">\n";
-    let everywhere = if read && o.lost == 0 { ", each read back on every member" } else { "" };
+    let everywhere = if read && o.lost == 0 { ", verified on every member" } else { "" };
     out += &figure(&count(o.acknowledged), &format!("writes acknowledged{everywhere}"));
     out += &figure(&gap, &of);
-    out += &figure(&count(o.errors.total()), "errors that clients were told");
+    out += &figure(&count(o.errors.total()), "client errors");
     out += &figure(&broken.to_string(), &faults);
     out + "</dl>\n</header>\n"
 }
 
 fn figure(o: &DrillReport) -> String {
     format!(
-        "<figure id=\"ribbon\">\n<div class=\"scroll\">{}</div>\n<figcaption>Each number is a fault; the shaded time behind it lasts until \
-         the cluster was whole again. <i class=\"red\"></i> No write was acknowledged: each fault's longest time, and any other above half a second.</figcaption>\n</figure>\n",
+        "<figure id=\"ribbon\">\n<div class=\"scroll\">{}</div>\n<figcaption>Numbers mark faults; shading \
+         extends until the cluster recovered. <i class=\"red\"></i> Write downtime: the longest period for \
+         each fault, and any other period over 0.5 s.</figcaption>\n</figure>\n",
         ribbon(o)
     )
 }
@@ -97,12 +98,12 @@ fn faults(o: &DrillReport) -> String {
     if o.steps.is_empty() {
         return String::new();
     }
-    let mut out = "<section>\n<h2>Each fault</h2>\n<p class=\"hint\">Every line is an acknowledged write; the taller, the longer it took. \
-                   Where there is none, writes were away.</p>\n<div class=\"faults\">\n"
+    let mut out = "<section>\n<h2>Faults</h2>\n<p class=\"hint\">Each line is an acknowledged write, and \
+         its height shows the latency. A gap is write downtime.</p>\n<div class=\"faults\">\n"
         .to_string();
     for (i, step) in o.steps.iter().enumerate() {
-        let whole = step.whole_ms.map_or("<b>not whole again</b>".to_string(), |at| {
-            format!("whole again after {}", span(number(at.saturating_sub(step.at_ms))))
+        let whole = step.whole_ms.map_or("<b>not recovered</b>".to_string(), |at| {
+            format!("recovered after {}", span(number(at.saturating_sub(step.at_ms))))
         });
         let errors = match step.errors {
             0 => "no errors".to_string(),
@@ -111,8 +112,8 @@ fn faults(o: &DrillReport) -> String {
         };
         let _ = writeln!(
             out,
-            "<article id=\"fault-{n}\">\n<h3><span class=\"mark\">{n}</span> {}</h3>\n<p>{}.</p>\n{}<p class=\"sums\"><b>{}</b> without a \
-             write, {errors}, {whole}</p>",
+            "<article id=\"fault-{n}\">\n<h3><span class=\"mark\">{n}</span> {}</h3>\n<p>{}.</p>\n{}<p \
+             class=\"sums\"><b>{}</b> write downtime, {errors}, {whole}</p>",
             escape(&step.name),
             escape(&sentence(&step.what)),
             o.close_ups.get(i).map_or(String::new(), |c| close_up(c, step)),
@@ -124,27 +125,28 @@ fn faults(o: &DrillReport) -> String {
             |e: &&ClusterEvent| u64::try_from(e.at_ms).is_ok_and(|at| (step.at_ms..=until).contains(&at));
         let phases: Vec<&ClusterEvent> = o.events.iter().filter(within).collect();
         if !phases.is_empty() {
-            out += "<details open><summary>What the cluster did, and why</summary><ol class=\"phases\">";
+            out += "<details open><summary>Cluster events</summary><ol class=\"phases\">";
             for e in phases {
                 let after = u64::try_from(e.at_ms).unwrap_or(0).saturating_sub(step.at_ms);
                 let _ = write!(out, "<li><time>+{}</time> {}</li>", span(number(after)), escape(&e.what));
             }
             out += "</ol></details>\n";
         }
-        let _ = writeln!(out, "<p class=\"by\">Done by {}.</p>\n</article>", escape(&step.by));
+        let _ = writeln!(out, "<p class=\"by\">Performed by {}.</p>\n</article>", escape(&step.by));
     }
     out + "</div>\n</section>\n"
 }
 
 fn findings(o: &DrillReport) -> String {
-    let mut out = "<section>\n<h2>What the checker found</h2>\n<div class=\"scroll\"><table>\n<tr><th>member<th class=\"n\">rows<th class=\"n\">lost\
-                   <th class=\"n\">twice<th class=\"n\">out of order<th class=\"n\">refused, yet there</tr>\n"
+    let mut out = "<section>\n<h2>Verification</h2>\n<div class=\"scroll\"><table>\n<tr><th>member<th \
+         class=\"n\">rows<th class=\"n\">lost<th class=\"n\">duplicated<th class=\"n\">out of \
+         order<th class=\"n\">failed but present</tr>\n"
         .to_string();
     for m in &o.members {
         let name = escape(&m.member);
         if let Some(why) = &m.unread {
             let _ =
-                writeln!(out, "<tr><td>{name}<td colspan=\"5\">could not be read back: {}</tr>", escape(why));
+                writeln!(out, "<tr><td>{name}<td colspan=\"5\">could not be verified: {}</tr>", escape(why));
             continue;
         }
         let _ = write!(out, "<tr><td>{name}<td class=\"n\">{}", count(m.rows as u64));
@@ -154,7 +156,8 @@ fn findings(o: &DrillReport) -> String {
         }
         out += "</tr>\n";
     }
-    out += "</table></div>\n<div class=\"scroll\"><table>\n<tr><th>answers<th class=\"n\">half within<th class=\"n\">99 % within<th class=\"n\">slowest</tr>\n";
+    out += "</table></div>\n<div class=\"scroll\"><table>\n<tr><th>latency<th class=\"n\">p50<th \
+         class=\"n\">p99<th class=\"n\">max</tr>\n";
     let row = |name: &str, l: &Latency| {
         let [a, b, c] = [l.p50_ms, l.p99_ms, l.max_ms].map(span);
         format!("<tr><td>{name}<td class=\"n\">{a}<td class=\"n\">{b}<td class=\"n\">{c}</tr>\n")
@@ -168,11 +171,12 @@ fn findings(o: &DrillReport) -> String {
         } else if o.stale.worst_ms == 0 {
             ", by less than a millisecond".to_string()
         } else {
-            format!(", by {} at most", span(number(o.stale.worst_ms)))
+            format!(", by at most {}", span(number(o.stale.worst_ms)))
         };
         let _ = writeln!(
             out,
-            "<p>{} of {} reads did not show all that their client had written{worst}. Standbys may be behind; strict reads are not.</p>",
+            "<p>{} of {} reads were stale{worst}. A read from a standby can miss the client's latest \
+             writes; a strict read cannot.</p>",
             count(o.stale.behind as u64),
             count(o.stale.reads as u64)
         );
@@ -182,7 +186,7 @@ fn findings(o: &DrillReport) -> String {
             o.errors.by_code.iter().map(|(code, n)| format!("{} × {}", count(*n), escape(code))).collect();
         let _ = writeln!(
             out,
-            "<p>Errors by SQLSTATE: {}. Of all, {} were refused and {} left unknown whether they were done.</p>",
+            "<p>Errors by SQLSTATE: {}. Of these requests, {} failed and {} had an unknown outcome.</p>",
             codes.join(", "),
             count(o.errors.failed),
             count(o.errors.unknown)
@@ -195,7 +199,9 @@ fn events(o: &DrillReport) -> String {
     if o.events.is_empty() {
         return String::new();
     }
-    let mut out = "<section>\n<details>\n<summary><h2>All that the cluster says happened</h2></summary>\n<ol class=\"phases\">\n".to_string();
+    let mut out =
+        "<section>\n<details>\n<summary><h2>Cluster history</h2></summary>\n<ol class=\"phases\">\n"
+            .to_string();
     for e in o.events.iter().take(EVENTS_MAX) {
         let at = u64::try_from(e.at_ms).unwrap_or(0);
         let _ = writeln!(
@@ -211,13 +217,13 @@ fn events(o: &DrillReport) -> String {
 
 fn plan(o: &DrillReport) -> String {
     let mut out = format!(
-        "<section>\n<h2>The plan</h2>\n<p>{}</p>\n<p>{}</p>\n",
+        "<section>\n<h2>Plan</h2>\n<p>{}</p>\n<p>{}</p>\n",
         escape(&o.plan.about),
         escape(&describe_traffic(&o.plan.load))
     );
     let _ = writeln!(out, "<p>{}</p>", escape(&limits(&o.plan.limits)));
     if !o.left_out.is_empty() {
-        out += "<h3 id=\"left-out\">Left out</h3>\n<ul>\n";
+        out += "<h3 id=\"left-out\">Skipped steps</h3>\n<ul>\n";
         for l in &o.left_out {
             let _ = writeln!(out, "<li><b>{}</b>: {}</li>", escape(&l.name), escape(&l.why));
         }
@@ -228,23 +234,24 @@ fn plan(o: &DrillReport) -> String {
 
 fn describe_traffic(t: &Traffic) -> String {
     let rate = if t.rate == 0 {
-        "as fast as they were answered".to_string()
+        "no rate limit".to_string()
     } else {
-        format!("{} requests a second in all", t.rate)
+        format!("{} requests per second in total", t.rate)
     };
-    format!("{} clients, {rate}, {:.0} % of them reads.", t.clients, t.read_share * 100.0)
+    format!("{} clients, {rate}, {:.0} % reads.", t.clients, t.read_share * 100.0)
 }
 
 fn limits(l: &Limits) -> String {
     let mut all = vec![match l.max_lost {
-        0 => "no acknowledged write may be lost".to_string(),
-        n => format!("{n} acknowledged writes may be lost"),
+        0 => "no acknowledged writes lost".to_string(),
+        n => format!("at most {n} acknowledged writes lost"),
     }];
-    all.extend(l.max_gap_s.map(|s| format!("writes may be away for {s} s")));
-    all.extend(l.max_errors.map(|n| format!("{n} requests may end in an error")));
-    all.extend(l.max_stale_s.map(|s| format!("reads may be {s} s behind")));
+    all.extend(l.max_gap_s.map(|s| format!("write downtime at most {s} s")));
+    all.extend(l.max_errors.map(|n| format!("at most {n} client errors")));
+    all.extend(l.max_stale_s.map(|s| format!("reads stale by at most {s} s")));
     format!(
-        "It passes if the cluster heals and nothing is lost, doubled or out of order. Limits: {}.",
+        "The drill passes if the cluster recovers, no write is duplicated or reordered, no failed write is \
+         present, and these limits are met: {}.",
         all.join("; ")
     )
 }
@@ -254,15 +261,16 @@ fn place(o: &DrillReport) -> String {
     let row = |name: &str, value: &str| format!("<div><dt>{name}</dt><dd>{}</dd></div>\n", escape(value));
     let load = format!("{:.1} % of one core, {} MB", o.overhead.cpu_share * 100.0, o.overhead.memory_mb);
     format!(
-        "<section>\n<h2>Where</h2>\n<dl class=\"place\">\n{}{}{}{}{}{}{}{}</dl>\n<h2>Again</h2>\n<pre><code>{}</code></pre>\n</section>\n",
+        "<section>\n<h2>Environment</h2>\n<dl class=\"place\">\n{}{}{}{}{}{}{}{}</dl>\n<h2>Command to \
+         repeat this drill</h2>\n<pre><code>{}</code></pre>\n</section>\n",
         row("Servers", &format!("PostgreSQL {}, durability {}", e.postgres, e.durability)),
         row("Members", &e.nodes.join(", ")),
-        row("Written to", &e.write_url),
-        row("Read from", &e.read_url),
+        row("Write endpoint", &e.write_url),
+        row("Read endpoint", &e.read_url),
         row("Tanist", &e.tanist),
-        row("Drill ran on", &e.machine),
-        row("It took itself", &load),
-        row("Lasted", &span(number(o.took_ms))),
+        row("Drill host", &e.machine),
+        row("Drill overhead", &load),
+        row("Duration", &span(number(o.took_ms))),
         escape(&o.again),
     )
 }

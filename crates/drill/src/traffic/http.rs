@@ -37,7 +37,8 @@ impl HttpEndpoint {
     pub fn new(url: &str) -> Result<Self, String> {
         let host = url.strip_prefix("http://").map(|h| h.trim_end_matches('/')).unwrap_or_default();
         let host = host.strip_suffix("/api").unwrap_or(host);
-        host_config::check_address(host).map_err(|why| format!("'{url}' is no http://host:port: {why}"))?;
+        host_config::check_address(host)
+            .map_err(|why| format!("invalid URL '{url}' (expected http://host:port): {why}"))?;
         Ok(Self { host: host.to_string() })
     }
 

@@ -99,14 +99,14 @@ impl Transport {
     /// One write through the application must be in this cluster: else the drill would judge another.
     async fn try_out(&self, endpoint: &HttpEndpoint, client: &Client) -> Result<(), String> {
         let key = self.key(0, 0);
-        let mut connection = endpoint.connect().await.ok_or("no application listens there")?;
+        let mut connection = endpoint.connect().await.ok_or("could not connect to the application")?;
         let answered = timeout(REQUEST_LIMIT, connection.write(&key)).await;
         if !matches!(answered, Ok((CommitOutcome::Acknowledged, _))) {
-            return Err("the application did not take a write: POST /api with an Idempotency-Key".to_string());
+            return Err("the application did not accept POST /api with an Idempotency-Key".to_string());
         }
         let find = format!("SELECT 1 FROM {TABLE} WHERE key = $1");
         let found = client.query_opt(&find, &[&key]).await.map_err(|e| error_message(&e))?;
-        let elsewhere = "what the application writes is not in this cluster's database";
+        let elsewhere = "the application does not write to this cluster's database";
         found.map(drop).ok_or_else(|| elsewhere.to_string())
     }
 

@@ -94,14 +94,15 @@ fn must_listen(options: &ClusterOptions) -> Result<(), PlaygroundError> {
     let here =
         |host: &&str| host.starts_with("127.") || host.starts_with("localhost:") || host.starts_with("[::1]");
     if options.isolate && hosts.iter().any(here) {
-        let why = "with --isolate the nodes have networks of their own, and can't reach an etcd on loopback";
+        let why =
+            "with --isolate, members run in separate network namespaces and cannot reach etcd on loopback";
         return Err(PlaygroundError::Etcd(why.to_string()));
     }
     let listens = |host: &&str| std::net::TcpStream::connect(host).is_ok();
     if hosts.is_empty() || hosts.iter().any(listens) {
         return Ok(());
     }
-    Err(PlaygroundError::Etcd(format!("no etcd listens at {}", store.endpoints.join(", "))))
+    Err(PlaygroundError::Etcd(format!("could not connect to etcd at {}", store.endpoints.join(", "))))
 }
 
 impl LocalCluster {
@@ -339,7 +340,7 @@ impl LocalCluster {
         let began = Instant::now();
         loop {
             let status = self.status().await;
-            let missing = status.as_ref().map_or("no agent answers".to_string(), |s| self.missing(s));
+            let missing = status.as_ref().map_or("no agent is reachable".to_string(), |s| self.missing(s));
             if let Some(status) = status.filter(|_| missing.is_empty()) {
                 return Ok(status);
             }
@@ -358,7 +359,11 @@ impl LocalCluster {
         }
         let standbys = self.plan.wal_nodes().count() - 1;
         let in_rule = self.plan.durability == Durability::Async || status.sync.names.len() == standbys;
-        if in_rule { String::new() } else { format!("commits wait for {:?} only", status.sync.names) }
+        if in_rule {
+            String::new()
+        } else {
+            format!("the synchronous standbys are only {:?}", status.sync.names)
+        }
     }
 
     /// Names a data node without a postmaster. The status shows a stopped node as running until its
@@ -366,7 +371,7 @@ impl LocalCluster {
     #[must_use]
     pub fn missing_server(&self) -> Option<String> {
         let node = self.plan.data_nodes().find(|n| self.pids(n).postmaster.is_none())?;
-        Some(format!("{} has no server yet", node.name))
+        Some(format!("PostgreSQL is not running on {} yet", node.name))
     }
 
     /// The processes of a node that run now.

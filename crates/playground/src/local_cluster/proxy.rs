@@ -34,7 +34,7 @@ impl LocalCluster {
         let began = Instant::now();
         while !listens(proxy) {
             if began.elapsed() > LISTEN_LIMIT {
-                let why = "the proxy does not listen; its log is proxy.log".to_string();
+                let why = "the proxy is not listening (see proxy.log)".to_string();
                 let dir = self.plan.dir.display().to_string();
                 return Err(PlaygroundError::Unhealthy { waited: LISTEN_LIMIT, why, dir });
             }
