@@ -76,5 +76,8 @@ fn a_member_that_may_be_rewound_is_not_said_to_be_cloned() {
     let s = cluster(&["n1", "n2"], Durability::Async);
     let s = must(&s, "n2", set_state("n2", MemberState::Clone, 1));
     let reason = &s.history.back().expect("it is noted").reason;
-    assert_eq!(*reason, Reason::MemberNow { member: member("n2"), state: "being rebuilt".into() });
+    assert_eq!(
+        *reason,
+        Reason::MemberNow { member: member("n2"), state: "being rebuilt".into(), rebuilt: None }
+    );
 }

@@ -470,7 +470,7 @@ fn history_key(reason: &Reason) -> String {
         Reason::Elected { leader, planned: false, .. } => format!("{leader} elected"),
         Reason::RuleBegan { from, to, agreed_by } => format!("from {from} to {to}, agreed by {agreed_by:?}"),
         Reason::MemberJoined(m) => format!("{} joined as incarnation {}", m.node, m.incarnation),
-        Reason::MemberNow { member, state } => format!("{} is now {state}", member.node),
+        Reason::MemberNow { member, state, .. } => format!("{} is now {state}", member.node),
         Reason::MemberRemoved(node) => format!("{node} removed"),
         Reason::Maintenance { node, on: true } => format!("maintenance of {node} began"),
         Reason::Restarted(node) => format!("{node} restarted"),
