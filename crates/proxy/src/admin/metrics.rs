@@ -1,7 +1,9 @@
-//! Figures for Prometheus, in its text format, over HTTP.
+//! Serves metrics over HTTP in the Prometheus text format.
 //!
 //! Answered by the first thread, from what all of them count anyway: nothing is kept
 //! up to date for the case that somebody asks.
+
+mod catalog;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use self::catalog::Metric;
 use super::show::{self, ObjectCounts};
 use super::stats;
 use super::tally::{self, PoolCounts};
@@ -85,7 +88,7 @@ async fn answer(
     let (status, text) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, text(&reactor).await),
         (&Method::GET | &Method::HEAD, _) => {
-            (StatusCode::NOT_FOUND, "the figures are at /metrics\n".to_string())
+            (StatusCode::NOT_FOUND, "not found: metrics are at /metrics\n".to_string())
         }
         _ => (StatusCode::METHOD_NOT_ALLOWED, String::new()),
     };
@@ -136,66 +139,63 @@ pub async fn text(reactor: &Rc<Reactor>) -> String {
 }
 
 fn whole(page: &mut MetricsPage, reactor: &Reactor, totals: &MetricTotals, objects: ObjectCounts) {
-    page.family("build_info", "gauge", "Always 1; its labels say what runs.");
-    page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
+    catalog::BUILD_INFO.begin(page);
+    page.value(catalog::BUILD_INFO.name, &[("version", env!("CARGO_PKG_VERSION"))], 1);
     let started = reactor.started.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
-    page.one("start_time_seconds", "gauge", "When it started, in Unix seconds.", started);
-    page.one("clients_max", "gauge", "Clients that may be connected.", reactor.config.clients_max);
-    page.one("threads", "gauge", "Threads that serve clients.", reactor.threads.count());
-    page.one("consoles", "gauge", "Administrators at the console.", objects.consoles);
-    page.one("prepared_statements", "gauge", "Texts kept to be prepared where needed.", objects.prepared);
-    page.one("cancels_total", "counter", "Cancels that named a client.", totals.cancels);
-    page.one("logins_failed_total", "counter", "Logins refused.", totals.logins_failed);
-    page.family("commits_settled_total", "counter", "Commits whose answer was lost, by what became of them.");
+    catalog::START_TIME_SECONDS.write(page, started);
+    catalog::CLIENTS_MAX.write(page, reactor.config.clients_max);
+    catalog::THREADS.write(page, reactor.threads.count());
+    catalog::CONSOLES.write(page, objects.consoles);
+    catalog::PREPARED_STATEMENTS.write(page, objects.prepared);
+    catalog::CANCELS_TOTAL.write(page, totals.cancels);
+    catalog::LOGINS_FAILED_TOTAL.write(page, totals.logins_failed);
+    catalog::COMMITS_SETTLED_TOTAL.begin(page);
     let outcomes = [
         ("committed", totals.committed),
         ("not_committed", totals.not_committed),
         ("unknown", totals.unknown),
     ];
     for (outcome, n) in outcomes {
-        page.value("commits_settled_total", &[("fate", outcome)], n);
+        page.value(catalog::COMMITS_SETTLED_TOTAL.name, &[("fate", outcome)], n);
     }
 }
 
 fn cluster(page: &mut MetricsPage, reactor: &Reactor, totals: &MetricTotals) {
     let routing = reactor.pooler.routing.borrow();
-    page.one("term", "gauge", "The term that is followed; 0 without a cluster.", routing.term);
+    catalog::TERM.write(page, routing.term);
     let failovers = reactor.frontend.counters.terms.get();
-    page.one("failovers_total", "counter", "Changes of the term since the start.", failovers);
-    page.one("has_primary", "gauge", "1 while somebody takes writes.", u8::from(routing.primary.is_some()));
-    page.one("replicas", "gauge", "Replicas that may be read from.", routing.replicas().len());
-    page.family("holding", "gauge", "1 while new transactions of this kind are held back.");
+    catalog::FAILOVERS_TOTAL.write(page, failovers);
+    catalog::HAS_PRIMARY.write(page, u8::from(routing.primary.is_some()));
+    catalog::REPLICAS.write(page, routing.replicas().len());
+    catalog::HOLDING.begin(page);
     let lag_ms_max = reactor.config.pool.lag_ms_max;
     for kind in [Target::Primary, Target::Replica, Target::Any] {
         let holds = routing.holds(RouteRequest::new(kind, lag_ms_max));
-        page.value("holding", &[("target", kind.into())], u8::from(holds));
+        page.value(catalog::HOLDING.name, &[("target", kind.into())], u8::from(holds));
     }
     let held = reactor.pooler.global.held.load(Ordering::Relaxed);
-    page.one("held_bytes", "gauge", "Bytes of statements that wait for a server.", held);
+    catalog::HELD_BYTES.write(page, held);
     if reactor.config.needs_leases() {
         let valid = u8::from(reactor.frontend.lease.covers(routing.term));
-        page.one("lease_valid", "gauge", "1 while strict reads may be given.", valid);
-        let waits = "Statements that waited for a lease.";
-        page.one("lease_waits_total", "counter", waits, totals.lease_waits);
+        catalog::LEASE_VALID.write(page, valid);
+        catalog::LEASE_WAITS_TOTAL.write(page, totals.lease_waits);
     }
-    page.one("busy_clients", "gauge", "Clients with a transaction on the primary.", totals.busy);
+    catalog::BUSY_CLIENTS.write(page, totals.busy);
 }
 
 /// Figures of each pool: a database, a user, and what for.
 fn pools(page: &mut MetricsPage, all: &BTreeMap<PoolKey, PoolCounts>) {
-    let mut each = |name: &str, help: &str, of: &dyn Fn(&PoolCounts) -> String| {
-        page.family(name, "gauge", help);
-        all.iter().for_each(|(key, counts)| page.value(name, &labels(key), of(counts)));
+    let mut each = |metric: Metric, of: &dyn Fn(&PoolCounts) -> String| {
+        metric.begin(page);
+        all.iter().for_each(|(key, counts)| page.value(metric.name, &labels(key), of(counts)));
     };
-    each("clients", "Clients that are connected.", &|t| t.clients.to_string());
-    each("clients_waiting", "Clients that wait for a connection to a server.", &|t| t.waiting.to_string());
-    each("longest_wait_seconds", "How long the first of those waits.", &|t| {
-        seconds(t.longest_wait_ms * 1_000)
-    });
-    each("pool_size", "Connections to servers at most.", &|t| t.size.to_string());
-    each("pool_paused", "1 while an administrator has paused it.", &|t| u8::from(t.paused).to_string());
-    each("server_logins", "Logins at servers that are under way.", &|t| t.logins.to_string());
-    page.family("servers", "gauge", "Connections to servers, by what they do.");
+    each(catalog::CLIENTS, &|t| t.clients.to_string());
+    each(catalog::CLIENTS_WAITING, &|t| t.waiting.to_string());
+    each(catalog::LONGEST_WAIT_SECONDS, &|t| seconds(t.longest_wait_ms * 1_000));
+    each(catalog::POOL_SIZE, &|t| t.size.to_string());
+    each(catalog::POOL_PAUSED, &|t| u8::from(t.paused).to_string());
+    each(catalog::SERVER_LOGINS, &|t| t.logins.to_string());
+    catalog::SERVERS.begin(page);
     for (key, counts) in all {
         let states = [
             ("active", counts.active),
@@ -206,7 +206,7 @@ fn pools(page: &mut MetricsPage, all: &BTreeMap<PoolKey, PoolCounts>) {
         ];
         for (state, n) in states {
             let labels = labels(key).into_iter().chain([("state", state)]).collect::<Vec<_>>();
-            page.value("servers", &labels, n);
+            page.value(catalog::SERVERS.name, &labels, n);
         }
     }
 }
@@ -224,30 +224,27 @@ fn databases(
 ) {
     let plain = |what: PoolStat| move |s: &StatsSnapshot| s[what as usize].to_string();
     let time = |what: PoolStat| move |s: &StatsSnapshot| seconds(s[what as usize]);
-    let mut each = |name: &str, help: &str, of: &dyn Fn(&StatsSnapshot) -> String| {
-        page.family(name, "counter", help);
-        all.iter().for_each(|(database, (now, _))| page.value(name, &[("database", database)], of(now)));
+    let mut each = |metric: Metric, of: &dyn Fn(&StatsSnapshot) -> String| {
+        metric.begin(page);
+        all.iter()
+            .for_each(|(database, (now, _))| page.value(metric.name, &[("database", database)], of(now)));
     };
-    each(
-        "transactions_total",
-        "Transactions, and statements outside of any.",
-        &plain(PoolStat::Transactions),
-    );
-    each("queries_total", "Queries, and batches up to Sync.", &plain(PoolStat::Queries));
-    each("received_bytes_total", "Bytes from clients.", &plain(PoolStat::Received));
-    each("sent_bytes_total", "Bytes to clients.", &plain(PoolStat::Sent));
-    each("assignments_total", "Connections to servers given to clients.", &plain(PoolStat::Assignments));
-    each("transaction_seconds_total", "Time with a transaction on a server.", &time(PoolStat::TransactionUs));
-    each("query_seconds_total", "Time in which clients waited for answers.", &time(PoolStat::QueryUs));
-    each("wait_seconds_total", "Time in which clients waited for a server.", &time(PoolStat::WaitUs));
-    each("client_parses_total", "Statements that clients prepared.", &plain(PoolStat::ClientParses));
-    each("server_parses_total", "Statements prepared at servers.", &plain(PoolStat::ServerParses));
-    each("binds_total", "Portals that were bound.", &plain(PoolStat::Binds));
-    each("servers_closed_total", "Connections to servers that ended.", &plain(PoolStat::Closed));
-    page.family("database_disabled", "gauge", "1 while an administrator lets nobody in.");
+    each(catalog::TRANSACTIONS_TOTAL, &plain(PoolStat::Transactions));
+    each(catalog::QUERIES_TOTAL, &plain(PoolStat::Queries));
+    each(catalog::RECEIVED_BYTES_TOTAL, &plain(PoolStat::Received));
+    each(catalog::SENT_BYTES_TOTAL, &plain(PoolStat::Sent));
+    each(catalog::ASSIGNMENTS_TOTAL, &plain(PoolStat::Assignments));
+    each(catalog::TRANSACTION_SECONDS_TOTAL, &time(PoolStat::TransactionUs));
+    each(catalog::QUERY_SECONDS_TOTAL, &time(PoolStat::QueryUs));
+    each(catalog::WAIT_SECONDS_TOTAL, &time(PoolStat::WaitUs));
+    each(catalog::CLIENT_PARSES_TOTAL, &plain(PoolStat::ClientParses));
+    each(catalog::SERVER_PARSES_TOTAL, &plain(PoolStat::ServerParses));
+    each(catalog::BINDS_TOTAL, &plain(PoolStat::Binds));
+    each(catalog::SERVERS_CLOSED_TOTAL, &plain(PoolStat::Closed));
+    catalog::DATABASE_DISABLED.begin(page);
     for name in show::database_names(reactor, by_pool) {
         let disabled = reactor.pooler.global.admin.is_disabled(&name);
-        page.value("database_disabled", &[("database", &name)], u8::from(disabled));
+        page.value(catalog::DATABASE_DISABLED.name, &[("database", &name)], u8::from(disabled));
     }
 }
 

@@ -56,32 +56,32 @@ const fn seconds(n: u64) -> Duration {
 section! {
     /// The configuration of one proxy.
     pub struct Config: Default {
-        /// Addresses for clients that write, as `host:port`.
+        /// Listen addresses for read-write clients, as `host:port`.
         listen: Vec<String> = vec!["127.0.0.1:6432".into()]
             => translated(&["listen_addr", "listen_port"]).restart().show()
                 .show_as("listen_addr", derived::listen_addr).show_as("listen_port", derived::listen_port);
-        /// Addresses for clients that read, as `host:port`.
+        /// Listen addresses for read-only clients, as `host:port`.
         listen_read: Vec<String> = Vec::new() => restart().show();
-        /// A database name with this suffix is for reading, on any port; empty disables it.
+        /// Database name suffix that selects read-only routing on any port; empty disables the suffix.
         read_suffix: String = "@ro".into();
-        /// A database name with this suffix is for writing, on any port; empty disables it.
+        /// Database name suffix that selects the primary on any port; empty disables the suffix.
         write_suffix: String = "@rw".into();
-        /// The zone of this proxy. Readers prefer replicas in the same zone.
+        /// The zone of this proxy. Read-only clients prefer standbys in the same zone.
         zone: String = String::new();
         /// Lets other processes listen on the same ports (`SO_REUSEPORT`).
         reuse_port: bool = false => translated(&["so_reuseport"]).restart();
-        /// Further listening addresses, each with its own options.
+        /// Additional listen addresses, each with its own options.
         listeners as "listener": Vec<Listener> = Vec::new() => restart();
-        /// Unix sockets for clients. Without this section there are none.
+        /// Unix sockets for clients. They are created only if this section is present.
         unix_socket: Option<UnixSocket> = None => restart();
-        /// Maximum number of clients.
+        /// Maximum number of client connections.
         clients_max: usize = 10_000 => pgbouncer("max_client_conn").pgbouncer_default("100").show().set();
-        /// Threads that serve clients, at most 64; 0 means one for every two cores.
+        /// Number of worker threads, at most 64; 0 means one for every two cores.
         threads: usize = 0 => restart();
         /// On SIGTERM, `drain` disconnects each client between transactions and all others after 30 s;
-        /// `wait-for-clients` waits until every client has left.
+        /// `wait-for-clients` waits until every client has disconnected.
         sigterm: SigtermMode = SigtermMode::Drain;
-        /// The number of this proxy among its peers, from 1 to 255; 0 if it has none. It is part of every cancel key.
+        /// The ID of this proxy among its peers, from 1 to 255; 0 disables peering. Cancel keys contain the ID.
         peer_id: u8 = 0 => translated(&["peer_id"]).restart().show();
         /// Other proxies, to which cancel requests for their clients are forwarded.
         peers as "peer": Vec<Peer> = Vec::new();
@@ -91,31 +91,31 @@ section! {
         servers as "server": Vec<FixedServer> = Vec::new() => show_as("servers", derived::servers);
         /// TLS to servers outside a cluster. Unix sockets never use it.
         server_tls: ServerTls = ServerTls::default();
-        /// For servers on Amazon RDS.
+        /// Settings for servers on Amazon RDS.
         rds: Option<Rds> = None => restart();
         /// How clients are authenticated.
         auth: Auth = Auth::default();
-        /// Access rules as in `pg_hba.conf`; the first match decides. Without any, `auth.method` applies to all clients.
+        /// Access rules as in `pg_hba.conf`; the first match is used. Without rules, `auth.method` applies to all clients.
         hba: Vec<RuleEntry> = Vec::new();
         /// User name maps for the access rules, as in `pg_ident.conf`.
         idents as "ident": Vec<IdentEntry> = Vec::new();
-        /// TLS towards clients. Without this section it is not offered.
+        /// TLS for client connections. TLS is offered only if this section is present.
         tls: Option<ClientTls> = None;
         /// Server connections. There is one pool for each database, user and target (write, read or any).
         pool: PoolRules = PoolRules::default();
-        /// Clients that wait for a free connection or for a new primary.
+        /// Limits for clients that wait for a free connection or for a new primary.
         hold: Hold = Hold::default();
         /// Timeouts for clients and for connecting to servers.
         timeouts: TimeoutSettings = TimeoutSettings::default();
         /// Access to the console.
         admin: Admin = Admin::default();
-        /// Metrics for Prometheus. Without this section there are none.
+        /// The Prometheus endpoint. Metrics are served only if this section is present.
         metrics: Option<Metrics> = None => restart();
-        /// Limits for databases and users that have none of their own.
+        /// Default connection limits for each database and user.
         limits: Limits = Limits::default();
-        /// Databases with their own settings. Once there is an entry, databases without one are refused.
+        /// Per-database settings. If any entry exists, connections to unlisted databases are refused.
         databases as "database": Vec<Database> = Vec::new();
-        /// Users with their own settings, which take precedence over a database's.
+        /// Per-user settings, which take precedence over per-database settings.
         users as "user": Vec<UserLimits> = Vec::new();
     }
     with {
@@ -127,39 +127,39 @@ section! {
 section! {
     /// `[pool]`.
     pub struct PoolRules: Default {
-        /// How long a client keeps its server connection.
+        /// The pooling mode, which determines when a client releases its server connection.
         mode: PoolMode = PoolMode::Transaction => pgbouncer("pool_mode").pgbouncer_default("session").show().set();
-        /// Maximum number of connections in a pool.
+        /// Maximum number of server connections in a pool.
         size: usize = 20 => pgbouncer("default_pool_size").zero(ZeroMeaning::Unlimited).show().set();
-        /// Connections that stay open while the pool has a client, up to `size`.
+        /// Minimum number of server connections kept open while the pool has a client, up to `size`.
         min_size: usize = 0 => pgbouncer("min_pool_size").show().set();
-        /// Connections beyond `size`, for clients that have waited for `reserve_timeout_s`.
+        /// Number of additional server connections beyond `size`, for clients that have waited for `reserve_timeout_s`.
         reserve_size: usize = 0 => pgbouncer("reserve_pool_size").show().set();
-        /// How long a client waits before it may use the reserve; 0 disables the reserve.
+        /// How long a client waits before it may use the reserve pool; 0 disables the reserve pool.
         reserve_timeout as "reserve_timeout_s": Option<Duration> = Some(seconds(5))
             => pgbouncer("reserve_pool_timeout").show().set();
-        /// Prepared statements that are kept on each connection.
+        /// Maximum number of prepared statements cached on each server connection.
         prepared_max: usize = route::backend::PREPARED_MAX
             => pgbouncer("max_prepared_statements").show().set()
-                .zero(ZeroMeaning::Ignored("prepared statements follow their clients anyway"));
-        /// Closes a connection that has been unused for this long; 0 disables it.
+                .zero(ZeroMeaning::Ignored("prepared statements are always tracked"));
+        /// Closes a server connection that has been idle for this long; 0 disables it.
         idle_timeout as "idle_timeout_s": Option<Duration> = Some(seconds(600))
             => pgbouncer("server_idle_timeout").show().set();
-        /// Closes a connection of this age as soon as it is free; 0 disables it.
+        /// Closes a server connection of this age when it is released; 0 disables it.
         lifetime as "lifetime_s": Option<Duration> = Some(seconds(3600)) => pgbouncer("server_lifetime").show().set();
         /// Fetches the transaction ID before each COMMIT, so that its outcome can be looked up if the reply is lost.
         settle_commits: bool = true => show();
-        /// Runs a single writing statement in an explicit transaction, so that its outcome can be looked up too.
+        /// Runs an autocommit write in an explicit transaction, so that its outcome can be looked up too.
         resolve_autocommit: bool = false => show();
-        /// Readers avoid replicas that lag by more than this many milliseconds.
+        /// Read-only clients avoid standbys that lag by more than this many milliseconds.
         lag_ms_max: u64 = 10_000 => show();
         /// With `strict`, a statement goes to the primary only while a lease confirms that it is still the primary.
         read_consistency: ReadConsistency = ReadConsistency::Relaxed => show();
-        /// Connections that a pool with clients keeps open to each standby, for use after a failover.
+        /// Number of connections that a pool with clients keeps open to each standby, for use after a failover.
         warm: usize = 1;
-        /// How long a reader waits for a replica to replay up to `tanist.read_after`.
+        /// How long a read-only client waits for a standby to replay WAL up to `tanist.read_after`.
         read_after_timeout as "read_after_timeout_s": Duration = seconds(1);
-        /// After that time, `leader` sends the reader to the primary and `fail` fails its statement with 57014.
+        /// After `read_after_timeout_s`, `leader` runs the statement on the primary and `fail` raises error 57014.
         read_after_late: LateReplicaPolicy = LateReplicaPolicy::Leader;
     }
 }
@@ -167,14 +167,14 @@ section! {
 section! {
     /// `[hold]`.
     pub struct Hold: Default {
-        /// How long a client waits for a connection. It then gets an error and stays connected.
+        /// How long a client waits for a server connection. The client then receives an error and stays connected.
         timeout as "timeout_s": Duration = seconds(60)
             => pgbouncer("query_wait_timeout").pgbouncer_default("120").show().set();
-        /// A client that has waited for this long gets a NOTICE; 0 disables it.
+        /// Sends a NOTICE to a client that has waited for this long; 0 disables it.
         notify as "notify_s": Option<Duration> = Some(seconds(5)) => pgbouncer("query_wait_notify").show().set();
-        /// Maximum number of waiting clients. Further ones are refused at once.
+        /// Maximum number of waiting clients. Additional clients receive an error immediately.
         clients_max: usize = 10_000 => show();
-        /// Maximum total size of the waiting statements, in bytes. Further ones are refused at once.
+        /// Maximum total size of the waiting statements, in bytes. Additional statements fail immediately.
         bytes_max: usize = 256 << 20;
     }
 }
@@ -182,21 +182,21 @@ section! {
 section! {
     /// `[timeouts]`.
     pub struct TimeoutSettings: Default, expecting "struct Common" {
-        /// Limit for one request, including the wait for a server; 0 disables it.
+        /// Maximum duration of a query, including the wait for a server; 0 disables it.
         query as "query_s": Option<Duration> = None => pgbouncer("query_timeout").show().set();
-        /// Limit for being idle in a transaction; 0 disables it.
+        /// Maximum idle time in a transaction; 0 disables it.
         idle_transaction as "idle_transaction_s": Option<Duration> = None
             => pgbouncer("idle_transaction_timeout").show().set();
-        /// Limit for a transaction, or for a statement outside of one; 0 disables it.
+        /// Maximum duration of a transaction or an autocommit statement; 0 disables it.
         transaction as "transaction_s": Option<Duration> = None => pgbouncer("transaction_timeout").show().set();
-        /// Limit for being idle between transactions; 0 disables it.
+        /// Maximum idle time between transactions; 0 disables it.
         client_idle as "client_idle_s": Option<Duration> = None => pgbouncer("client_idle_timeout").show().set();
-        /// Limit for a client's startup message, and again for its authentication.
+        /// Timeout for a client's startup message, and again for its authentication.
         client_login as "client_login_s": Duration = seconds(60) => pgbouncer("client_login_timeout").show().set();
-        /// Limit for connecting and logging in to a server.
+        /// Timeout for connecting and logging in to a server.
         server_connect as "server_connect_s": Duration = seconds(5)
             => pgbouncer("server_connect_timeout").pgbouncer_default("15").show().set();
-        /// Limit for delivering a cancel request to a server.
+        /// Timeout for delivering a cancel request to a server.
         cancel as "cancel_s": Duration = seconds(5)
             => pgbouncer("cancel_wait_timeout").pgbouncer_default("10").show().set();
     }
@@ -206,13 +206,13 @@ section! {
     /// `[limits]`.
     #[derive(Copy)]
     pub struct Limits: Default {
-        /// Server connections of one database, for all its users together; 0 means no limit.
+        /// Maximum number of server connections per database, across all users; 0 means no limit.
         database_connections: usize = 0 => pgbouncer("max_db_connections").show().set();
-        /// Clients of one database; 0 means no limit.
+        /// Maximum number of client connections per database; 0 means no limit.
         database_clients: usize = 0 => pgbouncer("max_db_client_connections").show().set();
-        /// Server connections of one user, for all databases together; 0 means no limit.
+        /// Maximum number of server connections per user, across all databases; 0 means no limit.
         user_connections: usize = 0 => pgbouncer("max_user_connections").show().set();
-        /// Clients of one user; 0 means no limit.
+        /// Maximum number of client connections per user; 0 means no limit.
         user_clients: usize = 0 => pgbouncer("max_user_client_connections").show().set();
     }
 }
@@ -220,15 +220,15 @@ section! {
 section! {
     /// `[[database]]`.
     pub struct Database {
-        /// The name that clients use; `*` stands for every database without an entry.
+        /// The name that clients use; `*` matches every database without an entry.
         name: String;
         /// The name on the servers, if it differs.
         dbname: Option<String> = None => pgbouncer("dbname");
         /// The database's own server, as `host:port` or `/directory:port`, instead of the `[[server]]` entries.
         server: Option<String> = None => translated(&["host", "port"]);
-        /// The user as which all its clients log in to the servers. Without it each logs in as itself.
+        /// The user for all server connections of this database. If unset, each client's own user is used.
         user: Option<String> = None => pgbouncer("user");
-        /// That user's password, unless it is in `auth.file`. The configuration file must then have mode 0600.
+        /// The password of `user`, unless it is in `auth.file`. The configuration file must then have mode 0600.
         password: Option<Password> = None => pgbouncer("password");
         /// SQL that runs on each new server connection before its first client.
         connect_query: Option<String> = None => translated(&["connect_query", "client_encoding", "datestyle", "timezone"]);
@@ -264,7 +264,7 @@ section! {
 section! {
     /// `[[user]]`.
     pub struct UserLimits {
-        /// The user's name; `*` stands for every user without an entry.
+        /// The user's name; `*` matches every user without an entry.
         name: String;
         /// Overrides `limits.user_connections`.
         max_connections: Option<usize> = None => pgbouncer("max_user_connections");
@@ -300,12 +300,12 @@ section! {
 section! {
     /// `[auth]`.
     pub struct Auth: Default {
-        /// Where passwords come from: the cluster's servers, `file`, `query` for users that are not in the file, or
-        /// nowhere. A change to or from `cluster` requires a restart.
+        /// The source of passwords: the cluster's servers, `auth.file`, `auth.query` for users that are not in the file,
+        /// or none (`trust`). A change to or from `cluster` requires a restart.
         kind: AuthKind = AuthKind::Cluster
             => translated(&["auth_type"]).show_as("auth_type", derived::auth_type)
                 .restart_if(|config| config.auth.kind == AuthKind::Cluster);
-        /// Users with passwords, SCRAM verifiers or MD5 hashes, in the format of PgBouncer's `userlist.txt`.
+        /// A file of users with passwords, SCRAM verifiers or MD5 hashes, in the format of PgBouncer's `userlist.txt`.
         file: Option<PathBuf> = None => translated(&["auth_file"]).show();
         /// The method for all clients if there are no access rules. If unset, it is `trust` for that `kind` and
         /// `scram-sha-256` otherwise. `reject` is for rules only.
@@ -322,7 +322,7 @@ section! {
         query_user: Option<String> = None => translated(&["auth_user"]).show();
         /// The database in which `query` runs, as clients name it. If unset, it is the one that the client asks for.
         query_database: Option<String> = None => translated(&["auth_dbname"]).show();
-        /// Returns the name and secret of user `$1` in one row, or no row. If unset, `pg_authid` is read.
+        /// SQL that returns the name and password hash of user `$1` in one row, or no row. If unset, `pg_authid` is read.
         query: Option<String> = None => translated(&["auth_query"]).show_as("auth_query", derived::auth_query);
     }
 }
@@ -353,7 +353,7 @@ section! {
         map: String;
         /// The common name of a certificate, or an operating system user.
         system: String;
-        /// The database user that it may log in as; `all` for any.
+        /// The database user that `system` may log in as; `all` for any.
         user: String;
     }
 }
@@ -363,14 +363,14 @@ section! {
     pub struct ClientTls {
         /// The proxy's certificate, followed by any intermediate certificates, in PEM.
         cert: PathBuf => translated(&["client_tls_cert_file"]).show();
-        /// Its private key, in PEM.
+        /// The private key of `cert`, in PEM.
         key: PathBuf => translated(&["client_tls_key_file"]).show();
         /// Refuses TCP clients that do not use TLS.
         required: bool = false
             => translated(&["client_tls_sslmode"]).show_as("client_tls_sslmode", derived::client_tls_sslmode);
         /// The CAs that sign client certificates. If unset, clients are not asked for one.
         client_ca: Option<PathBuf> = None => translated(&["client_tls_ca_file"]).show();
-        /// Whether clients must present a certificate. One that is presented is always verified.
+        /// Whether clients must present a certificate. A presented certificate is always verified.
         verify: ClientCertMode = ClientCertMode::Optional => translated(&["client_tls_sslmode"]);
         /// The lists `protocols`, `ciphers` and `groups` restrict what is negotiated; an empty list allows all.
         policy: TlsPolicy = TlsPolicy::default()
@@ -382,16 +382,16 @@ section! {
     /// `[server_tls]`.
     #[derive(Default, PartialEq, Eq)]
     pub struct ServerTls {
-        /// As libpq's `sslmode`. Without the section it is `disable`.
+        /// The SSL mode, as in libpq's `sslmode`. Without this section the mode is `disable`.
         mode: SslMode
             => translated(&["server_tls_sslmode"]).show_as("server_tls_sslmode", derived::server_tls_sslmode).set();
         /// The trusted root certificates, in PEM. Only `verify-ca` and `verify-full` use them.
         ca: Option<PathBuf> = None => pgbouncer("server_tls_ca_file").show().set();
         /// The client certificate that the proxy presents, followed by any intermediate certificates, in PEM.
         cert: Option<PathBuf> = None => pgbouncer("server_tls_cert_file").show();
-        /// Its private key, in PEM.
+        /// The private key of `cert`, in PEM.
         key: Option<PathBuf> = None => pgbouncer("server_tls_key_file").show();
-        /// As `tls.policy`.
+        /// Allowed protocols, ciphers and groups, as in `tls.policy`.
         policy: TlsPolicy = TlsPolicy::default()
             => translated(&["server_tls_protocols", "server_tls_ciphers", "server_tls13_ciphers"]);
     }
@@ -400,13 +400,13 @@ section! {
 section! {
     /// `[cluster]`: the cluster behind a proxy.
     pub struct Cluster {
-        /// The peer addresses of its agents, as `host:port`. One that answers is enough.
+        /// The peer addresses of the agents, as `host:port`. One reachable agent is sufficient.
         agents: Vec<String> => show();
         /// The cluster's CA certificate.
         ca: PathBuf;
         /// This proxy's certificate.
         cert: PathBuf;
-        /// Its private key, with mode 0600.
+        /// The private key of `cert`, with mode 0600.
         key: PathBuf;
         /// Uses TLS to the servers and verifies them against the cluster's CA.
         server_tls: bool = false;
@@ -418,9 +418,9 @@ section! {
 section! {
     /// `[[server]]`.
     pub struct FixedServer {
-        /// `host:port`, or `/directory:port` for a Unix socket.
+        /// The address, as `host:port`, or `/directory:port` for a Unix socket.
         address: String;
-        /// Whether it is a standby, for readers.
+        /// Whether the server is a standby that serves read-only clients.
         replica: bool = false;
         /// The zone of the server.
         zone: String = String::new();
@@ -440,9 +440,9 @@ section! {
 section! {
     /// `[[listener]]`.
     pub struct Listener {
-        /// `host:port`.
+        /// The address, as `host:port`.
         address: String;
-        /// Whether it is for clients that read.
+        /// Whether the listener is for read-only clients.
         read: bool = false;
         /// Expects a PROXY protocol header from the `balancers`.
         proxy_protocol: bool = false;
@@ -456,13 +456,14 @@ section! {
     pub struct UnixSocket {
         /// The directory of the sockets, an absolute path.
         dir: PathBuf => translated(&["unix_socket_dir"]).show();
-        /// Their permissions, in octal.
+        /// The permissions of the sockets, in octal.
         mode: String = "0777".into() => translated(&["unix_socket_mode"]);
-        /// Their group. If unset, it is the proxy's own.
+        /// The group that owns the sockets. If unset, the group of the proxy process is used.
         group: Option<String> = None => translated(&["unix_socket_group"]);
-        /// The port in the name of the socket for writers. If unset, it is that of the first `listen` address, or 6432.
+        /// The port in the name of the read-write socket. Defaults to the port of the first `listen` address, or 6432.
         port: Option<u16> = None => translated(&["listen_port"]);
-        /// The same for readers. If unset, it is that of the first `listen_read` address, or there is no such socket.
+        /// The port in the name of the read-only socket. Defaults to the port of the first `listen_read` address.
+        /// If neither is set, the socket is not created.
         read_port: Option<u16> = None;
     }
 }
@@ -470,9 +471,9 @@ section! {
 section! {
     /// `[[peer]]`.
     pub struct Peer {
-        /// Its `peer_id`.
+        /// The `peer_id` of the other proxy.
         id: u8;
-        /// `host:port`, or `/directory:port` for a Unix socket.
+        /// The address, as `host:port`, or `/directory:port` for a Unix socket.
         address: String;
     }
 }

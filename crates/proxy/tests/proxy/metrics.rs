@@ -13,6 +13,16 @@ pub async fn http_request(port: u16, request: &str) -> String {
     answer
 }
 
+/// Compares the labels of a series such as `tanist_proxy_holding{target="read"}` with the reference page.
+fn assert_labels_are_documented(series: &str) {
+    let page = include_str!("../../../../docs/reference/proxy-metrics.md");
+    let mut parts = series.strip_prefix("tanist_proxy_").unwrap().split(['{', ',']);
+    let start = format!("| `{}` |", parts.next().unwrap());
+    let labels: Vec<_> = parts.map(|pair| format!("`{}`", pair.split_once('=').unwrap().0)).collect();
+    let documented = page.lines().find_map(|row| row.strip_prefix(&start)?.split('|').nth(1));
+    assert_eq!(documented.map(str::trim), Some(labels.join(", ").as_str()), "{series}");
+}
+
 #[test]
 fn figures_are_told_in_the_format_of_prometheus() {
     run_test(async {
@@ -40,6 +50,7 @@ fn figures_are_told_in_the_format_of_prometheus() {
             assert!(value.parse::<f64>().is_ok(), "{line}");
             let family = name.split('{').next().unwrap();
             assert!(body.contains(&format!("# TYPE {family} ")), "{line}");
+            assert_labels_are_documented(name);
         }
         let old = http_request(stage.metrics, "GET /metrics HTTP/1.0\r\n\r\n").await;
         assert!(old.contains("tanist_proxy_queries_total{database=\"postgres\"}"), "{old}");

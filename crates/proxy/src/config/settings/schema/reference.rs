@@ -5,24 +5,21 @@ use super::{Setting, flatten};
 use crate::config::Config;
 use crate::config::settings::CLUSTER_WIDE;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/proxy-settings.md");
-const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p proxy --lib reference";
-
 const INTRODUCTION: &str = "\
-Every key of the proxy's TOML file. Unknown keys are refused. [The proxy](proxy.md) explains how they work together.
+# Proxy settings
+
+This page lists every key of the proxy's TOML file. An unknown key is an error. [The proxy](../concepts/proxy.md) explains how the settings work together.
 
 | Column | Meaning |
 |---|---|
-| Default | The value if the key is missing. A `required` key must be present if its section or entry is. |
-| PgBouncer | The keys of a `pgbouncer.ini` from which it is imported. A value in parentheses is PgBouncer's default, which the import uses instead of ours. |
-| Scope | `cluster`: it can also be [set for all members' proxies](handbook/configure-proxies.md). `host`: it can be set only in one host's file. |
-| Change | `restart`: a reload keeps the old value. `reload`: `RELOAD` or SIGHUP applies it. `SET`: the [console](proxy-console.md) can also change it until the next reload, under its PgBouncer name if it has one. |
+| Default | The value used if the key is omitted. A `required` key must be set if its section or entry is present. |
+| PgBouncer | The `pgbouncer.ini` keys from which the setting is imported. A value in parentheses is PgBouncer's default, which the import uses instead of Tanist's. |
+| Scope | `cluster`: the key can also be [set for all members' proxies](../handbook/configure-proxies.md). `host`: the key can be set only in a host's file. |
+| Change | `restart`: a change requires a restart. `reload`: `RELOAD` or SIGHUP applies a change. `SET`: the [console](proxy-console.md) can also change the setting until the next reload, under its PgBouncer name if it has one. |
 ";
 
 fn page() -> String {
-    let mut page = format!(
-        "# Proxy settings\n\n<!-- Generated from crates/proxy/src/config/settings.rs by `{REGENERATE}`. -->\n\n{INTRODUCTION}"
-    );
+    let mut page = INTRODUCTION.to_string();
     let Kind::Section(top) = Config::kind() else { panic!("the configuration is a section") };
     let plain = top.iter().filter(|setting| section(setting).is_none());
     page += &format!("\n## Top-level keys\n{}", table(plain.map(|setting| row(setting, setting))));
@@ -30,7 +27,7 @@ fn page() -> String {
         let Some((heading, kind)) = section(parent) else { continue };
         let settings = flatten("", kind).into_iter().filter(|setting| section(setting).is_none());
         let rows = table(settings.map(|setting| row(&setting, parent)));
-        page += &format!("\n## `{heading}`\n\n{}\n{rows}", parent.description.trim());
+        page += &format!("\n## `{heading}`\n\n{}\n{rows}", description(parent));
     }
     page
 }
@@ -69,7 +66,8 @@ fn row(setting: &Setting, top: &Setting) -> String {
         None if setting.is_settable => "SET",
         None => "reload",
     };
-    let (key, kind, description) = (&setting.key, type_name(&setting.kind), setting.description.trim());
+    let (key, kind) = (&setting.key, type_name(&setting.kind));
+    let description = reference_page::cell(description(setting));
     format!("| `{key}` | {kind} | {default} | {pgbouncer} | {scope} | {change} | {description} |\n")
 }
 
@@ -90,11 +88,13 @@ fn quoted(words: &[&str]) -> String {
     words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
 }
 
+fn description(setting: &Setting) -> &str {
+    let text = setting.description.trim();
+    assert!(!text.is_empty(), "{} has no description", setting.key);
+    text
+}
+
 #[test]
-fn the_reference_page_is_current() {
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(PAGE, page()).unwrap();
-    }
-    let is_current = std::fs::read_to_string(PAGE).is_ok_and(|text| text == page());
-    assert!(is_current, "docs/reference/proxy-settings.md is out of date; regenerate it with `{REGENERATE}`");
+fn reference_page_is_current() {
+    reference_page::check("proxy-settings.md", &page());
 }
