@@ -11,6 +11,8 @@ pub mod dns;
 pub mod haproxy;
 pub mod libpq;
 pub mod pgbouncer;
+#[cfg(test)]
+mod reference_tests;
 mod server;
 mod steer;
 pub mod text;
