@@ -59,7 +59,8 @@ impl TryFrom<String> for DomainName {
     fn try_from(text: String) -> Result<Self, String> {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         let name = Name::from_ascii(&text).ok().filter(|_| text.chars().all(plain));
-        let mut name = name.filter(|n| !n.is_root()).ok_or_else(|| format!("'{text}' is no domain name"))?;
+        let mut name =
+            name.filter(|n| !n.is_root()).ok_or_else(|| format!("invalid domain name '{text}'"))?;
         name.set_fqdn(true);
         Ok(Self(name.to_lowercase()))
     }
@@ -73,7 +74,11 @@ pub struct At(pub(crate) SocketAddr);
 impl TryFrom<String> for At {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = |_| format!("'{text}' is no address with a port, such as 10.0.0.4:53 or [fd00::4]:53");
+        let wrong = |_| {
+            format!(
+                "invalid address '{text}': expected an IP address and a port, such as 10.0.0.4:53 or [fd00::4]:53"
+            )
+        };
         text.parse().map(Self).map_err(wrong)
     }
 }
@@ -92,16 +97,17 @@ impl Dns {
     pub fn check(&self) -> Result<(), String> {
         if self.ttl_s > TTL_S_MAX {
             return Err(format!(
-                "dns.ttl_s = {}: at most {TTL_S_MAX}, or clients stay with a leader that is gone",
+                "dns.ttl_s = {} exceeds the maximum of {TTL_S_MAX}; clients would keep using the old \
+                 primary after a failover",
                 self.ttl_s
             ));
         }
         if self.listen.is_empty() || self.listen.len() > LISTEN_MAX {
-            return Err(format!("dns.listen needs 1 to {LISTEN_MAX} addresses"));
+            return Err(format!("dns.listen must contain 1 to {LISTEN_MAX} addresses"));
         }
         let anywhere = self.listen.iter().any(|at| at.0.ip().is_unspecified());
         if anywhere && self.name_servers.is_empty() {
-            return Err("dns.listen is every address of this host: say with name_servers = [\"…\"] under which name others find it".to_string());
+            return Err("dns.listen contains a wildcard address: set dns.name_servers to the host name of this name server".to_string());
         }
         Ok(())
     }
@@ -118,8 +124,8 @@ pub async fn serve(dns: Dns, sockets: DnsSockets, mut handle: IntegrationHandle)
         let now = Zone::of(&dns, &topology, &hosts.borrow_and_update(), serial);
         if *tell.borrow() != now {
             serial = unix_s().max(serial.wrapping_add(1));
-            let leader = topology.leader.as_ref().map_or("nobody", |(name, _)| name);
-            tracing::info!(zone = %dns.zone.0, %leader, heard = topology.is_heard, "DNS answers anew");
+            let leader = topology.leader.as_ref().map_or("none", |(name, _)| name);
+            tracing::info!(zone = %dns.zone.0, %leader, heard = topology.is_heard, "updated the DNS zone");
             tell.send_replace(Zone::of(&dns, &topology, &hosts.borrow(), serial));
         }
         tokio::select! {

@@ -66,15 +66,14 @@ pub fn config(
     // The section for those who write; `steer` is told its name.
     let write = format!("{cluster}_write");
     let mut out = format!(
-        "# Clients of the cluster {cluster}: {} for those who write, {} for those who read.\n",
+        "# Cluster {cluster}: read-write clients connect to {}, read-only clients to {}.\n",
         listeners.write, listeners.read
     );
-    out += "# To be printed anew whenever a member comes or goes.\n";
+    out += "# Export this configuration again after adding or removing a member.\n";
     if let HealthCheck::Login(role) = check {
         let _ = writeln!(
             out,
-            "# It logs in as a role that may do nothing. Once:  CREATE ROLE {role} LOGIN CONNECTION LIMIT 20;\n\
-             # and in 'tanist settings edit', for HAProxy's address alone:  hba = [\"host postgres {role} ADDRESS/32 trust\"]"
+            "# The health check logs in as an unprivileged role. Create it once:  CREATE ROLE {role} LOGIN CONNECTION LIMIT 20;\n# Allow it from HAProxy's address only, with 'tanist settings edit':  hba = [\"host postgres {role} ADDRESS/32 trust\"]"
         );
     }
     if let Some(socket) = &listeners.socket {
@@ -107,7 +106,7 @@ pub fn config(
             let _ = writeln!(out, "    server {} {} check{port}", server.name, server.postgres);
         }
         if reads {
-            out += "    # While no standby can be read from, the leader is.\n";
+            out += "    # Read-only clients use the primary while no standby is available.\n";
             for server in servers {
                 let (name, at) = (&server.name, &server.postgres);
                 let _ = writeln!(out, "    server {name}_leader {at} backup track {write}/{name}");

@@ -60,9 +60,8 @@ fn hold_s() -> u64 {
 #[must_use]
 pub fn ini(cluster: &str, leader: &Address, databases: Option<&BTreeMap<String, String>>) -> String {
     let cluster = one_line(cluster);
-    let mut out = format!(
-        "; Where the leader of the cluster {cluster} is: 'tanist steer' writes this anew.\n[databases]\n"
-    );
+    let mut out =
+        format!("; The primary of cluster {cluster}. 'tanist steer' overwrites this file.\n[databases]\n");
     for (name, more) in databases.cloned().unwrap_or_else(all) {
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-*".contains(c));
         let name = if is_plain { name } else { format!("'{name}'") };

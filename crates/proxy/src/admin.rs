@@ -115,9 +115,9 @@ async fn enter(
 ) -> Result<(ConsoleRole, ConsoleGuard, Interrupt), LoginError> {
     login.begin(socket, startup).await?;
     let user = String::from_utf8(startup.user().to_vec())
-        .map_err(|_| LoginError::new("22021", "the user must be named in UTF-8"))?;
+        .map_err(|_| LoginError::new("22021", "user name is not valid UTF-8"))?;
     if reactor.consoles.borrow().len() >= CONSOLES_MAX {
-        return Err(LoginError::new("53300", "too many consoles are open"));
+        return Err(LoginError::new("53300", "too many console connections"));
     }
     // First who it is, then whether it may: nobody learns the names of administrators without a password.
     let request = AuthRequest { origin, user: &user, database: CONSOLE_NAMES[1], target: login.target };
@@ -132,7 +132,7 @@ async fn enter(
         auth::authenticate(&reactor.auth, socket, request).await?;
         role_of(reactor, &user)?
     };
-    tracing::info!(user, may = ?role, "an administrator is at the console");
+    tracing::info!(user, may = ?role, "console connection authorized");
     let told = STARTUP_PARAMETERS.map(|(name, value)| (name.to_string(), value.to_string()));
     let (guard, secret, interrupt) = list(reactor, &user, origin, login::application_name(startup))?;
     login.end_login();
@@ -166,7 +166,8 @@ fn role_of(reactor: &Reactor, user: &str) -> Result<ConsoleRole, LoginError> {
         (false, false) => Err(LoginError::Rejected(
             "28000",
             format!(
-                "user \"{user}\" may not use the console: name it in admin.users or admin.stats_users of the proxy's configuration"
+                "user \"{user}\" is not allowed to use the console: add the user to admin.users or \
+                 admin.stats_users in the proxy configuration"
             ),
         )),
     }

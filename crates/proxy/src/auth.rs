@@ -86,7 +86,7 @@ pub enum LoginError {
 
 impl From<getrandom::Error> for LoginError {
     fn from(e: getrandom::Error) -> Self {
-        Self::new("58000", format!("no random bytes: {e}"))
+        Self::new("58000", format!("could not generate random bytes: {e}"))
     }
 }
 
@@ -199,7 +199,7 @@ fn certificate(
     if name.is_some_and(|name| is_mapped(secrets, rule, name, request.user)) {
         return Ok(());
     }
-    tracing::info!(user = request.user, certificate = ?name, "the certificate is not this user's");
+    tracing::info!(user = request.user, certificate = ?name, "client certificate does not match the user");
     let words = match name {
         Some(_) => format!("certificate authentication failed for user \"{}\"", request.user),
         None => "connection requires a valid client certificate".to_string(),
@@ -217,7 +217,7 @@ async fn peer(secrets: &Secrets, rule: Option<&HbaRule>, request: AuthRequest<'_
     if name.as_deref().is_some_and(|name| is_mapped(secrets, rule, name, request.user)) {
         return Ok(());
     }
-    tracing::info!(user = request.user, process = ?name, "the process is not this user's");
+    tracing::info!(user = request.user, process = ?name, "operating system user does not match the user");
     Err(LoginError::Rejected("28000", format!("Peer authentication failed for user \"{}\"", request.user)))
 }
 
@@ -259,8 +259,8 @@ async fn find(
             // The client is told why, before its login is ended for taking too long.
             let limit = auth.config.hold.timeout.min(auth.config.timeouts.client_login.mul_f32(0.95));
             verifiers.wait_for(request.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
-                tracing::warn!(%why, "no agent says what this user's secret is");
-                LoginError::new("57P03", "the users of the cluster can't be looked up now")
+                tracing::warn!(%why, "could not fetch the user's password verifier from any agent");
+                LoginError::new("57P03", "could not look up the user in the cluster")
             })
         }
         SecretSource::Query => {

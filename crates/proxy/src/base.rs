@@ -8,7 +8,7 @@ pub(crate) mod stats;
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// An address can't be listened on.
-    #[error("TAN0801: can't listen on {address}: {why}. Free the port or choose another")]
+    #[error("TAN0801: could not listen on {address}: {why}. Free the port or configure a different address")]
     Listen {
         /// Where.
         address: String,

@@ -285,7 +285,7 @@ impl Client {
             ServerStep::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
             ServerStep::Broken => {
                 self.server = None;
-                let message = "the server says what it can't: the connection was closed";
+                let message = "terminating connection due to a protocol violation by the server";
                 self.send_diagnostic(cx, &Diagnostic::fatal("08P01", message));
                 Err(SessionEnd)
             }
@@ -431,12 +431,13 @@ impl Client {
     fn wait(&mut self) -> Result<(), SessionEnd> {
         let hold = &self.ctx.config.hold;
         if self.pool.counts().2 >= hold.clients_max {
-            self.refuse("53300", "too many clients wait for a connection to a server");
+            self.refuse("53300", "too many clients are waiting for a server connection (hold.clients_max)");
             return Ok(());
         }
         let said = self.socket.input.filled().len();
         let Some(held) = HeldBytes::take(&self.ctx.pooler.global, said, hold.bytes_max) else {
-            let message = "the statements that wait for a connection to a server take too much memory";
+            let message =
+                "statements waiting for a server connection exceed the memory limit (hold.bytes_max)";
             self.refuse("53200", message);
             return Ok(());
         };

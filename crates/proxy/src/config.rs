@@ -91,7 +91,7 @@ impl Config {
     /// `Wrong`: it asks for none, or has a certificate without its key.
     pub fn of_host(host: &host_config::HostConfig, path: &Path) -> Result<Self, FileError> {
         let wrong = |why: &str| FileError::wrong(path, why);
-        let ports = host.proxy.as_ref().ok_or_else(|| wrong("it has no [proxy]"))?;
+        let ports = host.proxy.as_ref().ok_or_else(|| wrong("the [proxy] section is missing"))?;
         let tls = match (&ports.cert, &ports.key) {
             (Some(cert), Some(key)) => Some(ClientTls {
                 cert: cert.clone(),
@@ -102,7 +102,7 @@ impl Config {
                 policy: TlsPolicy::default(),
             }),
             (None, None) => None,
-            _ => return Err(wrong("proxy.cert and proxy.key belong together")),
+            _ => return Err(wrong("proxy.cert and proxy.key must be set together")),
         };
         let on = |port: u16| ports.listen.iter().map(move |a| host_config::host_port(a, port)).collect();
         let own = host.addresses().peers;
@@ -131,7 +131,7 @@ impl Config {
         self.check_locations()?;
         self.auth.check(self)?;
         if self.threads > THREADS_MAX {
-            return Err(format!("threads is {}, and can be {THREADS_MAX} at most", self.threads));
+            return Err(format!("threads = {} exceeds the maximum of {THREADS_MAX}", self.threads));
         }
         let cluster = self.cluster.iter().flat_map(|c| c.agents.iter().map(|a| ("cluster.agents", a)));
         for server in &self.servers {
@@ -159,13 +159,14 @@ impl Config {
             match (listener.proxy_protocol, listener.balancers.is_empty()) {
                 (true, true) => {
                     return Err(format!(
-                        "the listener {} takes PROXY headers and names no balancers: anybody could claim any address",
+                        "listener {} has proxy_protocol = true but no balancers: list the addresses that \
+                         may send PROXY headers",
                         listener.address
                     ));
                 }
                 (false, false) => {
                     return Err(format!(
-                        "the listener {} names balancers and has no proxy_protocol = true",
+                        "listener {} has balancers, which requires proxy_protocol = true",
                         listener.address
                     ));
                 }

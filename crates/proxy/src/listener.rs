@@ -248,7 +248,7 @@ pub(crate) async fn accept(next: impl AsyncFn() -> io::Result<Stream>, acceptor:
             Ok(stream) => deal(&acceptor, stream),
             // Out of file descriptors: those who are in must be able to go on.
             Err(why) => {
-                tracing::warn!(%why, "can't accept a connection");
+                tracing::warn!(%why, "could not accept connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }

@@ -281,8 +281,8 @@ impl Pool {
         };
         match tokio::time::timeout(RESET_TIMEOUT, reset).await {
             Ok(Ok(())) => self.give_back(server),
-            Ok(Err(why)) => tracing::debug!(%why, "could not clean a connection"),
-            Err(_) => tracing::debug!("cleaning a connection took too long"),
+            Ok(Err(why)) => tracing::debug!(%why, "could not reset server connection"),
+            Err(_) => tracing::debug!("timed out resetting server connection"),
         }
     }
 
@@ -377,7 +377,7 @@ impl Pool {
                     None
                 }
                 Err(error) => {
-                    tracing::debug!(database = %pool.key.database, why = %error.message, "no connection to a server");
+                    tracing::debug!(database = %pool.key.database, why = %error.message, "could not open server connection");
                     if !error.ends || error.is_connection_failure() {
                         (ctx.on_login_failure)(&address);
                         open::record_failure(&ctx, &pool, &address, begun, &error);

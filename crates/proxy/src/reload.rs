@@ -20,7 +20,7 @@ use crate::server::tls::Connector;
 /// Reads the configuration, passwords and certificates anew: all of them, or, if one can't be used, none. As a
 /// signal may ask, too.
 pub fn reload(reactor: &Rc<Reactor>) -> Result<(), String> {
-    apply(reactor).inspect_err(|why| tracing::warn!(%why, "RELOAD was refused, nothing has changed"))
+    apply(reactor).inspect_err(|why| tracing::warn!(%why, "RELOAD failed; the configuration is unchanged"))
 }
 
 fn apply(reactor: &Rc<Reactor>) -> Result<(), String> {
@@ -52,7 +52,10 @@ pub fn read_again(old: &Config) -> Result<Config, String> {
     };
     let stays = keep_fixed(old, &mut new);
     if !stays.is_empty() {
-        tracing::warn!(settings = stays.join(", "), "these change only when the proxy is started anew");
+        tracing::warn!(
+            settings = stays.join(", "),
+            "these settings cannot be changed without restarting the proxy"
+        );
     }
     Ok(new)
 }

@@ -65,7 +65,7 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     let shared = SharedState { threads, pool_threads, pools, clients, subscriber, stops: Arc::default() };
     let mut inboxes = inboxes.into_iter().zip(pool_inboxes).enumerate();
     let (_, (inbox, pool_inbox)) =
-        inboxes.next().ok_or_else(|| RunError::File("there is no thread".to_string()))?;
+        inboxes.next().ok_or_else(|| RunError::File("no worker thread was created".to_string()))?;
     let reactor = builder.reactor(0, &shared)?;
     let others: Vec<JoinHandle<()>> = inboxes
         .map(|(index, inboxes)| builder.clone().begin(index, shared.clone(), inboxes))
@@ -108,7 +108,7 @@ async fn follow_files(identity: peers::Identity, reactor: Rc<Reactor>) {
             Ok(false) => {}
             // Clients may be shown the same one. What is wrong with it is logged.
             Ok(true) => drop(reload(&reactor)),
-            Err(why) => tracing::debug!(%why, "certificates stay as they were"),
+            Err(why) => tracing::debug!(%why, "could not reload certificates; keeping the previous ones"),
         }
     }
 }
@@ -134,7 +134,8 @@ impl ReactorBuilder {
             _ => None,
         };
         let mut mock = [0; 32];
-        getrandom::fill(&mut mock).map_err(|e| RunError::File(format!("no random bytes: {e}")))?;
+        getrandom::fill(&mut mock)
+            .map_err(|e| RunError::File(format!("could not generate random bytes: {e}")))?;
         let tls = config.tls.as_ref().map(TlsTerminator::load).transpose()?;
         let fixed = Connector::load(&config.server_tls).map_err(RunError::File)?;
         let tls = TlsContexts { clients: tls, cluster: server_tls, fixed };
@@ -160,14 +161,14 @@ impl ReactorBuilder {
         shared: SharedState,
         (inbox, pool_inbox): (Inbox<Reactor>, Inbox<PoolContext>),
     ) -> Result<JoinHandle<()>, RunError> {
-        let failed = |e: io::Error| RunError::File(format!("no thread could be made: {e}"));
+        let failed = |e: io::Error| RunError::File(format!("could not create thread: {e}"));
         let work = move || {
             let serve = async {
                 self.reactor(index, &shared)?.run(inbox, pool_inbox).await;
                 Ok(())
             };
             if let Err(why) = runtime().and_then(|runtime| runtime.block_on(serve)) {
-                tracing::error!(%why, "a thread can't begin: the proxy ends");
+                tracing::error!(%why, "could not start a worker thread; exiting");
                 shared.stops.notify_one();
             }
         };

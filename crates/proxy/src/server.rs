@@ -168,7 +168,7 @@ impl ServerConnection {
         let rows = match self.query(TIMELINE).await {
             Ok(rows) => rows,
             Err(why) if QueryError::of(&why).is_some() => {
-                tracing::debug!(%why, "a server does not tell its timeline");
+                tracing::debug!(%why, "could not read the server's timeline");
                 let standby = self.backend.on_standby();
                 return Ok((!standby).then_some(0));
             }
@@ -252,7 +252,7 @@ impl ServerConnection {
                 wire::back::NOTICE if wire::back::field(&body, b'R') == Some(b"SyncRepWaitForLSN") => {
                     error = Some(QueryError {
                         code: "57014".to_string(),
-                        message: "the wait was cut short".to_string(),
+                        message: "the wait was interrupted".to_string(),
                     });
                 }
                 // A transaction of ours that was left open would be somebody else's.

@@ -11,11 +11,14 @@ pub enum Error {
     )]
     NotBuilt,
     /// The SDK's chain found none.
-    #[error("TAN0901: no AWS region is set. Give --region, or set AWS_REGION or a profile's region")]
+    #[error(
+        "TAN0901: no AWS region is set. Pass --region, set AWS_REGION, or set a region in the AWS profile"
+    )]
     NoRegion,
     /// Likewise.
     #[error(
-        "TAN0902: no AWS credentials were found: {0}. Give this host a role, or set AWS_PROFILE or AWS_ACCESS_KEY_ID"
+        "TAN0902: no AWS credentials were found: {0}. Attach an IAM role to this host, or set \
+         AWS_PROFILE or AWS_ACCESS_KEY_ID"
     )]
     NoCredentials(String),
     /// It was not done.
@@ -32,7 +35,8 @@ pub enum Error {
     },
     /// If it was a change, it may have been done.
     #[error(
-        "TAN0904: AWS gave no usable answer to {call} in {region}: {why}. Look with 'tanist rds status' before you try again"
+        "TAN0904: AWS returned no valid response to {call} in {region}: {why}. Check 'tanist rds status' \
+         before you retry"
     )]
     Unanswered {
         /// As IAM names it.
@@ -87,7 +91,7 @@ pub async fn answer_within<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, String> {
-    let late = |_| format!("AWS did not answer within {limit:?}");
+    let late = |_| format!("AWS did not respond within {limit:?}");
     tokio::time::timeout(limit, call).await.map_err(late)?.map_err(|why| why.to_string())
 }
 
@@ -103,20 +107,20 @@ fn advice(call: &str, code: &str) -> String {
     let has = |words: &[&str]| words.iter().any(|word| code.contains(word));
     let advice = match code {
         _ if has(&["AccessDenied", "NotAuthorized"]) => {
-            return format!("Allow {call} in the policy of this role or user");
+            return format!("Allow {call} in the IAM policy of this role or user");
         }
         _ if is_not_found(code) => {
-            "'tanist rds list' shows this region; for another give --region, or the ARN"
+            "Run 'tanist rds list' to see the databases in this region; for another region, pass --region or an ARN"
         }
-        _ if is_throttled(code) => "The account asks too often: try again in a minute",
-        _ if has(&["Token", "Signature", "Expired"]) => {
-            "Renew the credentials, and look at this host's clock"
-        }
-        _ if has(&["Quota"]) => "Delete what is not needed, or ask for more under Service Quotas",
-        _ if has(&["Insufficient"]) => "Choose another class or zone",
+        _ if is_throttled(code) => "The account's requests are being throttled; retry in a minute",
+        _ if has(&["Token", "Signature", "Expired"]) => "Renew the credentials and check this host's clock",
+        _ if has(&["Quota"]) => "Delete unused resources, or request an increase in Service Quotas",
+        _ if has(&["Insufficient"]) => "Choose another instance class or Availability Zone",
         _ if has(&["AlreadyExists"]) => "Choose another name",
-        _ if has(&["State"]) => "'tanist rds status' shows its state; most changes need 'available'",
-        _ => "Nothing was changed by it; mend what the message names",
+        _ if has(&["State"]) => {
+            "Check the instance state with 'tanist rds status'; most changes require 'available'"
+        }
+        _ => "The request changed nothing; fix the reported problem and retry",
     };
     advice.to_string()
 }

@@ -81,7 +81,7 @@ impl ProbeLogin {
     ) -> Result<Self, ProbeError> {
         let password = match &policy.password_file {
             Some(file) => {
-                password(file).map_err(|why| format!("the password in '{file}' can't be used: {why}"))
+                password(file).map_err(|why| format!("could not use password file '{file}': {why}"))
             }
             None => aws
                 .token(&instance.id.region, &instance.address, &policy.user)
@@ -125,7 +125,8 @@ impl Probe {
             let answer = SqlStatus { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms };
             Some(ProbeReply { answer, is_read_only: column(3)? == "on" })
         });
-        answer.ok_or_else(|| ProbeError::Trouble("its answer can't be read".into()))
+        answer
+            .ok_or_else(|| ProbeError::Trouble("could not parse the result of the health check query".into()))
     }
 }
 
@@ -150,7 +151,7 @@ async fn within<T>(
 
 fn password(file: &str) -> io::Result<String> {
     if std::fs::metadata(file)?.permissions().mode() & 0o077 != 0 {
-        return Err(io::Error::other("others may read it, so make its mode 0600"));
+        return Err(io::Error::other("the file has group or world access; change its mode to 0600"));
     }
     Ok(text_file::read(file.as_ref())?.trim_end_matches(['\n', '\r']).to_string())
 }

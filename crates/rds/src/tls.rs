@@ -13,14 +13,14 @@ use rustls::{ClientConfig, RootCertStore};
 /// What is wrong with the file, in words.
 pub fn trusting(bundle: &Path) -> Result<ClientConfig, String> {
     let unusable = |why: &dyn ToString| {
-        format!("RDS's root certificates in '{}' can't be used: {}", bundle.display(), why.to_string())
+        format!("could not load the RDS root certificates from '{}': {}", bundle.display(), why.to_string())
     };
     let pem = text_file::read_pem(bundle).map_err(|e| unusable(&e))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(all.map_err(|e| unusable(&e))?);
     if roots.is_empty() {
-        return Err(unusable(&"there is none"));
+        return Err(unusable(&"the file contains no certificate"));
     }
     let builder =
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));

@@ -28,13 +28,13 @@ pub enum Pin {
     #[display("changed its user")]
     Authorization,
     /// A statement is too long to be said again.
-    #[display("prepared a statement too long to keep")]
+    #[display("prepared a statement too long to cache")]
     LongStatement,
     /// It speaks the replication protocol.
-    #[display("speaks the replication protocol")]
+    #[display("uses the replication protocol")]
     Replication,
     /// It calls functions that change settings of the application's own, whose names are not known.
-    #[display("has settings that can't be followed")]
+    #[display("has settings that cannot be tracked")]
     Settings,
 }
 

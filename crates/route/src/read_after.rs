@@ -31,7 +31,9 @@ pub fn is_valid(value: &str) -> bool {
 /// PostgreSQL's words for it (`set_config_option` in utils/misc/guc.c), as a message.
 pub(crate) fn invalid(value: &str) -> Vec<u8> {
     let text = alloc::format!("invalid value for parameter \"{READ_AFTER}\": \"{value}\"");
-    Diagnostic::error("22023", &text).hint("It is an LSN, as SHOW tanist.lsn gives it.").to_bytes()
+    Diagnostic::error("22023", &text)
+        .hint("The value must be an LSN, as returned by SHOW tanist.lsn.")
+        .to_bytes()
 }
 
 /// The error that a statement must fail with, if it surely does nothing but set this to what is no position.

@@ -48,16 +48,16 @@ pub enum HeaderStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedHeader {
     /// A v1 header that isn't at its end after 107 bytes.
-    #[error("a PROXY header of version 1 without an end")]
+    #[error("unterminated PROXY version 1 header")]
     Endless,
     /// A v1 header whose words aren't those of the protocol.
-    #[error("a PROXY header of version 1 that is not understood")]
+    #[error("malformed PROXY version 1 header")]
     Line,
     /// A v2 header with an unknown version, command or family.
-    #[error("a PROXY header of version 2 with an unknown version, command or family")]
+    #[error("unknown version, command or address family in PROXY version 2 header")]
     Kind,
     /// A v2 header too short for its addresses, or longer than we take.
-    #[error("a PROXY header of version 2 with an impossible length")]
+    #[error("invalid length in PROXY version 2 header")]
     Length,
 }
 

@@ -10,7 +10,7 @@ use super::secrets;
 use super::source::Configuration;
 
 /// Said of a value that is not printed.
-pub const SECRET: &str = "it may hold a password, and is not printed: carry it over by hand";
+pub const SECRET: &str = "the value may contain a password and is not printed; copy it manually";
 
 /// The longest key that is printed in full.
 const KEY_CHARS_MAX: usize = 120;
@@ -21,36 +21,46 @@ const REASONS: [(&[&str], &str); 16] = [
         &["ttl", "loop_wait", "retry_timeout", "primary_st", "master_st"],
         "there is no leader lease to tune; see [timing]",
     ),
-    (&["maximum_lag_on_", "check_timeline"], "the standby that has the most WAL is always chosen"),
+    (
+        &["maximum_lag_on_", "check_timeline"],
+        "a failover always promotes the standby with the most advanced WAL position",
+    ),
     (
         &["postgresql.authentication", "postgresql.pgpass"],
-        "Tanist makes its own roles and passwords; yours stay in the database",
+        "Tanist creates its own roles and passwords; existing roles remain in the database",
     ),
-    (&["restapi.auth", "ctl."], "the API takes the cluster's token"),
-    (&["restapi.verify_client", "restapi.cafile"], "the API does not ask for client certificates"),
+    (&["restapi.auth", "ctl."], "the API authenticates requests with the cluster's token"),
+    (&["restapi.verify_client", "restapi.cafile"], "the API does not request client certificates"),
     (&["restapi.allowlist"], "the API does not restrict clients by address"),
     (&["restapi."], "the API is configured in tanist.toml; changes require the cluster's token"),
-    (&["etcd"], "the agents keep the cluster state; 'tanist adopt --store etcd=URL' keeps it in an etcd"),
+    (
+        &["etcd"],
+        "the agents store the cluster state; to store it in etcd, use 'tanist adopt --store etcd=URL'",
+    ),
     (
         &["consul", "zookeeper", "exhibitor", "kubernetes", "raft", "namespace"],
-        "the agents keep the cluster state",
+        "the agents store the cluster state",
     ),
-    (&["watchdog"], "no watchdog device is used: the guard kills the server of an agent that hangs"),
+    (&["watchdog"], "no watchdog device is used; the guard kills PostgreSQL if the agent hangs"),
     (
         &["slots", "ignore_slots"],
-        "slots of your own are neither made nor dropped; logical ones are copied to the standbys",
+        "Tanist does not create or drop user-defined replication slots; logical slots are copied to the standbys",
     ),
     (
         &["standby_cluster"],
-        "a standby cluster follows another Tanist cluster: 'tanist site link' there, 'tanist init --follow' here",
+        "a standby cluster must follow a Tanist cluster: run 'tanist site link' on that cluster and \
+         'tanist init --follow' on this host",
     ),
-    (&["postgresql.callbacks"], "of the callbacks there is on_role_change, which also runs at the start"),
+    (&["postgresql.callbacks"], "the only supported callback is on_role_change, which also runs at startup"),
     (
         &["postgresql.use_pg_rewind", "postgresql.use_slots", "postgresql.remove_data"],
-        "slots and pg_rewind are always used, and a new copy where these fail",
+        "Tanist always uses replication slots and pg_rewind, and re-clones a member if they fail",
     ),
     (&["log."], "the log goes to stderr"),
-    (&["bootstrap."], "it was for making the database, which is taken over as it is"),
+    (
+        &["bootstrap."],
+        "the setting applies only to creating a cluster; the existing database is adopted unchanged",
+    ),
 ];
 
 /// A single value as PostgreSQL would be told it.
@@ -124,9 +134,14 @@ impl MergedConfig {
         let mut it = Self { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };
         let mut first = it.take("bootstrap.dcs", |v| v.is_object().then(|| v.clone()));
         match (&dynamic, &first) {
-            (Some(_), Some(_)) => it.leave("bootstrap.dcs", "--dynamic takes its place"),
+            (Some(_), Some(_)) => {
+                it.leave("bootstrap.dcs", "the file given with --dynamic overrides this section")
+            }
             (Some(_), None) => {}
-            (None, _) => it.note("the file does not show changes made with patronictl. For the settings in force, give the output of 'patronictl show-config' with --dynamic"),
+            (None, _) => it.note(
+                "the file does not contain changes made with patronictl. To import the current settings, \
+                 pass the output of 'patronictl show-config' with --dynamic",
+            ),
         }
         if let (true, Value::Object(first)) =
             (it.rest["citus"].is_object(), first.get_or_insert(Map::new().into()))
@@ -135,7 +150,7 @@ impl MergedConfig {
         }
         for key in dynamic_only {
             if it.take(&key, |_| Some(())).is_some() {
-                let why = "Patroni too takes it from the dynamic configuration only";
+                let why = "Patroni reads this setting only from the dynamic configuration";
                 it.leave(&format!("{key} of this host"), why);
             }
         }
@@ -173,7 +188,7 @@ impl MergedConfig {
         let value = parent.as_object_mut()?.remove(last).filter(|value| !value.is_null())?;
         let read = read(&value);
         if read.is_none() {
-            self.leave(key, reason(key).unwrap_or("its value is not understood"));
+            self.leave(key, reason(key).unwrap_or("the value is invalid or not supported"));
         }
         read
     }
@@ -215,7 +230,7 @@ impl MergedConfig {
         let mut all = Vec::new();
         keys(&self.rest, "", &mut all);
         for key in all {
-            self.leave(&key, reason(&key).unwrap_or("Tanist has nothing that stands for it"));
+            self.leave(&key, reason(&key).unwrap_or("Tanist has no equivalent setting"));
         }
         self.left_out.sort();
         (self.left_out, self.notes)

@@ -38,20 +38,35 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
     });
     tags(member, &mut all, &mut left);
     let lacking = [
-        (config.hooks != host_config::Hooks::default(), "[hooks]: write them as callbacks and pre_promote"),
-        (!config.replica.is_default(), "[replica]: write it as create_replica_methods and recovery_conf"),
-        (config.proxy.is_some(), "[proxy]: Patroni has none"),
-        (config.virtual_ip.is_some(), "[virtual_ip]: Patroni has none"),
-        (config.traces.is_some(), "traces: Patroni has none"),
-        (settings.across_zones, "across_zones: Patroni knows no zones"),
-        (settings.timing != Settings::default().timing, "[timing]: choose ttl, loop_wait and retry_timeout"),
-        (true, "[tls]: nobody would renew these certificates; set ssl and its files among the parameters"),
+        (
+            config.hooks != host_config::Hooks::default(),
+            "[hooks]: configure callbacks and pre_promote instead",
+        ),
+        (
+            !config.replica.is_default(),
+            "[replica]: configure create_replica_methods and recovery_conf instead",
+        ),
+        (config.proxy.is_some(), "[proxy]: Patroni has no equivalent"),
+        (config.virtual_ip.is_some(), "[virtual_ip]: Patroni has no equivalent"),
+        (config.traces.is_some(), "traces: Patroni has no equivalent"),
+        (settings.across_zones, "across_zones: Patroni has no equivalent"),
+        (
+            settings.timing != Settings::default().timing,
+            "[timing]: set ttl, loop_wait and retry_timeout instead",
+        ),
+        (
+            true,
+            "[tls]: Patroni does not renew these certificates; set ssl and the certificate files in \
+             postgresql.parameters",
+        ),
     ];
     left.extend(lacking.iter().filter(|(has, _)| *has).map(|(_, what)| what.to_string()));
-    let mut text = "# Make the role 'replicator'. Passwords go into PATRONI_SUPERUSER_PASSWORD and PATRONI_REPLICATION_PASSWORD.\n".to_string();
+    let mut text = "# Create the role 'replicator'. Set the passwords in PATRONI_SUPERUSER_PASSWORD and \
+         PATRONI_REPLICATION_PASSWORD.\n"
+        .to_string();
     text += "# The first three rules of pg_hba are for Patroni's own connections.\n";
     if encrypted {
-        text += "# The hostssl rules match nobody until ssl is on, so set it before you start Patroni.\n";
+        text += "# The hostssl rules match no connection while ssl is off. Enable ssl before you start Patroni.\n";
     }
     text.extend(left.iter().map(|what| format!("# left out: {}\n", one_line(what))));
     YamlEmitter::new(&mut text).dump(&yaml(&all)).expect("a String takes all that is written");
@@ -99,10 +114,15 @@ fn hba(lines: &[String], encrypted: bool, left: &mut Vec<String>) -> Vec<String>
         if line != HIDDEN && !secrets::in_rule(line) {
             hba.extend((!line.is_empty()).then(|| line.to_string()));
         } else if let Some(rules) = rejections(line).filter(|_| line != HIDDEN) {
-            left.push(format!("hba, line {number}: {SECRET}. Until then its clients are rejected"));
+            left.push(format!(
+                "hba, line {number}: {SECRET}. Until then, clients that match the rule are rejected"
+            ));
             hba.extend(rules);
         } else {
-            left.push(format!("hba, line {number}: it is hidden, so rules that reject everybody take its place. Export again with the cluster's token"));
+            left.push(format!(
+                "hba, line {number}: the rule is hidden and was replaced by rules that reject all \
+                 clients. Export again with the cluster's token"
+            ));
             hba.extend(
                 ["local all,replication all reject", "host all,replication all all reject"].map(String::from),
             );
@@ -127,7 +147,7 @@ fn tags(member: &MemberStatus, all: &mut Value, left: &mut Vec<String>) {
         match (name.as_str(), value.parse::<u32>()) {
             ("no_failover" | "no_sync" | "no_vote", _) => {}
             ("priority", Ok(priority)) if !never => all["tags"]["failover_priority"] = json!(priority + 1),
-            ("priority", _) => left.push("priority: Patroni has none below the usual one".to_string()),
+            ("priority", _) => left.push("priority: Patroni has no priority below the default".to_string()),
             ("upstream", _) => all["tags"]["replicatefrom"] = json!(value),
             ("delay_s", _) => {
                 all["postgresql"]["recovery_conf"]["recovery_min_apply_delay"] = json!(format!("{value}s"))

@@ -19,10 +19,10 @@ const NO_ADDRESS: &str = "is not a valid host:port";
 
 /// Takes the host's configuration out of the document.
 pub fn config(document: &mut MergedConfig) -> Result<HostConfig, ImportError> {
-    let scope = required(document, "scope", "is not a name", |v| scalar(v).filter(|s| !s.is_empty()))?;
+    let scope = required(document, "scope", "is not a valid name", |v| scalar(v).filter(|s| !s.is_empty()))?;
     let key =
         if !document.has("name") && document.has("postgresql.name") { "postgresql.name" } else { "name" };
-    let name = required(document, key, "is not a name", |v| scalar(v).filter(|s| !s.is_empty()))?;
+    let name = required(document, key, "is not a valid name", |v| scalar(v).filter(|s| !s.is_empty()))?;
     let name = node(&name, document);
     let usual = Ports::default();
     let (listen, postgres) =
@@ -51,7 +51,10 @@ pub fn config(document: &mut MergedConfig) -> Result<HostConfig, ImportError> {
     config.replica = replica(document, &scope);
     if let Some(pgdata) = document.text("postgresql.data_dir") {
         let pgdata = shell_word(&pgdata);
-        document.note(&format!("give --pgdata {pgdata} to 'tanist adopt' or 'tanist join', which also make the certificates and the token"));
+        document.note(&format!(
+            "pass --pgdata {pgdata} to 'tanist adopt' or 'tanist join', which also create the \
+             certificates and the token"
+        ));
     }
     tags(document, &name);
     Ok(config)
@@ -104,7 +107,7 @@ fn node(name: &str, document: &mut MergedConfig) -> NodeId {
             plain.truncate(NAME_BYTES_MAX - 9);
             plain = format!("{}-{hash:08x}", plain.trim_end_matches('-'));
         }
-        document.note(&format!("'{name}' can't be a member's name, and becomes '{plain}'"));
+        document.note(&format!("'{name}' is not a valid member name and was changed to '{plain}'"));
         NodeId::new(&plain).expect("it is short, begins with a letter and does not end with a dash")
     })
 }
@@ -132,7 +135,10 @@ fn address(document: &mut MergedConfig, listen: &[String], ports: Ports) -> Resu
     {
         let Some((hosts, port)) = document.take(key, |v| hosts_and_port(v, listens)) else { continue };
         if *address.get_or_insert(hosts[0].clone()) != hosts[0] || port != listens {
-            document.leave(key, "a host is reached at one address, and at the ports on which it listens");
+            document.leave(
+                key,
+                "a member has one address, and its advertised ports must be the ports on which it listens",
+            );
         }
     }
     let address =
@@ -140,7 +146,7 @@ fn address(document: &mut MergedConfig, listen: &[String], ports: Ports) -> Resu
     address.ok_or_else(|| match given {
         Some(key) => document.wrong(key, NO_ADDRESS),
         None => {
-            document.wrong("postgresql.listen", "names no particular address: add postgresql.connect_address")
+            document.wrong("postgresql.listen", "has no specific address: set postgresql.connect_address")
         }
     })
 }
@@ -198,6 +204,6 @@ fn tags(document: &mut MergedConfig, name: &NodeId) {
     ];
     let flags = flags.into_iter().flatten().join(" ");
     if !flags.is_empty() {
-        document.note(&format!("once it is a member: tanist member set {name} {flags}"));
+        document.note(&format!("after the host has become a member, run: tanist member set {name} {flags}"));
     }
 }

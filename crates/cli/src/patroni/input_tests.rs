@@ -69,7 +69,7 @@ fn a_refusal_has_its_cause_and_line_but_no_password() {
         ("  password: *hush", "line 5: invalid YAML"),
         ("  password: @hush", "line 5: invalid YAML"),
         ("---\na: hush", "line 5: a second YAML document"),
-        ("bootstrap:\n  dcs:\n    synchronous_node_count: 9", "line 7: synchronous_node_count asks for more"),
+        ("bootstrap:\n  dcs:\n    synchronous_node_count: 9", "line 7: synchronous_node_count exceeds"),
     ] {
         let said = imported(&format!("{HEAD}{more}\n"), None).unwrap_err();
         assert!(said.contains(expected) && !said.contains("hush"), "{more}: {said}");

@@ -41,7 +41,7 @@ pub fn replica(document: &mut MergedConfig, scope: &str) -> ReplicaSection {
     for key in ["postgresql.recovery_conf.restore_command", "postgresql.parameters.restore_command"] {
         match document.command(key) {
             Some(_) if replica.has_archive() => {
-                document.leave(key, "[replica] has a way to the archive already")
+                document.leave(key, "[replica] already has a source for archived WAL")
             }
             Some(line) => replica.restore_command = line,
             None => {}
@@ -60,24 +60,27 @@ fn method(
         return Ok(ReplicaMethod::Basebackup);
     }
     let key = format!("postgresql.{name}");
-    let line = document.command(&format!("{key}.command")).ok_or("it has no command that can be taken")?;
+    let line = document
+        .command(&format!("{key}.command"))
+        .ok_or("the method has no command that can be imported")?;
     let bare = document.take(&format!("{key}.no_params"), truth) == Some(true);
     if let Some(words) = pgbackrest(&line).filter(|_| replica.pgbackrest.is_empty()) {
         let (left, kept) = words.into_iter().partition(|w| OF_RESTORE.iter().any(|o| w.starts_with(o)));
         replica.pgbackrest = kept;
         for option in left {
-            let why = "the newest backup is restored, into an empty folder";
+            let why = "Tanist always restores the latest backup into an empty directory";
             document.leave(&format!("{key}.command, {option}"), why);
         }
         return Ok(ReplicaMethod::Pgbackrest);
     }
     if bare {
         return Err(
-            "with no_params it is not told where the copy goes: write a replica.command that fills $PGDATA",
+            "with no_params, the command does not receive the data directory; set replica.command to a \
+             command that fills $PGDATA",
         );
     }
     if !replica.command.is_empty() {
-        return Err("a host has one command: have that one try both");
+        return Err("only one replica.command is supported; combine the methods in one script");
     }
     let told = r#"--role=replica --datadir="$PGDATA" --connstring="$TANIST_SOURCE""#;
     let script = format!("exec {line} {told} \"$@\"");
@@ -87,7 +90,7 @@ fn method(
         match scalar(&value).filter(|_| !patronis).map(|value| format!("--{option}={value}")) {
             Some(word) if !secrets::in_command(&word, &document.passwords) => replica.command.push(word),
             Some(_) => document.leave(&format!("{key}.{option}"), SECRET),
-            None => document.leave(&format!("{key}.{option}"), "Tanist has nothing that stands for it"),
+            None => document.leave(&format!("{key}.{option}"), "Tanist has no equivalent setting"),
         }
     }
     Ok(ReplicaMethod::Command)
@@ -119,7 +122,7 @@ pub fn rate_mb(document: &mut MergedConfig) -> u32 {
             ("checkpoint", _) if value == "fast" => {}
             _ => document.leave(
                 &format!("postgresql.basebackup.{name}"),
-                "only max-rate can be chosen, in whole k or M",
+                "only max-rate is supported, as an integer with the unit k or M",
             ),
         }
     }

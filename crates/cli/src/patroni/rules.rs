@@ -77,7 +77,7 @@ fn lines(
     for (nth, item) in items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
         let at = format!("{key}, item {}", nth + 1);
         let Some(text) = item.as_str() else {
-            document.leave(&at, "it is not a string, and Patroni skips it too");
+            document.leave(&at, "the item is not a string; Patroni also ignores it");
             continue;
         };
         for line in text.replace("\\\n", "").lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -115,7 +115,11 @@ fn translate(
     };
     document.leave(at, why);
     if file == AuthFileKind::Hba && is_include(line) {
-        document.note(&format!("{at} includes rules that are not known here, so hba rejects every client that no earlier rule matches. Replace the item with the included rules and import again, before you replace the cluster's settings"));
+        document.note(&format!(
+            "{at} includes rules that cannot be imported, so hba rejects every client that no earlier \
+             rule matches. Replace the item with the included rules and import again, before you replace \
+             the cluster's settings"
+        ));
         let rejections =
             ["local all,replication all reject", "host replication all all reject", CATCH_ALL_OFF];
         return Some(rejections.map(String::from).into());

@@ -30,7 +30,7 @@ pub fn settings(document: &mut MergedConfig) -> Result<Settings, ImportError> {
     if (is_lost("archive_command") || is_lost("archive_library"))
         && settings.parameters.remove("archive_mode").is_some()
     {
-        let why = "without its command WAL would fill the disk: set both by hand, or nothing is archived";
+        let why = "without an archive command, WAL would fill the disk; archiving is off until you set both manually";
         document.leave("postgresql.parameters.archive_mode", why);
     }
     if given.contains_key("hba_file") {
@@ -69,13 +69,13 @@ fn durability(
             Durability::Async
         }
     };
-    let too_many = || document.wrong(key, "asks for more synchronous standbys than the 8 that are supported");
+    let too_many = || document.wrong(key, "exceeds the maximum of 8 synchronous standbys");
     settings.acks = count.max(1).try_into().map_err(|_| too_many())?;
     settings.check().map_err(|_| too_many())
 }
 
 fn parameter(name: &str, value: Option<String>, passwords: &[String]) -> Result<String, String> {
-    let mut value = value.ok_or("its value is neither text nor number")?;
+    let mut value = value.ok_or("the value is not a string or a number")?;
     // A block scalar ends with a line break.
     value.truncate(value.trim_end_matches('\n').len());
     if secrets::in_parameter(name, &value, passwords) {
@@ -83,7 +83,8 @@ fn parameter(name: &str, value: Option<String>, passwords: &[String]) -> Result<
     }
     if name == "wal_keep_segments" {
         return Err(
-            "PostgreSQL 13 and newer refuse it: set wal_keep_size if the members' slots are not enough"
+            "the parameter was removed in PostgreSQL 13; set wal_keep_size if the members' replication \
+             slots are not sufficient"
                 .to_string(),
         );
     }

@@ -21,11 +21,12 @@ pub struct Configuration {
 impl Configuration {
     /// Reads a file, or the YAML files of a directory in alphabetical order.
     pub fn read(path: &Path) -> Result<Self, String> {
-        let text = |path: &Path| text_file::read(path).map_err(|e| format!("could not read it: {e}"));
+        let text =
+            |path: &Path| text_file::read(path).map_err(|e| format!("could not read the directory: {e}"));
         if !path.is_dir() {
             return Self::parse(&text(path)?);
         }
-        let entries = std::fs::read_dir(path).map_err(|e| format!("could not read it: {e}"))?;
+        let entries = std::fs::read_dir(path).map_err(|e| format!("could not read the directory: {e}"))?;
         let is_yaml = |path: &std::path::PathBuf| {
             path.extension().is_some_and(|end| end == "yml" || end == "yaml") && path.is_file()
         };

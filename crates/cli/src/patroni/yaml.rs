@@ -105,7 +105,9 @@ impl Loader<'_> {
             match self.next()? {
                 Event::StreamEnd => return Ok(value.unwrap_or_default()),
                 Event::DocumentStart if value.is_some() => {
-                    return Err("a second YAML document begins, but Patroni reads only one".to_string());
+                    return Err(
+                        "the file contains a second YAML document, but Patroni reads only one".to_string()
+                    );
                 }
                 Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
                 event => value = Some(self.node(event, Some(""), 0)?),
@@ -188,7 +190,8 @@ impl Loader<'_> {
                 Value::String(key) => key,
                 Value::Array(_) | Value::Object(_) => {
                     return Err(
-                        "a key is a list or a mapping; is a template's {{ placeholder }} left?".into()
+                        "a key is a list or a mapping; check for an unexpanded template {{ placeholder }}"
+                            .into(),
                     );
                 }
                 other => other.to_string(),

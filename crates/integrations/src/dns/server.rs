@@ -29,7 +29,8 @@ const QUESTION_BYTES_MAX: usize = 4096;
 /// Why nobody can ask.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "TAN0830: DNS can't be answered at {at}: {why}. Give another address in dns.listen, or end what listens there; a port below 1024 needs CAP_NET_BIND_SERVICE"
+    "TAN0830: could not listen for DNS queries on {at}: {why}. Change dns.listen, or stop the process \
+     that uses the address; a port below 1024 requires CAP_NET_BIND_SERVICE"
 )]
 pub struct BindError {
     /// Where.

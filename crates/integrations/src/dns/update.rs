@@ -56,10 +56,10 @@ impl DnsUpdate {
     /// What can't be so, in words.
     pub fn check(&self) -> Result<(), String> {
         if self.ttl_s > TTL_S_MAX {
-            return Err(format!("dns_update.ttl_s = {}: at most {TTL_S_MAX}", self.ttl_s));
+            return Err(format!("dns_update.ttl_s = {} exceeds the maximum of {TTL_S_MAX}", self.ttl_s));
         }
         let inside = self.below.as_ref().is_none_or(|below| self.zone.0.zone_of(&below.0));
-        if inside { Ok(()) } else { Err("dns_update.below is not in dns_update.zone".to_string()) }
+        if inside { Ok(()) } else { Err("dns_update.below must be within dns_update.zone".to_string()) }
     }
 
     /// As if we answered for these names ourselves.
@@ -85,21 +85,23 @@ impl TsigKey {
         let words: Vec<&str> = text.split(is_end).filter(|word| !word.is_empty()).collect();
         let after = |word: &str| {
             let at = words.iter().position(|w| *w == word).and_then(|at| words.get(at + 1));
-            at.copied().ok_or_else(|| format!("it has no '{word}': let 'tsig-keygen tanist' write it"))
+            at.copied().ok_or_else(|| {
+                format!("the key file has no '{word}' statement: generate the file with 'tsig-keygen tanist'")
+            })
         };
-        let name = Name::from_ascii(after("key")?).map_err(|_| "the key's name is none".to_string())?;
+        let name = Name::from_ascii(after("key")?).map_err(|_| "the key name is invalid".to_string())?;
         let algorithm = match after("algorithm")?.to_ascii_lowercase().as_str() {
             "hmac-sha256" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha256,
             "hmac-sha384" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha384,
             "hmac-sha512" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha512,
             _ => {
                 return Err(
-                    "its algorithm is not supported: use hmac-sha256, hmac-sha384 or hmac-sha512".into()
+                    "the key algorithm is not supported: use hmac-sha256, hmac-sha384 or hmac-sha512".into(),
                 );
             }
         };
         let secret = base64::engine::general_purpose::STANDARD.decode(after("secret")?);
-        let secret = secret.map_err(|_| "its secret is no base64".to_string())?;
+        let secret = secret.map_err(|_| "the key secret is not valid base64".to_string())?;
         // Five minutes apart, as BIND has it.
         TSigner::new(secret, algorithm, name, 300).map(Self).map_err(|e| e.to_string())
     }
@@ -133,8 +135,8 @@ pub async fn update(to: DnsUpdate, key: TsigKey, mut handle: IntegrationHandle) 
         };
         if now != told && leads {
             if telling.await {
-                let leader = topology.leader.as_ref().map_or("nobody", |(name, _)| name);
-                tracing::info!(zone = %to.zone.0, %leader, "the name server was told who leads");
+                let leader = topology.leader.as_ref().map_or("none", |(name, _)| name);
+                tracing::info!(zone = %to.zone.0, %leader, "updated the records on the name server");
                 told = now;
             } else {
                 // It may have taken it all the same: what it has is not known, and the next message says everything.
@@ -167,7 +169,7 @@ async fn update_with_retry(
         match send_signed(to.server.0, key, message(to, told, now)).await {
             Ok(()) => return true,
             Err(why) if why != last => {
-                tracing::warn!(server = %to.server.0, "TAN0831: the name server does not know who leads: {why}; it is told again");
+                tracing::warn!(server = %to.server.0, "TAN0831: could not update the name server: {why}; retrying");
                 last = why;
             }
             Err(_) => {}
@@ -175,7 +177,7 @@ async fn update_with_retry(
         sleep(wait).await;
         wait = (wait * 2).min(AGAIN.1);
     }
-    tracing::error!(server = %to.server.0, "TAN0832: the name server was not told who leads, in {TRIES} tries: {last}; the next is at the next change, or in {ASSURE:?}");
+    tracing::error!(server = %to.server.0, "TAN0832: could not update the name server in {TRIES} attempts: {last}; retrying at the next cluster change or in {ASSURE:?}");
     false
 }
 
@@ -206,8 +208,8 @@ async fn send_signed(server: SocketAddr, key: &TsigKey, mut message: Message) ->
     let verifier = message.finalize(&key.0, now_s).map_err(|e| e.to_string())?;
     let asked = message.to_vec().map_err(|e| e.to_string())?;
     let answer = timeout(ANSWER_LIMIT, exchange(server, &asked)).await;
-    let answer = answer.map_err(|_| "it does not answer")?.map_err(|e| e.to_string())?;
-    let code = Message::from_vec(&answer).map_err(|_| "its answer can't be read")?.metadata.response_code;
+    let answer = answer.map_err(|_| "the request timed out")?.map_err(|e| e.to_string())?;
+    let code = Message::from_vec(&answer).map_err(|_| "could not parse the response")?.metadata.response_code;
     let why = match code {
         ResponseCode::NoError => {
             // Whoever does not know the key could have said so too.
@@ -215,15 +217,18 @@ async fn send_signed(server: SocketAddr, key: &TsigKey, mut message: Message) ->
             return verifier
                 .verify(&answer)
                 .map(drop)
-                .map_err(|_| "its answer is not signed with our key".to_string());
+                .map_err(|_| "the response is not signed with the key in dns_update.key_file".to_string());
         }
         ResponseCode::NotAuth => {
-            "it does not know our key, or not this zone (NOTAUTH); the clocks may also be apart"
+            "the server does not recognize the key or the zone (NOTAUTH); check dns_update.key_file, \
+             dns_update.zone and the clocks"
         }
-        ResponseCode::Refused => "our key may not change these names (REFUSED): see its update-policy",
-        ResponseCode::YXRRSet => "an alias (CNAME) stands at one of our names: remove it",
-        ResponseCode::NotZone => "our names are not in that zone (NOTZONE)",
-        other => return Err(format!("it says {other}")),
+        ResponseCode::Refused => {
+            "the key is not allowed to update these names (REFUSED); check the zone's update-policy"
+        }
+        ResponseCode::YXRRSet => "a CNAME record exists at one of the managed names; remove the record",
+        ResponseCode::NotZone => "the managed names are outside the zone (NOTZONE)",
+        other => return Err(format!("the server returned {other}")),
     };
     Err(why.to_string())
 }

@@ -62,21 +62,21 @@ async fn update_with_retry(
     for _ in 0..TRIES {
         match send_commands(&haproxy.socket, &commands).await {
             Ok(answer) if answer.trim().is_empty() => {
-                tracing::info!(%leader, "HAProxy was told who leads");
+                tracing::info!(%leader, "switched HAProxy to the primary");
                 return true;
             }
             Ok(answer) => {
-                tracing::warn!(section = %haproxy.section, "TAN0810: HAProxy does not take it that somebody else leads: {}", answer.trim());
+                tracing::warn!(section = %haproxy.section, "TAN0810: HAProxy rejected the switch to the new primary: {}", answer.trim());
                 return true;
             }
-            Err(why) => tracing::debug!(%why, "HAProxy is not reached"),
+            Err(why) => tracing::debug!(%why, "could not reach HAProxy"),
         }
         if handle.topology.has_changed().unwrap_or(true) {
             return false;
         }
         sleep(AGAIN).await;
     }
-    tracing::warn!(socket = %haproxy.socket, "TAN0811: HAProxy's Runtime API can't be reached: it learns by its own checks who leads");
+    tracing::warn!(socket = %haproxy.socket, "TAN0811: could not reach the HAProxy Runtime API at haproxy.socket; HAProxy will find the primary through its health checks");
     true
 }
 

@@ -43,7 +43,7 @@ pub async fn steer(pgbouncer: PgBouncer, mut handle: IntegrationHandle) {
     }
     bouncer.hold = None;
     if let Err(why) = bouncer.resume().await {
-        tracing::error!("TAN0812: PgBouncer may be left paused: {why}. Say RESUME on its console");
+        tracing::error!("TAN0812: PgBouncer may still be paused: {why}. Run RESUME on the PgBouncer console");
     }
 }
 
@@ -94,17 +94,17 @@ impl PgBouncerController {
             _ => Ok(()),
         };
         if let Err(why) = done {
-            tracing::warn!("TAN0812: PgBouncer does not do what it is told: {why}. It is told again");
+            tracing::warn!("TAN0812: could not update PgBouncer: {why}; retrying");
             self.again = Some(Instant::now() + AGAIN);
         }
     }
 
     /// The next leader begins a new hold or none: `at` says that there was none since.
     async fn give_up(&mut self) {
-        tracing::warn!("TAN0813: PgBouncer's clients have waited for too long, and go on without a leader");
+        tracing::warn!("TAN0813: pgbouncer.hold_s has expired; resuming PgBouncer without a primary");
         (self.hold, self.at) = (None, None);
         if let Err(why) = self.resume().await {
-            tracing::warn!(%why, "it is told again");
+            tracing::warn!(%why, "could not resume PgBouncer; retrying");
         }
     }
 
@@ -123,10 +123,10 @@ impl PgBouncerController {
     async fn lead_to(&mut self, cluster: &str, leader: &Address) -> Result<(), String> {
         let text = ini(cluster, leader, Some(&self.pgbouncer.databases));
         let file = &self.pgbouncer.file;
-        replace(file, &text).map_err(|e| format!("'{}' can't be written: {e}", file.display()))?;
+        replace(file, &text).map_err(|e| format!("could not write file '{}': {e}", file.display()))?;
         within(commands(&self.pgbouncer.console, &["RELOAD".to_string()])).await?;
         self.resume().await?;
-        tracing::info!(%leader, "PgBouncer was moved to the leader");
+        tracing::info!(%leader, "switched PgBouncer to the primary");
         (self.at, self.hold) = (Some(leader.clone()), None);
         Ok(())
     }
@@ -144,7 +144,7 @@ async fn drained(hold: Option<&mut PauseState>) {
     let Some(hold) = hold.filter(|h| !h.pauses.is_empty()) else { return std::future::pending().await };
     while let Some(done) = hold.pauses.join_next().await {
         if let Err(why) = done.unwrap_or_else(|e| Err(e.to_string())) {
-            tracing::warn!("TAN0812: PgBouncer could not be paused: {why}");
+            tracing::warn!("TAN0812: could not pause PgBouncer: {why}");
             hold.pauses.abort_all();
             return std::future::pending().await;
         }
@@ -160,7 +160,7 @@ fn targets(pgbouncer: &PgBouncer) -> Vec<String> {
 }
 
 async fn within(done: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    timeout(COMMAND_LIMIT, done).await.map_err(|_| "its console does not answer".to_string())?
+    timeout(COMMAND_LIMIT, done).await.map_err(|_| "the console command timed out".to_string())?
 }
 
 /// Says them one after the other. RESUME of what is not paused is as good as done.

@@ -171,9 +171,10 @@ pub fn read(text: &str) -> Result<Command, CommandError> {
         ("disable", _) => Ok(Command::Disable(needed()?)),
         ("enable", _) => Ok(Command::Enable(needed()?)),
         ("kill", _) => Ok(Command::Kill(needed()?)),
-        ("kill_client", [id]) => id.parse().map(Command::KillClient).map_err(|_| {
-            CommandError::new("22023", format!("'{id}' is no id of a client: SHOW CLIENTS has them"))
-        }),
+        ("kill_client", [id]) => id
+            .parse()
+            .map(Command::KillClient)
+            .map_err(|_| CommandError::new("22023", format!("invalid client ID '{id}': see SHOW CLIENTS"))),
         ("reload", []) => Ok(Command::Reload),
         ("shutdown", []) => Ok(Command::Shutdown(ShutdownMode::Now)),
         ("shutdown", [how]) => match how.to_ascii_lowercase().as_str() {
@@ -181,9 +182,7 @@ pub fn read(text: &str) -> Result<Command, CommandError> {
             "wait_for_servers" => Ok(Command::Shutdown(ShutdownMode::WithLastServer)),
             _ => Err(unknown()),
         },
-        ("suspend", []) => {
-            Err(CommandError::new("0A000", "SUSPEND is not done here: PAUSE stops work between transactions"))
-        }
+        ("suspend", []) => Err(CommandError::new("0A000", "SUSPEND is not supported: use PAUSE")),
         _ => Err(unknown()),
     }
 }

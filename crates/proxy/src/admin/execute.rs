@@ -49,7 +49,7 @@ pub async fn run(
         Command::Show(_) | Command::Setting(..) => return Ok("SHOW"),
         Command::One => return Ok("SELECT 1"),
         Command::Ignored(tag) => return Ok(tag),
-        _ => tracing::info!(?command, "a command of an administrator"),
+        _ => tracing::info!(?command, "received console command"),
     }
     // A cancel that came before anything was done is not for this. One that comes from here on is: what others see of
     // a command, they may cancel.
@@ -103,7 +103,10 @@ async fn wait_until_applied(reactor: &Reactor) {
 fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), CommandError> {
     let Some(name) = database else { return Ok(()) };
     if is_console(name.as_bytes()) {
-        return Err(CommandError::new("22023", format!("'{name}' is the console itself")));
+        return Err(CommandError::new(
+            "22023",
+            format!("'{name}' is the console database and cannot be used in this command"),
+        ));
     }
     if reactor.config.has_database(name) {
         return Ok(());
@@ -152,7 +155,7 @@ async fn pause(
         pools.iter().for_each(|pool| pool.close_idle());
         pools.iter().all(|pool| pool.counts().0 == 0)
     };
-    let waited = wait_until(reactor, interrupt, database, "not paused, and all goes on", at_rest).await;
+    let waited = wait_until(reactor, interrupt, database, "PAUSE failed and was undone", at_rest).await;
     if waited.is_err() && fresh {
         open_gate(reactor, database).await;
     }
@@ -193,7 +196,7 @@ async fn wait_until(
             () = interrupt.notified() => break ("57014", "canceling statement due to user request".to_string()),
             () = sleep_until(end) => {
                 let seconds = reactor.config.admin.pause_timeout.as_secs_f64();
-                break ("55006", format!("connections to servers were still in use after {seconds} s"));
+                break ("55006", format!("server connections were still in use after {seconds} s (admin.pause_timeout_s)"));
             }
         }
     };
@@ -300,7 +303,7 @@ async fn wait_close(
         };
         !reactor.pooler.servers().iter().any(old)
     };
-    wait_until(reactor, interrupt, database, "not all are closed", closed).await
+    wait_until(reactor, interrupt, database, "WAIT_CLOSE failed", closed).await
 }
 
 /// One setting is another from now on.

@@ -113,7 +113,8 @@ impl ConsoleSession<'_> {
             }
             front::QUERY => self.query(body).await,
             front::FUNCTION_CALL => {
-                CommandError::new("0A000", "the console has no functions").put(&mut self.out);
+                CommandError::new("0A000", "function calls are not supported by the console")
+                    .put(&mut self.out);
                 back::ready(&mut self.out, TransactionStatus::Idle);
             }
             _ if self.skips => {}
@@ -166,7 +167,7 @@ impl ConsoleSession<'_> {
     fn parse(&mut self, parse: &Parse<'_>) -> Result<(), CommandError> {
         let text = String::from_utf8_lossy(parse.text);
         if text.contains('$') {
-            return Err(CommandError::new("0A000", "commands of the console take no parameters"));
+            return Err(CommandError::new("0A000", "console commands do not accept parameters"));
         }
         let command = read(&text)?;
         if self.statements.len() >= NAMES_MAX {
@@ -233,7 +234,7 @@ impl ConsoleSession<'_> {
         if let Command::Set(key, _) = command
             && let Some(why) = settings::idle(key)
         {
-            Diagnostic::notice(&format!("{key} means nothing here: {why}")).put(&mut self.out);
+            Diagnostic::notice(&format!("{key} has no effect: {why}")).put(&mut self.out);
         }
         if *command == Command::Empty {
             back::bare(&mut self.out, back::EMPTY_QUERY);

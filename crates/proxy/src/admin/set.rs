@@ -24,7 +24,7 @@ pub fn is_changeable(key: &str) -> bool {
 /// 22023 for a value that is none, 0A000 for what can't be set.
 pub fn changed(config: &Config, key: &str, value: &str) -> Result<Config, CommandError> {
     let mut config = config.clone();
-    let invalid = || CommandError::new("22023", format!("'{value}' can't be the value of {key}"));
+    let invalid = || CommandError::new("22023", format!("invalid value for {key}: '{value}'"));
     match settable(key) {
         Some(setting) => match (setting.zero, usize::parse(value)) {
             (ZeroMeaning::Unlimited, Some(0)) => return Err(invalid()),
@@ -33,8 +33,10 @@ pub fn changed(config: &Config, key: &str, value: &str) -> Result<Config, Comman
         },
         None if idle(key).is_some() => {}
         None => {
-            let message =
-                format!("'{key}' can't be set while the proxy runs: change its configuration and restart it");
+            let message = format!(
+                "'{key}' cannot be changed with SET: edit the configuration file, then reload or \
+                     restart the proxy"
+            );
             return Err(CommandError::new("0A000", message));
         }
     }

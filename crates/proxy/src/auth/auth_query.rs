@@ -79,7 +79,7 @@ impl LookupCache {
     ) -> Result<LookupResult, LoginError> {
         let Some(plan) = ctx.config.lookup(request.database) else { return Ok(None) };
         if is_console(plan.database.as_bytes()) {
-            tracing::warn!(database = plan.database, "the console has no users: set auth.query_database");
+            tracing::warn!(database = plan.database, "cannot look up console users: set auth.query_database");
             return Ok(None);
         }
         let key = (plan.database.to_string(), request.user.to_string());
@@ -91,14 +91,14 @@ impl LookupCache {
         let before = self.open.fetch_add(1, Ordering::Relaxed);
         let _guard = LookupGuard(&self.open);
         if before >= LOOKUPS_MAX {
-            return Err(LoginError::new("53300", "too many users are being looked up"));
+            return Err(LoginError::new("53300", "too many concurrent user lookups"));
         }
         let proof = listed.get(plan.user).and_then(Secret::server_credential);
         let answer = timeout(LOOKUP_LIMIT, run_auth_query(ctx, plan, proof, request)).await;
-        let answer = answer.unwrap_or_else(|_| Err("it took too long".to_string()));
+        let answer = answer.unwrap_or_else(|_| Err("the authentication query timed out".to_string()));
         let secret = answer.map_err(|why| {
-            tracing::warn!(user = request.user, database = plan.database, %why, "a user could not be looked up");
-            LoginError::Rejected("57P03", format!("user \"{}\" can't be looked up now", request.user))
+            tracing::warn!(user = request.user, database = plan.database, %why, "could not look up user");
+            LoginError::Rejected("57P03", format!("could not look up user \"{}\"", request.user))
         })?;
         self.keep(key, secret.clone());
         Ok(secret)
@@ -176,14 +176,16 @@ fn secret_in(rows: &[Vec<Option<String>>], user: &str) -> Result<Option<Secret>,
     let row = match rows {
         [] => return Ok(None),
         [row] => row,
-        _ => return Err("the query gives more than one row".to_string()),
+        _ => return Err("the authentication query returned more than one row".to_string()),
     };
     match row.as_slice() {
-        [Some(name), ..] if name != user => Err("the query gives another user".to_string()),
+        [Some(name), ..] if name != user => {
+            Err("the authentication query returned a different user".to_string())
+        }
         [Some(_), None, ..] => Ok(None),
         [Some(_), Some(text), ..] => Secret::of(text),
-        [None, ..] => Err("the query gives no user's name".to_string()),
-        [_] | [] => Err("the query gives no two columns".to_string()),
+        [None, ..] => Err("the authentication query returned a null user name".to_string()),
+        [_] | [] => Err("the authentication query returned fewer than two columns".to_string()),
     }
 }
 
@@ -201,10 +203,10 @@ mod tests {
         }
         for (rows, why) in [
             (vec![good.clone(), good.clone()], "more than one row"),
-            (vec![row(&[Some("boss"), Some("secret")])], "another user"),
-            (vec![row(&[None, Some("secret")])], "no user's name"),
-            (vec![row(&[Some("clerk")])], "no two columns"),
-            (vec![row(&[])], "no two columns"),
+            (vec![row(&[Some("boss"), Some("secret")])], "different user"),
+            (vec![row(&[None, Some("secret")])], "null user name"),
+            (vec![row(&[Some("clerk")])], "two columns"),
+            (vec![row(&[])], "two columns"),
         ] {
             let said = secret_in(&rows, "clerk").err().expect(why);
             assert!(said.contains(why), "{said}");

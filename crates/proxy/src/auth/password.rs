@@ -33,7 +33,7 @@ impl Secret {
             return Ok(Some(Self::Md5(text.to_string())));
         }
         let mut salt = vec![0; SALT_BYTES_DEFAULT];
-        getrandom::fill(&mut salt).map_err(|e| format!("no random bytes: {e}"))?;
+        getrandom::fill(&mut salt).map_err(|e| format!("could not generate random bytes: {e}"))?;
         let verifier = Verifier::from_password(&prepared(text.as_bytes()), salt, ITERATIONS_DEFAULT);
         let verifier = verifier.map_err(|e| e.to_string())?;
         Ok(Some(Self::Password(text.as_bytes().to_vec(), verifier)))

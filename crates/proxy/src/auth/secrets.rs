@@ -60,7 +60,7 @@ impl SecretSource {
             (AuthKind::Query, _) => Ok(Self::Query),
             (AuthKind::Cluster, Some(cluster)) => Ok(Self::Cluster(cluster)),
             (AuthKind::Cluster, None) => {
-                Err("auth.kind is \"cluster\" and there is no [cluster]".to_string())
+                Err("auth.kind = \"cluster\" requires a [cluster] section".to_string())
             }
         }
     }
@@ -88,7 +88,10 @@ impl SharedSecrets {
             .as_ref()
             .map_or(method.needs_secrets(), |hba| hba.rules.iter().any(|rule| rule.method.needs_secrets()));
         if asks && auth.kind == AuthKind::Trust {
-            return Err("a rule asks for a password, and auth.kind is \"trust\": nobody has one".to_string());
+            return Err(
+                "an access rule requires a password, but auth.kind = \"trust\" provides no passwords"
+                    .to_string(),
+            );
         }
         // Where clients are not asked, servers may still want a password.
         let path = auth.file.as_deref().filter(|_| auth.kind != AuthKind::Cluster);
@@ -106,7 +109,8 @@ impl SharedSecrets {
         if useless > 0 && self.method == AuthMethod::Scram && self.hba.is_none() {
             tracing::warn!(
                 users = useless,
-                "users with an MD5 secret can't log in by SCRAM: set auth.method = \"md5\", or give them a verifier"
+                "users with an MD5 hash cannot log in with SCRAM: set auth.method = \"md5\", or store \
+                 SCRAM verifiers for them"
             );
         }
     }
@@ -118,7 +122,9 @@ fn list(path: &Path) -> Result<BTreeMap<String, Option<Secret>>, String> {
     let bytes = text_file::read_bytes(path, LIST_BYTES_MAX).map_err(|e| at(e.to_string()))?;
     if let Some(mode) = open_to(&file, OTHERS).map_err(|e| at(e.to_string()))? {
         let path = path.display();
-        tracing::warn!("'{path}' has secrets in it, and everybody may read it (mode {mode}): make that 0600");
+        tracing::warn!(
+            "password file '{path}' is accessible to all users (mode {mode}): change its mode to 0600"
+        );
     }
     let mut list = BTreeMap::new();
     for (name, text) in userlist(&bytes).map_err(at)? {

@@ -111,7 +111,7 @@ async fn fetch_verifier(
         Some(VerifierLookup::Scram(text)) => Ok(Some(text)),
         Some(VerifierLookup::Nobody) => Ok(None),
         Some(VerifierLookup::NotNow) | None => {
-            Err(format!("the agent at {agent} has no server that could be asked"))
+            Err(format!("the agent at {agent} could not query a PostgreSQL server"))
         }
     }
 }

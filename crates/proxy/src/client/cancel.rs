@@ -28,7 +28,7 @@ pub fn forward(server: &PooledServer, control: &Rc<ClientControl>) {
     cancels.set(cancels.get() + 1);
     tokio::task::spawn_local(async move {
         if let Ok(Err(why)) = timeout(limit, send_cancel_request(tls, &address, &key)).await {
-            tracing::debug!(%address, %why, "a cancel did not arrive");
+            tracing::debug!(%address, %why, "could not deliver cancel request");
         }
         cancels.set(cancels.get() - 1);
         control.give(ClientSignal::Wake);

@@ -168,7 +168,7 @@ impl ClientContext {
         let most = self.config.clients_of_user(user);
         if is_full(most, clients(&|key| key.user == user)) {
             let message =
-                format!("too many clients of user \"{user}\" already (max_user_client_connections)");
+                format!("too many clients for user \"{user}\" already (max_user_client_connections)");
             return Err(LoginError::new("53300", message));
         }
         self.has_slot(registered)

@@ -68,7 +68,8 @@ impl Login<'_> {
         startup: &Startup,
         origin: &Origin,
     ) -> Result<T, Vec<u8>> {
-        let late = |_| Diagnostic::fatal("08006", "authentication took too long").to_bytes();
+        let late =
+            |_| Diagnostic::fatal("08006", "authentication timed out (client_login_timeout)").to_bytes();
         result.map_err(late)?.map_err(|denied| {
             count(&self.ctx.counters.logins_failed);
             let LoginError::Rejected(code, why) = denied else { return Vec::new() };
@@ -76,7 +77,7 @@ impl Login<'_> {
             let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
             let (user, database) = (text(startup.user()), text(startup.database()));
             let from = origin.host_label();
-            tracing::info!(target: "proxy::auth", %from, user, database, code, %why, "a login was refused");
+            tracing::info!(target: "proxy::auth", %from, user, database, code, %why, "login failed");
             Diagnostic::fatal(code, &why).to_bytes()
         })
     }
@@ -168,7 +169,7 @@ impl Login<'_> {
             socket.write_all(&out).await?;
         }
         if tls_required && !socket.stream().is_tls() && !socket.stream().is_unix() {
-            return Err(LoginError::new("28000", "this proxy takes only connections with TLS"));
+            return Err(LoginError::new("28000", "this proxy requires TLS (tls.required)"));
         }
         Ok(negotiation.version)
     }
@@ -193,7 +194,7 @@ pub(crate) fn names(startup: &Startup) -> Result<(String, String), LoginError> {
     let text = |b: &[u8]| String::from_utf8(b.to_vec());
     match (text(startup.user()), text(startup.database())) {
         (Ok(user), Ok(database)) => Ok((user, database)),
-        _ => Err(LoginError::new("22021", "user and database must be named in UTF-8")),
+        _ => Err(LoginError::new("22021", "user or database name is not valid UTF-8")),
     }
 }
 
@@ -202,8 +203,9 @@ fn settings(startup: &Startup) -> Result<Settings, LoginError> {
     let pairs = startup.settings().map_err(|e| LoginError::Rejected(e.sqlstate(), e.to_string()))?;
     let mut settings = Settings::new();
     for pair in pairs {
-        let text =
-            |b| String::from_utf8(b).map_err(|_| LoginError::new("22021", "a setting is not in UTF-8"));
+        let text = |b| {
+            String::from_utf8(b).map_err(|_| LoginError::new("22021", "startup parameter is not valid UTF-8"))
+        };
         let name = text(pair.name)?;
         let lower = name.to_ascii_lowercase();
         settings.insert(canonical(&lower).to_string(), text(pair.value)?);
@@ -258,7 +260,10 @@ async fn try_out(pool: &Rc<Pool>, settings: Settings) -> Result<ServerParameters
             pool.get().await.map_err(|r| LoginError::Rejected(known_code(&r.code), r.message))?;
         let Err(why) = server.set_up(&settings).await else { break server };
         let Some(said) = QueryError::of(&why) else {
-            return Err(LoginError::Rejected("08006", format!("the server was lost during login: {why}")));
+            return Err(LoginError::Rejected(
+                "08006",
+                format!("server connection was lost during login: {why}"),
+            ));
         };
         tries += 1;
         if tries < TRIES_MAX && route::session::is_spent(&said.code, &said.message) {

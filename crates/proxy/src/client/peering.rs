@@ -44,7 +44,7 @@ pub fn pass_on(ctx: &Rc<ClientContext>, pid: u32, secret: &[u8]) {
     }
     let hops = hops.min(HOPS_MAX);
     if ctx.forwards.get() >= FORWARDS_MAX {
-        tracing::warn!(peer = owner, "too many cancels are being passed on: one was dropped");
+        tracing::warn!(peer = owner, "dropped a cancel request: too many are being forwarded to peers");
         return;
     }
     let (address, secret) = (peer.address.clone(), cancel_key::passed_on(secret, hops));
@@ -53,7 +53,7 @@ pub fn pass_on(ctx: &Rc<ClientContext>, pid: u32, secret: &[u8]) {
     tokio::task::spawn_local(async move {
         let said = timeout(FORWARD_LIMIT, cancel_key::send_cancel(&address, pid, &secret)).await;
         if let Err(why) = said.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            tracing::warn!(peer = owner, address, %why, "a cancel could not be passed on");
+            tracing::warn!(peer = owner, address, %why, "could not forward cancel request");
         }
         ctx.forwards.set(ctx.forwards.get() - 1);
     });

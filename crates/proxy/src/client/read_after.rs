@@ -96,7 +96,7 @@ async fn wait(
         LateReplicaPolicy::Leader => pool.sibling(ctx, Target::Primary).get().await,
         LateReplicaPolicy::Fail => {
             let message = format!(
-                "no replica has replayed {} within {} ms (it has {}): {READ_AFTER}",
+                "the standby did not replay WAL up to {READ_AFTER} = {} within {} ms (replay position: {})",
                 shown(lsn),
                 limit.as_millis(),
                 shown(so_far)
@@ -118,10 +118,12 @@ const QUESTION: &str = "SELECT pg_catalog.pg_last_wal_replay_lsn(), \
 async fn replayed(server: &mut PooledServer) -> io::Result<u64> {
     let row: Vec<_> = server.query(QUESTION).await?.into_iter().flatten().collect();
     let [Some(lsn), Some(page), Some(segment)] = row.as_slice() else {
-        return Err(io::Error::other("it is no standby"));
+        return Err(io::Error::other("the server is not a standby"));
     };
     let known = (parse(lsn), page.parse().ok(), segment.parse().ok());
-    let (Some(lsn), Some(page), Some(segment)) = known else { return Err(io::Error::other("no position")) };
+    let (Some(lsn), Some(page), Some(segment)) = known else {
+        return Err(io::Error::other("the server returned no valid replay position"));
+    };
     Ok(reached(lsn, page, segment))
 }
 

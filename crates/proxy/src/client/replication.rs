@@ -100,7 +100,7 @@ async fn wait_for_slot(
             return Ok(slot);
         }
         if timeout_at(end, changed).await.is_err() {
-            let words = format!("no connection to a server became free within {} s", limit.as_secs_f64());
+            let words = format!("no server connection became available within {} s", limit.as_secs_f64());
             return Err(LoginError::Rejected("57P03", words));
         }
     }
@@ -254,7 +254,7 @@ impl Relay {
         let _ = self.control.take(ClientSignal::Timeout);
         let _ = self.control.take(ClientSignal::ServerDemoted);
         if self.control.take(ClientSignal::CheckLiveness) && self.server.socket.stream().is_dead() {
-            return Some(Diagnostic::fatal("08006", "the server's host does not answer"));
+            return Some(Diagnostic::fatal("08006", "the server's host is unreachable"));
         }
         if self.control.take(ClientSignal::Cancel) {
             cancel::forward(&self.server, &self.control);
@@ -265,8 +265,8 @@ impl Relay {
         }
         let (routing, wants) = (self.ctx.pooler.routing.borrow(), self.server.info.pool.wants.get());
         leads_elsewhere(&routing, wants, &self.server.address).then(|| {
-            let words = Diagnostic::fatal("57P01", "terminating connection: another server leads");
-            words.hint("connect again, and you reach it")
+            let words = Diagnostic::fatal("57P01", "terminating connection because the primary has changed");
+            words.hint("Reconnect to reach the new primary.")
         })
     }
 }

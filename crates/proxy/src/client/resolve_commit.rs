@@ -39,7 +39,7 @@ pub fn begin(
             timeline = origin.timeline,
             xid,
             fate = ?outcome,
-            "settled a commit whose answer was lost"
+            "checked the outcome of an in-doubt commit"
         );
         let [committed, not_committed, unknown] = &ctx.counters.settled;
         count(match outcome {
@@ -79,7 +79,7 @@ async fn query_commit_outcome(
             }
             // Still under way, or the server went as well.
             Ok(None) => pool.give_back(server),
-            Err(why) => tracing::debug!(%why, "could not ask for the fate of a commit"),
+            Err(why) => tracing::debug!(%why, "could not query the outcome of an in-doubt commit"),
         }
         sleep(LOOK_AGAIN).await;
     }

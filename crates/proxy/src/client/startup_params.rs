@@ -23,8 +23,9 @@ pub const TARGET: &str = "tanist.target";
 /// There is no such setting, or not with that value.
 pub fn take(settings: &mut Settings) -> Result<Option<Target>, LoginError> {
     if let Some(lsn) = settings.get(READ_AFTER) {
-        route::read_after::position(lsn)
-            .ok_or_else(|| invalid(READ_AFTER, lsn, "It is an LSN, as SHOW tanist.lsn gives it."))?;
+        route::read_after::position(lsn).ok_or_else(|| {
+            invalid(READ_AFTER, lsn, "The value must be an LSN, as returned by SHOW tanist.lsn.")
+        })?;
     }
     let target = settings.remove(TARGET);
     let unknown = settings.keys().find(|name| name.starts_with(PREFIX) && *name != READ_AFTER);

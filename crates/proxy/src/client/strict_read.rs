@@ -44,7 +44,7 @@ impl Client {
     fn wait_until_sure(&mut self, cx: &mut Context<'_>) -> Result<(), SessionEnd> {
         let (limit, most) = (self.ctx.config.hold.timeout, self.ctx.config.hold.clients_max);
         if self.unsure.is_none() && self.server.is_none() && self.ctx.lease.count() >= most {
-            self.refuse("53300", "too many clients wait until somebody confirms that the leader leads");
+            self.refuse("53300", "too many clients are waiting for a read lease (hold.clients_max)");
             return Ok(());
         }
         let since = self.ctx.lease.wait(self.info.id, &self.control, self.unsure);
@@ -62,7 +62,7 @@ impl Client {
         self.fresh = false;
         self.release();
         let seconds = limit.as_secs_f64();
-        let why = format!("for {seconds} s nobody could confirm that the leader still leads");
+        let why = format!("could not obtain a read lease for the primary within {seconds} s");
         if self.server.is_some() {
             self.send_diagnostic(cx, &Diagnostic::fatal("57P03", &why));
             return Err(SessionEnd);

@@ -61,7 +61,7 @@ impl TimeoutKind {
     /// that nobody looks for it in PostgreSQL.
     #[must_use]
     pub fn timeout_diagnostic(self, client: u32, key: &PoolKey) -> Diagnostic<'static> {
-        tracing::info!(client, user = key.user, database = key.database, late = ?self, "a client took too long");
+        tracing::info!(client, user = key.user, database = key.database, late = ?self, "client timeout expired");
         match self {
             Self::Query => Diagnostic::fatal("57014", QUERY_TIMEOUT),
             Self::IdleTransaction => Diagnostic::fatal(

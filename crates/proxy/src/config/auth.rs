@@ -13,15 +13,17 @@ impl Auth {
         match self.kind {
             AuthKind::Cluster if config.cluster.is_none() => {
                 return Err(
-                    "auth.kind is \"cluster\" and there is no [cluster]: say \"file\", \"query\" or \"trust\"".into()
+                    "auth.kind = \"cluster\" requires a [cluster] section: add one, or use \"file\", \
+                     \"query\" or \"trust\""
+                        .into(),
                 );
             }
             AuthKind::File if self.file.is_none() => {
-                return Err("auth.kind is \"file\" and auth.file is missing".into());
+                return Err("auth.kind = \"file\" requires auth.file".into());
             }
             AuthKind::Trust if self.method().needs_secrets() => {
                 return Err(
-                    "auth.kind is \"trust\" and auth.method asks for a password: nobody has one".into()
+                    "auth.method requires a password, but auth.kind = \"trust\" provides no passwords".into(),
                 );
             }
             AuthKind::Cluster | AuthKind::File | AuthKind::Query | AuthKind::Trust => {}
@@ -29,12 +31,12 @@ impl Auth {
         let has_ca = config.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         match self.method() {
             AuthMethod::Cert if !has_ca => {
-                return Err("auth.method is \"cert\" and tls.client_ca is missing".into());
+                return Err("auth.method = \"cert\" requires tls.client_ca".into());
             }
             AuthMethod::Peer if config.unix_socket.is_none() => {
-                return Err("auth.method is \"peer\" and there is no [unix_socket]".into());
+                return Err("auth.method = \"peer\" requires a [unix_socket] section".into());
             }
-            AuthMethod::Reject => return Err("auth.method is \"reject\": nobody could come in".into()),
+            AuthMethod::Reject => return Err("auth.method = \"reject\" would reject every client".into()),
             _ => {}
         }
         // Files are read when it starts, and again on RELOAD.
@@ -103,20 +105,20 @@ mod tests {
     #[test]
     fn what_nobody_could_come_in_by_is_refused() {
         for (auth, why) in [
-            ("auth.kind = \"cluster\"", "there is no [cluster]"),
-            ("auth.kind = \"file\"", "auth.file is missing"),
-            ("auth.kind = \"query\"", "auth.query_user is missing"),
-            ("auth = { kind = \"trust\", method = \"md5\" }", "nobody has one"),
-            ("auth = { kind = \"trust\", method = \"cert\" }", "tls.client_ca is missing"),
-            ("auth = { kind = \"trust\", method = \"peer\" }", "no [unix_socket]"),
-            ("auth = { kind = \"trust\", method = \"reject\" }", "nobody could come in"),
-            ("auth = { kind = \"trust\", query_user = \"a\" }", "auth.kind is not \"query\""),
-            ("auth = { kind = \"query\", query_user = \"a\", query = \"select 1\" }", "no $1"),
+            ("auth.kind = \"cluster\"", "requires a [cluster]"),
+            ("auth.kind = \"file\"", "auth.file"),
+            ("auth.kind = \"query\"", "auth.query_user"),
+            ("auth = { kind = \"trust\", method = \"md5\" }", "auth.method requires a password"),
+            ("auth = { kind = \"trust\", method = \"cert\" }", "tls.client_ca"),
+            ("auth = { kind = \"trust\", method = \"peer\" }", "[unix_socket]"),
+            ("auth = { kind = \"trust\", method = \"reject\" }", "auth.method = \"reject\""),
+            ("auth = { kind = \"trust\", query_user = \"a\" }", "require auth.kind = \"query\""),
+            ("auth = { kind = \"query\", query_user = \"a\", query = \"select 1\" }", "$1"),
             (
                 "auth = { kind = \"query\", query_user = \"a\", query_database = \"pgbouncer\" }",
                 "no [[database]]",
             ),
-            ("auth.kind = \"trust\"\nhba = [{ type = \"host\", method = \"trust\" }]", "no address"),
+            ("auth.kind = \"trust\"\nhba = [{ type = \"host\", method = \"trust\" }]", "address is missing"),
             (
                 "auth.kind = \"trust\"\ntls = { cert = \"a\", key = \"b\", verify = \"required\" }",
                 "tls.client_ca",
@@ -129,8 +131,11 @@ mod tests {
                 "auth.kind = \"trust\"\nlistener = [{ address = \"h:1\", balancers = [\"::/0\"] }]",
                 "proxy_protocol",
             ),
-            ("auth.kind = \"trust\"\nlistener = [{ address = \"h:1\", balancers = [\"h\"] }]", "no network"),
-            ("auth.kind = \"trust\"\npeer = [{ id = 1, address = \"h:1\" }]", "no peer_id"),
+            (
+                "auth.kind = \"trust\"\nlistener = [{ address = \"h:1\", balancers = [\"h\"] }]",
+                "network \"h\"",
+            ),
+            ("auth.kind = \"trust\"\npeer = [{ id = 1, address = \"h:1\" }]", "peer_id"),
         ] {
             let text = format!("{auth}\n[[server]]\naddress = \"db:5432\"\n");
             let said = Config::parse(&text, std::path::Path::new("proxy.toml")).expect_err(auth).to_string();

@@ -34,23 +34,23 @@ pub fn check(config: &Config) -> Result<(), String> {
     if auth.kind != AuthKind::Query {
         let said = auth.query_user.is_some() || auth.query_database.is_some() || auth.query.is_some();
         return match said || by_database() {
-            true => Err("it says how to look users up, and auth.kind is not \"query\"".to_string()),
+            true => Err("query, query_user and query_database require auth.kind = \"query\"".to_string()),
             false => Ok(()),
         };
     }
     if auth.query_user.is_none() && !by_database() {
-        return Err("auth.kind is \"query\" and auth.query_user is missing".to_string());
+        return Err("auth.kind = \"query\" requires auth.query_user".to_string());
     }
     let queries = config.databases.iter().filter_map(|d| d.query.as_ref()).chain(&auth.query);
     for query in queries {
         if !query.contains("$1") || query.contains('\0') {
-            return Err(format!("the query \"{query}\" asks for no $1, which is the user"));
+            return Err(format!("authentication query \"{query}\" must contain $1, the user name"));
         }
     }
     let databases = config.databases.iter().filter_map(|d| d.query_database.as_ref());
     for database in databases.chain(&auth.query_database) {
         if is_console(database.as_bytes()) || !config.has_database(database) {
-            return Err(format!("users are looked up in \"{database}\", which is no [[database]]"));
+            return Err(format!("query_database \"{database}\" has no [[database]] entry"));
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ impl ClientTls {
         self.policy.provider().map_err(|why| format!("tls.{why}"))?;
         match (self.verify, &self.client_ca) {
             (ClientCertMode::Required, None) => {
-                Err("tls.verify is \"required\" and tls.client_ca is missing".to_string())
+                Err("tls.verify = \"required\" requires tls.client_ca".to_string())
             }
             (ClientCertMode::Required, Some(_)) | (ClientCertMode::Optional, _) => Ok(()),
         }

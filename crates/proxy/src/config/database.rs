@@ -162,23 +162,23 @@ impl Config {
 /// What can't be of databases and users.
 pub fn check(config: &Config) -> Result<(), String> {
     if !config.read_suffix.is_empty() && config.read_suffix == config.write_suffix {
-        return Err("read_suffix and write_suffix are the same: one of them must go".to_string());
+        return Err("read_suffix and write_suffix must differ".to_string());
     }
     let mut seen = BTreeSet::new();
     for database in &config.databases {
         if is_console(database.name.as_bytes()) {
-            return Err(format!("a database can't be named \"{}\": that is the console", database.name));
+            return Err(format!("database name \"{}\" is reserved for the console", database.name));
         }
         if database.name == ANY && database.dbname.is_some() {
-            return Err("the database \"*\" has a dbname: it can't stand for several then".to_string());
+            return Err("dbname cannot be set for the wildcard database \"*\"".to_string());
         }
         if !seen.insert(database.name.as_str()) {
-            return Err(format!("the database \"{}\" is there twice", database.name));
+            return Err(format!("database \"{}\" is defined twice", database.name));
         }
     }
     let mut seen = BTreeSet::new();
     match config.users.iter().find(|u| !seen.insert(u.name.as_str())) {
-        Some(twice) => Err(format!("the user \"{}\" is there twice", twice.name)),
+        Some(twice) => Err(format!("user \"{}\" is defined twice", twice.name)),
         None => Ok(()),
     }
 }
@@ -239,8 +239,8 @@ mod tests {
     #[test]
     fn what_can_not_be_is_refused() {
         for (bad, why) in [
-            ("[[database]]\nname = \"pgbouncer\"\n", "that is the console"),
-            ("[[database]]\nname = \"*\"\ndbname = \"a\"\n", "stand for several"),
+            ("[[database]]\nname = \"pgbouncer\"\n", "\"pgbouncer\" is reserved"),
+            ("[[database]]\nname = \"*\"\ndbname = \"a\"\n", "dbname cannot be set"),
             ("[[database]]\nname = \"a\"\n[[database]]\nname = \"a\"\n", "twice"),
             ("[[user]]\nname = \"a\"\n[[user]]\nname = \"a\"\n", "twice"),
             ("[metrics]\nlisten = \"nowhere\"\n", "metrics.listen"),

@@ -16,7 +16,7 @@ pub fn check_file(config: &Config, file: &File) -> Result<(), String> {
     let has_password = config.databases.iter().any(|d| d.password.is_some());
     match open_to(file, NOT_OWNER).map_err(|e| e.to_string())? {
         Some(mode) if has_password => {
-            Err(format!("it has a password, and its mode is {mode}: make that 0600"))
+            Err(format!("the file contains a password but has mode {mode}: change its mode to 0600"))
         }
         Some(_) | None => Ok(()),
     }
@@ -25,7 +25,7 @@ pub fn check_file(config: &Config, file: &File) -> Result<(), String> {
 /// What can't be of a database's user.
 pub fn check(config: &Config) -> Result<(), String> {
     match config.databases.iter().find(|d| d.password.is_some() && d.user.is_none()) {
-        Some(d) => Err(format!("the database \"{}\" has a password and no user", d.name)),
+        Some(d) => Err(format!("database \"{}\" has a password but no user", d.name)),
         None => Ok(()),
     }
 }

@@ -106,10 +106,10 @@ impl Hba {
     /// What is wrong and where, in words.
     pub fn load(from: HbaSources<'_>) -> Result<Option<Self>, String> {
         if from.file.is_some() && !from.lines.is_empty() {
-            return Err("there are rules in auth.hba_file and in [[hba]]: one of them must go".to_string());
+            return Err("auth.hba_file and [[hba]] cannot be used together".to_string());
         }
         if from.ident_file.is_some() && !from.idents.is_empty() {
-            return Err("there are maps in auth.ident_file and in [[ident]]: one of them must go".to_string());
+            return Err("auth.ident_file and [[ident]] cannot be used together".to_string());
         }
         let text = |path: &PathBuf| {
             text_file::read_at_most(path, FILE_BYTES_MAX).map_err(|e| format!("'{}': {e}", path.display()))
@@ -131,7 +131,9 @@ impl Hba {
         let hba = Self { rules, maps };
         let lost = hba.rules.iter().filter_map(|r| r.map.as_ref()).find(|map| !hba.maps.has(map));
         match lost {
-            Some(map) => Err(format!("a rule names the map \"{map}\", which is nowhere")),
+            Some(map) => Err(format!(
+                "user name map \"{map}\" does not exist: define it in [[ident]] or auth.ident_file"
+            )),
             None => Ok(Some(hba)),
         }
     }
@@ -257,19 +259,19 @@ mod tests {
         for (bad, why) in [
             ("hostgssenc all all all trust", "type"),
             ("host all all all ldap", "method \"ldap\""),
-            ("host all all", "ends before the address"),
-            ("host all all all", "ends before the method"),
-            ("local all all", "ends before the method"),
-            ("host all +staff all trust", "roles"),
-            ("host /^db all all trust", "patterns"),
-            ("host @file all all trust", "files"),
-            ("host samerole all all trust", "roles"),
+            ("host all all", "before the address"),
+            ("host all all all", "before the method"),
+            ("local all all", "before the method"),
+            ("host all +staff all trust", "+staff"),
+            ("host /^db all all trust", "/^db"),
+            ("host @file all all trust", "@file"),
+            ("host samerole all all trust", "samerole"),
             ("host all all samenet trust", "samenet"),
-            ("host all all .example.com trust", "no network"),
-            ("host all all 10.0.0.0/33 trust", "no network"),
-            ("host all all 10.0.0.0 255.0.255.0 trust", "no address with a mask"),
-            ("host all all all peer", "unix sockets"),
-            ("local all all cert", "TLS"),
+            ("host all all .example.com trust", "invalid network"),
+            ("host all all 10.0.0.0/33 trust", "invalid network"),
+            ("host all all 10.0.0.0 255.0.255.0 trust", "10.0.0.0 255.0.255.0"),
+            ("host all all all peer", "type local"),
+            ("local all all cert", "type hostssl"),
             ("host all all all md5 map=x", "cert and peer"),
             ("host all all all md5 colour=red", "colour=red"),
             ("host \"all all all md5", "does not end"),
@@ -289,10 +291,10 @@ mod tests {
         let hba = with(&format!("{rule}{map}")).expect("it is right").expect("it has rules");
         assert_eq!(hba.rules, read::rules("hostssl a,b all 10.0.0.0/8 cert map=m").expect("the same"));
         for (bad, why) in [
-            (rule, "nowhere"),
-            ("[[hba]]\ntype = \"host\"\nmethod = \"trust\"\n", "no address"),
-            ("[[hba]]\ntype = \"local\"\naddress = \"all\"\nmethod = \"trust\"\n", "has no address"),
-            ("[[hba]]\ntype = \"local\"\ndatabase = \"a b\"\nmethod = \"trust\"\n", "no list"),
+            (rule, "map \"m\""),
+            ("[[hba]]\ntype = \"host\"\nmethod = \"trust\"\n", "address is missing"),
+            ("[[hba]]\ntype = \"local\"\naddress = \"all\"\nmethod = \"trust\"\n", "cannot have an address"),
+            ("[[hba]]\ntype = \"local\"\ndatabase = \"a b\"\nmethod = \"trust\"\n", "\"a b\""),
             ("[[hba]]\ntype = \"local\"\nmethod = \"ldap\"\n", "ldap"),
         ] {
             let said = with(bad).expect_err(bad);

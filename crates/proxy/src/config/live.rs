@@ -45,7 +45,9 @@ impl LiveConfig {
 /// There have been too many.
 pub fn keep(config: Config) -> Result<&'static Config, String> {
     if CONFIGS.fetch_add(1, Ordering::Relaxed) >= CONFIGS_MAX {
-        return Err(format!("its configuration has changed {CONFIGS_MAX} times: restart the proxy"));
+        return Err(format!(
+            "the limit of {CONFIGS_MAX} configuration changes has been reached: restart the proxy"
+        ));
     }
     Ok(Box::leak(Box::new(config)))
 }

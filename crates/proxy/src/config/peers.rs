@@ -7,17 +7,15 @@ use crate::net::stream;
 /// What can't be of a set.
 pub fn check(own: u8, peers: &[Peer]) -> Result<(), String> {
     if own == 0 && !peers.is_empty() {
-        return Err(format!(
-            "it names a [[peer]], and no peer_id of its own: choose one from 1 to {PEER_MAX}"
-        ));
+        return Err(format!("[[peer]] requires peer_id: set it to a number from 1 to {PEER_MAX}"));
     }
     let mut seen = std::collections::BTreeSet::new();
     for peer in peers {
         if peer.id == 0 {
-            return Err(format!("a [[peer]] has the id 0: they go from 1 to {PEER_MAX}"));
+            return Err(format!("invalid [[peer]] id 0: use a number from 1 to {PEER_MAX}"));
         }
         if !seen.insert(peer.id) {
-            return Err(format!("the [[peer]] {} is there twice", peer.id));
+            return Err(format!("[[peer]] {} is defined twice", peer.id));
         }
         stream::check_address(&peer.address)
             .map_err(|why| format!("peer.address = \"{}\": {why}", peer.address))?;
@@ -36,7 +34,7 @@ mod tests {
         assert_eq!(check(1, &two), Ok(()));
         assert_eq!(check(0, &[]), Ok(()));
         for (own, peers, why) in [
-            (0, vec![peer(1, "a:1")], "no peer_id"),
+            (0, vec![peer(1, "a:1")], "peer_id"),
             (1, vec![peer(0, "a:1")], "id 0"),
             (1, vec![peer(2, "a:1"), peer(2, "b:1")], "twice"),
             (1, vec![peer(2, "nowhere")], "peer.address"),

@@ -109,7 +109,7 @@ pub fn import(path: &Path) -> Result<Import, ConfigError> {
     }
     let body = toml::to_string(&builder.table).map_err(|e| FileError::wrong(path, e.to_string()))?;
     let left_out: String = builder.warnings.iter().map(|w| format!("# Left out: {w}\n")).collect();
-    let toml = format!("# Made from {}.\n{left_out}\n{body}", path.to_string_lossy().escape_debug());
+    let toml = format!("# Imported from {}.\n{left_out}\n{body}", path.to_string_lossy().escape_debug());
     // What comes out must be taken in again: a slip here is told now and not at the start.
     Config::parse(&toml, path)?;
     Ok(Import { toml, warnings: builder.warnings })

@@ -23,9 +23,9 @@ impl Config {
             stream::check_address(server).map_err(|why| format!("database.server = \"{server}\": {why}"))?;
         }
         match (&self.cluster, self.servers.is_empty()) {
-            (Some(_), false) => Err("it names both a [cluster] and a [[server]]: one of them must go".into()),
+            (Some(_), false) => Err("[cluster] and [[server]] cannot be used together".into()),
             (None, true) if self.databases.iter().all(|d| d.server.is_none()) => {
-                Err("it names neither a [cluster] nor a [[server]]".into())
+                Err("no server is configured: add a [cluster] or a [[server]] section".into())
             }
             (None, true) => match self.databases.iter().find(|d| d.server.is_none()) {
                 Some(d) => {
@@ -56,10 +56,10 @@ impl Rds {
 pub(crate) fn check_rds(config: &Config) -> Result<(), String> {
     match config.rds {
         Some(_) if config.auth.kind == AuthKind::Cluster => {
-            Err("RDS shows nobody its users' verifiers: say auth.kind = \"file\", and list them in auth.file"
+            Err("RDS does not expose password verifiers: set auth.kind = \"file\" and list the users in auth.file"
                 .into())
         }
-        Some(_) if config.needs_leases() => Err("read_consistency = \"strict\" can't be had over RDS".into()),
+        Some(_) if config.needs_leases() => Err("read_consistency = \"strict\" is not supported on RDS".into()),
         Some(_) | None => Ok(()),
     }
 }
@@ -70,10 +70,10 @@ pub(crate) fn check_rds(config: &Config) -> Result<(), String> {
 /// That it is asked for.
 pub fn check_strict_reads(config: &Config) -> Result<(), String> {
     match (&config.cluster, config.needs_leases()) {
-        (None, true) => Err(
-            "read_consistency = \"strict\" needs a [cluster]: a [[server]] can't say whether it still leads"
-                .to_string(),
-        ),
+        (None, true) => {
+            Err("read_consistency = \"strict\" needs a [cluster]: a [[server]] cannot grant read leases"
+                .to_string())
+        }
         (_, _) => Ok(()),
     }
 }

@@ -30,24 +30,21 @@ impl UnixSocket {
     /// What can't be.
     pub fn check(&self, config: &Config) -> Result<(), String> {
         if !self.dir.is_absolute() {
-            return Err(format!("unix_socket.dir = \"{}\": it must begin with /", self.dir.display()));
+            return Err(format!("unix_socket.dir = \"{}\" must be an absolute path", self.dir.display()));
         }
         if self.mode().is_none() {
-            return Err(format!(
-                "unix_socket.mode = \"{}\": it is no mode in octal, such as 0777",
-                self.mode
-            ));
+            return Err(format!("unix_socket.mode = \"{}\" must be an octal mode, such as 0777", self.mode));
         }
         let paths = self.paths(config);
         if let Some((long, _)) = paths.iter().find(|(p, _)| p.as_os_str().len() > SOCKET_PATH_BYTES_MAX) {
             return Err(format!(
-                "unix_socket.dir: the path '{}' is longer than the {SOCKET_PATH_BYTES_MAX} bytes that a socket's may have",
+                "unix_socket.dir: socket path '{}' is too long (maximum {SOCKET_PATH_BYTES_MAX} bytes)",
                 long.display()
             ));
         }
         match paths.as_slice() {
             [(write, _), (read, _)] if write == read => {
-                Err("unix_socket: readers and writers have the same port, so the same socket".to_string())
+                Err("unix_socket.port and unix_socket.read_port must differ".to_string())
             }
             _ => Ok(()),
         }
@@ -62,11 +59,11 @@ mod tests {
     fn a_configuration_that_can_not_be_is_refused() {
         let with = Config::for_test;
         for (bad, why) in [
-            ("unix_socket.dir = \"run\"", "must begin with /"),
-            ("unix_socket = { dir = \"/run\", mode = \"rw\" }", "no mode"),
-            ("unix_socket = { dir = \"/run\", mode = \"4777\" }", "no mode"),
-            ("unix_socket = { dir = \"/run\", read_port = 6432 }", "same port"),
-            (&format!("unix_socket.dir = \"/{}\"", "a".repeat(100)), "longer than"),
+            ("unix_socket.dir = \"run\"", "unix_socket.dir = \"run\""),
+            ("unix_socket = { dir = \"/run\", mode = \"rw\" }", "unix_socket.mode"),
+            ("unix_socket = { dir = \"/run\", mode = \"4777\" }", "unix_socket.mode"),
+            ("unix_socket = { dir = \"/run\", read_port = 6432 }", "unix_socket.read_port"),
+            (&format!("unix_socket.dir = \"/{}\"", "a".repeat(100)), "too long"),
         ] {
             let said = with(bad).expect_err(bad);
             assert!(said.contains(why), "{bad}: {said}");

@@ -47,11 +47,11 @@ pub async fn source_address(socket: &mut Stream, balancers: &[Cidr]) -> io::Resu
             }
             Ok(HeaderStatus::Found { source, .. }) => return Ok(source.map(SocketAddr::from)),
             Ok(HeaderStatus::NeedMore { .. } | HeaderStatus::NotOne) => {
-                tracing::warn!(%peer, "a balancer sent no PROXY header: its connection was closed");
+                tracing::warn!(%peer, "closed a connection from a load balancer: no PROXY header received");
                 return Err(io::ErrorKind::InvalidData.into());
             }
             Err(why) => {
-                tracing::warn!(%peer, %why, "a balancer's connection was closed");
+                tracing::warn!(%peer, %why, "closed a connection from a load balancer");
                 return Err(why);
             }
         }

@@ -73,10 +73,10 @@ fn open(path: &Path, sockets: &UnixSocket) -> io::Result<UnixSocketListener> {
     socket.bind(&socket2::SockAddr::unix(path)?)?;
     if let Some(group) = &sockets.group {
         let found = nix::unistd::Group::from_name(group)?;
-        let found = found.ok_or_else(|| io::Error::other(format!("there is no group \"{group}\"")))?;
+        let found = found.ok_or_else(|| io::Error::other(format!("group \"{group}\" does not exist")))?;
         std::os::unix::fs::chown(path, None, Some(found.gid.as_raw()))?;
     }
-    let mode = sockets.mode().ok_or_else(|| io::Error::other("its mode is none"))?;
+    let mode = sockets.mode().ok_or_else(|| io::Error::other("invalid unix_socket.mode"))?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     socket.listen(i32::try_from(BACKLOG).unwrap_or(i32::MAX))?;
     socket.set_nonblocking(true)?;
@@ -99,7 +99,7 @@ fn lock(path: &Path) -> io::Result<File> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
         if file.try_lock().is_err() {
-            return Err(in_use("another proxy listens there"));
+            return Err(in_use("another proxy is listening on the socket"));
         }
         let there = fs::symlink_metadata(path).ok().map(|m| (m.dev(), m.ino()));
         let ours = file.metadata()?;
@@ -107,25 +107,25 @@ fn lock(path: &Path) -> io::Result<File> {
             return Ok(file);
         }
     }
-    Err(in_use("others come and go there"))
+    Err(in_use("could not lock the socket: other processes keep replacing the lock file"))
 }
 
 /// Makes room: removes what was left behind, and nothing else.
 fn clear(path: &Path) -> io::Result<()> {
     let Ok(there) = fs::symlink_metadata(path) else { return Ok(()) };
     if !there.file_type().is_socket() {
-        return Err(in_use("a file is there that is no socket"));
+        return Err(in_use("the file exists and is not a socket"));
     }
     let probe = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;
     // One whose queue is full is alive: it must not keep us waiting.
     probe.set_nonblocking(true)?;
     match probe.connect(&socket2::SockAddr::unix(path)?) {
         Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-            tracing::info!(path = %path.display(), "a socket that was left behind is removed");
+            tracing::info!(path = %path.display(), "removing stale socket file");
             fs::remove_file(path)
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        Ok(()) | Err(_) => Err(in_use("somebody listens there")),
+        Ok(()) | Err(_) => Err(in_use("another process is listening on the socket")),
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
         assert!(std_net::UnixStream::connect(&path).is_ok());
         assert_eq!(fs::metadata(&path).expect("it is there").mode() & 0o777, 0o770);
         let said = open(&path, &sockets).err().map(|e| e.to_string());
-        assert_eq!(said.as_deref(), Some("another proxy listens there"));
+        assert_eq!(said.as_deref(), Some("another proxy is listening on the socket"));
         assert!(std_net::UnixStream::connect(&path).is_ok());
         drop(ours);
         assert!(!path.exists() && !lock_path(&path).exists());
@@ -177,7 +177,7 @@ mod tests {
         assert!(open(&path, &sockets).is_err() && path.exists());
         fs::remove_file(&path).expect("it is ours");
         let ours = open(&path, &sockets).expect("there is room");
-        fs::remove_file(&path).expect("somebody removes it");
+        fs::remove_file(&path).expect("the file is removed");
         let next = std_net::UnixListener::bind(&path).expect("and makes another");
         drop(ours);
         assert!(std_net::UnixStream::connect(&path).is_ok());

@@ -20,7 +20,7 @@ mod version1;
 pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let certs = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
     let certs = certs.map_err(|e| in_file(path, &e))?;
-    if certs.is_empty() { Err(in_file(path, &"it holds no certificate")) } else { Ok(certs) }
+    if certs.is_empty() { Err(in_file(path, &"the file contains no certificate")) } else { Ok(certs) }
 }
 
 /// A certificate chain and its private key. Unlike rustls's own loader, this accepts X.509 version 1.

@@ -12,7 +12,7 @@ pub struct Cidr(IpNet);
 impl Cidr {
     /// Reads `address/bits`, or an address.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let bad = || format!("\"{text}\" is no network such as 10.0.0.0/8");
+        let bad = || format!("invalid network \"{text}\": use CIDR notation, such as 10.0.0.0/8");
         // Unlike here, the prefix length is mandatory for the parser of `IpNet`.
         let network = match text.split_once('/') {
             Some((address, bits)) => address
@@ -27,7 +27,7 @@ impl Cidr {
 
     /// An address with a mask, as `255.255.0.0`.
     pub fn masked(address: &str, mask: &str) -> Result<Self, String> {
-        let bad = || format!("\"{address} {mask}\" is no address with a mask");
+        let bad = || format!("invalid IP address and mask \"{address} {mask}\"");
         let (address, mask): (IpAddr, IpAddr) =
             (address.parse().map_err(|_| bad())?, mask.parse().map_err(|_| bad())?);
         let network = IpNet::with_netmask(address, mask).ok().filter(|_| address.is_ipv4() == mask.is_ipv4());

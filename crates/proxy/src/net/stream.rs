@@ -59,13 +59,13 @@ pub fn check_address(address: &str) -> Result<(), &'static str> {
     if !address.starts_with('/') {
         return host_config::check_address(address);
     }
-    let path =
-        unix_path(address).ok_or("a folder of sockets needs a port behind it: /run/postgresql:5432")?;
+    let path = unix_path(address)
+        .ok_or("a socket directory must be followed by a port, as in /run/postgresql:5432")?;
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-        return Err("the path of its socket is too long");
+        return Err("the socket path is too long");
     }
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-    port.parse::<u16>().map(drop).map_err(|_| "its port is no number from 0 to 65535")
+    port.parse::<u16>().map(drop).map_err(|_| "the port must be a number from 0 to 65535")
 }
 
 /// A socket that belongs to no thread.

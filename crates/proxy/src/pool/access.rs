@@ -208,7 +208,7 @@ mod tests {
         assert!(record("a", "new"));
         assert!(!record("b", "old") && !record("a", "new") && !record("b", "old"));
         assert!(record("b", "new"));
-        assert!(!access.record(0, "b", reading("old")), "a replaced connection is not believed");
+        assert!(!access.record(0, "b", reading("old")), "a replaced connection is not trusted");
         assert!(!record("a", "new") && !record("b", "new"));
     }
 }

@@ -17,7 +17,7 @@ impl Pool {
         loop {
             ctx.global.emptied.notified().await;
             if !ctx.routing.borrow().admits(self.wants.get(), address) {
-                let message = format!("the server at {address} takes no such work any more");
+                let message = format!("the server at {address} is no longer eligible for this pool");
                 return ConnectError::for_now("08006", message);
             }
         }

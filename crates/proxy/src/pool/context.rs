@@ -203,9 +203,9 @@ impl PoolContext {
         let routing = self.routing.borrow();
         let seconds = self.config.hold.timeout.as_secs_f64();
         if routing.candidates(wants).is_empty() {
-            format!("no server could be reached that takes this statement, for {seconds} s")
+            format!("no suitable server could be reached within {seconds} s")
         } else {
-            format!("no connection to a server became free within {seconds} s")
+            format!("no server connection became available within {seconds} s")
         }
     }
 

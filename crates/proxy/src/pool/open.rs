@@ -98,7 +98,7 @@ fn timed_out(address: &str) -> ConnectError {
 pub(crate) async fn prove_leader(mut server: Box<PooledServer>) -> Result<Box<PooledServer>, ConnectError> {
     let address = server.address.clone();
     let Some(timeline) = server.timeline().await.map_err(|why| unreachable_at(&address, &why))? else {
-        let message = format!("the server at {address} is in recovery, and does not lead");
+        let message = format!("the server at {address} is in recovery and is not the primary");
         return Err(ConnectError::for_now("57P03", message));
     };
     server.backend.timeline = timeline;

@@ -66,7 +66,7 @@ impl Pool {
             match transfer.map(|transfer| transfer.unpack(ctx, &pool)).transpose() {
                 Ok(Some(server)) => pool.give_back(server),
                 Ok(None) => {}
-                Err(why) => tracing::debug!(%why, "a connection was lost between two threads"),
+                Err(why) => tracing::debug!(%why, "could not transfer a server connection between threads"),
             }
             pool.pump();
         });

@@ -55,8 +55,8 @@ impl Pool {
 #[must_use]
 pub fn wait_notice(ctx: &PoolContext, pool: &Pool) -> Diagnostic<'static> {
     let text = match ctx.routing.borrow().holds(pool.wants.get()) {
-        true => "waiting for a server that takes this statement",
-        false => "waiting for a connection to a server: all are in use",
+        true => "waiting for a suitable server to become available",
+        false => "waiting for a server connection: all are in use",
     };
     Diagnostic::notice(text)
 }

@@ -117,7 +117,7 @@ impl Pool {
                     pool.use_warm(&ctx);
                 }
                 Err(error) => {
-                    tracing::debug!(%address, why = %error.message, "no warm connection to a standby");
+                    tracing::debug!(%address, why = %error.message, "could not open a warm connection to a standby");
                     pool.warm.refused.borrow_mut().insert(address, Instant::now());
                 }
             }
@@ -172,7 +172,7 @@ async fn open_beside(
     let mut server = open::open_with(ctx, pool, address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, &mut server).await?;
     let query = connect_query::run(&ctx.config, &pool.key.database, &mut server);
-    let timed_out = |_| ConnectError::for_now("08006", "connect_query took too long");
+    let timed_out = |_| ConnectError::for_now("08006", "connect_query timed out");
     timeout(ctx.config.timeouts.server_connect, query).await.map_err(timed_out)??;
     Ok(server)
 }

@@ -297,9 +297,9 @@ mod tests {
         for (text, says) in [
             ("pool.sise = 1", "unknown field `sise`"),
             ("pool.size = 'many'", "pool.size"),
-            ("hold.timeout_s = 0", "more than 0"),
-            ("auth.kind = 'file'", "auth.file is missing"),
-            ("hba = [{ type = 'host', method = 'trust' }]", "no address"),
+            ("hold.timeout_s = 0", "greater than 0"),
+            ("auth.kind = 'file'", "auth.file"),
+            ("hba = [{ type = 'host', method = 'trust' }]", "address is missing"),
             ("listen = ['0.0.0.0:1']", "is not a cluster-wide proxy setting"),
             ("tls.cert = '/other'", "section of each host"),
             ("auth.hba_file = 'rules'", "absolute path"),

@@ -91,7 +91,7 @@ async fn drain(reactor: Rc<Reactor>) {
     let threads = &reactor.threads;
     tracing::info!(
         clients = reactor.frontend.global.clients(),
-        "told to end: clients leave between transactions"
+        "shutting down: disconnecting clients between transactions"
     );
     reactor.lifecycle.close_listeners();
     let limit = Instant::now() + DRAIN_LIMIT;

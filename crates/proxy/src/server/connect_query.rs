@@ -40,7 +40,10 @@ fn refusal(server: &ServerConnection, why: &io::Error) -> ConnectError {
     match QueryError::of(why) {
         Some(error) => ConnectError { message: format!("connect_query: {error}"), ..error.clone().refusal() },
         None => {
-            let message = format!("the server at {} was lost in connect_query: {why}", server.address);
+            let message = format!(
+                "the connection to the server at {} was lost during connect_query: {why}",
+                server.address
+            );
             ConnectError::for_now("08006", message)
         }
     }

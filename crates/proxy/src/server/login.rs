@@ -29,7 +29,7 @@ pub struct LoginRequest<'a> {
 
 /// The refusal for a network error.
 pub fn unreachable_at(address: &str, why: &io::Error) -> ConnectError {
-    ConnectError::for_now("08006", format!("no connection to the server at {address}: {why}"))
+    ConnectError::for_now("08006", format!("could not connect to the server at {address}: {why}"))
 }
 
 /// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
@@ -113,7 +113,7 @@ async fn log_in(
             back::ERROR => return Err(QueryError::read(&body).refusal()),
             back::NOTICE => {}
             other => {
-                let why = format!("message type {other} during login");
+                let why = format!("unexpected message type {other} during login");
                 return Err(unreachable_at(address, &io::Error::other(why)));
             }
         }
@@ -155,7 +155,10 @@ async fn authenticate(
 }
 
 fn no_secret(address: &str) -> ConnectError {
-    let message = format!("the server at {address} asks for a proof of this user that the proxy can't give");
+    let message = format!(
+        "the proxy has no credentials for this user that suit the authentication method requested by the \
+         server at {address}"
+    );
     ConnectError::fatal("28000", message)
 }
 
@@ -206,6 +209,6 @@ async fn expect_sasl(socket: &mut BufferedSocket, address: &str) -> Result<Vec<u
 pub fn nonce() -> Result<Nonce, ConnectError> {
     let mut random = [0; wire::scram::NONCE_BYTES];
     getrandom::fill(&mut random)
-        .map_err(|e| ConnectError::for_now("58000", format!("no random bytes: {e}")))?;
+        .map_err(|e| ConnectError::for_now("58000", format!("could not generate random bytes: {e}")))?;
     Ok(Nonce::from_random(random))
 }

@@ -168,7 +168,7 @@ impl HbaSource {
 
     async fn call_agent<T: DeserializeOwned>(&self, agent: &str, request: &HbaRequest) -> Option<T> {
         let response = peers::ask_verifier(&self.identity, agent, request.to_bytes().into()).await;
-        let log = |why: &_| tracing::debug!(agent, %why, "could not ask about the pg_hba.conf rules");
+        let log = |why: &_| tracing::debug!(agent, %why, "could not request the pg_hba.conf rules");
         HbaRequest::response(&response.inspect_err(log).ok()?)
     }
 }

@@ -54,7 +54,7 @@ impl Reachability {
         let mut all = self.cut_off.borrow_mut();
         let changed = if is_cut_off { all.insert(address.clone()) } else { all.remove(address) };
         if changed {
-            tracing::info!(%address, cut_off = is_cut_off, "link to a standby");
+            tracing::info!(%address, cut_off = is_cut_off, "standby reachability changed");
             self.changed.set(true);
         }
     }

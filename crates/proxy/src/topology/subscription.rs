@@ -186,7 +186,8 @@ impl ReportMerger {
             && since.elapsed() < TERM_REGRESSION_DELAY + MERGE_INTERVAL
         {
             tracing::error!(
-                "TAN0803: every agent speaks of term {term}, and this proxy has heard of term {}: if the whole cluster was put back to an older copy, restart this proxy",
+                "TAN0803: all agents report term {term}, but this proxy has already seen term {}; if the \
+                 whole cluster was restored from an older backup, restart this proxy",
                 known.term
             );
         }
@@ -258,7 +259,9 @@ impl AgentWatcher {
             };
             match ended {
                 Ok(()) => return,
-                Err(why) => tracing::debug!(address = %self.address, %why, "an agent is not heard"),
+                Err(why) => {
+                    tracing::debug!(address = %self.address, %why, "could not receive routes from agent")
+                }
             }
             sleep(pause).await;
             pause = (pause * 2).min(RECONNECT.1);
@@ -280,7 +283,8 @@ impl AgentWatcher {
                 }
             };
             let routes = Routes::from_bytes(&body).filter(|routes| routes.from == *who);
-            let routes = routes.ok_or(PeersError::BadFrame("it tells no routes, or another's"))?;
+            let routes = routes
+                .ok_or(PeersError::BadFrame("the agent sent no routes, or the routes of another member"))?;
             *pause = RECONNECT.0;
             self.hba.record_revision(&self.address, &body);
             let heard = AgentReport { address: self.address.clone(), routes, at: Instant::now() };

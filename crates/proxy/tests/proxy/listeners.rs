@@ -67,7 +67,7 @@ fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
             Path::new("second.toml"),
         );
         let why = crate::harness::run_proxy_of(taken.unwrap()).join().unwrap().unwrap_err().to_string();
-        assert!(why.contains("TAN0801") && why.contains("another proxy listens there"), "{why}");
+        assert!(why.contains("TAN0801") && why.contains("another proxy"), "{why}");
         by_socket(stage.dir(), 7, "postgres", "postgres").await.unwrap();
     });
 }
@@ -203,7 +203,7 @@ fn secrets_come_from_a_query() {
             let error = connect(stage.port, "old", database).await.err().unwrap();
             assert_eq!(
                 code_and_message(&error),
-                ("57P03".into(), "user \"old\" can't be looked up now ".into()),
+                ("57P03".into(), "could not look up user \"old\" ".into()),
                 "{database}"
             );
         }

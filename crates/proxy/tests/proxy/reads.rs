@@ -317,7 +317,7 @@ fn whoever_is_elected_has_warm_connections_of_those_who_write() {
         // Until the proxy has heard of it the old one answers.
         cluster.wait_until_at(&writer, &[1]).await;
         let row = writer.query_one("SELECT pg_backend_pid(), pg_is_in_recovery()", &[]).await.unwrap();
-        assert!(before.contains(&row.get(0)) && !row.get::<_, bool>(1), "it had to log in anew");
+        assert!(before.contains(&row.get(0)) && !row.get::<_, bool>(1), "it had to log in again");
         writer.batch_execute("INSERT INTO kept VALUES (1)").await.unwrap();
         // Its client knows nothing of a standby.
         assert_eq!(cluster.at(&writer).await, 1);

@@ -223,6 +223,6 @@ fn a_stream_ends_when_another_leads() {
         let mut last = Vec::new();
         tokio::time::timeout(WAIT_TIMEOUT, copier.read_to_end(&mut last)).await.unwrap().unwrap();
         let last = String::from_utf8_lossy(&last).into_owned();
-        assert!(last.contains("57P01") && last.contains("another server leads"), "{last}");
+        assert!(last.contains("57P01") && last.contains("primary has changed"), "{last}");
     });
 }

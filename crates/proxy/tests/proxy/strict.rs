@@ -29,7 +29,7 @@ fn what_is_strict_waits_for_a_lease_of_the_term_and_nothing_else_does() {
         let relaxed = connect(cluster.write, "postgres", "template1").await.unwrap();
         let (code, words) = refused(&strict, "SELECT 1").await;
         assert_eq!(code, "57P03", "{words}");
-        assert!(words.contains("still leads"), "{words}");
+        assert!(words.contains("read lease"), "{words}");
         relaxed.batch_execute("SELECT 1").await.unwrap();
         // Readers of replicas are shown what those have.
         let reader = cluster.client(cluster.read).await;

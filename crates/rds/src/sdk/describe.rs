@@ -98,7 +98,7 @@ impl Aws {
 }
 
 fn unlisted(call: &'static str, code: &str, id: &InstanceId) -> Error {
-    let message = format!("its answer does not list '{}'", id.name);
+    let message = format!("the response does not list '{}'", id.name);
     Error::Refused { call, region: id.region.clone(), code: code.into(), message }
 }
 

@@ -50,7 +50,7 @@ impl Session {
         if message.header.tag == front::BIND && names.is_none() && message.body().is_none() {
             return if message.bytes.len() as u64 >= NAMES_BYTES_MAX {
                 ClientDisposition::Stop(
-                    self.protocol_error(message.at, "name of a statement is too long", cx.out).step,
+                    self.protocol_error(message.at, "prepared statement name is too long", cx.out).step,
                 )
             } else {
                 ClientDisposition::Stop(ClientStep::Whole(message.bytes.len() + 1))
@@ -155,7 +155,7 @@ impl Session {
         }
         if self.statements.is_full() {
             let error = Diagnostic::error("53400", "this client has prepared too many statements")
-                .hint("close those that are not needed any more");
+                .hint("Close prepared statements that are no longer needed.");
             return self.reject_message(message, error.to_bytes(), cx.out);
         }
         let statement = self.new_statement(&parse, cx.cache);

@@ -247,7 +247,7 @@ impl Session {
         let said = field(fatal_body, b'C').zip(field(fatal_body, b'M'));
         let (code, message) = said.unwrap_or(("08006", "the server closed the connection unexpectedly"));
         let why = pin.map_or_else(Default::default, |p| {
-            alloc::format!("This session {p}, so it can't be moved to another server.")
+            alloc::format!("This session {p}, so it cannot be moved to another server.")
         });
         Some(Diagnostic::fatal(code, message).detail(&why).to_bytes())
     }

@@ -35,18 +35,24 @@ pub(super) enum LossReply<'a> {
 /// The words for a transaction of which nobody can say what became.
 #[must_use]
 pub(super) fn unknown() -> Diagnostic<'static> {
-    Diagnostic::error("08007", "the server was lost while it committed, and whether it did is not known")
-        .hint("look whether the change is there before you repeat it")
+    Diagnostic::error(
+        "08007",
+        "the server connection was lost during commit, and the outcome of the transaction is unknown",
+    )
+    .hint("Check whether the transaction was committed before retrying it.")
 }
 
 pub(super) fn rolled_back() -> Diagnostic<'static> {
-    Diagnostic::error("40001", "the server was lost, and the transaction was rolled back")
-        .hint("run the transaction again")
+    Diagnostic::error("40001", "the server connection was lost, and the transaction was rolled back")
+        .hint("Retry the transaction.")
 }
 
 pub(super) fn lost_twice() -> Diagnostic<'static> {
-    Diagnostic::error("40001", "two servers in a row were lost during this statement, and it was rolled back")
-        .hint("the statement may be what crashes them: check the servers' logs before running it again")
+    Diagnostic::error(
+        "40001",
+        "the server connection was lost twice during this statement, and the statement was rolled back",
+    )
+    .hint("The statement may be crashing the server. Check the server logs before retrying it.")
 }
 
 impl Session {

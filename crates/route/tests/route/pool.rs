@@ -117,7 +117,7 @@ impl Pool {
         let left = |c: &Client| c.sent < c.script.len() || !c.waiting.is_empty() || !c.session.is_between();
         match self.clients.iter().position(left) {
             None => Ok(()),
-            Some(i) => Err(format!("client {i} stands still: {:?}", self.clients[i].session)),
+            Some(i) => Err(format!("client {i} is stalled: {:?}", self.clients[i].session)),
         }
     }
 

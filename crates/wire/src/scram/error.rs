@@ -49,10 +49,10 @@ pub enum Error {
     #[error("invalid SCRAM response (nonce mismatch)")]
     ServerNonce,
     /// No iterations, or so many that computing them would be an attack on us.
-    #[error("a SCRAM iteration count that is not within 1 and {ITERATIONS_MAX}")]
+    #[error("SCRAM iteration count must be between 1 and {ITERATIONS_MAX}")]
     Iterations,
     /// An empty salt, or too long.
-    #[error("a SCRAM salt that is not within 1 and {SALT_BYTES_MAX} bytes")]
+    #[error("SCRAM salt must be 1 to {SALT_BYTES_MAX} bytes long")]
     Salt,
     /// The server ended the exchange, and says why. Only printable ASCII is kept.
     #[error("error received from server in SCRAM exchange: {0}")]

@@ -43,13 +43,13 @@ pub enum VerifierError {
     #[error("not a SCRAM-SHA-256 verifier")]
     Scheme,
     /// The iterations aren't a number within bounds.
-    #[error("a SCRAM verifier whose iteration count is out of bounds")]
+    #[error("invalid SCRAM verifier: iteration count is out of range")]
     Iterations,
     /// The salt isn't base64, is empty, or too long.
-    #[error("a SCRAM verifier whose salt is not base64 of 1 to {SALT_BYTES_MAX} bytes")]
+    #[error("invalid SCRAM verifier: salt must be 1 to {SALT_BYTES_MAX} bytes in base64")]
     Salt,
     /// The keys aren't base64 of 32 bytes each.
-    #[error("a SCRAM verifier whose keys are not base64 of {KEY_BYTES} bytes")]
+    #[error("invalid SCRAM verifier: keys must be {KEY_BYTES} bytes in base64")]
     Keys,
 }
 

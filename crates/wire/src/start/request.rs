@@ -24,10 +24,10 @@ const _: () = assert!(SSL_REQUEST.major == 0x04d2 && SSL_REQUEST.minor == 0x162f
 pub enum HandshakeError {
     /// A pair can't be said: its name is empty, or one of the two holds a zero byte, which would end it early and let
     /// the rest be read as another pair.
-    #[error("a startup parameter that is empty or holds a zero byte")]
+    #[error("startup parameter is empty or contains a zero byte")]
     Parameter,
     /// The pairs are longer than a server would take.
-    #[error("a startup packet of more than {BODY_BYTES_MAX} bytes")]
+    #[error("startup packet exceeds {BODY_BYTES_MAX} bytes")]
     TooLong,
     /// Neither `S` nor `N` came. An `E` begins an error message of a server or of somebody else: not to be shown.
     #[error("received invalid response to SSL negotiation: byte {0:#04x}")]
@@ -113,7 +113,7 @@ impl ProtocolOffer {
         let mut unsupported = Vec::new();
         for _ in 0..u32::from_be_bytes(*count) {
             let name =
-                take_text(&mut rest).ok_or(HandshakeError::Negotiation("fewer options than it says"))?;
+                take_text(&mut rest).ok_or(HandshakeError::Negotiation("fewer options than declared"))?;
             if !options.contains(&name) {
                 return Err(HandshakeError::Negotiation("an unsupported parameter that was not requested"));
             }
@@ -122,7 +122,7 @@ impl ProtocolOffer {
         match (rest, version == asked && unsupported.is_empty()) {
             ([], false) => Ok(Self { version, unsupported }),
             ([], true) => Err(HandshakeError::Negotiation("server negotiated but asks for no changes")),
-            _ => Err(HandshakeError::Negotiation("more bytes than its options need")),
+            _ => Err(HandshakeError::Negotiation("extra data after the options")),
         }
     }
 }

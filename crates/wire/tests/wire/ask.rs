@@ -66,7 +66,7 @@ fn offers_that_make_no_sense() {
         (b"\0\x03\0\0\0\0\0\x01", "fewer options"),
         (b"\0\x03\0\0\xff\xff\xff\xff", "fewer options"),
         (b"\0\x03\0\0\0\0\0\x01_pq_.b\0", "not requested"),
-        (b"\0\x03\0\0\0\0\0\0x", "more bytes"),
+        (b"\0\x03\0\0\0\0\0\0x", "extra data"),
     ] {
         let text = parse(body).unwrap_err().to_string();
         assert!(text.contains(part), "{body:?}: {text}");

@@ -44,14 +44,14 @@ impl IdentMaps {
 
 fn entry(all: &[Vec<HbaToken>]) -> Result<IdentEntry, String> {
     let [map, system, user] = all else {
-        return Err("it must have three words: a map, a name outside, a user".to_string());
+        return Err("expected three fields: map name, system user name and database user name".to_string());
     };
     let one = |tokens: &[HbaToken]| match tokens {
         [token] if !token.quoted && token.text.starts_with(['/', '+', '@']) => {
-            Err(format!("{}: patterns, roles and files are not understood here", token.text))
+            Err(format!("{}: regular expressions, +role and @file are not supported", token.text))
         }
         [token] => Ok(token.text.clone()),
-        _ => Err("a list is not understood here".to_string()),
+        _ => Err("lists are not supported in a user name map".to_string()),
     };
     Ok(IdentEntry { map: one(map)?, system: one(system)?, user: one(user)? })
 }

@@ -58,12 +58,12 @@ pub fn rule_of(line: &RuleEntry) -> Result<HbaRule, String> {
     let kind = kind(&line.kind)?;
     let names = |text: &str| match fields(text)?.as_slice() {
         [list] => Ok(list.clone()),
-        _ => Err(format!("\"{text}\" is no list of names")),
+        _ => Err(format!("invalid list of names \"{text}\"")),
     };
     let addresses = match (kind, line.address.as_deref()) {
         (ConnectionType::Local, None) => AddressPattern::All,
-        (ConnectionType::Local, Some(_)) => return Err("a unix socket has no address".to_string()),
-        (_, None) => return Err("it has no address: say address = \"all\" or a network".to_string()),
+        (ConnectionType::Local, Some(_)) => return Err("a local rule cannot have an address".to_string()),
+        (_, None) => return Err("address is missing: set it to \"all\" or a network".to_string()),
         (_, Some(text)) => addresses(text)?,
     };
     let (databases, users) = (databases(&names(&line.database)?)?, users(&names(&line.user)?)?);
@@ -72,7 +72,7 @@ pub fn rule_of(line: &RuleEntry) -> Result<HbaRule, String> {
 
 fn rule(fields: &[Vec<HbaToken>]) -> Result<HbaRule, String> {
     let mut rest = fields.iter();
-    let mut next = |what: &str| rest.next().ok_or_else(|| format!("it ends before {what}"));
+    let mut next = |what: &str| rest.next().ok_or_else(|| format!("end of line before {what}"));
     let kind = kind(&single(next("the type")?)?)?;
     let databases = databases(next("the databases")?)?;
     let users = users(next("the users")?)?;
@@ -87,7 +87,10 @@ fn rule(fields: &[Vec<HbaToken>]) -> Result<HbaRule, String> {
         };
     }
     let method = word.parse::<AuthMethod>().map_err(|_| {
-        format!("the method \"{word}\" is not known here: trust, reject, scram-sha-256, md5, password, cert and peer are")
+        format!(
+            "authentication method \"{word}\" is not supported: use trust, reject, scram-sha-256, md5, \
+             password, cert or peer"
+        )
     })?;
     let mut map = None;
     for option in rest {
@@ -95,7 +98,12 @@ fn rule(fields: &[Vec<HbaToken>]) -> Result<HbaRule, String> {
             Some(("map", name)) => map = Some(name.to_string()),
             // What `cert` does anyway.
             Some(("clientcert", "verify-full")) if method == AuthMethod::Cert => {}
-            _ => return Err(format!("the option \"{}\" is not known here: map is", option[0].text)),
+            _ => {
+                return Err(format!(
+                    "authentication option \"{}\" is not supported: only map is allowed",
+                    option[0].text
+                ));
+            }
         }
     }
     fitting(HbaRule { kind, databases, users, addresses, method, map })
@@ -105,13 +113,13 @@ fn rule(fields: &[Vec<HbaToken>]) -> Result<HbaRule, String> {
 fn fitting(rule: HbaRule) -> Result<HbaRule, String> {
     match (rule.method, rule.kind) {
         (AuthMethod::Peer, ConnectionType::Host | ConnectionType::HostSsl | ConnectionType::HostNoSsl) => {
-            Err("peer is for unix sockets: say local".to_string())
+            Err("peer authentication requires connection type local".to_string())
         }
         (AuthMethod::Cert, ConnectionType::Local | ConnectionType::HostNoSsl) => {
-            Err("cert is for connections with TLS: say hostssl".to_string())
+            Err("cert authentication requires connection type hostssl".to_string())
         }
         (AuthMethod::Cert | AuthMethod::Peer, _) => Ok(rule),
-        _ if rule.map.is_some() => Err("a map is for cert and peer".to_string()),
+        _ if rule.map.is_some() => Err("map is valid only for cert and peer authentication".to_string()),
         _ => Ok(rule),
     }
 }
@@ -119,20 +127,21 @@ fn fitting(rule: HbaRule) -> Result<HbaRule, String> {
 fn single(tokens: &[HbaToken]) -> Result<String, String> {
     match tokens {
         [word] => Ok(word.text.clone()),
-        _ => Err("there is a list where one word belongs".to_string()),
+        _ => Err("expected a single value, found a list".to_string()),
     }
 }
 
 fn kind(word: &str) -> Result<ConnectionType, String> {
-    word.parse()
-        .map_err(|_| format!("the type \"{word}\" is not known here: local, host, hostssl and hostnossl are"))
+    word.parse().map_err(|_| {
+        format!("connection type \"{word}\" is not supported: use local, host, hostssl or hostnossl")
+    })
 }
 
 fn databases(tokens: &[HbaToken]) -> Result<Vec<NamePattern>, String> {
     names(tokens, |word| match word {
         "sameuser" => Some(Ok(NamePattern::SameUser)),
         "replication" => Some(Ok(NamePattern::Replication)),
-        "samerole" | "samegroup" => Some(Err(format!("{word}: roles of roles are not known here"))),
+        "samerole" | "samegroup" => Some(Err(format!("{word} is not supported: list the databases"))),
         _ => None,
     })
 }
@@ -149,7 +158,7 @@ fn names(
         text if word.quoted => Ok(NamePattern::Is(text.to_string())),
         "all" => Ok(NamePattern::All),
         text if text.starts_with(['/', '+', '@']) => {
-            Err(format!("{text}: patterns, roles and files are not understood here"))
+            Err(format!("{text}: regular expressions, +role and @file are not supported"))
         }
         text => special(text).unwrap_or_else(|| Ok(NamePattern::Is(text.to_string()))),
     };
@@ -160,7 +169,7 @@ fn addresses(word: &str) -> Result<AddressPattern, String> {
     match word {
         "all" => Ok(AddressPattern::All),
         "samehost" => Ok(AddressPattern::SameHost),
-        "samenet" => Err("samenet: write the network".to_string()),
+        "samenet" => Err("samenet is not supported: specify the network".to_string()),
         network => Cidr::parse(network).map(AddressPattern::In),
     }
 }

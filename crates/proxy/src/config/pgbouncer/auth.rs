@@ -33,7 +33,7 @@ pub fn translate(file: &IniFile, get: &SettingLookup<'_>, builder: &mut ImportBu
             }
         }
         ("hba", None) => builder.fail_at("auth_type", "auth_type = hba needs auth_hba_file"),
-        (_, Some(_)) => builder.warn("auth_hba_file: it counts with auth_type = hba only"),
+        (_, Some(_)) => builder.warn("auth_hba_file: the file is used only with auth_type = hba"),
         (_, None) => {}
     }
     if let Some(file) = get("auth_file") {
@@ -70,7 +70,7 @@ pub fn translate(file: &IniFile, get: &SettingLookup<'_>, builder: &mut ImportBu
             if get("auth_file").is_none() {
                 builder.fail_at(
                     "auth_type",
-                    format!("auth_file is missing: auth_type = {kind} needs it or auth_user"),
+                    format!("auth_file is missing: auth_type = {kind} requires auth_file or auth_user"),
                 );
             }
         }

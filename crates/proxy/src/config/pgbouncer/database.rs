@@ -20,8 +20,8 @@ static USER: LazyLock<Vec<Setting>> = LazyLock::new(schema::of::<UserLimits>);
 
 /// Keys that mean nothing here, and why.
 const IDLE: [(&str, &str); 3] = [
-    ("application_name", "clients name themselves"),
-    ("load_balance_hosts", "there is one host"),
+    ("application_name", "each client sets its own application name"),
+    ("load_balance_hosts", "only one host per database is supported"),
     ("query_wait_timeout", "the setting in [pgbouncer] applies to all clients"),
 ];
 
@@ -79,7 +79,10 @@ fn database(
                 return Err("dbname= is not supported for *: list the databases".into());
             }
             "password" if !pairs.iter().any(|(key, _)| key == "user") => {
-                builder.warn(format!("{}: password: it is used only together with user=", entry.place));
+                builder.warn(format!(
+                    "{}: password: the parameter is used only together with user=",
+                    entry.place
+                ));
             }
             "connect_query" => statements.push(value.clone()),
             // PgBouncer sends these at login, before its connect_query.
@@ -91,7 +94,7 @@ fn database(
             "host" => host = Some(value.clone()),
             "port" => port = value,
             "auth_user" | "auth_dbname" | "auth_query" if !auth::looks_up(builder) => {
-                builder.warn(format!("{}: {key}: users are not looked up", entry.place));
+                builder.warn(format!("{}: {key}: the authentication query is not in use", entry.place));
             }
             _ if import(&DATABASE, &mut table, key, value)? => {}
             _ => left_out(entry, &pairs[..nth], key, builder)?,

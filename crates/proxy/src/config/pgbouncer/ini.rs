@@ -121,7 +121,7 @@ impl IniReader {
     fn include(&mut self, path: &str, depth: usize) -> Result<Vec<u8>, String> {
         if depth >= INCLUDES_MAX {
             return Err(format!(
-                "%include is nested more than {INCLUDES_MAX} deep: does a file include itself?"
+                "%include is nested more than {INCLUDES_MAX} deep: check whether a file includes itself"
             ));
         }
         let bytes = text_file::read_bytes(Path::new(path), BYTES_MAX).map_err(|e| {

@@ -30,7 +30,7 @@ pub fn listen(get: &SettingLookup<'_>, default_socket: bool, builder: &mut Impor
     for host in hosts.split(',').map(str::trim).filter(|h| !h.is_empty()) {
         if host == "*" {
             builder.warn(
-                "listen_addr = *: it listens on all addresses of IPv4; add \"[::]\" to `listen` for IPv6",
+                "listen_addr = *: the proxy listens on all IPv4 addresses; add \"[::]\" to `listen` for IPv6",
             );
         }
         let address = host_port(if host == "*" { "0.0.0.0" } else { host }, port);
@@ -52,7 +52,7 @@ pub fn listen(get: &SettingLookup<'_>, default_socket: bool, builder: &mut Impor
         None => {
             for key in ["unix_socket_mode", "unix_socket_group"].into_iter().filter(|key| get(key).is_some())
             {
-                builder.warn(format!("{key}: there is no unix_socket_dir"));
+                builder.warn(format!("{key}: unix_socket_dir is not set"));
             }
         }
     }
@@ -80,8 +80,9 @@ fn unix_socket(get: &SettingLookup<'_>, dir: &str, port: u16, builder: &mut Impo
             .fail_at("unix_socket_mode", invalid("unix_socket_mode", text, "is not a mode such as 0770"));
     };
     if !text.starts_with('0') {
-        builder
-            .warn(format!("unix_socket_mode = {text}: without a leading 0 it is decimal, and means {mode}"));
+        builder.warn(format!(
+            "unix_socket_mode = {text}: a value without a leading 0 is decimal, and means {mode}"
+        ));
     }
     builder.set("unix_socket", "mode", mode);
 }

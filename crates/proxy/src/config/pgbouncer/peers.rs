@@ -14,7 +14,7 @@ pub fn translate(file: &IniFile, builder: &mut ImportBuilder) {
         let id = match entry.key.parse::<i64>() {
             Ok(id) if (1..=i64::from(PEER_MAX)).contains(&id) => id,
             _ => {
-                builder.fail(format!("{}: a peer's number is from 1 to {PEER_MAX} here", entry.place));
+                builder.fail(format!("{}: a peer ID must be from 1 to {PEER_MAX}", entry.place));
                 continue;
             }
         };
@@ -34,9 +34,9 @@ pub fn translate(file: &IniFile, builder: &mut ImportBuilder) {
         }
     }
     if own > i64::from(PEER_MAX) {
-        builder.fail_at("peer_id", format!("peer_id = {own}: a peer's number is from 1 to {PEER_MAX} here"));
+        builder.fail_at("peer_id", format!("peer_id = {own}: a peer ID must be from 1 to {PEER_MAX}"));
     }
     if none && file.of("peers").next().is_some() {
-        builder.warn("[peers]: without a peer_id nothing is passed on");
+        builder.warn("[peers]: cancel requests are not forwarded without peer_id");
     }
 }

@@ -13,55 +13,55 @@ const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslm
 
 /// Keys that have no effect here: the value that needs no warning, and the warning for any other.
 const IDLE: [(&str, &str, &str); 40] = [
-    ("pkt_buf", "", "its buffers are of another kind"),
-    ("ignore_startup_parameters", "", "every setting of a startup message is applied"),
-    ("track_extra_parameters", "", "every setting of a client is followed"),
-    ("server_reset_query", "DISCARD ALL", "a server with something left in it is cleaned or closed"),
-    ("server_reset_query_always", "0", "a server with something left in it is cleaned or closed"),
-    ("server_check_query", "", "an idle server is looked at before it is given out"),
-    ("server_check_delay", "30", "an idle server is looked at before it is given out"),
-    ("server_fast_close", "0", "servers are closed as soon as they are free"),
-    ("server_login_retry", "15", "a server that refuses is tried again within 0.25 s"),
-    ("server_round_robin", "0", "the connection used last is used next"),
-    ("suspend_timeout", "10", "there is no SUSPEND"),
-    ("autodb_idle_timeout", "3600", "databases are not forgotten"),
-    ("auth_ldap_options", "", "it counts with auth_type = ldap only"),
-    ("scram_iterations", "4096", "SCRAM has 4096 iterations"),
-    ("application_name_add_host", "0", "SHOW CLIENTS has the addresses"),
+    ("pkt_buf", "", "buffering is not configurable"),
+    ("ignore_startup_parameters", "", "all startup parameters are applied"),
+    ("track_extra_parameters", "", "all session parameters are tracked"),
+    ("server_reset_query", "DISCARD ALL", "a server connection with session state is reset or closed"),
+    ("server_reset_query_always", "0", "a server connection with session state is reset or closed"),
+    ("server_check_query", "", "an idle server connection is checked before it is reused"),
+    ("server_check_delay", "30", "an idle server connection is checked before it is reused"),
+    ("server_fast_close", "0", "obsolete server connections are closed as soon as they are released"),
+    ("server_login_retry", "15", "a failed server login is retried within 0.25 s"),
+    ("server_round_robin", "0", "the most recently used connection is reused first"),
+    ("suspend_timeout", "10", "SUSPEND is not supported"),
+    ("autodb_idle_timeout", "3600", "wildcard databases do not expire"),
+    ("auth_ldap_options", "", "the setting applies only to auth_type = ldap"),
+    ("scram_iterations", "4096", "the SCRAM iteration count is fixed at 4096"),
+    ("application_name_add_host", "0", "SHOW CLIENTS lists the client addresses"),
     (
         "disable_pqexec",
         "0",
         "simple queries are not refused, so this protection against SQL injection is lost",
     ),
-    ("max_packet_size", "2147483647", "PostgreSQL's own limit of 1 GB holds"),
+    ("max_packet_size", "2147483647", "PostgreSQL's limit of 1 GB applies"),
     ("logfile", "", "the log goes to stderr"),
     ("log_connections", "", "the log level is set by TANIST_LOG"),
     ("log_disconnections", "", "the log level is set by TANIST_LOG"),
     ("log_pooler_errors", "", "the log level is set by TANIST_LOG"),
-    ("log_stats", "", "figures are in SHOW STATS and /metrics"),
-    ("stats_period", "60", "averages are of 60 s"),
+    ("log_stats", "", "statistics are available in SHOW STATS and /metrics"),
+    ("stats_period", "60", "the averaging period is fixed at 60 s"),
     ("verbose", "0", "the log level is set by TANIST_LOG"),
     ("syslog", "0", "the log goes to stderr"),
     ("syslog_ident", "", "the log goes to stderr"),
     ("syslog_facility", "", "the log goes to stderr"),
-    ("pidfile", "", "it stays in the foreground: the service manager knows its process"),
-    ("user", "", "the service manager chooses its user"),
-    ("job_name", "", "it is a service of Windows"),
-    ("listen_backlog", "", "4096 connections may wait to be accepted"),
-    ("sbuf_loopcnt", "", "its buffers are of another kind"),
-    ("resolv_conf", "", "the system's resolver is asked"),
-    ("tcp_user_timeout", "", "a host that falls silent is noticed within 5 s"),
+    ("pidfile", "", "the proxy runs in the foreground and writes no PID file"),
+    ("user", "", "the service manager sets the operating system user"),
+    ("job_name", "", "the setting applies only to Windows"),
+    ("listen_backlog", "", "the listen backlog is fixed at 4096"),
+    ("sbuf_loopcnt", "", "buffering is not configurable"),
+    ("resolv_conf", "", "the system resolver is used"),
+    ("tcp_user_timeout", "", "an unreachable host is detected within 5 s"),
     ("pool_idle_timeout", "0", "idle server connections are closed after server_idle_timeout"),
     ("login_notify_message", "", "no notice is sent at login"),
-    ("service_name", "", "it is a service of Windows"),
+    ("service_name", "", "the setting applies only to Windows"),
     ("client_tls_dheparams", "auto", "only elliptic curves are used for key exchange"),
-    ("conffile", "", "it is this file"),
-    ("load_balance_hosts", "", "there is one host"),
+    ("conffile", "", "the configuration file is given on the command line"),
+    ("load_balance_hosts", "", "only one host per database is supported"),
 ];
 
 /// The same for whole families of keys.
 const IDLE_FAMILIES: [(&str, &str); 2] =
-    [("dns_", "the system's resolver is asked"), ("tcp_", "sockets are kept alive in a way of their own")];
+    [("dns_", "the system resolver is used"), ("tcp_", "TCP options are not configurable")];
 
 pub fn translate(file: &IniFile, builder: &mut ImportBuilder) {
     let mut values = BTreeMap::new();
@@ -155,7 +155,7 @@ fn user_names(list: &str) -> Vec<&str> {
 pub fn idle(key: &str) -> Option<&'static str> {
     let restricts_tls = ["_protocols", "_ciphers", "_ecdhcurve"].iter().any(|end| key.ends_with(end));
     if is_known(key) {
-        return restricts_tls.then_some("it is read from the configuration file only");
+        return restricts_tls.then_some("the setting is read only from the configuration file");
     }
     without_effect(key).map(|(_, why)| why)
 }

@@ -168,7 +168,7 @@ impl Value for Duration {
     }
 
     fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Self::read_optional(from)?.ok_or_else(|| de::Error::custom("it must be more than 0"))
+        Self::read_optional(from)?.ok_or_else(|| de::Error::custom("the value must be greater than 0"))
     }
 
     fn read_optional<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
