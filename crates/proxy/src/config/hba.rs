@@ -274,7 +274,7 @@ mod tests {
             ("local all all cert", "type hostssl"),
             ("host all all all md5 map=x", "cert and peer"),
             ("host all all all md5 colour=red", "colour=red"),
-            ("host \"all all all md5", "does not end"),
+            ("host \"all all all md5", "quote"),
             ("include other.conf", "type"),
         ] {
             let said = read::rules(&format!("# first\n{bad}\n")).expect_err(bad);
