@@ -8,7 +8,8 @@ const YEAR_MS: u64 = 366 * 86_400_000;
 
 #[derive(clap::Args)]
 pub struct WhenArgs {
-    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
+    /// Schedule the operation for this time: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds
+    /// [default: now].
     #[arg(long, value_name = "TIME", value_parser = future_time)]
     pub at: Option<u64>,
 }
@@ -19,7 +20,7 @@ pub fn future_time(text: &str) -> Result<u64, String> {
     let at = times::time(text, now)?;
     match at.checked_sub(now) {
         None if text.parse::<u64>().is_ok() => {
-            Err("the time is in the past; a number counts Unix milliseconds".to_string())
+            Err("the time is in the past; a plain number is read as Unix milliseconds".to_string())
         }
         None => Err("the time is in the past".to_string()),
         Some(ahead) if ahead > YEAR_MS => Err("the time is more than a year ahead".to_string()),
@@ -40,7 +41,7 @@ const AWS_DURATION_MAX: Duration = Duration::from_secs(14 * 86_400);
 pub fn aws_duration(text: &str) -> Result<Duration, String> {
     let span = Duration::from_millis(duration_ms(text)?);
     if span.is_zero() || span > AWS_DURATION_MAX {
-        Err("it must be more than 0, and 14 days at most".into())
+        Err("the duration must be more than 0 and at most 14 days".into())
     } else {
         Ok(span)
     }

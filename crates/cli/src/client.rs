@@ -10,7 +10,8 @@ use playground::LocalCluster;
 
 /// The default path of a host's configuration.
 pub const CONFIG: &str = "/etc/tanist/tanist.toml";
-const DEFAULT: &str = "http://127.0.0.1:8008";
+/// The agent to use when nothing else specifies one.
+pub const DEFAULT: &str = "http://127.0.0.1:8008";
 
 /// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
 pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&Path>) -> Result<Client> {
@@ -24,7 +25,7 @@ pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&P
             if Path::new(CONFIG).exists() {
                 let name = host.map_or(String::new(), |host| format!(" \"{}\"", host.cluster));
                 eprintln!(
-                    "note: using the playground in ./playground, not this host's cluster{name}. Change the directory to use that one"
+                    "note: using the playground in ./playground, not this host's cluster{name}. Run the command from another directory to use the host's cluster"
                 );
             }
             playground
@@ -67,8 +68,9 @@ pub fn of_host(host: &HostConfig) -> Client {
 
 /// The token in `file`.
 pub fn token(file: &Path) -> Result<String> {
-    text_file::read_token(file)
-        .with_context(|| format!("TAN0006: the token file '{}' can't be read. Name another", file.display()))
+    text_file::read_token(file).with_context(|| {
+        format!("TAN0006: could not read token file '{}' (see --token-file)", file.display())
+    })
 }
 
 /// By the flag, else by the environment.

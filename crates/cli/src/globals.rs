@@ -8,22 +8,26 @@ use api::Client;
 use crate::client;
 use crate::output::{self, terminal};
 
+const HEADING: &str = "Global options";
+
 #[derive(clap::Args)]
 pub struct Globals {
-    /// Answer with one JSON document on stdout.
-    #[arg(long, global = true)]
+    /// Print the result as JSON.
+    #[arg(long, global = true, help_heading = HEADING)]
     pub json: bool,
-    /// Agents to ask, http://host:port or https://host:port, separated by commas.
-    #[arg(long, global = true, value_name = "URL")]
+    /// Agents to connect to, as http://host:port or https://host:port, separated by commas [default:
+    /// $TANIST_API, then ./playground, then this host's cluster].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
     api: Option<String>,
-    /// CA certificate that the agents' certificates must be signed by.
-    #[arg(long, global = true, value_name = "FILE")]
+    /// CA certificate for verifying the agents [default: $TANIST_API_CA_FILE, then this host's CA].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     api_ca_file: Option<PathBuf>,
-    /// File with the token for changing verbs.
-    #[arg(long, global = true, value_name = "FILE")]
+    /// File containing the API token [default: $TANIST_TOKEN_FILE, then the token of ./playground or of this
+    /// host].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Yes to what would be asked.
-    #[arg(long, global = true)]
+    /// Answer yes to all confirmation prompts.
+    #[arg(long, global = true, help_heading = HEADING)]
     pub yes: bool,
 }
 

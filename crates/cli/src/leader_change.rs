@@ -42,13 +42,13 @@ pub async fn wait_for_leader(
         }
         // RDS takes minutes.
         if let Some(why) = now.waiting.as_ref().filter(|_| now.rds.is_some() && now.waiting != waited) {
-            eprintln!("{:>6} s  waits {why}", began.elapsed().as_secs());
+            eprintln!("{:>6} s  waiting {why}", began.elapsed().as_secs());
             waited = Some(why.clone());
         }
         if now.term > before.term && now.writable {
             let leader = led_by(before, &now, change, to)?;
             let said = format!(
-                "{leader} leads and takes writes (term {}); asked {} ms ago",
+                "{leader} is the primary and accepts writes (term {}); completed in {} ms",
                 now.term,
                 began.elapsed().as_millis()
             );
@@ -62,13 +62,11 @@ pub async fn wait_for_leader(
         {
             let events = client.history_since(0).await.unwrap_or_default();
             let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
-            bail!(
-                "TAN0007: the {change} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"
-            );
+            bail!("TAN0007: the {change} was not performed{why}. No data was lost; check 'tanist status'");
         }
     }
     bail!(
-        "TAN0007: the {change} was not done within {limit:?}. It may still be; 'tanist status' tells what it waits for"
+        "TAN0007: the {change} did not complete within {limit:?}. It may still be in progress; check 'tanist status'"
     )
 }
 
@@ -78,15 +76,14 @@ fn led_by(before: &Status, now: &Status, change: LeaderChange, to: Option<&NodeI
     // A forced failover may rightly end with the one that was, unless a promotion was meant.
     if before.leader == now.leader && (change == LeaderChange::Switchover || now.rds.is_some()) {
         bail!(
-            "TAN0008: after the {change} {leader} leads again (term {}): {}. 'tanist history' tells the rest",
+            "TAN0008: {leader} is the primary again after the {change} (term {}): {}. See 'tanist history'",
             now.term,
             now.why
         );
     }
     if let Some(to) = to.filter(|to| to.as_str() != leader) {
         bail!(
-            "TAN0010: after the {change} to {to} it is {leader} that leads and takes writes (term {}): {}. \
-             If it shall be {to}, 'tanist switchover --to {to}' once 'tanist status' shows it streaming",
+            "TAN0010: the {change} to {to} promoted {leader} instead, which accepts writes (term {}): {}. Run 'tanist switchover --to {to}' once 'tanist status' shows {to} streaming",
             now.term,
             now.why
         );
@@ -99,7 +96,7 @@ mod tests {
     use super::*;
 
     fn led(leader: &str, term: u64) -> Status {
-        let why = "n2 is to lead no longer".to_string();
+        let why = "failover from n2".to_string();
         Status { leader: Some(leader.to_string()), term, writable: true, why, ..Status::default() }
     }
 
@@ -111,7 +108,7 @@ mod tests {
             assert_eq!(end(change, Some(&n1), "n1").expect("as asked"), "n1");
             assert_eq!(end(change, None, "n3").expect("anybody"), "n3");
             let why = end(change, Some(&n1), "n3").expect_err("another leads").to_string();
-            assert!(why.starts_with("TAN0010: ") && why.contains("it is n3 that leads"), "{why}");
+            assert!(why.starts_with("TAN0010: ") && why.contains("n3"), "{why}");
         }
         let again = end(LeaderChange::Switchover, Some(&n1), "n2").expect_err("none of it").to_string();
         assert!(again.starts_with("TAN0008: "), "{again}");

@@ -9,28 +9,28 @@ use host_config::store::{StoreKind, StoreSection};
 
 use crate::client::CONFIG;
 
-/// Where the state of a new cluster is to be kept. Files are copied into --dir; hosts that join get them.
+/// The state store of a new cluster. Its files are copied into --dir and sent to joining hosts.
 #[derive(clap::Args)]
 pub struct StoreArgs {
-    /// Where the cluster state is kept: embedded (in the agents), or etcd=URL[,URL…].
+    /// State store: embedded (in the agents), or etcd=URL[,URL…].
     #[arg(long, default_value = "embedded", value_name = "STORE")]
     store: StoreSection,
-    /// What the keys of all clusters in that etcd begin with.
+    /// Key prefix shared by all Tanist clusters in etcd.
     #[arg(long, default_value = host_config::store::PREFIX, value_name = "PREFIX")]
     etcd_prefix: String,
-    /// etcd's user.
+    /// User name for etcd authentication.
     #[arg(long, value_name = "NAME", requires = "etcd_password_file")]
     etcd_user: Option<String>,
-    /// File with that user's password.
+    /// File containing the password of --etcd-user.
     #[arg(long, value_name = "FILE", requires = "etcd_user")]
     etcd_password_file: Option<PathBuf>,
-    /// The authority of etcd's certificates, PEM.
+    /// CA certificate for verifying etcd (PEM).
     #[arg(long, value_name = "FILE")]
     etcd_ca: Option<PathBuf>,
-    /// A certificate for etcd, PEM, where it asks for one.
+    /// Client certificate for etcd (PEM).
     #[arg(long, value_name = "FILE", requires = "etcd_key")]
     etcd_cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key of --etcd-cert (PEM).
     #[arg(long, value_name = "FILE", requires = "etcd_cert")]
     etcd_key: Option<PathBuf>,
 }
@@ -48,47 +48,47 @@ impl StoreArgs {
         };
         store
             .check()
-            .map_err(|why| anyhow!("TAN0002: this store can't be used: {why}. Nothing was changed"))?;
+            .map_err(|why| anyhow!("TAN0002: invalid state store options: {why}. Nothing was changed"))?;
         Ok((store.kind == StoreKind::Etcd).then_some(store))
     }
 }
 
 #[derive(clap::Args)]
 pub struct HostArgs {
-    /// How the others reach this host: a name, or an address of either version.
+    /// Host name, IPv4 or IPv6 address that other members connect to; required for a new member.
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
-    /// Folder for the configuration, certificates and the API's token.
+    /// Directory for the configuration, certificates and API token.
     #[arg(long, default_value = "/etc/tanist")]
     pub dir: PathBuf,
-    /// Folder for the database and everything else of this host.
+    /// Directory for the PostgreSQL data and the state of this member.
     #[arg(long, default_value = "/var/lib/tanist")]
     data_dir: PathBuf,
-    /// Folder of PostgreSQL's programs; without it the newest that is installed.
+    /// Directory of the PostgreSQL binaries [default: newest installed].
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
-    /// PostgreSQL runs in this unit of systemd's, such as postgresql@15-main, and not in Tanist's.
+    /// Run PostgreSQL in this systemd unit, such as postgresql@15-main [default: Tanist's unit].
     #[arg(long, value_name = "NAME")]
     unit: Option<String>,
-    /// Addresses to listen on, separated by commas; without it those that --address means.
+    /// Addresses to listen on, separated by commas [default: derived from --address].
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     listen: Vec<String>,
-    /// Where the host stands, for commit rules that name zones.
-    #[arg(long, default_value = "")]
+    /// Zone of this host, such as a data center or rack; used by the across_zones setting.
+    #[arg(long, default_value = "", hide_default_value = true)]
     zone: String,
-    /// No proxy on this host.
+    /// Do not run a proxy on this host.
     #[arg(long)]
     no_proxy: bool,
     /// Port of the HTTP API.
     #[arg(long, default_value_t = Ports::default().api, value_parser = clap::value_parser!(u16).range(1..))]
     api_port: u16,
-    /// Port for the other agents.
+    /// Port for connections between agents.
     #[arg(long, default_value_t = Ports::default().peers, value_parser = clap::value_parser!(u16).range(1..))]
     peers_port: u16,
     /// Port of PostgreSQL.
     #[arg(long, default_value_t = Ports::default().postgres, value_parser = clap::value_parser!(u16).range(1..))]
     pg_port: u16,
-    /// Port of the proxy for those who write; those who read have the next.
+    /// Read-write port of the proxy; the read-only port is one higher.
     #[arg(long, default_value_t = Ports::default().write, value_parser = clap::value_parser!(u16).range(1..))]
     proxy_port: u16,
 }
@@ -97,7 +97,10 @@ pub struct HostArgs {
 pub fn cluster_name(text: &str) -> Result<String, String> {
     let plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
     let good = plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.len() <= 63;
-    good.then(|| text.to_string()).ok_or("up to 63 letters, digits, dashes, dots and underscores".to_string())
+    good.then(|| text.to_string()).ok_or(
+        "expected up to 63 letters, digits, hyphens, dots and underscores, starting with a letter or digit"
+            .to_string(),
+    )
 }
 
 impl HostArgs {
@@ -105,7 +108,8 @@ impl HostArgs {
     pub fn layout(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
         let unit = self.unit.as_deref().map(|name| name.trim_end_matches(".service"));
         unit.map_or(Ok(()), |name| unit::check(name, pgdata))?;
-        let absolute = |path: &Path| std::path::absolute(path).context("TAN0046: the folder has no name");
+        let absolute =
+            |path: &Path| std::path::absolute(path).context("TAN0046: invalid path in --dir or --data-dir");
         let ports = Ports {
             api: self.api_port,
             peers: self.peers_port,
@@ -116,7 +120,7 @@ impl HostArgs {
         if let Some(dir) = &self.pg_bin {
             postgres::Programs::find(dir)?;
         }
-        let missing = "TAN0037: --address is missing: how the other hosts reach this one, such as db1.example.com or 10.0.0.1. Nothing was changed";
+        let missing = "TAN0037: --address is required. Specify the address that other members connect to, such as db1.example.com or 10.0.0.1. Nothing was changed";
         let address = self.address.as_deref().context(missing)?;
         Ok(HostLayout {
             address: address.trim_start_matches('[').trim_end_matches(']').to_string(),
@@ -139,7 +143,7 @@ pub fn hand_over_unit(path: &Path) -> Result<()> {
         return Ok(());
     };
     unit::drive(&name, path).map_err(|why| {
-        anyhow!("TAN0840: this host is a member, but {name} has no drop-in: {why}. 'tanist export systemd postgres' prints it; then start Tanist")
+        anyhow!("TAN0840: this host is now a member, but the drop-in for unit {name} could not be installed: {why}. Install the output of 'tanist export systemd postgres', then start Tanist")
     })
 }
 
@@ -158,7 +162,7 @@ pub fn start_command(path: &Path) -> String {
 pub fn takeover_plan(running: &RunningServer, layout: &HostLayout) -> Vec<String> {
     let (pgdata, port) = (running.pgdata.display(), running.port);
     let mut plan = vec![format!(
-        "PostgreSQL in {pgdata} is restarted once, on the same port ({port}). Its data is moved to {}, on the same disk.",
+        "PostgreSQL in {pgdata} will be restarted once, on the same port ({port}). Its data directory will be moved to {}, on the same file system.",
         layout.data_dir.join("pgdata").display()
     )];
     plan.extend(running.changes(&layout.data_dir));

@@ -20,19 +20,19 @@ const WRITES_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// This host's name in the cluster.
+    /// Member name of this host.
     #[arg(long)]
     name: NodeId,
-    /// The cluster's name.
+    /// Name of the new cluster.
     #[arg(long, default_value = "main", value_parser = cluster_name)]
     cluster: String,
-    /// The running server's data directory; without it the only one of the distribution's.
+    /// Data directory of the running server [default: the distribution's cluster, if there is only one].
     #[arg(long, value_name = "DIR")]
     pgdata: Option<PathBuf>,
     /// Adopt even if unlogged tables have rows; they are emptied.
     #[arg(long)]
     discard_unlogged: bool,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -52,11 +52,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let unlogged = running.unlogged_tables(args.discard_unlogged)?;
     plan.extend(unlogged.map(|tables| format!("Adoption discards the rows of {tables}.")));
     let (settings, rules) = (first.parameters.len(), first.hba.len());
-    plan.push(format!("{settings} of its settings and {rules} rules of pg_hba.conf become the cluster's."));
-    plan.extend(left.iter().map(|what| format!("Left out: {what}")));
+    plan.push(format!("{settings} parameters and {rules} pg_hba.conf rules will become cluster settings."));
+    plan.extend(left.iter().map(|what| format!("Not imported: {what}")));
     if running.standbys > 0 {
         plan.push(format!(
-            "{} standbys go on with what they have until you join them: tanist member add NAME, then tanist join --pgdata DIR there.",
+            "{} standbys remain unmanaged until they join. For each, run 'tanist member add NAME' here, then 'tanist join --pgdata DIR' on the standby.",
             running.standbys
         ));
     }
@@ -64,7 +64,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return output::finish(globals.json, &json!({ "plan": plan }), &plan.join("\n"));
     }
     globals.print_text(&plan.join("\n"));
-    globals.confirm("It is restarted now")?;
+    globals.confirm("PostgreSQL will be restarted")?;
     // While somebody read that, another may have taken over.
     let running = RunningServer::look(&pgdata)?;
     running.unlogged_tables(args.discard_unlogged)?;
@@ -74,9 +74,13 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let started = start.starts_with("systemctl") && execute(&start) && takes_writes().await;
     let member = format!("{} of cluster '{}'", args.name, args.cluster);
     let text = if started {
-        format!("\nIt takes writes again, as {member}. Add another host: tanist member add NAME")
+        format!(
+            "\nPostgreSQL accepts writes again, as member {member}. Add another host: tanist member add NAME"
+        )
     } else {
-        format!("\nIt is stopped, and {member}. Start it now, and see 'tanist status': {start}")
+        format!(
+            "\nPostgreSQL was adopted as member {member} and is stopped. Start it now, then check 'tanist status': {start}"
+        )
     };
     let document = json!({ "config": path, "start": start, "started": started, "plan": plan });
     output::finish(globals.json, &document, &text)

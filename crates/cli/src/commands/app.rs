@@ -13,13 +13,14 @@ use crate::output;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The database, best through a proxy; the playground here without it. A password is taken from $PGPASSWORD.
+    /// Database URL, preferably of a proxy; the password may be in $PGPASSWORD [default: the cluster in
+    /// ./playground].
     #[arg(long)]
     url: Option<String>,
-    /// Where it listens; port 0 takes a free one.
+    /// Address to listen on; port 0 selects a free port.
     #[arg(long, default_value = "127.0.0.1:8090", value_name = "ADDRESS:PORT")]
     listen: String,
-    /// Connections to the database that all requests share.
+    /// Number of database connections shared by all requests.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1000))]
     connections: u16,
 }
@@ -29,7 +30,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Some(url) => with_password(url, std::env::var("PGPASSWORD").ok().as_deref()),
         None => {
             LocalCluster::open(Path::new("./playground"))
-                .map_err(|_| AppError::Url("none was given, and there is no playground here".to_string()))?
+                .map_err(|_| AppError::Url("--url is missing and ./playground has no cluster".to_string()))?
                 .document()
                 .write_url
         }
@@ -40,7 +41,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if globals.json {
         output::print(&serde_json::json!({ "url": format!("http://{address}/api") }).to_string());
     } else {
-        output::print(&format!("GET reads and POST writes at http://{address}/api; Ctrl-C ends it."));
+        output::print(&format!(
+            "Listening on http://{address}/api (GET reads, POST writes). Press Ctrl-C to stop."
+        ));
         output::print(&format!("  ab -k -t 20 -n 1000000 -c 100 http://{address}/api"));
     }
     app.serve(async {

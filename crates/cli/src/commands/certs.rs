@@ -25,28 +25,28 @@ const SECRETS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Subcommand)]
 pub enum Args {
-    /// When each member's ends, and whom it believes.
+    /// Show each member's certificate expiry and trusted CAs.
     Show,
-    /// A new certificate for every member. Nobody fails over, and no client notices.
+    /// Issue a new certificate to every member, without downtime.
     Rotate {
-        /// Also a new authority, as after the loss of a host that had its key.
+        /// Also create a new CA, for example after losing a host that held the CA key.
         #[arg(long)]
         authority: bool,
-        /// Believe the old authority no longer, now that proxies have new certificates.
+        /// Stop trusting the old CA; use this once standalone proxies have new certificates.
         #[arg(long)]
         finish: bool,
-        /// Instead: new passwords for Tanist's own roles, and a new token for the API.
+        /// Rotate the passwords of Tanist's roles and the API token instead of certificates.
         #[arg(long, conflicts_with_all = ["authority", "finish"])]
         secrets: bool,
-        /// Leave the superuser's password as it is, for clients that use it.
+        /// With --secrets, keep the superuser password unchanged.
         #[arg(long, requires = "secrets")]
         keep_superuser: bool,
     },
-    /// What a proxy on a host of its own needs: a folder with certificate and configuration.
+    /// Create a certificate and configuration for a standalone proxy.
     Proxy {
-        /// The proxy's name.
+        /// Name of the proxy.
         name: NodeId,
-        /// The folder, which is made. Copy it to the proxy's host, at the same path.
+        /// Directory to create; copy it to the same path on the proxy's host.
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
@@ -84,35 +84,37 @@ async fn secrets(client: &Client, keep_superuser: bool, json: bool) -> Result<Ex
 }
 
 fn render(all: &MemberCertificates, clock: &Clock) -> String {
-    let mut rows =
-        vec![["member", "certificate ends", "signed by", "believes"].map(ToString::to_string).to_vec()];
+    let mut rows = vec![["member", "expires", "signed by", "trusted CAs"].map(ToString::to_string).to_vec()];
     let short = |print: &str| print.chars().take(FINGERPRINT_LEN).collect::<String>();
     rows.extend(all.iter().map(|(name, said)| match said {
         Ok(HostCertificate { until_ms, by, believed, .. }) => {
             let trusted = |b: &TrustedCa| format!("{} until {}", short(&b.print), clock.date(b.until_ms));
             vec![name.clone(), clock.date(*until_ms), short(by), believed.iter().map(trusted).join(", ")]
         }
-        Err(why) => vec![name.clone(), "not known".into(), String::new(), why.clone()],
+        Err(why) => vec![name.clone(), "unknown".into(), String::new(), why.clone()],
     }));
     let half_way = |said: &Result<HostCertificate, String>| said.as_ref().is_ok_and(|c| c.replaces_secrets);
     let half_way = all.iter().filter(|(_, said)| half_way(said)).map(|(name, _)| name).join(", ");
     let mut text = output::table(&rows);
     if !half_way.is_empty() {
         text += &format!(
-            "\n\nNew passwords are half way there: old ones are good still on {half_way}. 'tanist certs rotate --secrets' goes on"
+            "\n\nPassword rotation is incomplete: the old passwords are still valid on {half_way}. Run 'tanist certs rotate --secrets' to finish it."
         );
     }
     text
 }
 
 async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Result<ExitCode> {
-    let folder = std::path::absolute(to).context("TAN0049: the folder has no name")?;
+    let folder = std::path::absolute(to).context("TAN0049: invalid path in --to")?;
     let config = folder.join("proxy.toml");
     if config.exists() {
-        bail!("TAN0049: there is '{}' already. Nothing was changed; name another folder", config.display());
+        bail!(
+            "TAN0049: file '{}' already exists. Nothing was changed; specify another directory with --to",
+            config.display()
+        );
     }
     let given = client.call(endpoints::proxy_certificate(name)).await?;
-    let unwritten = || format!("TAN0049: '{}' can't be written. Name a folder that can", folder.display());
+    let unwritten = || format!("TAN0049: could not write to directory '{}' (see --to)", folder.display());
     std::fs::create_dir_all(&folder).with_context(unwritten)?;
     let issued = IssuedCertificate { certificate: given.certificate.clone(), key: given.key.clone() };
     issued.save_as(&folder, "proxy")?;
@@ -120,7 +122,7 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     std::fs::write(&config, text(&folder, &given)).with_context(unwritten)?;
     let (from, file) = (folder.display(), config.display());
     let next = format!(
-        "Copy '{from}' to the proxy's host, at the same path, and start it there:\n\ntanist proxy --config {file}"
+        "Copy '{from}' to the same path on the proxy's host, then start the proxy there:\n\ntanist proxy --config {file}"
     );
     output::finish(json, &serde_json::json!({ "config": config }), &next)
 }
@@ -129,14 +131,14 @@ fn text(folder: &std::path::Path, given: &ProxyCertificate) -> String {
     let recommended = || format!("\n{}", api::settings::proxy::recommended_sections());
     let rest = given.rds_ca.as_ref().map_or_else(recommended, |ca| {
         format!(
-            "\n# RDS's root certificates, and for whom the proxy logs in with IAM tokens.\n[rds]\nca = {ca:?}\niam_users = []\n\n\
-             # Write this file, mode 0600: a line \"name\" \"password\" for each user.\n[auth]\nkind = \"file\"\nfile = {:?}\n\n\
+            "\n# The RDS CA bundle, and the users for which the proxy uses IAM authentication.\n[rds]\nca = {ca:?}\niam_users = []\n\n\
+             # Create this file with mode 0600 and one line \"name\" \"password\" for each user.\n[auth]\nkind = \"file\"\nfile = {:?}\n\n\
              # RDS takes minutes to fail over or to promote.\n[hold]\ntimeout_s = 300\n",
             folder.join("userlist.txt")
         )
     });
     format!(
-        "# A proxy on a host of its own. Applications beside it connect to 127.0.0.1.\n\
+        "# Standalone proxy. Applications on this host connect to 127.0.0.1.\n\
          listen = [\"127.0.0.1:6432\"]\nlisten_read = [\"127.0.0.1:6433\"]\n\n\
          [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n{rest}",
         given.agents,
@@ -158,20 +160,17 @@ mod tests {
             by: "ab".repeat(32),
             ..HostCertificate::default()
         };
-        let all = MemberCertificates::from([
-            ("n1".into(), Ok(one)),
-            ("n2".into(), Err("it can't be reached".into())),
-        ]);
+        let all =
+            MemberCertificates::from([("n1".into(), Ok(one)), ("n2".into(), Err("unreachable".into()))]);
         let said = render(&all, &Clock::utc(1_797_000_000_000));
-        assert!(said.contains("n1      2026-12-18        abababababab"), "{said}");
+        assert!(said.contains("n1      2026-12-18  abababababab"), "{said}");
         assert!(
-            said.contains("n2      not known                       it can't be reached")
-                && !said.contains("half way"),
+            said.contains("n2      unknown                   unreachable") && !said.contains("--secrets"),
             "{said}"
         );
         let between = HostCertificate { replaces_secrets: true, ..HostCertificate::default() };
         let said =
             render(&MemberCertificates::from([("n3".into(), Ok(between))]), &Clock::utc(1_797_000_000_000));
-        assert!(said.contains("good still on n3"), "{said}");
+        assert!(said.contains("on n3") && said.contains("--secrets"), "{said}");
     }
 }

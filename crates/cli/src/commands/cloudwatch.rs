@@ -22,19 +22,19 @@ const MONTH: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Without it: that of AWS_REGION, or of the profile.
+    /// AWS region [default: $AWS_REGION, then the AWS profile].
     #[arg(long)]
     region: Option<String>,
-    /// Of the metrics.
+    /// CloudWatch namespace of the metrics.
     #[arg(long, default_value = "Tanist")]
     namespace: String,
-    /// Between two calls. CloudWatch keeps the least, most and mean of each minute.
+    /// Publishing interval; CloudWatch keeps the minimum, maximum and average of each minute.
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = aws_duration)]
     every: Duration,
-    /// Publish once, and end.
+    /// Publish once and exit.
     #[arg(long)]
     once: bool,
-    /// Only say what would be published, and what it costs.
+    /// Show the metrics and their estimated cost without publishing them.
     #[arg(long)]
     dry_run: bool,
 }

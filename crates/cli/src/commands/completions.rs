@@ -13,7 +13,7 @@ use crate::output;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// For which shell; for bash: tanist completions bash >/etc/bash_completion.d/tanist
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

@@ -26,19 +26,19 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Data nodes.
+    /// Number of database members.
     #[arg(long, default_value_t = 3)]
     nodes: u16,
-    /// A witness that keeps WAL.
+    /// Add a WAL witness.
     #[arg(long)]
     wal_witness: bool,
-    /// Its folder, an empty or a new one; removed at the end.
+    /// New or empty directory for the cluster; removed afterward unless --keep is given.
     #[arg(long, default_value = "./demo")]
     dir: PathBuf,
-    /// First port; 0 takes free ones.
+    /// First port to use; 0 selects free ports.
     #[arg(long, default_value_t = 0)]
     base_port: u16,
-    /// PostgreSQL's programs.
+    /// Directory of the PostgreSQL binaries [default: newest installed].
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
     /// Leave the cluster running.
@@ -63,7 +63,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         pg_bin: args.pg_bin.clone(),
         ..ClusterOptions::default()
     };
-    globals.print_text(&format!("Making a cluster of {} nodes...", args.nodes));
+    globals.print_text(&format!("Creating a cluster with {} database members...", args.nodes));
     clear_away_former(&args.dir)?;
     let up = LocalCluster::up(&options).await;
     // Also where it did not come up: what is left of it is ours.
@@ -73,10 +73,12 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         std::fs::write(made.plan.dir.join(DEMO_MARK), "")?;
     }
     let cluster = up?;
-    globals.print_text(&format!("It is whole after {}.", output::span(millis(began.elapsed()))));
+    globals.print_text(&format!("The cluster is healthy after {}.", output::span(millis(began.elapsed()))));
     // Clients come in by the front door, as an application does.
     let url = cluster.document().write_url;
-    let no_writes = |e: String| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs");
+    let no_writes = |e: String| {
+        anyhow!("TAN0708: the cluster does not accept writes: {e}. Check the logs in the cluster's directory")
+    };
     prepare(&url).await.map_err(no_writes)?;
     let load = WriteLoad::start(&url, CLIENTS).map_err(no_writes)?;
     let mut demo = Demo { cluster, load, json: globals.json, events: Vec::new() };
@@ -86,7 +88,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let history = load.finish().await;
     let findings = examine(&cluster, &history)
         .await
-        .map_err(|e| anyhow!("TAN0709: a member could not be read back: {e}"))?;
+        .map_err(|e| anyhow!("TAN0709: could not read the test data from a member: {e}"))?;
     let entries = cluster.client().history_since(0).await.unwrap_or_default();
     let pass = report(&events, &history, &findings, healed, &entries, globals.json);
     if !args.keep {
@@ -102,7 +104,7 @@ fn clear_away_former(dir: &Path) -> Result<()> {
     let Ok(former) = LocalCluster::open(dir) else { return Ok(()) };
     if !former.plan.dir.join(DEMO_MARK).exists() {
         bail!(
-            "TAN0716: there is a local cluster in '{}', and a demo makes its own, hurts it and removes it. Nothing was touched; name another folder with --dir DIR",
+            "TAN0716: directory '{}' already contains a cluster, which the demo would destroy. Nothing was changed; specify another directory with --dir DIR",
             dir.display()
         );
     }
@@ -119,25 +121,25 @@ impl Demo {
     async fn play(&mut self) -> Result<()> {
         tokio::time::sleep(PAUSE).await;
         let from = self.leader().await?;
-        self.log(&format!("planned switchover away from {}", from.name));
+        self.log(&format!("switching over from {}", from.name));
         let began = self.load.elapsed();
         let body = SwitchoverBody::default();
         self.cluster.client().call(endpoints::switchover(&body)).await?;
         self.settle("switchover", began, &from).await?;
         let leader = self.leader().await?;
-        self.log(&format!("kill -9 of the postmaster of {}", leader.name));
+        self.log(&format!("killing the postmaster of {} (SIGKILL)", leader.name));
         let began = self.load.elapsed();
         self.cluster.kill_postmaster(&leader);
         self.settle("postmaster", began, &leader).await?;
         let leader = self.leader().await?;
-        self.log(&format!("every process of {} killed at once", leader.name));
+        self.log(&format!("killing all processes of {}", leader.name));
         let began = self.load.elapsed();
         self.cluster.kill(&leader);
         self.settle("node", began, &leader).await?;
-        self.log(&format!("{} is started again", leader.name));
+        self.log(&format!("restarting {}", leader.name));
         self.cluster.start(&leader)?;
         self.cluster.wait_whole(TIMEOUT).await?;
-        self.log("the cluster is whole again");
+        self.log("the cluster is healthy again");
         tokio::time::sleep(PAUSE).await;
         Ok(())
     }
@@ -152,7 +154,7 @@ impl Demo {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Err(anyhow!("TAN0710: nobody leads. See 'tanist status'"))
+        Err(anyhow!("TAN0710: the cluster has no primary. See 'tanist status'"))
     }
 
     /// Waits until another leads and writes flow, and lets the rest come back.
@@ -163,11 +165,13 @@ impl Demo {
             let leader = self.leader().await?;
             let moved = leader.name != old.name || name == "postmaster";
             if moved && self.load.acknowledged() > before + 20 {
-                self.log(&format!("{} leads, writes flow", leader.name));
+                self.log(&format!("{} is the primary and accepts writes", leader.name));
                 break;
             }
             if waiting.elapsed() > TIMEOUT {
-                return Err(anyhow!("TAN0711: writes did not come back after '{name}'. See 'tanist status'"));
+                return Err(anyhow!(
+                    "TAN0711: writes did not resume after step '{name}'. See 'tanist status'"
+                ));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -203,23 +207,24 @@ fn report(
         output::print(&document.to_string());
         return pass;
     }
-    output::print("\nWhat the cluster says happened:");
+    output::print("\nCluster history:");
     for e in entries {
         let at = output::time_of_day(e.at_ms);
         output::print(&format!("  {at}  term {:<3} {:<4} {}", e.term, e.by, e.what));
     }
-    output::print("\nWrites were away for:");
+    output::print("\nWrite downtime:");
     for (name, ms) in &gaps {
         output::print(&format!("  {name:<12} {}", output::span(*ms)));
     }
     output::print(&format!(
-        "\n{} writes acknowledged, {} of unknown fate, {} refused.",
+        "\n{} writes acknowledged, {} with unknown outcome, {} failed.",
         findings.acknowledged, findings.unknown, findings.failed
     ));
     for (member, lost) in &findings.lost {
-        output::print(&format!("  {member} lacks {lost} of the acknowledged ones"));
+        output::print(&format!("  acknowledged writes missing on {member}: {lost}"));
     }
-    let summary = if pass { "PASS, no acknowledged write was lost and the cluster healed" } else { "FAIL" };
+    let summary =
+        if pass { "PASS, no acknowledged write was lost and the cluster recovered" } else { "FAIL" };
     output::print(&format!("\nVerdict: {summary}"));
     pass
 }

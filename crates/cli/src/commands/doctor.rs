@@ -23,14 +23,16 @@ const EXIT_RISK: u8 = 3;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Codes of findings that are known and meant, separated by commas.
+    /// Ignore findings with these codes, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "CODE", value_parser = code)]
     except: Vec<String>,
 }
 
 fn code(text: &str) -> Result<String, String> {
     let number = text.strip_prefix("TAN").filter(|n| n.len() == 4 && n.bytes().all(|b| b.is_ascii_digit()));
-    number.map(|_| text.to_string()).ok_or_else(|| "a code is TAN and four digits, as in TAN0761".to_string())
+    number
+        .map(|_| text.to_string())
+        .ok_or_else(|| "expected TAN and four digits, such as TAN0761".to_string())
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
@@ -44,7 +46,7 @@ async fn gather(client: &Client) -> Result<ClusterFacts> {
     let before = client.current_status().await?;
     if before.rds.is_some() {
         anyhow::bail!(
-            "TAN0920: the servers of this cluster are Amazon's. 'tanist status' and 'tanist rds status' say what would hurt"
+            "TAN0920: 'tanist doctor' does not support RDS clusters. Use 'tanist status' and 'tanist rds status'"
         );
     }
     let mut asked = JoinSet::new();
@@ -79,29 +81,28 @@ async fn ask(client: &Client) -> Result<HostFacts, ClientError> {
 fn reason(why: &ClientError) -> String {
     match why {
         ClientError::Refused(problem) if problem.code == UNKNOWN => {
-            "its agent is older than this program and can't examine itself".to_string()
+            "its agent runs an older version that does not support diagnostics".to_string()
         }
         ClientError::Refused(problem) => problem.what.clone(),
-        ClientError::Unreachable(_) | ClientError::Unknown(_) => "its agent did not answer".to_string(),
+        ClientError::Unreachable(_) | ClientError::Unknown(_) => "its agent did not respond".to_string(),
         ClientError::Address(_) | ClientError::Tls { .. } => why.to_string(),
-        ClientError::Nonsense { why, .. } => format!("its agent's answer can't be read: {why}"),
+        ClientError::Nonsense { why, .. } => format!("its agent sent an invalid response: {why}"),
     }
 }
 
 fn render(diagnosis: &Diagnosis) -> String {
     let hurting = diagnosis.findings.iter().filter(|f| f.level != Severity::Remark).count();
     let found = match hurting {
-        0 => "Nothing was found that would hurt".to_string(),
-        1 => "One thing would hurt".to_string(),
-        n => format!("{n} things would hurt"),
+        0 => "No risks found".to_string(),
+        1 => "1 risk found".to_string(),
+        n => format!("{n} risks found"),
     };
-    let leader =
-        diagnosis.leader.as_ref().map_or("which nobody leads".to_string(), |l| format!("which {l} leads"));
-    let mut out = vec![format!("{found} in the next failover of {}, {leader}.", diagnosis.cluster)];
+    let leader = diagnosis.leader.as_ref().map_or("no primary".to_string(), |l| format!("primary {l}"));
+    let mut out = vec![format!("{found} for the next failover of {} ({leader}).", diagnosis.cluster)];
     out.extend(diagnosis.findings.iter().map(finding));
-    out.push(format!("\nWell: {}.", diagnosis.well.join("; ")));
+    out.push(format!("\nPassed: {}.", diagnosis.well.join("; ")));
     if !diagnosis.excepted.is_empty() {
-        out.push(format!("Left out as asked: {}.", diagnosis.excepted.join(", ")));
+        out.push(format!("Ignored (--except): {}.", diagnosis.excepted.join(", ")));
     }
     out.push("Not checked:".to_string());
     out.extend(diagnosis.unchecked.iter().map(|u| format!("  {}: {}", u.what, u.why)));
@@ -110,17 +111,17 @@ fn render(diagnosis: &Diagnosis) -> String {
 
 fn finding(f: &Finding) -> String {
     let level = match f.level {
-        Severity::Danger => "DANGER",
-        Severity::Harm => "HARM",
-        Severity::Remark => "remark",
+        Severity::Danger => "CRITICAL",
+        Severity::Harm => "WARNING",
+        Severity::Remark => "INFO",
     };
     let mut out = format!("\n{level} {}: {}.", f.code, f.what);
     if !f.then.is_empty() {
-        out += &format!("\n  So:   {}", f.then);
+        out += &format!("\n  Impact: {}", f.then);
     }
-    out += &format!("\n  Mend: {}.", f.fix);
+    out += &format!("\n  Fix:    {}.", f.fix);
     if let (Some(on), Some(command)) = (&f.on, &f.command) {
-        out += &format!(" On {on}, as root or the server's user:\n    {command}");
+        out += &format!(" Run on {on}, as root or the user that runs PostgreSQL:\n    {command}");
     }
     out
 }

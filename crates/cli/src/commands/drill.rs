@@ -26,60 +26,60 @@ const LIMIT_NOT_MET: u8 = 3;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// A plan: one of --list, or a file. The whole suite without it.
+    /// Name of a built-in plan (see --list) or path of a plan file [default: the full suite].
     plan: Option<String>,
-    /// Name the built-in plans.
+    /// List the built-in plans.
     #[arg(long)]
     list: bool,
-    /// Only say what would be done.
+    /// Show the steps without running them.
     #[arg(long)]
     dry_run: bool,
-    /// The playground's folder; ./playground without it.
+    /// Directory of the playground [default: ./playground].
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Where clients write; a playground knows it. The password may be in $PGPASSWORD.
+    /// Database URL for writes; the password may be in $PGPASSWORD [default: the playground's URL].
     #[arg(long)]
     url: Option<String>,
-    /// Where they read; the same place without it.
+    /// Database URL for reads [default: the playground's read URL, otherwise --url].
     #[arg(long)]
     read_url: Option<String>,
-    /// The load goes through an application like 'tanist app' there, http://HOST:PORT.
+    /// Send the load through an HTTP application such as 'tanist app', at http://HOST:PORT.
     #[arg(long, value_name = "URL")]
     http: Option<String>,
-    /// The drill takes at least so long.
+    /// Minimum duration of the drill [default: from the plan].
     #[arg(long, value_name = "SECONDS", value_parser = seconds_of, allow_negative_numbers = true)]
     duration: Option<f64>,
-    /// It goes on until so many requests were answered (ab -n).
+    /// Minimum number of requests to complete [default: from the plan].
     #[arg(short = 'n', long)]
     requests: Option<u64>,
-    /// Clients at once (ab -c).
+    /// Number of concurrent clients [default: from the plan].
     #[arg(short = 'c', long, value_parser = clap::value_parser!(u32).range(1..=i64::from(CLIENTS_MAX)))]
     concurrency: Option<u32>,
-    /// Requests a second, all clients together; 0: as fast as they are answered.
+    /// Total requests per second; 0 means unlimited [default: from the plan].
     #[arg(long)]
     rate: Option<u32>,
-    /// Which part of them reads, 0 to below 1.
+    /// Fraction of requests that are reads, at least 0 and less than 1 [default: from the plan].
     #[arg(long, value_name = "SHARE", value_parser = share, allow_negative_numbers = true)]
     read_share: Option<f64>,
-    /// The clients come one by one within this time.
+    /// Start the clients gradually over this period [default: from the plan].
     #[arg(long, value_name = "SECONDS", value_parser = seconds_of, allow_negative_numbers = true)]
     ramp: Option<f64>,
-    /// Longest time without an acknowledged write that passes.
+    /// Fail if no write is acknowledged for longer than this [default: from the plan].
     #[arg(long, value_name = "SECONDS", value_parser = seconds_of, allow_negative_numbers = true)]
     max_gap: Option<f64>,
-    /// Most errors that pass.
+    /// Fail if clients see more errors than this [default: from the plan].
     #[arg(long, value_name = "N")]
     max_errors: Option<u64>,
-    /// Most acknowledged writes whose loss passes.
+    /// Fail if more acknowledged writes than this are lost [default: from the plan].
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
-    /// Write a page for people.
+    /// Write an HTML report to this file.
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
-    /// Write JUnit for a pipeline.
+    /// Write a JUnit XML report to this file.
     #[arg(long, value_name = "FILE.xml")]
     junit: Option<PathBuf>,
-    /// Write every request with its fate, a line of JSON each.
+    /// Write every request and its outcome to this file, as JSON Lines.
     #[arg(long, value_name = "FILE.jsonl")]
     operations: Option<PathBuf>,
 }
@@ -87,14 +87,12 @@ pub struct Args {
 fn seconds_of(text: &str) -> Result<f64, String> {
     let seconds = api::times::duration_in(text, Duration::from_secs(1)).map(|time| time.as_secs_f64());
     let good = seconds.ok().filter(|s| *s <= TIME_S_MAX);
-    good.ok_or_else(|| {
-        format!("it is a number of seconds, from 0 to {TIME_S_MAX}, or a duration such as 5min")
-    })
+    good.ok_or_else(|| format!("expected 0 to {TIME_S_MAX} seconds, as a number or a duration such as 5min"))
 }
 
 fn share(text: &str) -> Result<f64, String> {
     let good = text.parse().ok().filter(|s| (0.0..1.0).contains(s));
-    good.ok_or_else(|| "it is a number from 0 to below 1, as the verdict rests on writes".to_string())
+    good.ok_or_else(|| "expected at least 0 and less than 1, because a drill needs writes".to_string())
 }
 
 /// Runs a drill.
@@ -144,13 +142,13 @@ async fn termination() {
 
 /// Leaves nothing behind, unless it is told to end once more.
 async fn abort(cluster: &TargetCluster, table: &str) -> ExitCode {
-    eprintln!("\nbroken off; what was broken is being mended, 'tanist status' tells how far that is");
+    eprintln!("\ndrill interrupted; reverting the injected faults. Check the recovery with 'tanist status'");
     let gone = tokio::select! {
         gone = leave(cluster, table) => gone,
         () = termination() => false,
     };
     if !gone {
-        eprintln!("the table of the drill is left: DROP TABLE {table}");
+        eprintln!("the drill's table was not dropped; remove it with: DROP TABLE {table}");
     }
     ExitCode::from(1)
 }
@@ -160,8 +158,8 @@ fn can_be_written(args: &Args) -> Result<(), DrillError> {
     for (path, _) in files(args) {
         report::can_be_written(path)?;
         if !named.insert(path) {
-            let (path, why) = (path.display().to_string(), "two flags name the same file".to_string());
-            return Err(DrillError::Report { path, why, so: "Nothing was touched; name another file" });
+            let (path, why) = (path.display().to_string(), "two options specify the same file".to_string());
+            return Err(DrillError::Report { path, why, so: "Nothing was changed; specify another file" });
         }
     }
     Ok(())
@@ -206,11 +204,11 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Tar
         // That nobody answers is the more useful answer.
         if named.current_status().await?.rds.is_some() {
             anyhow::bail!(
-                "TAN0920: the servers of this cluster are Amazon's. 'tanist failover' and 'tanist rds failover' rehearse there"
+                "TAN0920: 'tanist drill' does not support RDS clusters. Test failover with 'tanist failover' or 'tanist rds failover'"
             );
         }
         let url =
-            args.url.clone().ok_or(DrillError::NoWrites("this cluster is no playground".to_string()))?;
+            args.url.clone().ok_or(DrillError::NoWrites("the cluster is not a playground".to_string()))?;
         let read_url = args.read_url.clone().unwrap_or_else(|| url.clone());
         let (direct_url, http) = (url.clone(), args.http.clone());
         return Ok(TargetCluster { client: named, stage: None, direct_url, write_url: url, read_url, http });
@@ -231,7 +229,7 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Tar
 fn hits(drill: &PreparedDrill) -> Vec<String> {
     let words = |step: &drill::plan::Step| {
         let who = InitialState::aim(&drill.survey.status, step).map_or(step.on.clone(), |m| m.name);
-        let role = if step.on == "leader" { ", or whoever leads then" } else { "" };
+        let role = if step.on == "leader" { " (targets the primary at that time)" } else { "" };
         format!("{}: {}{role}", step.title(), step.fault.describe(&who))
     };
     drill.plan.steps.iter().map(words).collect()
@@ -239,9 +237,9 @@ fn hits(drill: &PreparedDrill) -> Vec<String> {
 
 fn print_dry_run(drill: &PreparedDrill, json: bool) -> Result<ExitCode> {
     let (cluster, clients) = (&drill.survey.status.cluster, drill.plan.load.clients);
-    let left_out = drill.left_out.iter().map(|l| format!("left out: {}: {}", l.name, l.why));
+    let left_out = drill.left_out.iter().map(|l| format!("skipped: {}: {}", l.name, l.why));
     let steps = hits(drill).into_iter().chain(left_out).map(|line| format!("  {line}\n")).join("");
-    let text = format!("On {cluster}, with {clients} clients at work:\n{steps}Nothing was touched.");
+    let text = format!("Drill on cluster {cluster} with {clients} clients:\n{steps}Nothing was changed.");
     let document = serde_json::json!({ "dry_run": true, "plan": drill.plan, "left_out": drill.left_out });
     output::finish(json, &document, &text)
 }
@@ -253,14 +251,17 @@ fn confirm(drill: &PreparedDrill, yes: bool) -> Result<(), DrillError> {
         return Ok(());
     }
     let cluster = &drill.survey.status.cluster;
-    let refused =
-        || DrillError::Unconfirmed(format!("this breaks things on '{cluster}', which is no playground"));
+    let refused = || {
+        DrillError::Unconfirmed(format!(
+            "the drill injects faults into cluster '{cluster}', which is not a playground"
+        ))
+    };
     if !std::io::stdin().is_terminal() {
         return Err(refused());
     }
-    eprintln!("On '{cluster}', which is no playground:");
+    eprintln!("Cluster '{cluster}' is not a playground. The drill will inject these faults:");
     hits(drill).iter().for_each(|line| eprintln!("  {line}"));
-    eprint!("Do it? [y/N] ");
+    eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     let _ = std::io::stdin().read_line(&mut answer);
     if answer.trim().eq_ignore_ascii_case("y") { Ok(()) } else { Err(refused()) }
@@ -282,14 +283,14 @@ fn gap(ms: u64) -> String {
 
 fn conclude(o: &DrillReport, page: Option<&Path>) {
     output::print("");
-    let mut rows = vec![vec!["writes away for".to_string(), String::new(), "errors".to_string()]];
+    let mut rows = vec![vec!["step".to_string(), "write downtime".to_string(), "errors".to_string()]];
     rows.extend(o.steps.iter().map(|s| vec![format!("  {}", s.name), gap(s.gap_ms), s.errors.to_string()]));
     if !o.steps.is_empty() {
         output::print(&output::table(&rows));
     }
-    o.left_out.iter().for_each(|l| output::print(&format!("  {} was left out: {}", l.name, l.why)));
+    o.left_out.iter().for_each(|l| output::print(&format!("  {} was skipped: {}", l.name, l.why)));
     output::print(&format!(
-        "\n{} writes acknowledged, {} lost; {} errors; answers within {} ms (p50) and {} ms (p99).",
+        "\n{} writes acknowledged, {} lost; {} errors; write latency {} ms (p50), {} ms (p99).",
         o.acknowledged,
         o.lost,
         o.errors.total(),
@@ -298,7 +299,7 @@ fn conclude(o: &DrillReport, page: Option<&Path>) {
     ));
     o.misses.iter().for_each(|m| output::print(&format!("! {m}")));
     if let Some(page) = page {
-        output::print(&format!("The report is in {}.", page.display()));
+        output::print(&format!("Report written to {}.", page.display()));
     }
     output::print(&format!("Verdict: {}", o.verdict.to_uppercase()));
 }

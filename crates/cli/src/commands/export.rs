@@ -16,17 +16,17 @@ use crate::output;
 
 #[derive(clap::Subcommand)]
 pub enum Args {
-    /// A scrape configuration for every agent; with --json, targets for file_sd_configs.
+    /// Print a Prometheus scrape configuration; with --json, targets for file_sd_configs.
     Prometheus(prometheus::Args),
-    /// HAProxy's configuration: a port for those who write, another for those who read.
+    /// Print an HAProxy configuration with a read-write port and a read-only port.
     Haproxy(routers::HaproxyArgs),
-    /// A patroni.yml for this host, with the cluster's settings and without passwords.
+    /// Print a patroni.yml for this host, with the cluster settings and without passwords.
     PatroniYaml(patroni_yaml::Args),
-    /// Where PgBouncer's databases are, for '%include' in its pgbouncer.ini.
+    /// Print a PgBouncer databases section, for '%include' in pgbouncer.ini.
     Pgbouncer,
-    /// Connection strings that name every server: for psql, JDBC, .NET and Go.
+    /// Print multi-host connection strings for libpq, JDBC, Npgsql and pgx.
     Libpq(routers::LibpqArgs),
-    /// A unit for systemd, as the package has it.
+    /// Print a systemd unit file.
     Systemd(systemd::Args),
 }
 

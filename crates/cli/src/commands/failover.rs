@@ -14,16 +14,16 @@ use crate::output::terminal::confirm;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// To whom.
+    /// Member to promote [default: chosen by the election].
     #[arg(long)]
     to: Option<NodeId>,
-    /// Nodes that are gone for good, with what only they had.
+    /// Permanently lost members, separated by commas; commits that only they received are lost.
     #[arg(long, value_delimiter = ',', value_name = "NODE")]
     accept_loss: Vec<NodeId>,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until it is done.
+    /// Return without waiting for completion.
     #[arg(long)]
     no_wait: bool,
 }

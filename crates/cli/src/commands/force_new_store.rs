@@ -12,10 +12,10 @@ use crate::output::print_done;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Those who are gone for good: exactly the members that are not heard any more.
+    /// Permanently lost members, separated by commas; must be exactly the unreachable members.
     #[arg(long, value_delimiter = ',', value_name = "NODE")]
     dead: Vec<NodeId>,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
 }

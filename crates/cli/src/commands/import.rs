@@ -11,23 +11,27 @@ use crate::{output, patroni};
 
 #[derive(clap::Subcommand)]
 pub enum Args {
-    /// PgBouncer's ini file, as a configuration of the proxy: TOML on stdout, what was left out on stderr.
+    /// Convert a pgbouncer.ini to a proxy configuration.
+    ///
+    /// Prints TOML on standard output and lists the settings that were not imported on standard error.
     Pgbouncer {
-        /// Its pgbouncer.ini.
+        /// Path of pgbouncer.ini.
         file: PathBuf,
     },
-    /// A patroni.yml, as a host's configuration and the cluster's settings: TOML on stdout, what was left out on stderr.
+    /// Convert a patroni.yml to a host configuration and cluster settings.
+    ///
+    /// Prints TOML on standard output and lists the settings that were not imported on standard error.
     Patroni(PatroniArgs),
 }
 
 #[derive(clap::Args)]
 pub struct PatroniArgs {
-    /// One host's patroni.yml, or its configuration directory.
+    /// Path of a host's patroni.yml or Patroni configuration directory.
     file: PathBuf,
-    /// What 'patronictl show-config' printed; it takes the place of bootstrap.dcs.
+    /// File containing the output of 'patronictl show-config'; replaces bootstrap.dcs.
     #[arg(long, value_name = "FILE")]
     dynamic: Option<PathBuf>,
-    /// Only one of the two, to be put into a file.
+    /// Print only the host configuration or only the cluster settings [default: both].
     #[arg(long)]
     only: Option<Part>,
 }
@@ -43,7 +47,7 @@ pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     match args {
         Args::Pgbouncer { file } => {
             let import = proxy::pgbouncer::import(file)?;
-            import.warnings.iter().for_each(|warning| eprintln!("left out: {warning}"));
+            import.warnings.iter().for_each(|warning| eprintln!("not imported: {warning}"));
             print!("{}", import.toml);
         }
         Args::Patroni(args) => of_patroni(args, globals.json)?,
@@ -53,7 +57,7 @@ pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 
 fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
     let wrong = |file: &Path, why: String| {
-        let problem = one_line(&format!("'{}' can't be imported: {why}", file.display()));
+        let problem = one_line(&format!("could not import '{}': {why}", file.display()));
         anyhow!("TAN0090: {problem}. Correct a copy of the file and import that")
     };
     let read = |file: &Path| patroni::Configuration::read(file).map_err(|why| wrong(file, why));
@@ -73,7 +77,7 @@ fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
             "#### tanist.toml (--only host)\n{host}\n\n#### For 'tanist settings edit FILE' (--only settings)\n{settings}"
         )),
     }
-    import.left_out.iter().for_each(|what| eprintln!("left out: {what}"));
+    import.left_out.iter().for_each(|what| eprintln!("not imported: {what}"));
     import.notes.iter().for_each(|note| eprintln!("note: {note}"));
     Ok(())
 }

@@ -16,13 +16,13 @@ use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_comm
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// This host's name in the cluster.
+    /// Member name of this host.
     #[arg(long)]
     pub name: NodeId,
-    /// The cluster's name.
+    /// Name of the new cluster.
     #[arg(long, default_value = "main", value_parser = cluster_name)]
     cluster: String,
-    /// A standby cluster, which follows the one on which 'tanist site link' wrote this file.
+    /// Create a standby cluster, using a link file from 'tanist site link' on the source cluster.
     #[arg(long, value_name = "FILE")]
     follow: Option<PathBuf>,
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> 
     let layout = HostLayout { store: args.store.store()?, ..args.host.layout(None)? };
     let path = match (fleet, &args.follow) {
         (Some(_), Some(_)) => {
-            anyhow::bail!("TAN0905: --follow is for servers of our own. Nothing was changed")
+            anyhow::bail!("TAN0905: --follow is not supported for RDS clusters. Nothing was changed")
         }
         (Some(fleet), None) => host::init_over_rds(&layout, &args.cluster, &args.name, fleet)?,
         (None, Some(file)) => host::init_standby(&layout, &args.cluster, &args.name, &read_link(file)?)?,
@@ -49,7 +49,7 @@ pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> 
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let text = format!(
-        "Cluster '{}' begins on this host, as {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
+        "Created cluster '{}' with this host as member {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
         args.cluster, args.name
     );
     output::finish(json, &json!({ "config": path, "start": start }), &text)

@@ -16,13 +16,13 @@ use crate::setup::{HostArgs, hand_over_unit, start_command, takeover_plan};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// What 'tanist member add' printed on a member; '-' reads it from standard input.
+    /// Join token printed by 'tanist member add'; '-' reads it from standard input.
     #[arg(long)]
     token: String,
-    /// Only a new certificate for this host, which is a member.
+    /// Only renew the certificate of this host, which is already a member.
     #[arg(long, conflicts_with_all = ["data_dir", "pg_bin", "listen", "zone", "no_proxy", "unit"])]
     renew: bool,
-    /// A standby of this cluster's database runs here already, in this data directory: nothing is copied.
+    /// Adopt the standby running in this data directory instead of taking a base backup.
     #[arg(long, value_name = "DIR")]
     pgdata: Option<PathBuf>,
     #[command(flatten)]
@@ -33,7 +33,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let token = token(&args.token)?;
     if args.renew {
         let name = host::renew(&args.host.dir, &token).await?;
-        let said = format!("{name} has a new certificate; its agent takes it within seconds, if it runs");
+        let said = format!("{name} has a new certificate; a running agent loads it within seconds");
         return output::finish(globals.json, &json!({ "said": said }), &format!("{said}."));
     }
     let layout = args.host.layout(args.pgdata.as_deref())?;
@@ -41,15 +41,17 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Some(pgdata) => {
             let running = RunningServer::look(pgdata)?;
             globals.print_text(&takeover_plan(&running, &layout).join("\n"));
-            globals.confirm("It is restarted now")?;
+            globals.confirm("PostgreSQL will be restarted")?;
             adopt::join(&running, &layout, &token).await?
         }
         None => host::join(&layout, &token).await?,
     };
     hand_over_unit(&path)?;
     let start = start_command(&path);
-    let text =
-        format!("This host is {} of cluster '{}' now.\n\nStart it: {start}", config.name, config.cluster);
+    let text = format!(
+        "This host is now member {} of cluster '{}'.\n\nStart it: {start}",
+        config.name, config.cluster
+    );
     output::finish(globals.json, &json!({ "config": path, "start": start }), &text)
 }
 

@@ -20,20 +20,20 @@ const BEGIN_LIMIT: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Which member.
+    /// Name of the member.
     node: NodeId,
-    /// Whether it begins or ends.
-    #[arg(value_enum, id = "deed", value_name = "DEED")]
+    /// Start (on) or end (off) maintenance.
+    #[arg(value_enum)]
     state: OnOff,
     #[command(flatten)]
     when: WhenArgs,
-    /// It ends by itself after so long: 90s, 10m, 2h.
+    /// End maintenance automatically after this duration, such as 90s, 10m or 2h.
     #[arg(long = "for", value_name = "TIME", value_parser = duration_ms)]
     lasts: Option<u64>,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until it has begun.
+    /// Return without waiting for maintenance to start.
     #[arg(long)]
     no_wait: bool,
 }
@@ -64,20 +64,19 @@ async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<CommandOutco
         let member = now.members.iter().find(|m| m.name == node.as_str());
         let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
         if free && (now.writable || now.source.is_some()) {
-            let said =
-                format!("maintenance of {node} has begun: it may be stopped, and nothing waits for it");
+            let said = format!("{node} is in maintenance and can be stopped safely");
             return Ok(CommandOutcome { said, term: now.term, dry_run: false });
         }
         if !free && !is_underway(&now, node) {
             let events = client.history_since(0).await.unwrap_or_default();
             let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(
-                "TAN0048: maintenance of {node} did not begin{why}. Nothing was lost; 'tanist status' tells how things are"
+                "TAN0048: could not start maintenance of {node}{why}. No data was lost; check 'tanist status'"
             );
         }
     }
     bail!(
-        "TAN0048: maintenance of {node} has not begun within {BEGIN_LIMIT:?}. It may still; 'tanist maintenance {node} off' calls it off"
+        "TAN0048: maintenance of {node} did not start within {BEGIN_LIMIT:?}. The request is still pending; cancel it with 'tanist maintenance {node} off'"
     )
 }
 

@@ -17,32 +17,34 @@ use crate::output::{self, print_done};
 
 #[derive(clap::Subcommand)]
 pub enum Args {
-    /// Let a host join: prints a token that is good once, for an hour, and what to run there.
+    /// Create a single-use join token, valid for one hour, and print the join command.
     Add {
-        /// Its name.
+        /// Name of the member.
         name: NodeId,
-        /// For one that has a certificate of this cluster already: where its agent listens for
-        /// others, host:port. It is let in without a token.
+        /// Peer address (host:port) of a host that already has a certificate of this cluster; adds the host
+        /// without a token.
         address: Option<String>,
-        /// A voter without PostgreSQL.
+        /// Add a witness, which votes but runs no PostgreSQL.
         #[arg(long)]
         witness: bool,
-        /// A voter without PostgreSQL that keeps WAL and acknowledges it.
+        /// Add a WAL witness, which votes, stores WAL and acknowledges commits but runs no PostgreSQL.
         #[arg(long, conflicts_with = "witness")]
         wal_witness: bool,
         #[command(flatten)]
         tags: TagArgs,
     },
-    /// Say what a member may do: whether it leads, acknowledges, lags, and from whom it streams.
+    /// Change the failover and replication tags of a member.
+    ///
+    /// Tags that are not specified keep their values.
     Set {
-        /// Its name.
+        /// Name of the member.
         name: NodeId,
         #[command(flatten)]
         tags: TagArgs,
     },
-    /// Take a node out.
+    /// Remove a member from the cluster.
     Remove {
-        /// Its name.
+        /// Name of the member.
         name: NodeId,
     },
 }
@@ -74,9 +76,9 @@ async fn invite(client: &Client, name: &NodeId, body: &InviteBody, json: bool) -
     let invited = client.call(endpoints::invite(name, body)).await?;
     let (until, token) = (output::time_of_day(invited.until_ms), &invited.token);
     let text = format!(
-        "{name} may join until {until}. On that host:\n\n\
+        "{name} can join until {until}. Run on that host:\n\n\
          tanist join --address HOST --token {token}\n\n\
-         HOST is how the others reach {name}. The token is good once."
+         Replace HOST with the address at which other members reach {name}. The token can be used once."
     );
     output::finish(json, &invited, &text)
 }

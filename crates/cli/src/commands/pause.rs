@@ -14,7 +14,7 @@ use crate::output::print_done;
 pub struct Args {
     #[command(flatten)]
     when: WhenArgs,
-    /// It ends by itself after so long: 90s, 10m, 2h.
+    /// Resume automatic failover after this duration, such as 90s, 10m or 2h.
     #[arg(long = "for", value_name = "TIME", value_parser = duration_ms)]
     lasts: Option<u64>,
 }

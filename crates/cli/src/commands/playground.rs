@@ -17,53 +17,53 @@ use crate::output;
 
 #[derive(clap::Subcommand)]
 pub enum Args {
-    /// Make it where there is none, start what does not run, return when it is healthy.
+    /// Create the cluster if necessary, start it and wait until it is healthy.
     Up {
         #[command(flatten)]
         at: DirArgs,
-        /// Data nodes, 3 without it; 2 adds a witness.
+        /// Number of database members; with 2, a witness is added [default: 3].
         #[arg(long)]
         nodes: Option<u16>,
-        /// A witness that keeps WAL: two nodes and it are as safe as three, in durability quorum.
+        /// Add a WAL witness, which gives two database members the quorum durability of three.
         #[arg(long)]
         wal_witness: bool,
-        /// First port; 0 takes free ones.
+        /// First port to use; 0 selects free ports [default: fixed ports, with the API on 8008].
         #[arg(long)]
         base_port: Option<u16>,
-        /// PostgreSQL's programs.
+        /// Directory of the PostgreSQL binaries [default: newest installed].
         #[arg(long, value_name = "DIR")]
         pg_bin: Option<PathBuf>,
-        /// What an acknowledgement promises.
+        /// Durability mode [default: quorum].
         #[arg(long, value_parser = PossibleValuesParser::new(Durability::VARIANTS).try_map(|name| name.parse::<Durability>()))]
         durability: Option<Durability>,
-        /// Each node in a network namespace of its own (root).
+        /// Run each member in its own network namespace (requires root).
         #[arg(long)]
         isolate: bool,
-        /// Where the cluster state is kept: embedded, or etcd=URL[,URL…].
+        /// State store: embedded, or etcd=URL[,URL…] [default: embedded].
         #[arg(long, value_name = "STORE")]
         store: Option<StoreSection>,
     },
-    /// The same document again.
+    /// Show the members and connection details of the cluster.
     Status(DirArgs),
-    /// Start a node, or all.
+    /// Start one member or all members.
     Start {
-        /// Which.
+        /// Name of the member [default: all members].
         node: Option<String>,
         #[command(flatten)]
         at: DirArgs,
     },
-    /// Stop a node in order, or all.
+    /// Shut down one member or all members cleanly.
     Stop {
-        /// Which.
+        /// Name of the member [default: all members].
         node: Option<String>,
         #[command(flatten)]
         at: DirArgs,
     },
-    /// Stop everything.
+    /// Stop the whole cluster.
     Down {
         #[command(flatten)]
         at: DirArgs,
-        /// And remove it.
+        /// Also delete the cluster and its data.
         #[arg(long)]
         wipe: bool,
     },
@@ -71,7 +71,7 @@ pub enum Args {
 
 #[derive(clap::Args)]
 pub struct DirArgs {
-    /// The cluster's folder.
+    /// Directory of the cluster.
     #[arg(long, default_value = "./playground")]
     dir: PathBuf,
 }
@@ -144,14 +144,14 @@ fn show(cluster: &LocalCluster, json: bool) -> Result<()> {
         return Ok(());
     }
     let dir = document.dir.display();
-    output::print(&format!("A local cluster of {} nodes in {dir}", document.nodes.len()));
+    output::print(&format!("Local cluster with {} members in {dir}", document.nodes.len()));
     output::print(&format!("  durability  {}", document.durability));
     output::print(&format!("  write to    {}", document.write_url));
     for node in &document.nodes {
         let of_its_own = |netns: &String| format!(", in network namespace {netns}");
         let netns = node.netns.as_ref().map(of_its_own).unwrap_or_default();
         let server = match node.postgres_port {
-            0 => "a witness".to_string(),
+            0 => "witness".to_string(),
             port => format!("PostgreSQL {}:{port}", node.address),
         };
         output::print(&format!("  {:<10}  {server}, API {}{netns}", node.name, node.api));

@@ -11,7 +11,7 @@ use crate::globals::Globals;
 
 pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let config = HostConfig::load(&args.config)?;
-    let refused = "TAN0841: this unit runs PostgreSQL only when Tanist asks for it ('systemctl start tanist', 'tanist restart')";
+    let refused = "TAN0841: this unit is managed by Tanist and cannot be started directly (use 'systemctl start tanist' or 'tanist restart')";
     let in_order = unit(&config).context(refused)?.serve(&agent::pgdata(&config)).context(refused)?;
     Ok(if in_order { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -14,10 +14,10 @@ const POLL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The proxy's configuration: TOML, or PgBouncer's if its name ends in `.ini`.
+    /// Configuration file, in TOML or, if its name ends in .ini, in PgBouncer's format.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// The file is a database host's.
+    /// Read the file as a member's host configuration.
     #[arg(long, hide = true)]
     host: bool,
 }
@@ -41,7 +41,7 @@ fn wait_until_settings_are_known(host: &host_config::HostConfig) {
     if agent::settings::proxy::are_known(host) {
         return;
     }
-    tracing::info!("the proxy starts when this host has joined the cluster");
+    tracing::info!("waiting for this host to join the cluster before starting the proxy");
     while !api::settings::proxy::file(host).exists() {
         std::thread::sleep(POLL);
     }

@@ -19,7 +19,7 @@ use crate::globals::Globals;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Without it: that of an ARN, of AWS_REGION, or of the profile.
+    /// AWS region [default: from the ARN, then $AWS_REGION, then the AWS profile].
     #[arg(long, global = true)]
     region: Option<String>,
     #[command(subcommand)]
@@ -28,75 +28,77 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// The instances of a region.
+    /// List the instances in a region.
     List,
-    /// Instances with their replicas in all regions, what is under way, and what would hurt.
+    /// Show instances, their read replicas in all regions, pending changes and problems.
     Status {
-        /// Only this instance, and those that it follows or is followed by.
+        /// Show only this instance, its sources and its read replicas.
         id: Option<String>,
     },
     /// Create, list, promote and delete read replicas.
     #[command(subcommand)]
     Replica(ReplicaCommand),
-    /// A standby of RDS's own, in another zone.
+    /// Enable or disable Multi-AZ for an instance.
     #[command(subcommand)]
     MultiAz(MultiAzCommand),
-    /// Fail a Multi-AZ instance or DB cluster over, or promote a read replica.
+    /// Fail over a Multi-AZ instance or DB cluster, or promote a read replica.
     Failover {
         #[command(flatten)]
         target: Target,
-        /// A reader of the DB cluster, or a read replica of the instance.
+        /// Reader of the DB cluster, or read replica of the instance, to promote.
         #[arg(long, value_name = "ID")]
         to: Option<String>,
     },
-    /// Lag, connections, CPU and storage from CloudWatch, plotted.
+    /// Plot replica lag, connections, CPU and storage from CloudWatch.
     Metrics {
-        /// An instance: its identifier or ARN.
+        /// Identifier or ARN of the instance.
         id: String,
-        /// How far back: 30m, 6h; 14 days at most.
+        /// Period to show, such as 30m or 6h; at most 14 days.
         #[arg(long, default_value = "1h", value_name = "TIME", value_parser = aws_duration)]
         last: Duration,
     },
-    /// What RDS has done and noticed.
+    /// Show recent RDS events.
     Events {
-        /// Only of this instance or DB cluster.
+        /// Show only the events of this instance or DB cluster.
         id: Option<String>,
-        /// How far back; 14 days at most.
+        /// Period to show, such as 30m or 6h; at most 14 days.
         #[arg(long, default_value = "24h", value_name = "TIME", value_parser = aws_duration)]
         last: Duration,
     },
-    /// This host becomes the first observer of an instance and its replicas.
+    /// Set up this host as the first observer of an instance and its read replicas.
     Init(Box<observers::InitArgs>),
-    /// Show or change how the observers log in, and when they promote.
+    /// Show or change the login and failover policy of the observers.
+    ///
+    /// Options that are not specified keep their values; the defaults apply to 'tanist rds init'.
     Policy(observers::PolicyArgs),
 }
 
 #[derive(clap::Subcommand)]
 enum ReplicaCommand {
-    /// Make one; in another region than its source with --source-region, or the source's ARN.
+    /// Create a read replica, in the same or another region.
     Create(Box<plan::CreateArgs>),
-    /// Those of this region's instances, wherever they are.
+    /// List the read replicas of this region's instances, including cross-region replicas.
     List {
-        /// Only those of this instance.
+        /// List only the read replicas of this instance.
         id: Option<String>,
     },
-    /// It becomes a primary of its own, for good.
+    /// Promote a read replica to a standalone instance; this cannot be undone.
     Promote(Target),
-    /// Delete one. Refuses whatever is no read replica.
+    /// Delete a read replica; other instances are refused.
     Delete(Target),
 }
 
 #[derive(clap::Subcommand)]
 enum MultiAzCommand {
-    /// RDS fails over by itself, and loses nothing; twice the price.
+    /// Add a Multi-AZ standby for failover without data loss; this doubles the price.
     Enable(Target),
-    /// The standby is deleted.
+    /// Remove the Multi-AZ standby.
     Disable(Target),
 }
 
 #[derive(clap::Args)]
 struct Target {
-    /// Its identifier or ARN.
+    /// Identifier or ARN of the target.
     id: String,
     #[command(flatten)]
     options: ExecuteArgs,
@@ -109,7 +111,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         let id = identify(aws, text, aws.region()).await?;
         match &args.region {
             Some(asked) if *asked != id.region => {
-                Err(plan::unfit(format!("--region says {asked}, and the ARN {}", id.region)))
+                Err(plan::unfit(format!("--region {asked} does not match region {} in the ARN", id.region)))
             }
             Some(_) | None => Ok(id),
         }
@@ -164,7 +166,7 @@ async fn identify(aws: &Aws, text: &str, region: Result<&str, rds::Error>) -> Re
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if !is_good || name.len() > 63 || name.ends_with('-') || name.contains("--") {
         return Err(plan::unfit(format!(
-            "'{text}' is no ARN of an instance or DB cluster, and no identifier: up to 63 letters, digits and single inner hyphens, a letter first"
+            "invalid identifier '{text}': expected the ARN of an instance or DB cluster, or up to 63 letters, digits and single inner hyphens, starting with a letter"
         )));
     }
     if !text.starts_with("arn:") {
@@ -175,6 +177,6 @@ async fn identify(aws: &Aws, text: &str, region: Result<&str, rds::Error>) -> Re
     if found.eq_ignore_ascii_case(text) {
         Ok(own)
     } else {
-        Err(plan::unfit(format!("these credentials reach {found}, and not {text}")))
+        Err(plan::unfit(format!("the current AWS credentials give access to {found}, not to {text}")))
     }
 }

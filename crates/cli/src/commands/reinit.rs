@@ -11,7 +11,7 @@ use crate::output::print_done;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Whose copy.
+    /// Name of the standby to re-clone.
     node: NodeId,
 }
 

@@ -22,14 +22,14 @@ use crate::output;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Where the data directory goes, on the same disk; without it where it was adopted from, or
-    /// /var/lib/postgresql/VERSION/CLUSTER.
+    /// New location of the data directory, on the same file system [default: its location before adoption,
+    /// otherwise /var/lib/postgresql/VERSION/CLUSTER].
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// The host's configuration.
+    /// Host configuration file.
     #[arg(long, value_name = "FILE", default_value = CONFIG)]
     config: PathBuf,
 }
@@ -50,7 +50,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let plan = plan(release.server.as_ref(), &status);
     globals.print_text(&plan.join("\n"));
     if !args.dry_run {
-        globals.confirm("Tanist ends on this host now")?;
+        globals.confirm("Tanist will stop managing this host")?;
         // While somebody read that, another may have taken over.
         let (release, status, primary) = look().await?;
         if primary {
@@ -59,7 +59,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         release.stop().await.map_err(|why| release.undo(&why))?;
         let holds = |now: Status| now.term == status.term && now.paused;
         if primary && status.members.len() > 1 && !client.current_status().await.is_ok_and(holds) {
-            return Err(release.undo("no other member confirms that it still leads").into());
+            return Err(release.undo("no other member confirms that this host is still the primary").into());
         }
         if let Some(server) = &release.server {
             server.begin().await?;
@@ -72,9 +72,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         output::print(&document.to_string());
     } else if !args.dry_run {
         let state = match server.map(UnmanagedServer::is_standby) {
-            Some(false) => "Its PostgreSQL runs as the primary. Now 'tanist release' on every other host.",
-            Some(true) => "Its PostgreSQL streams.",
-            None => "It had no PostgreSQL.",
+            Some(false) => "PostgreSQL is running as the primary. Run 'tanist release' on every other host.",
+            Some(true) => "PostgreSQL is streaming from the primary.",
+            None => "This host has no PostgreSQL server.",
         };
         output::print(&format!("\n{} is released. {state}", host.name));
     }
@@ -83,28 +83,36 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 
 /// Whether it is the turn of `me`, whose server says whether it is a `primary`.
 fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
-    let leader =
-        status.members.iter().find(|m| m.role == "leader").ok_or("nobody leads: see 'tanist status'")?;
+    let leader = status
+        .members
+        .iter()
+        .find(|m| m.role == "leader")
+        .ok_or("the cluster has no primary: see 'tanist status'")?;
     if !primary {
         // One that has only died in a pause has not had its standbys tagged.
         let gone = status.paused && leader.state == "unreachable" && successors(status).next().is_none();
         return gone
             .then_some(())
-            .ok_or(format!("the leader goes first: 'tanist release' on {}", leader.name));
+            .ok_or(format!("the primary must be released first: run 'tanist release' on {}", leader.name));
     }
     if leader.name != me || !status.writable {
-        return Err("it does not take writes: see 'tanist status'".into());
+        return Err("PostgreSQL on this host does not accept writes: see 'tanist status'".into());
     }
     if status.switchover.is_some() || !status.restarts.is_empty() || !status.plans.is_empty() {
-        return Err("something is under way or planned: wait, or call it off ('tanist schedule')".into());
+        return Err(
+            "an operation is in progress or scheduled: wait for it or cancel it (see 'tanist schedule')"
+                .into(),
+        );
     }
     status.members.iter().try_for_each(|m| match (m.role.as_str(), m.state.as_str()) {
-        ("wal-witness", _) => Err(format!(
-            "commits may wait for {0}, which has no PostgreSQL: 'tanist member remove {0}'",
+        ("wal-witness", _) => {
+            Err(format!("commits may wait for WAL witness {0}: run 'tanist member remove {0}' first", m.name))
+        }
+        (_, "running" | "streaming") => Ok(()),
+        (_, state) => Err(format!(
+            "{0} is {state}: wait until it is healthy, or run 'tanist member remove {0}'",
             m.name
         )),
-        (_, "running" | "streaming") => Ok(()),
-        (_, state) => Err(format!("{0} is {state}: wait for it, or 'tanist member remove {0}'", m.name)),
     })
 }
 
@@ -125,18 +133,20 @@ fn successors(status: &Status) -> impl Iterator<Item = &MemberStatus> {
 }
 
 fn plan(server: Option<&UnmanagedServer>, status: &Status) -> Vec<String> {
-    let Some(server) = server else { return vec!["This witness ends.".into()] };
+    let Some(server) = server else { return vec!["This witness will be stopped.".into()] };
     let mut plan = vec![
-        format!("PostgreSQL is restarted once, on the same port. Its data is moved to {}.", server.pgdata.display()),
-        format!("Its settings, rules and certificate are in {} then. Nobody renews that certificate.", server.conf.display()),
-        server.unit().map_or("It is started by pg_ctl: see to its start at the next boot.".into(), |u| format!("It runs as {u}, also after a boot.")),
-        "This host's proxy, virtual address and health checks end: clients must connect to PostgreSQL itself.".into(),
+        format!("PostgreSQL will be restarted once, on the same port. Its data directory will be moved to {}.", server.pgdata.display()),
+        format!("Its configuration files and certificate will be in {}. The certificate will no longer be renewed.", server.conf.display()),
+        server.unit().map_or("PostgreSQL will be started with pg_ctl and will not start automatically at boot.".into(), |u| format!("PostgreSQL will run in unit {u} and start at boot.")),
+        "The proxy, virtual IP and health checks on this host will stop: clients must connect directly to PostgreSQL.".into(),
     ];
     if !server.is_standby() {
-        plan.push("There is no failover from now on.".into());
+        plan.push("Automatic failover will be disabled.".into());
         let (acks, names) = (status.sync.acks, status.sync.names.join(", "));
         plan.extend((acks > 0).then(|| {
-            format!("Commits wait for any {acks} of {names}, until you change synchronous_standby_names.")
+            format!(
+                "Synchronous standbys remain ANY {acks} ({names}) until you change synchronous_standby_names."
+            )
         }));
     }
     plan

@@ -23,20 +23,20 @@ const NEWS_LIMIT: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Whose servers; all if none is named.
+    /// Members to restart [default: all members].
     nodes: Vec<NodeId>,
     #[command(flatten)]
     when: WhenArgs,
-    /// The leader's first: where a limit such as max_connections falls.
+    /// Restart the primary first, as required after lowering a limit such as max_connections.
     #[arg(long)]
     leader_first: bool,
-    /// Those that have not been restarted yet are not to be.
+    /// Cancel the remaining restarts.
     #[arg(long, conflicts_with_all = ["at", "nodes", "leader_first"])]
     cancel: bool,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until it is done.
+    /// Return without waiting for completion.
     #[arg(long)]
     no_wait: bool,
 }
@@ -89,7 +89,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         }
         if asked != done {
             bail!(
-                "TAN0047: not every server was restarted: {last}. Nothing was lost; once 'tanist status' shows every server up, 'tanist restart' goes on with the rest"
+                "TAN0047: not all servers were restarted: {last}. No data was lost; run 'tanist restart' again once 'tanist status' shows all servers running"
             );
         }
         let names = done.into_iter().collect::<Vec<String>>().join(", ");
@@ -97,7 +97,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         return Ok(CommandOutcome { said, term: now.term, dry_run: false });
     }
     bail!(
-        "TAN0047: nothing has been heard of the restart for {NEWS_LIMIT:?}. It may go on; 'tanist status' tells"
+        "TAN0047: the restart reported no progress for {NEWS_LIMIT:?}. It may still be running; check 'tanist status'"
     )
 }
 

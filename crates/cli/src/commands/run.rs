@@ -14,10 +14,10 @@ use crate::globals::Globals;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The host's configuration, TOML.
+    /// Host configuration file (TOML).
     #[arg(long, value_name = "FILE", default_value = CONFIG)]
     pub config: PathBuf,
-    /// Only tell whether this program could run with that configuration.
+    /// Check that this version can run with the configuration, then exit.
     #[arg(long)]
     check: bool,
 }
@@ -38,7 +38,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     }
     if config.durability == cluster::Durability::QuorumRelaxed {
         eprintln!(
-            "durability quorum-relaxed: commits may wait for the leader alone while its standbys are gone"
+            "durability quorum-relaxed: commits may be acknowledged without replication while the standbys are unavailable"
         );
     }
     let command = |words: &[&str]| -> Vec<String> {

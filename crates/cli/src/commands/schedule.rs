@@ -17,9 +17,9 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Call one off.
+    /// Cancel a scheduled operation.
     Cancel {
-        /// Its number, or 'switchover'.
+        /// Number of the operation, as listed by 'tanist schedule', or 'switchover'.
         id: String,
     },
 }
@@ -33,11 +33,16 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     }
     let plans = client.current_status().await?.plans;
     let table = output::table(&rows(&plans, &Clock::local()));
-    output::finish(globals.json, &plans, if plans.is_empty() { "Nothing is planned." } else { &table })
+    output::finish(
+        globals.json,
+        &plans,
+        if plans.is_empty() { "No operations are scheduled." } else { &table },
+    )
 }
 
 fn rows(plans: &[PlanStatus], clock: &Clock) -> Vec<Vec<String>> {
-    let head = vec!["number".to_string(), format!("when ({})", clock.zone(clock.now_ms)), "what".to_string()];
+    let head =
+        vec!["number".to_string(), format!("time ({})", clock.zone(clock.now_ms)), "operation".to_string()];
     let row = |p: &PlanStatus| {
         let id = p.id.map_or("switchover".to_string(), |id| id.to_string());
         vec![id, clock.moment(p.at_ms), p.what.clone()]

@@ -39,22 +39,23 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Who stands where, and how far behind; the same as 'tanist site'.
+    /// Show the members of each site and their lag (same as 'tanist site').
     Show,
-    /// The second site becomes the first, with nothing lost, and the first the second.
+    /// Switch over to the second site without data loss, swapping the roles of the sites.
     Move {
-        /// Its servers; without it those of the second site, or of a move that was broken off.
+        /// Members of the new first site, separated by commas [default: those of an interrupted move,
+        /// otherwise the second site].
         #[arg(long, value_name = "NAMES", value_delimiter = ',')]
         to: Vec<String>,
-        /// Only say what would happen.
+        /// Show what would happen without changing anything.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Write the file by which another cluster may follow this one.
+    /// Create a link file that lets a standby cluster replicate from this cluster.
     Link(standby::LinkArgs),
-    /// Stop taking writes, and follow another cluster as a standby cluster.
+    /// Stop accepting writes and become a standby cluster of another cluster.
     Follow(standby::FollowArgs),
-    /// Have this standby cluster take writes, and say what that loses.
+    /// Promote this standby cluster and report any data loss.
     Promote(standby::PromoteArgs),
 }
 
@@ -86,17 +87,18 @@ fn sites(status: &Status) -> [Vec<MemberStatus>; 2] {
 
 fn render(first: &[MemberStatus], second: &[MemberStatus]) -> String {
     if second.is_empty() {
-        return "This cluster has one site. 'tanist member add NAME --no-vote' begins a second one, 'tanist site link' a standby cluster; those that follow already are in pg_stat_replication.".into();
+        return "This cluster has one site. Add a second site with 'tanist member add NAME --no-vote', or a standby cluster with 'tanist site link'. Existing standby clusters appear in pg_stat_replication.".into();
     }
-    let mut rows = vec![["site", "server", "role", "state", "lacks"].map(ToString::to_string).to_vec()];
+    let mut rows = vec![["site", "member", "role", "state", "lag"].map(ToString::to_string).to_vec()];
     for (site, members) in [("first", first), ("second", second)] {
         rows.extend(members.iter().map(|m| {
             let lacks = match m.lag_bytes {
                 _ if m.role == "leader" => String::new(),
-                None => "not known".into(),
+                None => "unknown".into(),
                 Some(bytes) => format!("{bytes} bytes, {} ms", m.replay_lag_ms.unwrap_or_default()),
             };
-            vec![site.into(), m.name.clone(), m.role.clone(), m.state.clone(), lacks]
+            let role = if m.role == "leader" { "primary" } else { m.role.as_str() };
+            vec![site.into(), m.name.clone(), role.into(), m.state.clone(), lacks]
         }));
     }
     output::table(&rows)
@@ -118,7 +120,9 @@ fn chosen(status: &Status, to: &[String]) -> Result<[Vec<MemberStatus>; 2]> {
         return Ok(sites(status));
     }
     if let Some(unknown) = to.iter().find(|name| status.members.iter().all(|m| m.name != **name)) {
-        bail!("TAN0050: there is no {unknown}. Nothing was changed; 'tanist site' shows who is there");
+        bail!(
+            "TAN0050: member {unknown} does not exist. Nothing was changed; 'tanist status' lists the members"
+        );
     }
     let (second, first) = status.members.iter().cloned().partition(|m| to.contains(&m.name));
     Ok([first, second])
@@ -134,11 +138,11 @@ async fn exchange(
     let [first, second] = chosen(before, to)?;
     let settings = client.call(endpoints::show_settings()).await?.settings;
     if let Some(why) = unable(&second, before.sync.acks as usize + 1, settings.across_zones) {
-        bail!("TAN0050: {why}. Nothing was changed; 'tanist status' shows who is there, and their tags");
+        bail!("TAN0050: {why}. Nothing was changed; 'tanist status' lists the members and their tags");
     }
-    let what = format!("{} become the first site, {} the second", names(&second), names(&first));
+    let what = format!("new first site: {}; new second site: {}", names(&second), names(&first));
     if dry_run {
-        let said = format!("it would be done: {what}");
+        let said = format!("dry run; {what}");
         return print_done(&CommandOutcome { said, term: before.term, dry_run }, json);
     }
     let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
@@ -170,12 +174,12 @@ fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<St
     if able.len() < needed {
         let there = able.len();
         Some(format!(
-            "the second site has {there} servers that stream and may acknowledge, and it takes {needed} to lead from there"
+            "the second site has {there} servers that are streaming and can be synchronous standbys, but needs {needed}"
         ))
     } else if able.iter().all(|m| m.tags.contains_key("no_failover")) {
         Some("every server of the second site is tagged no_failover".to_string())
     } else if across_zones && zones.len() < 2 {
-        Some("commits wait for another zone (across_zones), and the second site has no two".to_string())
+        Some("across_zones is on, but the second site has fewer than two zones".to_string())
     } else {
         None
     }
@@ -184,7 +188,7 @@ fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<St
 /// One of `second` leads, if none does yet.
 async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<CommandOutcome> {
     if let Some(m) = second.iter().find(|m| m.role == "leader") {
-        let said = format!("{} leads there already", m.name);
+        let said = format!("{} is already the primary", m.name);
         return Ok(CommandOutcome { said, term: before.term, dry_run: false });
     }
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
@@ -223,7 +227,7 @@ async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
-        "TAN0050: no server of the second site has acknowledged a commit within {ACKNOWLEDGE_LIMIT:?}. It has votes now and nothing was lost; 'tanist site move' goes on, 'tanist member set NAME --no-vote' goes back"
+        "TAN0050: no member of the second site became a synchronous standby within {ACKNOWLEDGE_LIMIT:?}. Its members now vote, and no data was lost; continue with 'tanist site move', or revert with 'tanist member set NAME --no-vote'"
     )
 }
 

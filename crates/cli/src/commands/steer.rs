@@ -32,7 +32,7 @@ const CERTIFICATES_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Whom to tell, and of which cluster (TOML).
+    /// Configuration file that specifies the cluster and the services to update (TOML).
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }
@@ -62,7 +62,7 @@ impl ClusterSource {
             Self::Inline(cluster) => return Ok(*cluster),
             Self::File(path) => path,
         };
-        let why = "it has no [cluster]: 'tanist certs proxy' writes one that does";
+        let why = "the [cluster] section is missing; create a complete file with 'tanist certs proxy'";
         proxy::Config::load(&path)?.cluster.ok_or_else(|| ConfigError::wrong(&path, why).into())
     }
 }
@@ -77,13 +77,14 @@ impl SteerConfig {
         let secret = text.contains("password");
         let open = open_to(&file, OTHERS).map_err(unreadable)?;
         if let Some(mode) = open.filter(|_| secret) {
-            return Err(wrong(format!("it holds a password, and its mode is {mode}: make it 0600")));
+            return Err(wrong(format!(
+                "the file contains a password but has mode {mode}; change the mode to 0600"
+            )));
         }
         let Self { cluster: _, haproxy, pgbouncer, dns, dns_update } = &config;
         if haproxy.is_none() && pgbouncer.is_none() && dns.is_none() && dns_update.is_none() {
             return Err(wrong(
-                "it names none of [haproxy], [pgbouncer], [dns] and [dns_update]: there is nobody to tell"
-                    .to_string(),
+                "at least one of [haproxy], [pgbouncer], [dns] and [dns_update] is required".to_string(),
             ));
         }
         haproxy.as_ref().map_or(Ok(()), |backend| haproxy::check_name(&backend.section)).map_err(wrong)?;
@@ -100,7 +101,7 @@ impl SteerConfig {
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
         let file = File::open(path).map_err(unreadable)?;
         if let Some(mode) = open_to(&file, NOT_OWNER).map_err(unreadable)? {
-            let why = format!("it is a key, and its mode is {mode}: make it 0600");
+            let why = format!("the key file has mode {mode}; change the mode to 0600");
             return Err(ConfigError::wrong(path, why));
         }
         let key = dns::TsigKey::parse(&text_file::read(path).map_err(unreadable)?);

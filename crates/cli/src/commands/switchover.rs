@@ -14,18 +14,18 @@ use crate::output::print_done;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// To whom; without it the leader chooses.
+    /// Standby to promote [default: chosen by the primary].
     #[arg(long)]
     to: Option<NodeId>,
     #[command(flatten)]
     when: WhenArgs,
-    /// Call the planned one off.
+    /// Cancel the scheduled switchover.
     #[arg(long)]
     cancel: bool,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until it is done.
+    /// Return without waiting for completion.
     #[arg(long)]
     no_wait: bool,
 }

@@ -11,10 +11,10 @@ use crate::patroni::export::render;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The configuration of the member whose file it is to be.
+    /// Configuration file of the member to export.
     #[arg(long, value_name = "FILE", default_value = CONFIG)]
     config: PathBuf,
-    /// The etcd that Patroni is to use, separated by commas.
+    /// Addresses of the etcd servers for Patroni, separated by commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     etcd: Vec<String>,
 }
@@ -27,7 +27,7 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
     let Some(member) = member.filter(|_| config.postgres.is_some() && status.cluster == config.cluster)
     else {
         bail!(
-            "TAN0091: {} is no member with a database of cluster '{}'. Give --config of one that is",
+            "TAN0091: {} is not a database member of cluster '{}'. Specify the configuration file of a database member with --config",
             config.name,
             status.cluster
         );

@@ -13,14 +13,13 @@ const DASHBOARD: &str = include_str!("../../../../../packaging/grafana/tanist.js
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// A proxy's '[metrics] listen', which the agents don't know; may be given several times.
-    #[allow(rustdoc::broken_intra_doc_links)] // help text, not a link
+    /// Also scrape a proxy at this address (its metrics.listen setting); can be repeated.
     #[arg(long, value_name = "HOST:PORT")]
     proxy: Vec<String>,
-    /// The alert rules instead, for rule_files.
+    /// Print alerting rules for rule_files instead.
     #[arg(long, conflicts_with_all = ["dashboard", "proxy"])]
     alerts: bool,
-    /// A dashboard for Grafana instead.
+    /// Print a Grafana dashboard instead.
     #[arg(long, conflicts_with = "proxy")]
     dashboard: bool,
 }
@@ -62,17 +61,17 @@ fn groups(status: &Status, proxies: &[String]) -> Vec<TargetGroup> {
 fn scrape(status: &Status, groups: &[TargetGroup]) -> String {
     let mut out = vec![
         format!(
-            "# Figures of the cluster {}. For prometheus.yml, or a file that scrape_config_files names.",
+            "# Metrics of cluster {}. Add this to prometheus.yml or to a file listed in scrape_config_files.",
             one_line(&status.cluster)
         ),
-        "# The alert rules that go with it: tanist export prometheus --alerts".to_string(),
+        "# Alerting rules: tanist export prometheus --alerts".to_string(),
     ];
     let local = |address: &str| address.starts_with("127.") || address.starts_with("[::1]");
     for m in status.members.iter().filter(|m| local(&m.api) && !m.postgres.is_empty() && !local(&m.postgres))
     {
-        let how = "'listen.api' in its configuration, or a Prometheus on that host, makes it reachable";
+        let how = "change its 'listen.api' setting, or run Prometheus on that host";
         out.push(format!(
-            "# {} answers on its own host only, at {}: {how}.",
+            "# {} listens only on loopback address {}: {how}.",
             one_line(&m.name),
             one_line(&m.api)
         ));
@@ -117,7 +116,7 @@ mod tests {
                         - job_name: tanist-proxy\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
                         - targets: [\"app:9187\"]\n        labels: { cluster: \"shop\" }";
         assert_eq!(all, expected);
-        assert!(!text.contains("own host only"), "{text}");
+        assert!(!text.contains("# n1"), "{text}");
         assert_eq!(groups(&status, &[]).len(), 1);
     }
 
@@ -136,6 +135,6 @@ mod tests {
     fn who_can_not_be_reached_from_elsewhere_is_named() {
         let status = status("10.0.0.1:5432");
         let text = scrape(&status, &groups(&status, &[]));
-        assert!(text.contains("# n1 answers on its own host only") && !text.contains("# n2"), "{text}");
+        assert!(text.contains("# n1") && !text.contains("# n2"), "{text}");
     }
 }

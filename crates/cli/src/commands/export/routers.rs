@@ -9,32 +9,34 @@ use serde_json::json;
 
 #[derive(clap::Args)]
 pub struct HaproxyArgs {
-    /// Where those who write connect.
+    /// Listen address for read-write clients.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5000", value_parser = address)]
     write: Address,
-    /// Where those who read connect.
+    /// Listen address for read-only clients.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001", value_parser = address)]
     read: Address,
-    /// A whole configuration, with HAProxy's Runtime API there; without it, sections for the one that you have.
+    /// Print a complete configuration with the Runtime API on this socket, instead of sections to add to an
+    /// existing one.
     #[arg(long, value_name = "PATH")]
     socket: Option<String>,
-    /// It can't reach the agents: it logs in at the servers as this role, without a password (PostgreSQL 14 and newer).
+    /// Check health by logging in to PostgreSQL as this role without a password, for an HAProxy that cannot
+    /// reach the agents (PostgreSQL 14 or later).
     #[arg(long, value_name = "ROLE", value_parser = plain)]
     login: Option<String>,
 }
 
 #[derive(clap::Args)]
 pub struct LibpqArgs {
-    /// Who connects.
+    /// Database user name.
     #[arg(long, default_value = "app")]
     user: String,
-    /// To which database.
+    /// Database name.
     #[arg(long, default_value = "postgres")]
     database: String,
-    /// For those who read: a standby, and the leader while there is none.
+    /// Prefer a standby, and use the primary if none is available.
     #[arg(long)]
     read: bool,
-    /// Only this driver's string.
+    /// Print the connection string for this driver only [default: all drivers].
     #[arg(long, value_parser = ["libpq", "jdbc", "npgsql", "pgx"])]
     driver: Option<String>,
 }
@@ -66,7 +68,7 @@ fn is_local(address: &Address) -> bool {
 fn servers(status: &Status) -> Result<Vec<Server>> {
     if status.rds.is_some() {
         bail!(
-            "TAN0920: the servers of this cluster are Amazon's, and only our proxy lets go of a deposed one in time: 'tanist certs proxy'"
+            "TAN0920: this export does not support RDS clusters, because only the Tanist proxy disconnects from a former primary in time. Set one up with 'tanist certs proxy'"
         );
     }
     let data = status.members.iter().filter(|m| matches!(m.role.as_str(), "leader" | "standby"));
@@ -81,7 +83,7 @@ fn servers(status: &Status) -> Result<Vec<Server>> {
     let all: Vec<Server> = data.filter_map(server).collect();
     if all.is_empty() {
         bail!(
-            "TAN0814: no member has said yet where its PostgreSQL listens. Look at 'tanist status', then ask again"
+            "TAN0814: no member has reported its PostgreSQL address yet. Check 'tanist status' and try again"
         );
     }
     Ok(all)
@@ -94,7 +96,7 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
     let deaf: Vec<&str> = servers.iter().filter(|s| s.api.is_none()).map(|s| s.name.as_str()).collect();
     if check == HealthCheck::Http && !deaf.is_empty() {
         bail!(
-            "TAN0815: the agents of {} answer on their own hosts only, so HAProxy can't ask them. Set 'listen.api' in their configurations to an address that it reaches, or give --login ROLE",
+            "TAN0815: HAProxy cannot check {}, because their agents listen only on loopback. Set 'listen.api' on those hosts to an address that HAProxy can reach, or use --login ROLE",
             deaf.join(", ")
         );
     }
@@ -109,9 +111,7 @@ pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
     let status = client.current_status().await?;
     let servers = servers(&status)?;
     let Some(leader) = servers.iter().find(|s| s.leads) else {
-        bail!(
-            "TAN0816: nobody leads now, so there is no server to name. Ask again when 'tanist status' names a leader"
-        );
+        bail!("TAN0816: the cluster has no primary. Try again when 'tanist status' shows one");
     };
     let text = integrations::pgbouncer::ini(&status.cluster, &leader.postgres, None);
     Ok(if json { serde_json::to_string(&text)? } else { text })

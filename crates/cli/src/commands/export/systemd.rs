@@ -7,23 +7,23 @@ use anyhow::Result;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// For what.
-    #[arg(default_value = "member")]
+    /// Service to print the unit for.
+    #[arg(default_value = "member", value_name = "SERVICE")]
     what: Service,
-    /// Its configuration, where that is not the usual file in /etc/tanist.
+    /// Configuration file of the service [default: the standard file in /etc/tanist].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Service {
-    /// tanist.service: a database host or a witness.
+    /// tanist.service, for a database member or a witness.
     Member,
-    /// tanist-proxy.service: the proxy alone.
+    /// tanist-proxy.service, for a standalone proxy.
     Proxy,
-    /// tanist-steer.service.
+    /// tanist-steer.service, for 'tanist steer'.
     Steer,
-    /// The drop-in for a unit in which PostgreSQL stays.
+    /// A drop-in for running PostgreSQL in its own unit.
     Postgres,
 }
 

@@ -9,25 +9,26 @@ const DELAY_MAX_S: u32 = 100 * 86_400;
 
 #[derive(clap::Args)]
 pub struct TagArgs {
-    /// It never leads by itself, only if you name it.
-    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Never promote this member automatically.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     no_failover: Option<bool>,
-    /// Of equals the one with the highest leads.
+    /// Failover priority; among otherwise equal candidates, the highest is promoted [default: 0 for a new
+    /// member].
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     priority: Option<i32>,
-    /// Where it stands: a data centre, a rack. '' for nowhere in particular.
+    /// Zone of the member, such as a data center or rack; '' clears it.
     #[arg(long)]
     zone: Option<String>,
-    /// No commit waits for it.
-    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Never use this member as a synchronous standby.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     no_sync: Option<bool>,
-    /// A member of a second site: no vote, no acknowledgement, and it leads only if you name it.
-    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Place the member in the second site: non-voting, asynchronous and never promoted automatically.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     no_vote: Option<bool>,
-    /// It shows the database as it was so long ago: 90s, 30m, 1h, 2d; 0 for now.
+    /// Delay WAL replay by this duration, such as 90s, 30m, 1h or 2d [default: 0 for a new member].
     #[arg(long, value_name = "TIME", value_parser = delay)]
     delay: Option<u32>,
-    /// Stream from this member's server while that is well; 'leader' for the leader's.
+    /// Stream from this member while it is healthy (cascading replication); 'leader' selects the primary.
     #[arg(long, value_name = "NODE")]
     upstream: Option<String>,
 }
@@ -50,7 +51,7 @@ impl TagArgs {
 /// Seconds of `90s`, `30m`, `1h`, `2d`, or of a bare number.
 fn delay(text: &str) -> Result<u32, String> {
     let seconds = u32::try_from(api::times::count_of(text, Duration::from_secs(1))?).ok();
-    seconds.filter(|s| *s <= DELAY_MAX_S).ok_or("that is too long".to_string())
+    seconds.filter(|s| *s <= DELAY_MAX_S).ok_or("the delay must be at most 100 days".to_string())
 }
 
 #[cfg(test)]

@@ -44,13 +44,14 @@ pub struct RdsPlan {
 
 #[derive(clap::Args)]
 pub struct ExecuteArgs {
-    /// Only say what would happen, and what it costs.
+    /// Show the operation and its cost without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until it is done. While RDS is at it, the same command follows it again.
+    /// Return without waiting; repeat the command while the operation is in progress to wait for it.
     #[arg(long)]
     no_wait: bool,
-    /// Longest wait, such as 90s or 2h [default: 5m for a failover, 30m to promote or delete, else 2h].
+    /// Maximum time to wait, such as 90s or 2h [default: 5m for a failover, 30m to promote or delete,
+    /// otherwise 2h].
     #[arg(long, value_name = "TIME", value_parser = aws_duration)]
     timeout: Option<Duration>,
 }
@@ -64,7 +65,7 @@ pub async fn execute(
     let what = plan.order.to_string();
     let description = match plan.is_begun {
         true => {
-            format!("RDS seems to have been told already to {what}: nothing is ordered, and it is followed.")
+            format!("RDS already appears to have a request to {what}; no new request is sent.")
         }
         false => format!("{}\n  Time: {}\n  Data: {}", output::sentence(&what), plan.time, plan.data),
     };
@@ -75,7 +76,7 @@ pub async fn execute(
         output::print(&description)
     }
     if !options.dry_run && !plan.is_begun {
-        globals.confirm("RDS is told now")?;
+        globals.confirm("The request will be sent to RDS")?;
         aws.order(&plan.order, || true).await?;
     }
     let mut states = Vec::new();
@@ -85,10 +86,10 @@ pub async fn execute(
             if plan.is_begun && matches!(plan.order.deed, RdsAction::Promote(_) | RdsAction::FailOver) =>
         {
             bail!(
-                "TAN0906: nothing was ordered, and RDS does not say what it is busy with. Without --no-wait that is found out"
+                "TAN0906: no request was sent, because RDS is busy with an unidentified operation. Run the command without --no-wait to see its result"
             )
         }
-        (false, true) => "RDS has it; 'tanist rds status' shows how far it is".to_string(),
+        (false, true) => "RDS accepted the request; check its progress with 'tanist rds status'".to_string(),
         (false, false) => wait(aws, plan, options.timeout, &mut states).await?,
     };
     let document = json!({
@@ -103,11 +104,11 @@ fn expected(action: &RdsAction) -> (&'static str, &'static str, u64) {
     match action {
         RdsAction::Create(..) => ("creation", "available replica", 120),
         RdsAction::Promote(_) => ("promotion", "available instance without a source", 30),
-        RdsAction::Delete => ("deletion", "end of it", 30),
+        RdsAction::Delete => ("deletion", "completion", 30),
         RdsAction::FailOver => ("reboot", "zone change", 5),
         RdsAction::FailOverCluster(_) => ("failover", "new writer", 5),
         RdsAction::MultiAz(_) | RdsAction::Isolate(_) | RdsAction::Rename(_) | RdsAction::Stop => {
-            ("change", "end of it", 120)
+            ("change", "completion", 120)
         }
     }
 }
@@ -144,11 +145,11 @@ async fn wait(
         return Ok(said);
     }
     let before = if plan.is_begun {
-        format!("no {name} was ordered, as RDS was busy there")
+        format!("no {name} was requested because RDS was busy")
     } else {
         format!("RDS accepted the {name}")
     };
-    let (id, last) = (&plan.order.id, states.last().map_or("no answer", String::as_str));
+    let (id, last) = (&plan.order.id, states.last().map_or("no response", String::as_str));
     if last == ABANDONED {
         bail!(
             "TAN0908: RDS abandoned the failover of {id}, because another one happened recently. Try again in a few minutes"
@@ -156,11 +157,11 @@ async fn wait(
     }
     if last == RECOVERED {
         bail!(
-            "TAN0906: no failover was ordered, because RDS was recovering {id}, and that ended without a failover event. Check its zone with 'tanist rds status'; run the command again to force a failover"
+            "TAN0906: no failover was requested, because RDS was recovering {id}, and that ended without a failover event. Check its zone with 'tanist rds status'; run the command again to force a failover"
         );
     }
     bail!(
-        "TAN0906: {before}, no {sign} seen in {} s; last seen of {id}: {last}. It may still come: see 'tanist rds status' and 'tanist rds events'",
+        "TAN0906: {before}; no {sign} seen in {} s. Last status of {id}: {last}. The operation may still complete; check 'tanist rds status' and 'tanist rds events'",
         began.elapsed().as_secs()
     )
 }
@@ -180,7 +181,7 @@ async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Err
         Err(why) if why.is_not_found() => {
             return Ok((
                 NOT_FOUND.into(),
-                (*action == RdsAction::Delete).then(|| format!("{id} is deleted")),
+                (*action == RdsAction::Delete).then(|| format!("{id} was deleted")),
             ));
         }
         found => found?,
@@ -188,14 +189,12 @@ async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Err
     let (shape, address) = (&now.instance.shape, &now.instance.address);
     let done = match action {
         _ if !is_settled(&now.status) => None,
-        RdsAction::Create(..) if now.status == "available" => {
-            Some(format!("{id} is available, at {address}"))
-        }
+        RdsAction::Create(..) if now.status == "available" => Some(format!("{id} is available at {address}")),
         RdsAction::Create(..) => {
             Some(format!("{id} can be used at {address}; its status is still '{}'", now.status))
         }
         RdsAction::Promote(_) => {
-            now.source.is_none().then(|| format!("{id} is a primary of its own, at {address}"))
+            now.source.is_none().then(|| format!("{id} is now a standalone primary at {address}"))
         }
         RdsAction::MultiAz(on) if shape.multi_az == *on && now.pending_multi_az.is_none() => {
             Some(format!("{id} is {}Multi-AZ", if *on { "" } else { "not " }))
@@ -218,7 +217,9 @@ async fn poll(aws: &Aws, plan: &RdsPlan) -> Result<(String, Option<String>), Err
             if !is_over && plan.is_begun && has_recovered {
                 return Ok((RECOVERED.into(), None));
             }
-            is_over.then(|| format!("{id} has failed over, by RDS's events; its new zone may show later"))
+            is_over.then(|| {
+                format!("{id} has failed over according to RDS events; its new zone may appear later")
+            })
         }
         RdsAction::MultiAz(_)
         | RdsAction::Delete

@@ -31,12 +31,12 @@ pub async fn lag_seconds(aws: &Aws, id: &InstanceId) -> Option<f64> {
 pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Result<ExitCode> {
     let described = aws.instance(id).await?;
     let health = described.replication_trouble.as_ref().map_or(described.status.clone(), |why| {
-        format!("{}, and does not replicate: {why}", described.status)
+        format!("{} and is not replicating: {why}", described.status)
     });
     let period_s = last.as_secs().div_ceil(60 * COLUMNS) * 60;
     if !json {
         output::print(&format!(
-            "{id} is {health}. The worst of each {}, oldest first:\n",
+            "{id} is {health}. Worst value per {}, oldest first:\n",
             lasted(period_s * 1000)
         ));
     }
@@ -44,7 +44,7 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
     let follows = described.source.is_some() || described.cluster.is_some();
     let lags = follows.then_some(id).into_iter().chain(&described.replicas).map(|id| (id, LAG));
     let (mut rows, mut documents) =
-        (vec![["", "", "last", "least", "most"].map(String::from).to_vec()], Vec::new());
+        (vec![["", "", "last", "min", "max"].map(String::from).to_vec()], Vec::new());
     for (of, metric) in own.into_iter().chain(lags) {
         let asked = aws.series(of, metric, last, Duration::from_secs(period_s));
         let points = match of.region == id.region {

@@ -18,7 +18,7 @@ use crate::output;
 #[derive(clap::Args)]
 #[group(id = "rds-init")]
 pub struct InitArgs {
-    /// The primary: its identifier or ARN. Its read replicas are found, now and later.
+    /// Identifier or ARN of the primary; its read replicas are discovered automatically.
     pub primary: String,
     #[command(flatten)]
     policy: PolicyArgs,
@@ -28,31 +28,32 @@ pub struct InitArgs {
 
 #[derive(clap::Args)]
 pub struct PolicyArgs {
-    /// RDS's root certificates (global-bundle.pem), at this path on every observer.
+    /// RDS CA bundle (global-bundle.pem); must exist at this path on every observer.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// The role that observers log in as; it needs no privilege [at first: tanist].
+    /// Role that observers log in as; it needs no privileges [default: tanist].
     #[arg(long)]
     user: Option<String>,
-    /// Where they log in [at first: postgres].
+    /// Database that observers connect to [default: postgres].
     #[arg(long)]
     database: Option<String>,
-    /// Its password, at this path on every observer, mode 0600.
+    /// File containing the password of --user; must exist at this path on every observer, with mode 0600.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// IAM tokens instead of a password, as at first.
+    /// Use IAM authentication instead of a password; this is the default.
     #[arg(long, conflicts_with = "password_file")]
     iam: bool,
-    /// No replica is promoted unasked that may lack commits of a longer time [at first: 30s].
+    /// Maximum replica lag (RPO) allowed in an automatic failover [default: 30s].
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     loss_bound: Option<u64>,
-    /// A primary that answers nothing for so long is missed [at first: 3s].
+    /// Time without a response after which the primary is considered unreachable [default: 3s].
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     gone_after: Option<u64>,
-    /// How long RDS has to begin the failover of a Multi-AZ primary [at first: 5m].
+    /// Time to wait for RDS to start the failover of a Multi-AZ primary [default: 5m].
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     patience: Option<u64>,
-    /// A security group without rules, for a deposed primary; once for each region. 'REGION=' takes it away.
+    /// Security group without rules, used to fence a former primary; repeat for each region, or use 'REGION='
+    /// to remove one.
     #[arg(long, value_name = "REGION=GROUP", value_parser = pair)]
     fence_group: Vec<(String, String)>,
 }
@@ -62,7 +63,7 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
         .split_once('=')
         .filter(|(region, group)| !region.is_empty() && (group.is_empty() || group.starts_with("sg-")));
     pair.map(|(region, group)| (region.into(), group.into()))
-        .ok_or("it is a region and a group, as in eu-west-1=sg-0abc")
+        .ok_or("expected REGION=GROUP, such as eu-west-1=sg-0abc")
 }
 
 impl PolicyArgs {
@@ -90,11 +91,11 @@ impl PolicyArgs {
 pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Result<ExitCode> {
     let (policy, primary) = (args.policy.onto(Policy::default())?, aws.instance(id).await?);
     if let Some(source) = &primary.source {
-        return Err(unfit(format!("{id} is a read replica: name its source, {source}")));
+        return Err(unfit(format!("{id} is a read replica: specify its source, {source}")));
     }
     if primary.engine != "postgres" || primary.cluster.is_some() {
         return Err(unfit(format!(
-            "{id} is of another engine, or of a DB cluster: observers manage instances of RDS for PostgreSQL"
+            "{id} uses another engine or belongs to a DB cluster: observers support only RDS for PostgreSQL instances"
         )));
     }
     if primary.instance.address.is_empty() {
@@ -113,14 +114,17 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
             .await
     };
     tried.await.map_err(|why| {
-        unfit(format!("{} can't commit at {} from here: {why}", policy.user, primary.instance.address))
+        unfit(format!(
+            "user {} could not commit a transaction on {} from this host: {why}",
+            policy.user, primary.instance.address
+        ))
     })?;
-    let fleet =
-        Fleet::of(policy, primary.instance, name).ok_or_else(|| unfit(format!("{id} has no usable name")))?;
+    let fleet = Fleet::of(policy, primary.instance, name)
+        .ok_or_else(|| unfit(format!("could not derive a member name from {id}")))?;
     let ended = init::init(&args.host, Some(&fleet), json)?;
     if !json {
         output::print(&format!(
-            "\nIt observes {id}, and acts once there are three observers.\n{}",
+            "\nThis host observes {id}. Automatic failover requires three observers.\n{}",
             render(&fleet.policy)
         ));
     }
@@ -129,9 +133,7 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
 
 pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<ExitCode> {
     let status = client.current_status().await?;
-    let old = status
-        .rds
-        .ok_or_else(|| unfit("this cluster runs servers of its own: see 'tanist settings'".into()))?;
+    let old = status.rds.ok_or_else(|| unfit("this is not an RDS cluster: use 'tanist settings'".into()))?;
     let new = args.onto(old.clone())?;
     if new != old {
         client.call(endpoints::set_rds_policy(&new)).await?;
@@ -143,15 +145,15 @@ fn render(policy: &Policy) -> String {
     let proof =
         policy.password_file.as_ref().map_or("IAM tokens".into(), |file| format!("the password in {file}"));
     let groups = policy.fence_groups.iter().map(|(region, group)| format!("{region}={group}")).join(", ");
-    let no_groups = "none: a deposed primary is only renamed and stopped";
+    let no_groups = "none: a former primary is only renamed and stopped";
     let seconds = |ms: u64| format!("{} s", ms / 1000);
     let rows = [
-        ("loss bound", seconds(policy.loss_bound_ms)),
-        ("gone after", seconds(policy.gone_after_ms)),
-        ("patience", seconds(policy.patience_ms)),
+        ("maximum lag (--loss-bound)", seconds(policy.loss_bound_ms)),
+        ("failure detection (--gone-after)", seconds(policy.gone_after_ms)),
+        ("Multi-AZ timeout (--patience)", seconds(policy.patience_ms)),
         ("fence groups", if groups.is_empty() { no_groups.into() } else { groups }),
-        ("login", format!("{} in {}, with {proof}", policy.user, policy.database)),
-        ("roots", policy.ca_file.clone()),
+        ("login", format!("user {}, database {}, with {proof}", policy.user, policy.database)),
+        ("CA bundle", policy.ca_file.clone()),
     ];
     output::table(&rows.map(|(name, value)| vec![name.to_string(), value]))
 }

@@ -17,27 +17,28 @@ use super::metrics::{lag_seconds, with_short_timeout};
 
 #[derive(clap::Args)]
 pub struct CreateArgs {
-    /// The new replica's identifier.
+    /// Identifier of the new read replica.
     pub name: String,
-    /// Whose replica: an identifier or an ARN.
+    /// Identifier or ARN of the source instance.
     #[arg(long, visible_alias = "source", value_name = "ID")]
     source_db_instance_identifier: String,
-    /// Where the source is, if not in --region.
+    /// Region of the source instance [default: from its ARN, otherwise the replica's region].
     #[arg(long, value_name = "REGION")]
     source_region: Option<String>,
-    /// Without it, the source's.
+    /// Instance class [default: same as the source].
     #[arg(long, visible_alias = "class", value_name = "CLASS")]
     db_instance_class: Option<String>,
-    /// Without it, RDS chooses.
+    /// Availability Zone [default: chosen by RDS].
     #[arg(long, visible_alias = "zone", value_name = "ZONE")]
     availability_zone: Option<String>,
-    /// Without it, the source's; in another region that of the default VPC.
+    /// DB subnet group [default: same as the source; in another region, that of the default VPC].
     #[arg(long, value_name = "NAME")]
     db_subnet_group_name: Option<String>,
-    /// Separated by commas. Without it, the source's; in another region the VPC's default.
+    /// VPC security groups, separated by commas [default: same as the source; in another region, the VPC's
+    /// default group].
     #[arg(long, value_delimiter = ',', value_name = "ID")]
     vpc_security_group_ids: Vec<String>,
-    /// A key of the replica's region, for an encrypted source in another.
+    /// KMS key in the replica's region, for a cross-region replica of an encrypted source.
     #[arg(long, value_name = "KEY")]
     kms_key_id: Option<String>,
     /// Protect the replica from deletion. It keeps the protection when it is promoted.
@@ -61,8 +62,10 @@ impl RdsPlan {
     /// RDS has the last word on what a state allows; a dry run should not promise more than it will.
     fn needing(mut self, instance: &InstanceDescription) -> Self {
         if instance.status != "available" && !self.is_begun {
-            self.time +=
-                &format!(" RDS may refuse: {} is '{}' now.", instance.instance.id.name, instance.status);
+            self.time += &format!(
+                " RDS may refuse the request: {} has status '{}'.",
+                instance.instance.id.name, instance.status
+            );
         }
         self
     }
@@ -73,7 +76,7 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsP
     let source = super::identify(aws, &args.source_db_instance_identifier, Ok(region)).await?;
     if let Some(zone) = args.availability_zone.as_ref().filter(|zone| !zone.starts_with(&id.region)) {
         return Err(unfit(format!(
-            "zone {zone} is not in {}: give the replica's --region, and --source-region",
+            "zone {zone} is not in {}: specify the replica's region with --region and the source's with --source-region",
             id.region
         )));
     }
@@ -89,7 +92,7 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsP
         }
         Ok(there) => {
             return Err(unfit(format!(
-                "{id} exists ('{}'), and is not that replica of {source}: choose another name",
+                "{id} already exists (status '{}') and is not a matching read replica of {source}: choose another name",
                 there.status
             )));
         }
@@ -109,10 +112,10 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsP
         ..like
     };
     let pause = if like.multi_az { "" } else { " The source's I/O pauses briefly for the snapshot." };
-    let time = format!("minutes to hours, by the database's size.{pause}");
-    let transfer = if is_near { "" } else { ", and so is all WAL that goes between the regions" };
+    let time = format!("minutes to hours, depending on the database size.{pause}");
+    let transfer = if is_near { "" } else { ", as is WAL transfer between the regions" };
     let data = format!(
-        "none is lost. One more {} is billed{transfer}.",
+        "no data loss. One more {} is billed{transfer}.",
         shape.class.as_deref().unwrap_or("instance")
     );
     Ok(plan(&id, creation(&described, &id, shape), is_begun, &time, &data).needing(&described))
@@ -120,14 +123,18 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<RdsP
 
 pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let replica = aws.instance(id).await?;
-    let time = "some minutes, with a reboot that ends its sessions.";
+    let time = "several minutes, including a reboot that closes the replica's sessions.";
     let Some(source) = &replica.source else {
         if was_promoted(aws, id).await {
-            return Ok(plan(id, RdsAction::Promote(1), true, time, "it follows nobody any more."));
+            return Ok(plan(
+                id,
+                RdsAction::Promote(1),
+                true,
+                time,
+                "the instance no longer replicates from a source.",
+            ));
         }
-        return Err(unfit(format!(
-            "{id} is no read replica, or none any more: 'tanist rds replica list' shows them"
-        )));
+        return Err(unfit(format!("{id} is not a read replica: see 'tanist rds replica list'")));
     };
     // The source's region may be what has failed.
     let (described, lag) = tokio::join!(with_short_timeout(aws.instance(source)), lag_seconds(aws, id));
@@ -136,10 +143,10 @@ pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let warning = exclusion(&replica, &described)
         .map(|why| format!("\n  Warning: {} {why}, so it is not meant for failover.", id.name))
         .unwrap_or_default();
-    let lag = lag
-        .map_or("CloudWatch does not tell its lag".into(), |s| format!("its lag was {s:.0} s by CloudWatch"));
+    let lag =
+        lag.map_or("CloudWatch has no lag data".into(), |s| format!("CloudWatch reported a lag of {s:.0} s"));
     let data = format!(
-        "it never gets what it lacks of {source} ({lag}), and can't follow again. The source is not fenced and goes on taking writes; where observers manage it, use 'tanist failover' instead.{warning}"
+        "commits not yet replicated from {source} will be missing ({lag}), and replication cannot be resumed. The source is not fenced and still accepts writes; if observers manage it, use 'tanist failover' instead.{warning}"
     );
     // RDS does not say what it modifies; if it is something else, the wait ends in that.
     let is_begun = ["modifying", "rebooting"].contains(&replica.status.as_str());
@@ -158,18 +165,19 @@ pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
     let is_begun = replica.status == "deleting";
     if !is_begun && (replica.source.is_none() || was_promoted(aws, id).await) {
         return Err(unfit(format!(
-            "{id} is no read replica, and may have the only copy of its data: delete it at RDS if you mean it"
+            "{id} is not a read replica and may hold the only copy of its data: to delete it, use the AWS console or CLI"
         )));
     }
     if !is_begun && ["modifying", "rebooting"].contains(&replica.status.as_str()) {
         return Err(unfit(format!(
-            "{id} is '{}', and may be in the middle of its promotion: wait until it is 'available'",
+            "{id} has status '{}', so a promotion may be in progress: wait until it is 'available'",
             replica.status
         )));
     }
-    let below = if replica.replicas.is_empty() { "" } else { " Its own replicas follow nobody then." };
-    let data = format!("this copy is gone, without a snapshot.{below}");
-    Ok(plan(id, RdsAction::Delete, is_begun, "some minutes; its sessions end at once.", &data))
+    let below =
+        if replica.replicas.is_empty() { "" } else { " Its own read replicas will lose their source." };
+    let data = format!("the replica is deleted without a final snapshot.{below}");
+    Ok(plan(id, RdsAction::Delete, is_begun, "several minutes; sessions are closed immediately.", &data))
 }
 
 pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<RdsPlan> {
@@ -180,14 +188,12 @@ pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<RdsPlan> {
     let (time, data) = match on {
         true => (
             "minutes to hours, without an outage; commits are slower meanwhile.",
-            "none is lost. The price doubles.",
+            "no data loss. The price doubles.",
         ),
-        false => {
-            ("some minutes, without an outage.", "none is lost now, but RDS does not fail over any more.")
-        }
+        false => ("several minutes, without an outage.", "no data loss, but RDS will no longer fail over."),
     };
     let others = if now.pending_other {
-        " Other changes that wait for the maintenance window are applied too, and may reboot it."
+        " Other changes pending for the maintenance window are also applied and may reboot the instance."
     } else {
         ""
     };
@@ -209,7 +215,8 @@ pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Rd
         let named = InstanceId::parse(to, &id.region);
         let replica =
             now.replicas.iter().find(|r| **r == named).or_else(|| now.replicas.iter().find(|r| r.name == to));
-        return promote(aws, replica.ok_or_else(|| unfit(format!("{to} is no read replica of {id}")))?).await;
+        return promote(aws, replica.ok_or_else(|| unfit(format!("{to} is not a read replica of {id}")))?)
+            .await;
     }
     if now.instance.shape.multi_az {
         return of_multi_az(aws, &now).await;
@@ -219,13 +226,14 @@ pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Rd
     }
     let names = candidates(aws, &now).await;
     let other = match names.is_empty() {
-        true if now.replicas.is_empty() => "and it has no read replica".to_string(),
-        true => {
-            "and none of its read replicas is meant for failover; 'tanist rds status' says why".to_string()
-        }
-        false => format!("or --to promotes a read replica, which can't be taken back: {}", names.join(", ")),
+        true if now.replicas.is_empty() => "it has no read replica to promote".to_string(),
+        true => "none of its read replicas is eligible for failover (see 'tanist rds status')".to_string(),
+        false => format!(
+            "alternatively, promote a read replica with --to, which cannot be undone: {}",
+            names.join(", ")
+        ),
     };
-    Err(unfit(format!("{id} is not Multi-AZ: 'tanist rds multi-az enable' makes it so, {other}")))
+    Err(unfit(format!("{id} is not Multi-AZ (enable it with 'tanist rds multi-az enable'); {other}")))
 }
 
 /// The names of the read replicas of `source` that are not known to be excluded from failover.
@@ -247,9 +255,10 @@ async fn of_multi_az(aws: &Aws, now: &InstanceDescription) -> Result<RdsPlan> {
     let last = events.iter().flatten().rfind(|event| RecoveryEvent::of(&event.message).is_some());
     let current = RecoveryEvent::current(events.as_deref().unwrap_or_default(), |event| &event.message);
     let is_begun = now.status == "rebooting" || current.is_some_and(|(kind, _)| kind.is_in_progress());
-    let time = "no connection for 60 to 120 s as a rule, says Amazon.";
-    let plan = plan(id, RdsAction::FailOver, is_begun, time, "no commit is lost; open transactions are.")
-        .needing(now);
+    let time = "typically 60 to 120 s of downtime, according to AWS.";
+    let plan =
+        plan(id, RdsAction::FailOver, is_begun, time, "no commit is lost; open transactions are aborted.")
+            .needing(now);
     // Without the events before, none that comes later is known to be new.
     let after_ms = if events.is_ok() { last.map_or(0, |event| event.at_ms) } else { u64::MAX };
     Ok(RdsPlan { from: now.instance.shape.zone.clone(), after_ms, ..plan })
@@ -259,10 +268,18 @@ async fn of_cluster(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<RdsP
     let (now, to) = (aws.cluster(id).await?, to.map(|to| InstanceId::parse(to, "").name));
     let is_begun = now.status == "failing-over" || to.is_some() && to == now.writer;
     if let Some(to) = to.as_ref().filter(|to| !is_begun && !now.readers.contains(to)) {
-        return Err(unfit(format!("{to} is no reader of {id}, which has [{}]", now.readers.join(", "))));
+        return Err(unfit(format!(
+            "{to} is not a reader of {id}, whose readers are [{}]",
+            now.readers.join(", ")
+        )));
     }
-    let time = "no writes for under 35 s as a rule, says Amazon.";
-    let plan =
-        plan(id, RdsAction::FailOverCluster(to), is_begun, time, "no commit is lost; open transactions are.");
+    let time = "typically under 35 s of write downtime, according to AWS.";
+    let plan = plan(
+        id,
+        RdsAction::FailOverCluster(to),
+        is_begun,
+        time,
+        "no commit is lost; open transactions are aborted.",
+    );
     Ok(RdsPlan { from: now.writer, ..plan })
 }

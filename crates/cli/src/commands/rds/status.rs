@@ -30,7 +30,7 @@ pub async fn list(aws: &Aws, json: bool) -> Result<ExitCode> {
     let all = aws.instances(aws.region()?).await?;
     let rows: Vec<InstanceRow> =
         all.into_iter().map(|described| InstanceRow { described, lag_seconds: None }).collect();
-    print(&rows, &[], &format!("There is no instance in {}.", aws.region()?), json)
+    print(&rows, &[], &format!("No instances found in {}.", aws.region()?), json)
 }
 
 pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<ExitCode> {
@@ -42,13 +42,13 @@ pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<Exi
         let source = rows.iter().find(|row| replica.source.as_ref() == Some(&row.described.instance.id));
         problems.extend(source.into_iter().flat_map(|source| differences(replica, &source.described)));
     }
-    print(&rows, &problems, &format!("There is no instance in {place}."), json)
+    print(&rows, &problems, &format!("No instances found in {place}."), json)
 }
 
 pub async fn replicas(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<ExitCode> {
     let (mut rows, problems) = related(aws, id.as_ref()).await?;
     rows.retain(|row| row.described.source.is_some() && (id.is_none() || row.described.source == id));
-    print(&rows, &problems, "There is no read replica.", json)
+    print(&rows, &problems, "No read replicas found.", json)
 }
 
 /// An instance, the members of a DB cluster, or all of the region.
@@ -79,7 +79,7 @@ async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<InstanceRow>
     }
     let problems = all
         .iter()
-        .filter_map(|(id, found)| Some(format!("{id} is left out: {}", found.as_ref().err()?)))
+        .filter_map(|(id, found)| Some(format!("could not describe {id}: {}", found.as_ref().err()?)))
         .collect();
     let row = |described: InstanceDescription, aws: Aws| async move {
         let lag_seconds =
@@ -99,14 +99,15 @@ fn problems_of(one: &InstanceDescription) -> Vec<String> {
     let is_primary = one.source.is_none() && one.cluster.is_none();
     let all = [
         (one.status != "available")
-            .then(|| format!("is '{}': 'tanist rds events {name}' tells since when", one.status)),
-        one.replication_trouble.as_ref().map(|why| format!("does not replicate: {why}")),
+            .then(|| format!("has status '{}': see 'tanist rds events {name}'", one.status)),
+        one.replication_trouble.as_ref().map(|why| format!("is not replicating: {why}")),
         one.pending_multi_az
             .map(|on| format!("is about to {} its Multi-AZ standby", if on { "get" } else { "lose" })),
-        (is_primary && !shape.multi_az)
-            .then(|| format!("is not failed over by RDS: 'tanist rds multi-az enable {name}'")),
+        (is_primary && !shape.multi_az).then(|| {
+            format!("is not Multi-AZ, so RDS cannot fail it over: run 'tanist rds multi-az enable {name}'")
+        }),
         (is_primary && shape.backup_days == 0)
-            .then(|| "has no backups, and so can have no read replica".to_string()),
+            .then(|| "has automated backups disabled, so it cannot have read replicas".to_string()),
     ];
     all.into_iter().flatten().map(|what| format!("{name} {what}")).collect()
 }
@@ -178,6 +179,7 @@ pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: boo
         vec![when, e.source.clone(), e.message.clone()]
     };
     let table = output::table(&events.iter().map(line).collect::<Vec<_>>());
-    let text = if events.is_empty() { format!("No event in {region} in that time.") } else { table };
+    let text =
+        if events.is_empty() { format!("No events found in {region} for this period.") } else { table };
     output::finish(json, &json!({ "events": events }), &text)
 }

@@ -29,43 +29,44 @@ const OUTCOME_LIMIT: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args)]
 pub struct LinkArgs {
-    /// Name of the cluster that is to follow this one.
+    /// Name of the standby cluster.
     name: String,
-    /// The file to be made. It holds a password that is good for a copy of the whole database.
+    /// Link file to create; it contains a password that allows copying the whole database.
     #[arg(long, value_name = "FILE")]
     output: PathBuf,
-    /// Where that cluster reaches this one's proxies; without it on each member's host, at this host's port.
+    /// Proxy addresses that the standby cluster connects to, separated by commas [default: every member's
+    /// host, with this host's proxy port].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     proxy: Vec<String>,
-    /// The authority of the proxies' certificates, PEM, where it is not the cluster's.
+    /// CA certificate for verifying the proxies (PEM) [default: the cluster's CA].
     #[arg(long, value_name = "FILE")]
     proxy_ca: Option<PathBuf>,
-    /// Replace the link of that name: the old one is good for no new connection.
+    /// Replace the existing link of this name; the old link no longer allows new connections.
     #[arg(long)]
     renew: bool,
 }
 
 #[derive(clap::Args)]
 pub struct FollowArgs {
-    /// What 'tanist site link' wrote on the other cluster.
+    /// Link file created by 'tanist site link' on the source cluster.
     link: PathBuf,
-    /// Give up what this cluster wrote and the other lacks.
+    /// Rewind this cluster, discarding commits that the source cluster does not have.
     #[arg(long)]
     rewind: bool,
-    /// Also where the other cluster can't be asked or is far behind, or this one is being promoted.
+    /// Proceed even if the source cluster is unreachable or far behind, or this cluster is being promoted.
     #[arg(long)]
     force: bool,
-    /// Only say what would happen.
+    /// Show what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(clap::Args)]
 pub struct PromoteArgs {
-    /// Also while the other cluster takes writes, or has WAL that could still be had.
+    /// Promote even if the source cluster still accepts writes or has WAL that could still be fetched.
     #[arg(long)]
     force: bool,
-    /// Only say what would be lost.
+    /// Show the expected data loss without promoting.
     #[arg(long)]
     dry_run: bool,
 }
@@ -87,10 +88,10 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
     link.source.authority.extend(more);
     let written = file.write_all(&serde_json::to_vec_pretty(&link)?).and_then(|()| file.sync_all());
     written.map_err(|e| {
-        anyhow!("TAN0092: the link was made and can't be written: {e}. --renew makes another")
+        anyhow!("TAN0092: the link was created, but its file could not be written: {e}. Create a new link with --renew")
     })?;
     let said = format!(
-        "{} lets '{}' follow '{}'; keep it secret. There: 'tanist init --follow FILE' for a new cluster, 'tanist site follow FILE' for one that exists",
+        "created link file {}, which lets '{}' replicate from '{}'; keep it secret. On the standby site, run 'tanist init --follow FILE' for a new cluster or 'tanist site follow FILE' for an existing one",
         path.display(),
         args.name,
         status.cluster
@@ -132,7 +133,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
             }
             Err(ClientError::Refused(p)) if p.code == LOSS_NOT_ACCEPTED && !body.accept_loss => {
                 if !yes {
-                    confirm(&format!("If it is promoted now, {}", p.what))
+                    confirm(&format!("If this cluster is promoted now, {}", p.what))
                         .map_err(|_| ClientError::Refused(p))?;
                 }
                 body.accept_loss = true;
@@ -147,11 +148,11 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
     let now = wait_until(client, "promotion", |s| s.term >= done.term && (s.writable || follows(s))).await?;
     if follows(&now) {
         bail!(
-            "TAN0698: the promotion was called off: by 'site follow', or as the other cluster no longer says that it is demoted. See 'tanist status' on both before you ask again"
+            "TAN0698: the promotion was canceled, either by 'tanist site follow' or because the source cluster no longer reports that it is demoted. Check 'tanist status' on both clusters before trying again"
         );
     }
     let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
-    let said = format!("{leader} leads and takes writes; {loss}");
+    let said = format!("{leader} is the primary and accepts writes; {loss}");
     print_done(&CommandOutcome { said, term: now.term, ..done }, json)
 }
 
@@ -164,15 +165,15 @@ async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
-        "TAN0093: the {what} is agreed, and not complete after {OUTCOME_LIMIT:?}. It goes on; 'tanist status' shows what it waits for"
+        "TAN0093: the {what} was accepted but did not complete within {OUTCOME_LIMIT:?}. It is still in progress; check 'tanist status'"
     )
 }
 
 /// `tanist site` in a standby cluster.
 pub fn show(status: &Status, source: &SourceStatus, json: bool) -> Result<ExitCode> {
-    let mut rows = vec![["server", "state", "timeline", "WAL end", "lacks"].map(String::from).to_vec()];
+    let mut rows = vec![["member", "state", "timeline", "WAL end", "lag"].map(String::from).to_vec()];
     rows.extend(status.members.iter().filter(|m| m.role == "standby").map(|m| {
-        let lacks = m.lag_bytes.map_or("not known".into(), |bytes| format!("{bytes} bytes"));
+        let lacks = m.lag_bytes.map_or("unknown".into(), |bytes| format!("{bytes} bytes"));
         vec![m.name.clone(), m.state.clone(), m.timeline.to_string(), m.lsn.clone(), lacks]
     }));
     let text = format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows));
