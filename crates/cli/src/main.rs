@@ -29,10 +29,8 @@ mod top;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 fn main() -> ExitCode {
-    commands::Cli::parse().run().unwrap_or_else(|why| {
+    commands::parse().run().unwrap_or_else(|why| {
         eprintln!("error {why:#}");
         ExitCode::from(1)
     })

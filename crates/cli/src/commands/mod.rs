@@ -2,7 +2,7 @@
 //!
 //! A command's module has an `Args` type and a `run(&Args, &Globals)` function. To add one, write the
 //! module and enter it below, with `#[command(subcommand)]` if `Args` is an enum of subcommands.
-//! Doc comments on clap items are help text.
+//! Then add it to a group in `help`. Doc comments on clap items are help text.
 
 mod adopt;
 mod agent;
@@ -16,6 +16,7 @@ mod drill;
 mod export;
 mod failover;
 mod force_new_store;
+mod help;
 mod history;
 mod import;
 mod init;
@@ -46,10 +47,11 @@ mod witness;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use clap::FromArgMatches;
 
 use crate::globals::Globals;
 
-/// PostgreSQL that stays up.
+/// Run and manage highly available PostgreSQL clusters.
 #[derive(clap::Parser)]
 #[command(name = "tanist", version, about, max_term_width = 100)]
 pub struct Cli {
@@ -79,88 +81,99 @@ macro_rules! commands {
 }
 
 commands! {
-    /// A new cluster begins on this host.
+    /// Create a cluster with this host as its first member.
     Init => init,
-    /// A new cluster begins with the PostgreSQL that runs on this host.
+    /// Create a cluster from the PostgreSQL server running on this host.
     Adopt => adopt in block_on,
-    /// This host joins a cluster, with a token of 'member add'.
+    /// Join this host to a cluster, using a token from 'tanist member add'.
     Join => join in block_on,
-    /// This host leaves Tanist, and its PostgreSQL runs on; the leader first.
+    /// Stop managing this host and leave its PostgreSQL server running.
+    ///
+    /// Release the primary first, then every other member.
     Release => release in block_on,
-    /// Everything on a database host: guard, PostgreSQL and agent.
+    /// Run a database member: guard, agent, PostgreSQL and proxy.
     Run => run,
-    /// A voter with no PostgreSQL.
+    /// Run a witness, a voting member without PostgreSQL.
     Witness => witness,
     #[command(hide = true)]
     Agent => agent,
     #[command(hide = true)]
     Postmaster => postmaster,
-    /// The proxy alone: one address for clients, wherever the leader is.
+    /// Run a standalone proxy that pools connections and follows the primary.
     Proxy => proxy,
-    /// What a neighbour, such as Prometheus, must know of the cluster.
+    /// Print configuration for Prometheus, HAProxy, PgBouncer and other tools.
     #[command(subcommand)]
     Export => export in block_on,
-    /// HAProxy, PgBouncer and the DNS learn at once who leads; runs beside them.
+    /// Update HAProxy, PgBouncer or DNS whenever the primary changes.
     Steer => steer in block_on,
-    /// Another program's configuration, in our terms.
+    /// Convert a Patroni or PgBouncer configuration.
     #[command(subcommand)]
     Import => import,
-    /// A local cluster, left running in the background.
+    /// Manage a local test cluster that runs in the background.
     #[command(subcommand)]
     Playground => playground in block_on,
-    /// A local cluster under load: switchover, crash, lost node, and a verdict.
+    /// Demonstrate switchover and failover on a temporary local cluster.
     Demo => demo in block_on,
-    /// Rehearse failures under load: a plan, a report, a verdict.
+    /// Inject failures under load and report downtime and data loss.
     Drill => drill in block_on,
-    /// Who leads, since when and why; what is wrong and what to do.
+    /// Show the primary, the members and any problems.
     Status => status in block_on,
-    /// What would hurt in the next failover, and what mends it.
+    /// Check for problems that would affect the next failover.
     Doctor => doctor in block_on,
-    /// What happened, and why.
+    /// Show cluster events and their causes.
     History => history in block_on,
-    /// Live in the terminal: can we write, what would a failure cost, what happened and why.
+    /// Monitor the cluster in a live terminal dashboard.
     Top => top in block_on,
-    /// A small HTTP application on the cluster, to point ab, wrk or k6 at.
+    /// Run a sample HTTP application for load tests with ab, wrk or k6.
     App => app in block_on,
-    /// A planned change of leaders: nothing lost.
+    /// Move the primary role to a standby without data loss.
     Switchover => switchover in block_on,
-    /// A forced change of leaders.
+    /// Force the election of a new primary.
     Failover => failover in block_on,
-    /// A new store for the cluster's state, after the loss of the old one's majority.
+    /// Re-create the state store after a permanent loss of quorum.
     ForceNewStore => force_new_store in block_on,
-    /// Automatic failover off.
+    /// Pause automatic failover.
     Pause => pause in block_on,
-    /// Automatic failover on again.
+    /// Resume automatic failover.
     Resume => resume in block_on,
-    /// Restart PostgreSQL, one server after the other, without an error for clients.
+    /// Restart PostgreSQL on one member at a time.
+    ///
+    /// With --yes, the restart proceeds even if commits would have to wait for a server that is down.
     Restart => restart in block_on,
-    /// Every PostgreSQL reads its configuration again.
+    /// Reload the PostgreSQL configuration on all members.
     Reload => reload in block_on,
-    /// Work on a member's host: nothing waits for it, and nobody is alarmed.
+    /// Start or end maintenance of a member.
+    ///
+    /// A member in maintenance is neither the primary nor a synchronous standby, so it can be stopped.
     Maintenance => maintenance in block_on,
-    /// What is to be done later; call it off.
+    /// List or cancel scheduled operations.
     Schedule => schedule in block_on,
-    /// Make a member's copy of the database anew.
+    /// Re-clone the data directory of a standby.
     Reinit => reinit in block_on,
-    /// Settings of PostgreSQL and of the cluster, and who may connect: for all members at once.
+    /// Show or change cluster settings, PostgreSQL parameters and access rules.
     #[command(subcommand)]
     Settings => settings in block_on,
-    /// When certificates end, and new ones for everybody.
+    /// Show, issue or rotate certificates, and rotate secrets.
     #[command(subcommand)]
     Certs => certs in block_on,
-    /// A second site or a standby cluster: who is there, and how the two change places.
+    /// Manage a second site or a standby cluster.
     Site => site in block_on,
-    /// Add or remove members.
+    /// Add, configure or remove members.
     #[command(subcommand)]
     Member => member in block_on,
-    /// AWS RDS: read replicas, Multi-AZ, metrics, and observers that fail over to a replica.
+    /// Manage Amazon RDS read replicas, Multi-AZ and failover.
     Rds => rds in block_on,
     /// Publish this cluster's lag and health to CloudWatch.
     Cloudwatch => cloudwatch in block_on,
-    /// What your shell completes after 'tanist'.
+    /// Generate a shell completion script.
     Completions => completions,
-    /// The manual, for 'man'.
+    /// Generate man pages.
     Man => man,
+}
+
+/// Parses the arguments of this process. Exits after printing help or a usage error.
+pub fn parse() -> Cli {
+    Cli::from_arg_matches(&help::command().get_matches()).unwrap_or_else(|why| why.exit())
 }
 
 fn block_on(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
@@ -171,10 +184,8 @@ fn block_on(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode>
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     #[test]
     fn every_command_can_be_parsed() {
-        super::Cli::command().debug_assert();
+        super::help::command().debug_assert();
     }
 }
