@@ -1,4 +1,4 @@
-# Each rule of alerts.yml fires for what it is there for, and for nothing else.
+# Checks that each rule of alerts.yml fires on its condition and not otherwise.
 #
 #   promtool test rules packaging/prometheus/alerts.test.yml
 rule_files:
@@ -6,7 +6,7 @@ rule_files:
 evaluation_interval: 15s
 
 tests:
-  - name: a cluster of three that is well, and switches over once
+  - name: a healthy cluster of three with one switchover
     interval: 15s
     input_series:
       - { series: 'up{job="tanist",cluster="shop",instance="n1:8008"}', values: '1x300' }
@@ -34,7 +34,7 @@ tests:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 26m }
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 70m }
 
-  - name: nobody takes writes, and then nobody answers
+  - name: the cluster is not writable, then unreachable
     interval: 15s
     input_series:
       - { series: 'up{job="tanist",cluster="shop",instance="n1:8008"}', values: '1x40 0x40' }
@@ -54,7 +54,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="TanistNobodyAnswers",cluster="shop"}', value: 1 }
 
-  - name: a standby is lost, and the leader says so, whoever leads
+  - name: a lost standby is reported across a primary change
     interval: 15s
     input_series:
       - { series: 'tanist_writable{cluster="shop",node="n1"}', values: '1x100' }
@@ -64,7 +64,7 @@ tests:
       - { series: 'tanist_role{cluster="shop",node="n2",role="leader"}', values: '0x30 1x70' }
       - { series: 'tanist_member_state{cluster="shop",node="n1",member="n3",role="standby",state="catching-up"}', values: '1x30 _x70' }
       - { series: 'tanist_member_state{cluster="shop",node="n2",member="n3",role="standby",state="unreachable"}', values: '_x30 1x70' }
-      # Of one that is cut off nobody believes that all others are.
+      # The view of a partitioned standby is ignored.
       - { series: 'tanist_member_state{cluster="shop",node="n4",member="n2",role="standby",state="unreachable"}', values: '1x100' }
       - { series: 'tanist_role{cluster="shop",node="n4",role="leader"}', values: '0x100' }
     promql_expr_test:
@@ -74,7 +74,7 @@ tests:
           - { labels: '{alertname="TanistNoFailureSurvivable"}', value: 1 }
           - { labels: '{alertname="TanistStandbyNotStreaming",member="n3"}', value: 1 }
 
-  - name: a standby cluster takes no writes, which is no news; that it gets no WAL is
+  - name: a standby cluster alerts on replication, not on being read-only
     interval: 15s
     input_series:
       - { series: 'tanist_writable{cluster="west",node="n1"}', values: '0x100' }
@@ -86,7 +86,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="TanistStandbyNotStreaming"}', value: 1 }
 
-  - name: two hosts never survive the loss of one, which is no news
+  - name: a two-host cluster does not alert on failure tolerance
     interval: 15s
     input_series:
       - { series: 'tanist_writable{cluster="pair",node="n1"}', values: '1x100' }
@@ -95,7 +95,7 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 20m }
 
-  - name: acknowledged commits are on one disk, or far ahead of an asynchronous standby
+  - name: degraded durability, or a lagging asynchronous standby
     interval: 15s
     input_series:
       - { series: 'tanist_degraded{cluster="shop",node="n1"}', values: '1x100' }
@@ -109,7 +109,7 @@ tests:
           - { labels: '{alertname="TanistDataAtRisk",cluster="shop"}', value: 1 }
           - { labels: '{alertname="TanistDataAtRisk",cluster="far"}', value: 1 }
 
-  - name: disks fill, one of them for a slot that nobody reads
+  - name: disks fill, one because of an inactive slot
     interval: 15s
     input_series:
       - { series: 'tanist_slot_retained_bytes{cluster="shop",node="n1",slot="reports"}', values: '30000000000x400' }
@@ -134,13 +134,13 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, cluster: shop, node: n1, slot: reports }
             exp_annotations:
-              summary: "n1 keeps 27.94GiB of WAL for slot reports, and the disk has little more to give"
+              summary: "Replication slot reports on n1 retains 27.94GiB of WAL"
               description: >-
-                A full disk stops PostgreSQL. Bring back whoever reads from the slot. A slot that nobody needs any more
-                is dropped with SELECT pg_drop_replication_slot('reports'); those whose names begin with
-                tanist_ belong to members: take the member out with 'tanist member remove NODE' instead.
+                The slot may fill the disk, which stops PostgreSQL. Restore the slot's consumer, or drop an unused
+                slot with SELECT pg_drop_replication_slot('reports'). Slots whose names start with tanist_ belong to
+                members; use 'tanist member remove NODE' for those.
 
-  - name: leaders come and go, an agent starves, and a commit's fate is not known
+  - name: repeated failovers, a delayed agent and an unknown commit outcome
     interval: 15s
     input_series:
       - { series: 'tanist_elections_total{cluster="shop",node="n1"}', values: '9x20 10x20 11x20 12x20 13x100' }

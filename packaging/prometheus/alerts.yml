@@ -1,9 +1,7 @@
-# What an operator of a Tanist cluster must be woken by, and no more.
+# Prometheus alerting rules for a Tanist cluster. See docs/reference/alerts.md.
 #
-# Every rule says what to do. The figures are explained in docs/reference/metrics.md; the rules are
-# tried out in alerts.test.yml, with `promtool test rules`. `tanist export prometheus`
-# prints a scrape configuration that goes with them: the jobs are called tanist and
-# tanist-proxy, and `up` has the label `cluster`.
+# The rules expect the scrape configuration that `tanist export prometheus` prints: jobs named
+# tanist and tanist-proxy, and a `cluster` label on `up`. They are tested by alerts.test.yml.
 groups:
   - name: tanist
     rules:
@@ -13,11 +11,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.cluster }} takes no writes"
+          summary: "Cluster {{ $labels.cluster }} is not writable"
           description: >-
-            A failover takes about a second, so something keeps it from ending. 'tanist status' says what is
-            waited for and what to do: most often a host that must come back. If it never will, 'tanist failover
-            --accept-loss NODE' goes on without it; with --dry-run it only says what that could lose.
+            A failover normally completes within seconds. Run 'tanist status' to see what blocks it; usually a
+            host must be restored. If that host is permanently lost, 'tanist failover --accept-loss NODE'
+            proceeds without it. Add --dry-run first to see what could be lost.
 
       - alert: TanistNobodyAnswers
         expr: max by (cluster) (up{job="tanist"}) == 0
@@ -25,10 +23,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No agent of {{ $labels.cluster }} answers"
+          summary: "All agents of cluster {{ $labels.cluster }} are unreachable"
           description: >-
-            Either all hosts are gone, or the way from Prometheus to them is. Try 'tanist status' from an
-            application's host: if it answers there, the network is to be mended, not the cluster.
+            Either all hosts are down or Prometheus cannot reach them. Run 'tanist status' from an application
+            host. If it succeeds, fix the network between Prometheus and the cluster.
 
       - alert: TanistNoFailureSurvivable
         expr: >-
@@ -39,10 +37,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.cluster }} takes writes, but would not survive the loss of one more host"
+          summary: "Cluster {{ $labels.cluster }} is writable but cannot tolerate a host failure"
           description: >-
-            'tanist status' shows which member is unreachable, stopped or behind, or that failover is paused. Bring it back: start its host
-            or 'tanist run' there. A member that can't catch up is made anew with 'tanist reinit NODE'.
+            Run 'tanist status' to see which member is unreachable, stopped or lagging, or whether failover is
+            paused. Start the member's host, or Tanist on that host. Re-clone a member that cannot catch up with
+            'tanist reinit NODE'.
 
       - alert: TanistDataAtRisk
         expr: >-
@@ -52,10 +51,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Acknowledged commits of {{ $labels.cluster }} are on too few disks"
+          summary: "Acknowledged commits of cluster {{ $labels.cluster }} are not sufficiently replicated"
           description: >-
-            If the leader's host were lost now, so would be what was just written. Bring back the standbys that
-            'tanist status' shows as missing or behind. Until then do not restart the leader.
+            Recent commits could be lost if the primary's host failed now. Restore the standbys that 'tanist
+            status' shows as unreachable or lagging. Do not restart the primary until then.
 
       - alert: TanistStandbyNotStreaming
         expr: >-
@@ -67,10 +66,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.member }} of {{ $labels.cluster }} has not followed its leader for 10 minutes"
+          summary: "Standby {{ $labels.member }} of cluster {{ $labels.cluster }} has not streamed WAL for 10 minutes"
           description: >-
-            'tanist status' says what is wrong with it. If its host is well, look at the log of 'tanist run' there,
-            and at log/postgres.log in its data directory. 'tanist reinit {{ $labels.member }}' makes its copy anew.
+            Run 'tanist status' for the cause. If the host is up, check the log of 'tanist run' and
+            log/postgres.log in its data directory. To re-clone the standby, run 'tanist reinit
+            {{ $labels.member }}'.
 
       - alert: TanistSlotFillsDisk
         expr: tanist_slot_retained_bytes > on (cluster, node) group_left () tanist_disk_free_bytes / 2
@@ -78,13 +78,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: >-
-            {{ $labels.node }} keeps {{ $value | humanize1024 }}B of WAL for slot {{ $labels.slot }}, and the disk
-            has little more to give
+          summary: "Replication slot {{ $labels.slot }} on {{ $labels.node }} retains {{ $value | humanize1024 }}B of WAL"
           description: >-
-            A full disk stops PostgreSQL. Bring back whoever reads from the slot. A slot that nobody needs any more
-            is dropped with SELECT pg_drop_replication_slot('{{ $labels.slot }}'); those whose names begin with
-            tanist_ belong to members: take the member out with 'tanist member remove NODE' instead.
+            The slot may fill the disk, which stops PostgreSQL. Restore the slot's consumer, or drop an unused
+            slot with SELECT pg_drop_replication_slot('{{ $labels.slot }}'). Slots whose names start with
+            tanist_ belong to members; use 'tanist member remove NODE' for those.
 
       - alert: TanistDiskFills
         expr: >-
@@ -97,9 +95,9 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.node }} is nearly full"
           description: >-
-            {{ $value | humanizePercentage }} of it is free. A full disk stops PostgreSQL, and a standby's fills like
-            its leader's. Give it more room, or remove what does not belong there; never remove files from pg_wal.
-            If tanist_wal_files_bytes is what grows, look at archiving and at replication slots.
+            {{ $value | humanizePercentage }} of the disk is free. A full disk stops PostgreSQL, and standbys
+            grow with the primary. Add space or remove unrelated files; never remove files from pg_wal. If
+            tanist_wal_files_bytes is growing, check WAL archiving and replication slots.
 
       - alert: TanistStoreWithoutMajority
         expr: max by (cluster) (tanist_store_has_leader) == 0
@@ -107,32 +105,32 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The agents of {{ $labels.cluster }} have no majority: no failover can be agreed on"
+          summary: "The state store of cluster {{ $labels.cluster }} has no quorum, so failover is not possible"
           description: >-
-            More than half of the members must reach one another. Start the agents that are down, and mend the
-            network between hosts (port 8009, unless configured otherwise). The leader may still take writes.
+            A majority of the voting members must reach each other. Start the agents that are down and check the
+            network between the hosts (port 8009 by default). The primary may still accept writes.
 
       - alert: TanistFlapping
         expr: max by (cluster) (increase(tanist_elections_total[30m])) > 3.5
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.cluster }} changes its leader again and again"
+          summary: "The primary of cluster {{ $labels.cluster }} is changing repeatedly"
           description: >-
-            'tanist history' says why each time. If leaders fall silent, their hosts or the network between them are
-            overloaded or broken: move load away. 'tanist pause' stops automatic failovers while you look; do not
-            forget 'tanist resume'.
+            Run 'tanist history' for the cause of each change. Heartbeat timeouts indicate overloaded or faulty
+            hosts or networks. 'tanist pause' disables automatic failover while you investigate; run 'tanist
+            resume' afterwards.
 
       - alert: TanistCommitsUnknown
         expr: sum by (cluster, instance) (increase(tanist_proxy_commits_settled_total{fate="unknown"}[10m])) > 0
         labels:
           severity: critical
         annotations:
-          summary: "Applications behind the proxy {{ $labels.instance }} do not know whether commits of theirs were made"
+          summary: "Proxy {{ $labels.instance }} could not determine the outcome of some commits"
           description: >-
-            A server was lost while it committed, and the proxy could not find out in time what became of it. Each
-            such client got an error that says so, and the proxy's log tells of each: look whether its last write is
-            there before it is made again.
+            A server failed during a commit, and the proxy could not resolve the outcome in time. Each affected
+            client received an error, and the proxy logged each case. Check whether the transaction committed
+            before retrying it.
 
       - alert: TanistAgentLate
         expr: increase(tanist_agent_late_turns_total[10m]) > 10
@@ -140,7 +138,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The agent of {{ $labels.node }} gets too little processor time"
+          summary: "The agent on {{ $labels.node }} is not getting enough CPU time"
           description: >-
-            It ran late {{ $value | humanize }} times in 10 minutes. A leader whose agent is late is taken for dead in
-            the end. Look what else runs on the host, and whether it swaps or is stolen from by its neighbours.
+            The agent's main loop ran late {{ $value | humanize }} times in 10 minutes. Long delays on the
+            primary cause a failover. Check the host for competing processes, swapping and CPU steal time.

@@ -2,8 +2,8 @@
 //!
 //! The page is made anew from what is, each time somebody asks. Nothing is counted for it and
 //! nothing is remembered, so a series that is no longer true is no longer there: a leader's
-//! standbys vanish from its page with its leadership. Explained in docs/reference/metrics.md, which a
-//! test holds against this.
+//! standbys vanish from its page with its leadership. A test generates docs/reference/metrics.md from
+//! the help texts.
 
 mod cluster_state;
 mod host;

@@ -11,12 +11,12 @@ use crate::base::snapshot::Snapshot;
 pub(super) fn write(page: &mut MetricsPage, input: &MetricsInput<'_>) {
     let snapshot = input.snapshot;
     let status = snapshot.status();
-    page.family("build_info", "gauge", "Always 1; its labels say what runs.");
+    page.family("build_info", "gauge", "Always 1. The label gives the agent's version.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     control(page, &status, &input.stats.node);
     outlook(page, &status);
     members(page, &status, snapshot, &input.stats.node);
-    page.family("problem", "gauge", "1 for each problem that 'tanist status' shows, by its code.");
+    page.family("problem", "gauge", "1 for each problem that `tanist status` reports, by error code.");
     let codes: std::collections::BTreeSet<&str> = status.problems.iter().map(|p| p.code.as_str()).collect();
     codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));
     proxies(page, input.proxies);
@@ -34,48 +34,73 @@ fn proxies(page: &mut MetricsPage, all: &[ProxyStatus]) {
             }
         }
     };
-    each("subscriber_clients", "Clients of each proxy that follows this agent, by what they do.", &|p| {
-        let idle = p.clients.saturating_sub(p.active + p.waiting + p.held);
-        let states = [("active", p.active), ("waiting", p.waiting), ("held", p.held), ("idle", idle)];
-        states.map(|(state, n)| (state, n as f64)).to_vec()
-    });
-    each("subscriber_wait_seconds", "How long the first of those who wait or are held does so.", &|p| {
-        vec![("", seconds(p.wait_ms))]
-    });
-    each("subscriber_servers", "Connections of each such proxy to servers.", &|p| {
-        vec![("", p.servers as f64)]
-    });
+    each(
+        "subscriber_clients",
+        "Clients of each proxy that recently reported to this agent: `active` (has a server \
+         connection), `waiting` (pool is full), `held` (no server is available, as in a failover) or \
+         `idle`.",
+        &|p| {
+            let idle = p.clients.saturating_sub(p.active + p.waiting + p.held);
+            let states = [("active", p.active), ("waiting", p.waiting), ("held", p.held), ("idle", idle)];
+            states.map(|(state, n)| (state, n as f64)).to_vec()
+        },
+    );
+    each(
+        "subscriber_wait_seconds",
+        "Longest current wait of a waiting or held client of each proxy.",
+        &|p| vec![("", seconds(p.wait_ms))],
+    );
+    each("subscriber_servers", "Server connections of each proxy.", &|p| vec![("", p.servers as f64)]);
 }
 
 fn control(page: &mut MetricsPage, s: &Status, me: &str) {
     let role = s.members.iter().find(|m| m.name == me).map_or("", |m| m.role.as_str());
     let roles = ["leader", "standby", "witness", "wal-witness"];
-    states(page, "role", "1 for what this node is.", &roles, role);
-    page.one("term", "gauge", "The current term: grows with each change of leaders.", s.term);
+    states(
+        page,
+        "role",
+        "1 for this member's role, 0 for the others: `leader` (primary), `standby`, `witness` or \
+         `wal-witness`.",
+        &roles,
+        role,
+    );
+    page.one("term", "gauge", "Current term. Increases with each failover or switchover.", s.term);
     let phases = ["revoking", "elected", "open", "following"];
-    states(page, "phase", "1 for how far the term is: only an open one takes writes.", &phases, &s.phase);
-    let began = "When that phase began, Unix seconds.";
+    states(
+        page,
+        "phase",
+        "1 for the phase of the current term: `revoking` (electing a primary), `elected` (promoting \
+         it), `open` (promotion complete) or `following` (standby cluster).",
+        &phases,
+        &s.phase,
+    );
+    let began = "Start of the current phase, in Unix seconds.";
     page.one("phase_start_time_seconds", "gauge", began, seconds(s.since_ms));
-    let writable = "1 while the leader takes writes and they are acknowledged.";
+    let writable = "1 if the primary accepts writes and commits are acknowledged.";
     page.one("writable", "gauge", writable, u8::from(s.writable));
-    let lag = "In a standby cluster: WAL of its source that this member lacks.";
+    let lag = "In a standby cluster, this member's WAL lag behind the source. Absent if unknown.";
     page.family("source_lag_bytes", "gauge", lag);
     let own = s.members.iter().filter(|m| m.name == me && s.source.is_some());
     own.filter_map(|m| m.lag_bytes).for_each(|bytes| page.value("source_lag_bytes", &[], bytes));
-    page.one("paused", "gauge", "1 while automatic failover is off.", u8::from(s.paused));
+    page.one("paused", "gauge", "1 if automatic failover is paused.", u8::from(s.paused));
     let planned = u8::from(s.switchover.is_some());
-    page.one("switchover_planned", "gauge", "1 while a switchover is planned or under way.", planned);
-    page.one("commit_acks", "gauge", "Standbys that must acknowledge a commit.", s.sync.acks);
-    let degraded = "1 while commits wait for fewer copies than the durability asks for.";
+    page.one("switchover_planned", "gauge", "1 if a switchover is scheduled or in progress.", planned);
+    page.one("commit_acks", "gauge", "Number of standbys that must acknowledge a commit.", s.sync.acks);
+    let degraded = "1 if commits wait for fewer standbys than the durability settings request.";
     page.one("degraded", "gauge", degraded, u8::from(s.degraded));
 }
 
 fn outlook(page: &mut MetricsPage, s: &Status) {
-    let may_fail = "Hosts that may fail at once, whichever they are, and writes go on.";
+    let may_fail = "Number of simultaneous host failures that the cluster tolerates. 0 if it is not writable or \
+         failover is paused.";
     page.one("failures_survivable", "gauge", may_fail, s.outlook.may_fail);
-    page.family("promotion_seconds", "gauge", "How long writes would be away if the leader were lost now.");
+    page.family(
+        "promotion_seconds",
+        "gauge",
+        "Expected write downtime if the primary failed now. Absent if no standby can be promoted.",
+    );
     s.outlook.away_ms.iter().for_each(|ms| page.value("promotion_seconds", &[], seconds(*ms)));
-    let at_risk = "Acknowledged WAL that would be lost with the leader now.";
+    let at_risk = "Acknowledged WAL that would be lost with the primary. Always 0 with quorum durability.";
     page.one("at_risk_bytes", "gauge", at_risk, s.outlook.at_risk_bytes);
 }
 
@@ -90,11 +115,15 @@ fn members(page: &mut MetricsPage, s: &Status, snapshot: &Snapshot, me: &str) {
         |node: &str| snapshot.reports.iter().find(|(n, _)| n.as_str() == node).map(|(_, (_, age))| *age);
     // Whoever was never heard has been silent for as long as this agent listens, at least.
     let up = snapshot.reports.iter().find(|(n, _)| n.as_str() == me).map_or(0, |(_, (r, _))| r.up_ms);
-    each("heartbeat_age_seconds", "How long ago this agent last heard each member.", &|m| {
-        seconds(age(&m.name).unwrap_or(up))
+    each(
+        "heartbeat_age_seconds",
+        "Time since the last heartbeat from each member, or this agent's uptime if none has arrived.",
+        &|m| seconds(age(&m.name).unwrap_or(up)),
+    );
+    each("acknowledges", "1 for each synchronous standby, 0 for other members.", &|m| {
+        f64::from(u8::from(m.sync))
     });
-    each("acknowledges", "1 for each member that may acknowledge commits.", &|m| f64::from(u8::from(m.sync)));
-    page.family("member_state", "gauge", "1 for what each member does now.");
+    page.family("member_state", "gauge", "1 for each member, with its role and state as in `/v1/status`.");
     s.members.iter().for_each(|m| {
         page.value("member_state", &[("member", &m.name), ("role", &m.role), ("state", &m.state)], 1);
     });

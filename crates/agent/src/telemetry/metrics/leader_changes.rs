@@ -37,22 +37,35 @@ struct CompletedLeaderChange<'a> {
 
 pub(super) fn write(page: &mut MetricsPage, state: &ClusterState) {
     let elections = state.elections.len();
-    page.one("elections_total", "counter", "Elections since the cluster was made.", elections);
+    page.one(
+        "elections_total",
+        "counter",
+        "Elections since the cluster was created. Use this to count primary changes over time.",
+        elections,
+    );
     let triggers: Vec<&str> = state.history.iter().filter_map(began).map(|(t, _)| reason(t)).collect();
-    let help = "Changes of leaders that the history still tells of, by what began them.";
+    let help = "Primary changes in the retained history: `planned` (switchover), `resigned` (PostgreSQL \
+         stopped), `missed` (heartbeat timeout), `operator` (manual failover) or `stuck` (promotion \
+         did not finish).";
     page.family("leader_changes", "gauge", help);
     for name in REASONS {
         let count = triggers.iter().filter(|t| **t == name).count();
         page.value("leader_changes", &[("reason", name)], count);
     }
     let last = last(state);
-    let help = "When the last change of leaders ended, Unix seconds; from whom, to whom and why.";
+    let help = "Completion time of the last primary change, in Unix seconds.";
     page.family("last_change_time_seconds", "gauge", help);
     if let Some(c) = &last {
         let labels = [("reason", reason(c.trigger)), ("from", &c.from), ("to", &c.to)];
         page.value("last_change_time_seconds", &labels, seconds(c.opened));
     }
-    page.family("last_change_phase_seconds", "gauge", "How long each part of the last change took.");
+    page.family(
+        "last_change_phase_seconds",
+        "gauge",
+        "Duration of each phase of the last primary change: `silence` (failure detection), `handover` \
+         (shutdown in a switchover), `election` and `opening` (promotion). Clock skew between hosts \
+         affects the values.",
+    );
     for (phase, ms) in last.iter().flat_map(phases) {
         page.value("last_change_phase_seconds", &[("phase", phase)], seconds(ms));
     }

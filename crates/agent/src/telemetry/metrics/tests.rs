@@ -1,4 +1,4 @@
-//! The page of a leader that has everything, held against its explanation.
+//! Tests the metrics of a primary that exports every family, and generates the reference page from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,8 +8,11 @@ use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::report::{LeaderReport, Report, StandbyProgress};
 use cluster::state::{HistoryEvent, Phase};
 use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, SyncRule, Term, Timeline};
+use itertools::Itertools;
 
 use super::*;
+
+const ALERTS: &str = include_str!("../../../../../packaging/prometheus/alerts.yml");
 
 pub(crate) fn id(name: &str) -> MemberId {
     MemberId::new(NodeId::new(name).unwrap(), 1)
@@ -113,21 +116,31 @@ fn a_witness_misses_no_server() {
     assert_eq!(up(&snapshot), None);
 }
 
-/// Name and kind of each family of the page.
-fn families(page: &str) -> BTreeSet<(String, String)> {
-    let types = page.lines().filter_map(|l| l.strip_prefix("# TYPE tanist_")?.split_once(' '));
-    types.map(|(name, kind)| (name.to_string(), kind.to_string())).collect()
+/// The names of the labels in a family's samples, except those that every metric has.
+fn labels(samples: &str) -> String {
+    let sets = samples.lines().filter_map(|line| line.split_once('{'));
+    let pairs = sets.flat_map(|(_, set)| set.split(',')).filter_map(|pair| pair.split_once('='));
+    let names = pairs.map(|(name, _)| name).filter(|name| !["cluster", "node"].contains(name));
+    names.unique().map(|name| format!("`{name}`")).join(", ")
+}
+
+/// One table row, from the exposition of a family without its leading `# HELP `.
+fn reference_row(family: &str) -> String {
+    let (help, kind, samples) = family.splitn(3, '\n').collect_tuple().unwrap();
+    let (name, help) = help.split_once(' ').unwrap();
+    let (_, kind) = kind.rsplit_once(' ').unwrap();
+    assert!(!help.is_empty(), "{name} has no description");
+    // Labels are read from samples. These two metrics can be absent, and have no labels of their own.
+    let may_be_absent = ["tanist_source_lag_bytes", "tanist_promotion_seconds"].contains(&name);
+    assert!(!samples.is_empty() || may_be_absent, "{name} needs a sample in the fixture");
+    format!("| `{name}` | {kind} | {} | {} |", labels(samples), reference_page::cell(help))
 }
 
 #[test]
-fn every_figure_is_explained_and_every_explained_one_is_there() {
-    let text = include_str!("../../../../../docs/reference/metrics.md");
-    let row = |l: &str| {
-        let (name, rest) = l.strip_prefix("| `")?.split_once("` | ")?;
-        Some((name.to_string(), rest.split_once(" |")?.0.to_string()))
-    };
-    let explained: BTreeSet<_> = text.lines().filter_map(row).collect();
-    assert_eq!(families(&whole(MetricsFormat::Text)), explained);
+fn reference_page_is_current() {
+    let rows = whole(MetricsFormat::Text).split("# HELP ").skip(1).map(reference_row).join("\n");
+    let header = "| Name | Type | Labels | Description |\n|---|---|---|---|";
+    reference_page::check("metrics.md", &format!("{}\n{header}\n{rows}\n", include_str!("reference.md.in")));
 }
 
 #[test]
@@ -171,15 +184,24 @@ fn named(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn alerts_and_dashboard_ask_for_figures_that_exist() {
-    let (agents, proxies) = (
-        include_str!("../../../../../docs/reference/metrics.md"),
-        include_str!("../../../../../docs/reference/proxy-metrics.md"),
-    );
-    let alerts = include_str!("../../../../../packaging/prometheus/alerts.yml");
+fn alerts_and_dashboard_use_metrics_that_exist() {
+    let agent = whole(MetricsFormat::Text);
+    let proxy = include_str!("../../../../../docs/reference/proxy-metrics.md");
+    let has_row = |name: &str| proxy.contains(&format!("\n| `{name}` |"));
     let dashboard = include_str!("../../../../../packaging/grafana/tanist.json");
-    for name in named(alerts).union(&named(dashboard)) {
-        let (page, own) = name.strip_prefix("proxy_").map_or((agents, *name), |own| (proxies, own));
-        assert!(page.contains(&format!("\n| `{own}` |")), "tanist_{name} is nowhere explained");
+    for name in named(ALERTS).union(&named(dashboard)) {
+        let exists = match name.strip_prefix("proxy_") {
+            Some(short) => has_row(short) || has_row(&format!("tanist_{name}")),
+            None => agent.contains(&format!("# TYPE tanist_{name} ")),
+        };
+        assert!(exists, "tanist_{name} does not exist");
     }
+}
+
+#[test]
+fn the_manual_lists_every_alert() {
+    let manual = include_str!("../../../../../docs/reference/alerts.md");
+    let listed = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let defined = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
+    assert_eq!(listed.collect_vec(), defined.collect_vec());
 }
