@@ -8,48 +8,48 @@ use serde::{Deserialize, Serialize};
 /// `GET /v1/certificates`: each member's, or why it is not known.
 pub type MemberCertificates = BTreeMap<String, Result<HostCertificate, String>>;
 
-/// One member's.
+/// A member's certificate and trusted CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostCertificate {
-    /// Good until then, Unix milliseconds.
+    /// Expiry time in Unix milliseconds.
     pub until_ms: u64,
-    /// The print of the authority that signed it; empty: none that the host believes.
+    /// Fingerprint of the issuing CA; empty if the member does not trust that CA.
     pub by: String,
-    /// Whom the host believes.
+    /// The CAs that the member trusts.
     pub believed: Vec<TrustedCa>,
-    /// Its passwords and its token are being replaced, and the old ones are good there still.
+    /// Whether a rotation of passwords and token is unfinished, so the member still accepts the old ones.
     #[serde(default)]
     pub replaces_secrets: bool,
 }
 
-/// An authority.
+/// A trusted certificate authority (CA).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrustedCa {
-    /// SHA-256 of its certificate, lower-case hexadecimal.
+    /// SHA-256 fingerprint of the CA certificate, in lowercase hexadecimal.
     pub print: String,
-    /// Its name.
+    /// Name of the CA.
     pub name: String,
-    /// Good until then, Unix milliseconds.
+    /// Expiry time in Unix milliseconds.
     pub until_ms: u64,
-    /// Its key is on this host.
+    /// Whether the member has the CA's private key.
     pub signs: bool,
 }
 
-/// `POST /v1/certificates/rotate`.
+/// A request to rotate certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RotateCertificatesBody {
-    /// Also a new authority.
+    /// Also replace the CA.
     pub authority: bool,
-    /// Believe the old authority no longer, although proxies may have certificates of it.
+    /// Stop trusting the old CA, even if proxies still use certificates that it issued.
     pub finish: bool,
 }
 
-/// `POST /v1/secrets/rotate`: new passwords for Tanist's own roles, and a new token.
+/// A request to replace the passwords of Tanist's roles and the cluster's token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RotateSecretsBody {
-    /// Not for the superuser.
+    /// Leave the superuser's password unchanged.
     pub keep_superuser: bool,
 }
 
@@ -57,20 +57,20 @@ pub struct RotateSecretsBody {
 /// goes on from there.
 pub const ROTATION_INCOMPLETE: &str = "TAN0666";
 
-/// `POST /v1/certificates/proxy/{name}`: what a proxy on a host of its own needs, PEM.
+/// Credentials and connection settings for a standalone proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProxyCertificate {
-    /// Its certificate.
+    /// The proxy's certificate, in PEM format.
     pub certificate: String,
-    /// Its key.
+    /// The proxy's private key, in PEM format.
     pub key: String,
-    /// Whom it believes.
+    /// The CA certificates to trust, in PEM format.
     pub authorities: String,
-    /// The agents that it follows.
+    /// Addresses of the agents that the proxy subscribes to.
     pub agents: Vec<String>,
-    /// Whether servers are asked for by TLS.
+    /// Whether the proxy connects to PostgreSQL with TLS.
     pub server_tls: bool,
-    /// Over RDS: the file in which observers have its root certificates.
+    /// In an RDS cluster, the path of the RDS root certificates on the observers.
     #[serde(default)]
     pub rds_ca: Option<String>,
 }

@@ -40,20 +40,23 @@ const UNAUTHORIZED: &str = "TAN0615";
 pub enum ClientError {
     /// Nobody answered.
     #[error(
-        "TAN0003: no agent answered at {0}. Is the cluster running? Name it with --api URL, or 'tanist playground up' starts one here"
+        "TAN0003: could not reach an agent at {0}. Check that the cluster is running, specify an \
+         agent with --api URL, or start a local cluster with 'tanist playground up'"
     )]
     Unreachable(String),
     /// A changing verb was sent and not answered, so it may have been done.
     #[error(
-        "TAN0201: the agent at {0} was asked and did not answer, so whether it was done is not known. Look with 'tanist status' before trying again"
+        "TAN0201: the agent at {0} did not respond, so the outcome of the request is unknown. Check \
+         'tanist status' before retrying"
     )]
     Unknown(String),
     /// An address is malformed.
-    #[error("TAN0012: invalid agent address: {0}. Give it as http://HOST:PORT or https://HOST:PORT")]
+    #[error("TAN0012: invalid agent address: {0}. Use http://HOST:PORT or https://HOST:PORT")]
     Address(&'static str),
     /// There is no trusted TLS connection; nothing was sent.
     #[error(
-        "TAN0013: could not establish TLS with the agent at {url}: {why}. Name the CA that signed its certificate with --api-ca-file FILE"
+        "TAN0013: could not establish TLS with the agent at {url}: {why}. Specify the CA that signed \
+         its certificate with --api-ca-file FILE"
     )]
     Tls {
         /// Who.
@@ -65,7 +68,7 @@ pub enum ClientError {
     #[error("{}: {}. {}", .0.code, .0.what, .0.advice)]
     Refused(Problem),
     /// It said something that is no answer.
-    #[error("TAN0004: the agent at {url} answered something that can't be read: {why}")]
+    #[error("TAN0004: invalid response from the agent at {url}: {why}")]
     Nonsense {
         /// Who.
         url: String,
@@ -219,8 +222,8 @@ impl Client {
                 }
             };
             let request = self.request(&agent, call.method, &call.target, call.body.clone());
-            let request =
-                request.map_err(|_| ClientError::Address("a name or the token cannot be sent in HTTP"))?;
+            let request = request
+                .map_err(|_| ClientError::Address("a name or the token contains invalid characters"))?;
             match timeout(ANSWER_LIMIT, exchange(socket, request)).await {
                 Ok(Some((MISDIRECTED, answer))) => cause = read::<T>(url, MISDIRECTED, &answer).err(),
                 Ok(Some((status, answer))) => return read(url, status, &answer),
@@ -237,7 +240,9 @@ impl Client {
         let why = match timeout(CONNECT_LIMIT, agent.connect(&self.trust)).await {
             Ok(Ok(socket)) => return Ok((agent, socket)),
             Ok(Err(ConnectError::Unreachable)) | Err(_) => return Err(None),
-            Ok(Err(ConnectError::NoTls)) => "it offers only plain HTTP, as older versions do".to_string(),
+            Ok(Err(ConnectError::NoTls)) => {
+                "the agent offers only plain HTTP, as older versions do".to_string()
+            }
             Ok(Err(ConnectError::Untrusted(why))) => why,
         };
         Err(Some(ClientError::Tls { url: url.to_string(), why }))
@@ -289,7 +294,7 @@ fn read<T: DeserializeOwned>(url: &str, status: u16, body: &[u8]) -> Result<T, C
     if status >= 400 {
         let fallback = || Problem {
             code: "TAN0004".into(),
-            what: format!("the agent answered with status {status}"),
+            what: format!("the agent returned HTTP status {status}"),
             advice: "See the agent's log".into(),
         };
         return Err(ClientError::Refused(serde_json::from_slice(body).unwrap_or_else(|_| fallback())));

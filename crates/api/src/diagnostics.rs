@@ -10,45 +10,45 @@ pub use cluster::policy::LIMITS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The document.
+/// The facts that one member collects for `tanist doctor`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Diagnostics {
-    /// Whose.
+    /// Name of the member.
     pub node: String,
-    /// When the question came, Unix milliseconds by this host's clock.
+    /// Time of the request, in Unix milliseconds by the member's clock.
     pub asked_ms: u64,
-    /// When the answer went, by the same clock.
+    /// Time of the response, by the same clock.
     pub answered_ms: u64,
     /// The agent's version.
     pub agent: String,
-    /// When its certificate, or the authority's, ends, Unix milliseconds.
+    /// Expiry of the member's certificate or its CA, whichever is earlier, in Unix milliseconds.
     pub certificate_ends_ms: Option<u64>,
-    /// The prints of the authorities that it believes, and whether it has the key of each.
+    /// For the fingerprint of each trusted CA, whether the member has its private key.
     pub authorities: BTreeMap<String, bool>,
-    /// Old and new passwords are good there: a rotation is not finished.
+    /// Whether a password rotation is unfinished, so both old and new passwords are valid.
     pub replaces_secrets: bool,
-    /// Its API can be reached from other hosts, and accepts tokens without TLS.
+    /// Whether the API is reachable from other hosts and accepts tokens without TLS.
     pub plain_tokens: bool,
-    /// Why a file in its `[api]` or `[postgres_tls]` table is not in use.
+    /// The error from loading a file named in `[api]` or `[postgres_tls]`, if any.
     pub file_problem: Option<String>,
-    /// Proxies that follow this agent now.
+    /// Proxies currently subscribed to this agent.
     pub proxies: Vec<String>,
-    /// Room where `pg_wal` is, in bytes.
+    /// Free space on the file system of `pg_wal`.
     pub free_bytes: Option<u64>,
-    /// How a shell on this host speaks to the server as the superuser; holds no password.
+    /// A `psql` command that connects as the superuser on this host. It contains no password.
     pub psql: String,
-    /// The folder of the node's passwords.
+    /// Directory of the member's password files.
     pub secrets: String,
-    /// Version of the server's program files, as in `server_version_num`.
+    /// Version of the installed PostgreSQL binaries, as in `server_version_num`.
     pub programs: Option<u32>,
-    /// Its PostgreSQL; `None` on a witness, and while it does not answer.
+    /// PostgreSQL diagnostics; null on a witness or if the server does not respond.
     pub server: Option<ServerDiagnostics>,
-    /// Logins at the other members' servers that were tried, with this member's own passwords.
+    /// Test logins to the other members' servers with this member's passwords.
     pub logins: Vec<LoginAttempt>,
     /// Lines of `pg_hba.conf` that Tanist did not write.
     pub foreign_hba: Vec<HbaFileRule>,
-    /// What could not be found out, and why.
+    /// Checks that could not be run.
     pub unchecked: Vec<SkippedCheck>,
 }
 
@@ -62,126 +62,127 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// What could not be found out.
+/// A check that could not be run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SkippedCheck {
-    /// What.
+    /// Subject of the check.
     pub what: String,
-    /// Why not.
+    /// Reason that the check was skipped.
     pub why: String,
 }
 
-/// One login that was tried.
+/// The result of a test login.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LoginAttempt {
-    /// At whose server.
+    /// Name of the target member.
     pub at: String,
-    /// As which role.
+    /// The role used to log in.
     pub role: String,
-    /// Why it failed; `None`: it did not.
+    /// The error message; null if the login succeeded.
     pub refused: Option<String>,
-    /// It was the password that was refused.
+    /// Whether the login failed because of a wrong password.
     pub wrong_password: bool,
 }
 
-/// A line of `pg_hba.conf`, with values of options left out.
+/// A line of `pg_hba.conf`, with option values omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct HbaFileRule {
-    /// The file.
+    /// Path of the file.
     pub file: String,
-    /// Its number there, from 1.
+    /// Line number, starting at 1.
     pub line: u32,
-    /// What it says.
+    /// Text of the rule.
     pub rule: String,
 }
 
-/// What a server says of itself. Each field is one of the questions in the crate `postgres`.
+/// Diagnostics collected from a PostgreSQL server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServerDiagnostics {
-    /// As in `server_version_num`.
+    /// Version of the running server, as in `server_version_num`.
     pub version: u32,
-    /// Somebody paused its replay.
+    /// Whether WAL replay is paused.
     pub replay_paused: bool,
-    /// WAL that it has and has not replayed.
+    /// WAL received but not yet replayed.
     pub replay_backlog_bytes: u64,
-    /// What `pg_wal` takes.
+    /// Size of `pg_wal`.
     pub wal_bytes: u64,
-    /// Settings on which a failover rests, and all that wait for a restart.
+    /// Parameters that affect failover or are pending a restart, by name.
     pub settings: BTreeMap<String, ServerSetting>,
-    /// Lines of its configuration that PostgreSQL refuses.
+    /// Errors in the configuration files.
     pub file_errors: Vec<ConfigFileError>,
-    /// Libraries that it is to load at its next start and that are not on this host.
+    /// Libraries that the server loads at its next start but that are not installed.
     pub missing_libraries: Vec<String>,
-    /// Its replication slots, temporary ones left out.
+    /// Replication slots, excluding temporary ones.
     pub slots: Vec<SlotDiagnostics>,
-    /// Roles and databases that set `synchronous_commit` for themselves.
+    /// Roles and databases that override `synchronous_commit`.
     pub commit_overrides: Vec<CommitOverride>,
-    /// Transactions that were prepared and not ended.
+    /// Pending prepared transactions.
     pub prepared: Vec<PreparedTransaction>,
-    /// Transactions of clients that have been open for a while, oldest first.
+    /// Long-running client transactions, oldest first.
     pub transactions: Vec<OpenTransaction>,
-    /// Sessions of clients that came over the network, by address.
+    /// Number of TCP client sessions, by client address.
     pub clients: BTreeMap<String, u32>,
-    /// Its archiver.
+    /// State of WAL archiving.
     pub archiver: Archiver,
-    /// Each database that could be looked into.
+    /// Diagnostics for each accessible database.
     pub databases: Vec<DatabaseDiagnostics>,
 }
 
-/// One setting.
+/// A PostgreSQL parameter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServerSetting {
-    /// Its value now, in its own unit. Of no meaning for `synchronous_commit`, which each session has its own of.
+    /// Current value, in the parameter's base unit. Not meaningful for `synchronous_commit`, which is set per
+    /// session.
     pub running: String,
-    /// The value that the configuration files give it, as written there.
+    /// Value as written in the configuration files.
     pub next: String,
-    /// The file that has the last word.
+    /// The file whose value takes precedence.
     pub file: String,
-    /// It waits for a restart.
+    /// Whether a change is pending a restart.
     pub pending: bool,
 }
 
-/// A line of the configuration that PostgreSQL refuses.
+/// An error in a PostgreSQL configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConfigFileError {
-    /// The file.
+    /// Path of the file.
     pub file: String,
-    /// The line, from 1.
+    /// Line number, starting at 1.
     pub line: u32,
-    /// What PostgreSQL says.
+    /// PostgreSQL's error message.
     pub why: String,
 }
 
-/// One replication slot.
+/// A replication slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SlotDiagnostics {
-    /// Its name.
+    /// Name of the slot.
     pub name: String,
-    /// It is a logical one.
+    /// Whether the slot is logical.
     pub logical: bool,
-    /// Somebody uses it.
+    /// Whether the slot is in use.
     pub active: bool,
-    /// WAL that is kept for it.
+    /// WAL retained for the slot.
     pub retained_bytes: u64,
     /// `reserved`, `extended`, `unreserved` or `lost`; empty before PostgreSQL 13.
     pub wal_status: String,
 }
 
-/// A role, a database or both that set `synchronous_commit`.
+/// A per-role or per-database value of `synchronous_commit`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CommitOverride {
-    /// The role; empty: every one.
+    /// Name of the role; empty for all roles.
     pub role: String,
-    /// The database; empty: every one.
+    /// Name of the database; empty for all databases.
     pub database: String,
-    /// To what.
+    /// The configured value.
     pub value: String,
 }
 
@@ -189,11 +190,11 @@ pub struct CommitOverride {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PreparedTransaction {
-    /// Its name.
+    /// Global transaction identifier.
     pub gid: String,
-    /// Where.
+    /// Name of the database.
     pub database: String,
-    /// Since when, in milliseconds.
+    /// Time since the transaction was prepared, in milliseconds.
     pub age_ms: u64,
 }
 
@@ -201,51 +202,51 @@ pub struct PreparedTransaction {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OpenTransaction {
-    /// The server's process.
+    /// Process ID of the backend.
     pub pid: u32,
-    /// Whose.
+    /// Role of the session.
     pub role: String,
-    /// Its client does nothing.
+    /// Whether the session is idle in the transaction.
     pub idle: bool,
-    /// How long it has been open, in milliseconds.
+    /// Age of the transaction, in milliseconds.
     pub age_ms: u64,
 }
 
-/// What `pg_stat_archiver` says, and whether there is anything to archive with.
+/// The state of WAL archiving, from the configuration and `pg_stat_archiver`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Archiver {
-    /// The configuration names a command or a library.
+    /// Whether an archive command or library is configured.
     pub has_command: bool,
-    /// Its last try failed.
+    /// Whether the last attempt failed.
     pub failing: bool,
-    /// At which file.
+    /// The WAL file of the last failed attempt.
     pub failed_file: String,
 }
 
-/// One database.
+/// Diagnostics for one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DatabaseDiagnostics {
-    /// Its name.
+    /// Name of the database.
     pub name: String,
-    /// Tables without WAL, the largest first; not more than twenty.
+    /// Up to 20 unlogged tables, largest first.
     pub unlogged: Vec<String>,
-    /// Extensions that it has and whose files are not on this host.
+    /// Extensions in the database whose files are missing on this host.
     pub missing_extensions: Vec<String>,
-    /// Collations that sort differently here than when indexes were built.
+    /// Collations with a version mismatch on this host.
     pub collations: Vec<Collation>,
 }
 
-/// A collation whose version is another than the one recorded.
+/// A collation whose actual version differs from the recorded one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Collation {
-    /// Its name as in SQL; empty: the database's own.
+    /// SQL name of the collation; empty for the database's default collation.
     pub name: String,
-    /// Recorded in the catalogue, which is the same on every member.
+    /// Version recorded in the catalog, which is the same on every member.
     pub recorded: String,
-    /// Of the library on this host.
+    /// Version provided by the library on this host.
     pub actual: String,
 }
 

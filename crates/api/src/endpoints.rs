@@ -11,6 +11,8 @@
 //! ```
 
 pub mod openapi;
+#[cfg(test)]
+mod reference;
 
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -164,37 +166,37 @@ macro_rules! endpoints {
 }
 
 endpoints! {
-    /// The primary, the members, and what is wrong.
+    /// Returns the primary, the state of each member, and current problems.
     status: GET "/v1/status" -> Status { access: Reader };
-    /// The events after a revision.
+    /// Returns the history events after revision `since`.
     history: GET "/v1/history" ?(since: u64) -> Vec<HistoryEntry> { access: Reader };
-    /// Status, history and statistics as server-sent events.
+    /// Streams status, history and statistics as server-sent events.
     events: GET "/v1/events" -> EventStream { access: Reader, media_type: "text/event-stream" };
-    /// What this member finds when it examines its host and server.
+    /// Runs the diagnostics of `tanist doctor` on this member and returns the raw results.
     checkup: GET "/v1/checkup" -> Diagnostics { access: Reader };
-    /// What this member measures of itself.
+    /// Returns this member's PostgreSQL, disk, agent and state store statistics.
     vitals: GET "/v1/vitals" -> NodeStats { access: Reader, waits: false };
-    /// The OpenAPI description of this API.
+    /// Returns the OpenAPI description of this API.
     openapi: GET "/v1/openapi.json" -> serde_json::Value { access: Reader, waits: false };
 
-    /// The cluster's settings.
+    /// Returns the cluster settings.
     show_settings: GET "/v1/settings" -> settings::SettingsDocument { access: Reader };
-    /// Replaces the cluster's settings.
+    /// Replaces the cluster settings.
     set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome;
-    /// Replaces the failover policy of a cluster over RDS.
+    /// Replaces the failover policy of an RDS cluster.
     set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> CommandOutcome { over_rds: true };
 
     /// Starts or schedules a switchover.
     switchover: POST "/v1/switchover" (SwitchoverBody) -> CommandOutcome;
-    /// Cancels the switchover.
+    /// Cancels the pending switchover.
     cancel_switchover: DELETE "/v1/switchover" -> CommandOutcome;
-    /// Starts a failover.
+    /// Starts a manual failover.
     failover: POST "/v1/failover" (FailoverBody) -> CommandOutcome { over_rds: true };
-    /// Turns automatic failover off.
+    /// Pauses automatic failover.
     pause: POST "/v1/pause" (ScheduleBody) -> CommandOutcome { over_rds: true };
-    /// Turns automatic failover on.
+    /// Resumes automatic failover.
     resume: POST "/v1/resume" (ScheduleBody) -> CommandOutcome { over_rds: true };
-    /// Makes the servers reload their configuration.
+    /// Reloads the PostgreSQL configuration on all members.
     reload: POST "/v1/reload" (ScheduleBody) -> CommandOutcome;
     /// Starts or schedules a rolling restart.
     restart: POST "/v1/restart" (RestartBody) -> CommandOutcome;
@@ -202,7 +204,7 @@ endpoints! {
     cancel_restart: DELETE "/v1/restart" -> CommandOutcome;
     /// Cancels a scheduled operation.
     cancel_plan: DELETE "/v1/plans/{id}" [id] -> CommandOutcome;
-    /// Founds a new store after the loss of the old one's majority.
+    /// Forces a new state store after a permanent loss of quorum.
     new_store: POST "/v1/store/new" (NewStoreBody) -> CommandOutcome { waits: false };
 
     /// Adds a member.
@@ -213,51 +215,51 @@ endpoints! {
     set_tags: POST "/v1/members/{node}/tags" [node] (TagsBody) -> CommandOutcome { over_rds: true };
     /// Begins or ends a member's maintenance.
     maintenance: POST "/v1/members/{node}/maintenance" [node] (MaintenanceBody) -> CommandOutcome { over_rds: true };
-    /// Issues a one-time token with which a host joins.
+    /// Issues a one-time join token for a host.
     invite: POST "/v1/members/{node}/token" [node] (InviteBody) -> IssuedJoinToken { over_rds: true };
-    /// Gives a member a new copy of the database.
+    /// Re-clones a member.
     reinit: POST "/v1/reinit/{node}" [node] -> CommandOutcome;
 
-    /// The certificate of each member.
+    /// Returns each member's certificate expiry and trusted CAs, by member name.
     show_certificates: GET "/v1/certificates" -> certificates::MemberCertificates { access: Reader };
-    /// Renews the members' certificates, or their CA.
+    /// Renews the members' certificates, and optionally replaces the CA.
     rotate_certificates: POST "/v1/certificates/rotate" (RotateCertificatesBody) -> CommandOutcome { over_rds: true };
-    /// Issues a certificate for a proxy on a host of its own.
+    /// Issues a certificate for a standalone proxy.
     proxy_certificate: POST "/v1/certificates/proxy/{name}" [name] -> ProxyCertificate { over_rds: true };
     /// Replaces the passwords of Tanist's roles and the cluster's token.
     rotate_secrets: POST "/v1/secrets/rotate" (RotateSecretsBody) -> CommandOutcome { over_rds: true };
 
-    /// Issues the link by which a standby cluster follows this one.
+    /// Issues a link: the addresses and credentials that a standby cluster needs to follow this one.
     link_site: POST "/v1/site/link" (LinkBody) -> StandbyLink;
     /// Makes this cluster a standby of another.
     follow_site: POST "/v1/site/follow" (FollowBody) -> CommandOutcome;
     /// Promotes this standby cluster.
     promote_site: POST "/v1/site/promote" (PromoteBody) -> CommandOutcome;
 
-    /// When this browser's dashboard session ends.
+    /// Returns the expiry time of the dashboard session.
     show_session: GET "/v1/session" -> DashboardSession { access: Anybody, waits: false };
-    /// Exchanges the cluster's token for a session cookie.
+    /// Exchanges the cluster's token for a session cookie. Requires an `X-Tanist` header.
     log_in: POST "/v1/session" (LoginBody) -> DashboardSession { access: Anybody, over_rds: true, waits: false };
-    /// Ends the dashboard session.
+    /// Ends the dashboard session. Requires an `X-Tanist` header.
     log_out: DELETE "/v1/session" -> CommandOutcome { access: Anybody, over_rds: true, waits: false };
 
-    /// The running drill, if there is one.
+    /// Returns the progress of the running drill, or null if there is none.
     show_drill: GET "/v1/drill" -> Option<DrillProgress> { access: Reader, waits: false };
     /// Reports the progress of the running drill.
     report_drill: PUT "/v1/drill" (DrillProgress) -> CommandOutcome { waits: false };
     /// Reserves this agent for a drill, unless another one is running.
     claim_drill: POST "/v1/drill" ?(claimant: &str) (DrillProgress) -> CommandOutcome { waits: false };
-    /// Injects a fault on this member.
+    /// Injects a fault on this member. Requires the host setting `allow_drills`.
     inject_fault: POST "/v1/drill/fault" (FaultBody) -> CommandOutcome { waits: false };
-    /// The faults that can be injected on this member.
+    /// Lists the faults and whether each can be injected on this member.
     list_faults: GET "/v1/drill/faults" -> Vec<FaultSupport> { waits: false };
 }
 
-/// Server-sent events, without an end.
+/// A continuous stream of server-sent events, each with JSON data.
 #[derive(JsonSchema)]
 pub struct EventStream(pub String);
 
-/// What the dashboard logs in with.
+/// A dashboard login request.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginBody {
@@ -265,10 +267,10 @@ pub struct LoginBody {
     pub token: String,
 }
 
-/// Whether this browser may change something.
+/// The state of a dashboard session.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct DashboardSession {
-    /// Until when, Unix milliseconds.
+    /// Expiry time in Unix milliseconds; null if not logged in.
     pub until_ms: Option<u64>,
 }
 

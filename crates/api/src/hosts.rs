@@ -5,23 +5,23 @@ use cluster::command::{Kind, Tags};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/members/{name}/token`.
+/// A request for a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct InviteBody {
-    /// What it is to be, if the cluster does not know it yet.
+    /// Kind of the member, if it is new.
     pub kind: Kind,
-    /// What it may do then.
+    /// Tags of the member, if it is new.
     pub tags: Tags,
 }
 
-/// A one-time token was made.
+/// A one-time join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IssuedJoinToken {
-    /// For whom.
+    /// Name of the member.
     pub name: NodeId,
-    /// The token itself: whoever has it may join in that name.
+    /// The token. Keep it secret: any host that presents it can join under that name.
     pub token: String,
-    /// Good until then, Unix milliseconds.
+    /// Expiry time in Unix milliseconds.
     pub until_ms: u64,
 }

@@ -7,73 +7,72 @@ pub use os::Fault;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/switchover`.
+/// A request for a switchover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SwitchoverBody {
-    /// To whom; none lets the leader choose.
+    /// The standby to promote. If omitted, the primary chooses one.
     pub to: Option<NodeId>,
-    /// Not before, Unix milliseconds.
+    /// Scheduled start, in Unix milliseconds. If omitted, the switchover starts immediately.
     pub at_ms: Option<u64>,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// `POST /v1/failover`.
+/// A request for a manual failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct FailoverBody {
-    /// The term that it is meant to end; refused if another has begun since.
-    /// Without it, the one that the agent knows.
+    /// The term to end. The request is rejected if a later term has started, which makes retries safe. Defaults
+    /// to the term that the agent knows.
     pub term: Option<u64>,
-    /// To whom.
+    /// The standby to promote.
     pub to: Option<NodeId>,
-    /// Nodes declared dead, with what only they have.
+    /// Members to declare lost. Commits that exist only on these members are lost.
     pub accept_loss: Vec<NodeId>,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// `POST /v1/store/new`: the store is founded anew by the agent that is asked, after the loss of
-/// its majority.
+/// A request to force a new state store on the receiving agent after a loss of quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewStoreBody {
-    /// Who is declared dead: exactly those that the agent does not hear.
+    /// Members to declare lost. Must list exactly the members that the agent cannot reach.
     pub dead: Vec<NodeId>,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// `POST /v1/members`.
+/// A request to add a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberBody {
-    /// Its name.
+    /// Name of the member.
     pub name: NodeId,
-    /// What it is and where.
+    /// Kind and addresses of the member.
     pub registration: cluster::command::Registration,
 }
 
-/// `POST /v1/members/{name}/tags`: what is to change; the rest stays.
+/// Changes to a member's tags. Omitted tags keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TagsBody {
-    /// Must not lead unless an operator names it.
+    /// Promote the member only if an operator names it.
     pub no_failover: Option<bool>,
-    /// Among equals the highest leads.
+    /// Failover priority. Among otherwise equal candidates, the highest is promoted.
     pub priority: Option<i32>,
-    /// Where it stands; empty: nowhere in particular.
+    /// Zone of the member; an empty string clears it.
     pub zone: Option<String>,
-    /// No commit waits for it.
+    /// Never use the member as a synchronous standby.
     pub no_sync: Option<bool>,
-    /// A member of a second site: it listens to the store and has no vote in it.
+    /// Make the member a non-voter in the state store, as in a second site.
     pub no_vote: Option<bool>,
-    /// It replays commits so many seconds late.
+    /// WAL replay delay, in seconds.
     pub delay_s: Option<u32>,
-    /// Whose server it streams from; empty: the leader's.
+    /// The member to stream from; an empty string selects the primary.
     pub upstream: Option<String>,
-    /// Of `site move`: see `Tags::moving_to`. It ends when the member is of the second site again.
+    /// Set by `tanist site move` to record a move in progress. Cleared when `no_vote` is set to true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moving_to: Option<Vec<NodeId>>,
 }
@@ -103,69 +102,69 @@ impl TagsBody {
     }
 }
 
-/// `POST /v1/drill/fault`.
+/// A request to inject a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FaultBody {
-    /// Which.
+    /// The fault to inject.
     pub fault: Fault,
-    /// How long it lasts, in milliseconds; of no meaning for some.
+    /// Duration in milliseconds. Ignored by faults that have no duration.
     #[serde(default)]
     pub ms: u64,
-    /// It also ends when no drill has been heard of for some seconds (`PUT /v1/drill`).
+    /// Also end the fault if no `PUT /v1/drill` arrives for a few seconds.
     #[serde(default)]
     pub watched: bool,
 }
 
-/// One line of `GET /v1/drill/faults`: whether a fault can be made on the node that is asked.
+/// Whether a fault can be injected on this member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FaultSupport {
-    /// Which.
+    /// Name of the fault.
     pub fault: Fault,
-    /// Why not, if it can't.
+    /// Reason that the fault cannot be injected; null if it can.
     pub why_not: Option<String>,
 }
 
-/// `PUT /v1/drill`: a running drill tells the agents what it does, once a second. `GET` gives it to whoever shows it;
-/// `null` when none runs. The first is sent by `POST`, which is refused while another drill runs.
+/// The progress of a drill. The drill sends its first report with `POST`, which is rejected while another
+/// drill is running, and then one each second with `PUT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrillProgress {
-    /// Name of its plan.
+    /// Name of the drill plan.
     pub plan: String,
-    /// What it does now, in words.
+    /// Description of the current step.
     pub step: String,
-    /// Which step that is, from 1 on.
+    /// Number of the current step, starting at 1.
     pub at: u32,
-    /// Of how many.
+    /// Total number of steps.
     pub of: u32,
-    /// When the drill began, Unix milliseconds.
+    /// Start time of the drill, in Unix milliseconds.
     pub began_ms: u64,
-    /// It is over, and how it ended.
+    /// Result of the drill; null while it is running.
     #[serde(default)]
     pub verdict: Option<String>,
 }
 
-/// What a verb did.
+/// The result of a mutating request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CommandOutcome {
-    /// In one sentence.
+    /// A human-readable summary.
     pub said: String,
-    /// The term after it.
+    /// The term after the request was accepted.
     pub term: u64,
-    /// Nothing was changed.
+    /// Whether this was a dry run, which changes nothing.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// Why a verb was not done.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     /// The error code.
     pub code: String,
-    /// What happened, in one sentence.
+    /// The error message.
     pub what: String,
-    /// What to do, in one sentence.
+    /// The suggested fix.
     #[serde(rename = "do")]
     pub advice: String,
 }

@@ -69,22 +69,22 @@ pub(super) struct AgentAddress {
 impl AgentAddress {
     /// Parses `[http[s]://]host[:port][/]`. The error does not quote the text, which may hold a password.
     pub fn parse(url: &str) -> Result<Self, &'static str> {
-        let uri: Uri = url.trim().trim_end_matches('/').parse().map_err(|_| "it is not a URL")?;
+        let uri: Uri = url.trim().trim_end_matches('/').parse().map_err(|_| "not a URL")?;
         let (https, default_port) = match uri.scheme_str() {
             None => (false, DEFAULT_PORT),
             Some("http") => (false, 80),
             Some("https") => (true, 443),
-            Some(_) => return Err("its scheme is neither http nor https"),
+            Some(_) => return Err("the scheme must be http or https"),
         };
-        let authority = uri.authority().filter(|a| !a.host().is_empty()).ok_or("it has no host")?;
+        let authority = uri.authority().filter(|a| !a.host().is_empty()).ok_or("the host is missing")?;
         if authority.as_str().contains('@') {
-            return Err("it contains a user name; give the token with --token-file");
+            return Err("a user name is not allowed; specify the token with --token-file");
         }
         if uri.path_and_query().is_some_and(|path| !matches!(path.as_str(), "" | "/")) {
-            return Err("it has a path");
+            return Err("a path is not allowed");
         }
         let port = match authority.port_u16() {
-            None if authority.as_str() != authority.host() => return Err("its port is not a valid number"),
+            None if authority.as_str() != authority.host() => return Err("the port is not a valid number"),
             port => port.unwrap_or(default_port),
         };
         Ok(Self { https, host: authority.host().to_string(), port })
@@ -148,7 +148,7 @@ fn roots(trust: &TlsTrust) -> Result<RootCertStore, ConnectError> {
         let unusable = |why: String| ConnectError::Untrusted(format!("CA file '{}': {why}", file.display()));
         let pem = text_file::read(file).map_err(|error| unusable(error.to_string()))?;
         if roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()).0 == 0 {
-            return Err(unusable("it contains no certificate".into()));
+            return Err(unusable("no certificate found".into()));
         }
     }
     if !matches!(trust, TlsTrust::Verify(_) | TlsTrust::Require(_)) {
