@@ -117,7 +117,7 @@ async fn answer(
     }
     let _ = bound.send(Ok(()));
     while let Some(ended) = listeners.join_next().await {
-        tracing::error!(?ended, "the API ended");
+        tracing::error!(?ended, "API listener stopped");
     }
 }
 
@@ -138,7 +138,7 @@ fn router(api: ApiState) -> Router {
         })
         .fallback(|| async {
             let advice = format!("See {}", api::endpoints::status().target);
-            problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", &advice)
+            problem(StatusCode::NOT_FOUND, "TAN0614", "this path does not exist", &advice)
         })
         .with_state(api)
 }

@@ -74,7 +74,7 @@ impl Observer {
             let decided = decide(&observers, &self.me, ages);
             let waited = std::mem::replace(&mut waiting, decided.clone().err());
             if let Some(why) = waiting.as_ref().filter(|_| waited != waiting) {
-                tracing::warn!("waits {why}");
+                tracing::warn!("waiting {why}");
             }
             let passed = std::mem::replace(&mut turned, Instant::now()).elapsed();
             let sightings =
@@ -126,7 +126,7 @@ impl Observer {
         let change = Change::Rds { revision, step: Box::new(step.clone()) };
         let taken = self.store.submit(Command { at_ms: clock::unix_ms(), by: self.me.clone(), change }).await;
         let taken = taken.inspect(|state| tracing::info!(term = %state.ctl.term, "{step}"));
-        taken.inspect_err(|why| tracing::debug!(%step, %why, "not accepted")).ok()
+        taken.inspect_err(|why| tracing::debug!(%step, %why, "the state store did not accept the step")).ok()
     }
 
     fn described(&self) -> DescribedInstances {

@@ -50,7 +50,7 @@ pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<SharedSnapshot>, s
             Err(why) if why.to_string() == said => {}
             Err(why) => {
                 said = why.to_string();
-                tracing::warn!(%why, "the server has not got the cluster's settings yet");
+                tracing::warn!(%why, "could not apply the cluster settings to PostgreSQL yet");
             }
         }
     }

@@ -46,7 +46,7 @@ pub fn check(link: &StandbyLink) -> Result<(), String> {
     let fits = Password::new(&link.password).is_ok()
         && sha256(link.password.as_bytes()) == link.source.password_sha256;
     let whole = fits && link.source.sysid != 0 && postgres::roles::is_of_a_link(&link.source.role);
-    whole.then_some(()).ok_or_else(|| "it is not as 'tanist site link' wrote it".to_string())
+    whole.then_some(()).ok_or_else(|| "the content is not valid output of 'tanist site link'".to_string())
 }
 
 /// Named by its digest, so that a link which is refused in the end has replaced nothing.
@@ -64,7 +64,7 @@ pub(crate) fn password(local: &LocalServer, source: &Source) -> Result<Password,
     let right = text.filter(|text| sha256(text.as_bytes()) == source.password_sha256);
     right
         .and_then(|text| Password::new(&text).ok())
-        .ok_or_else(|| "this member has not got the link's password yet".into())
+        .ok_or_else(|| "this member has not received the link's password yet".into())
 }
 
 /// The setting by which another cluster learns that this one takes no writes, and will not by itself.
@@ -90,12 +90,16 @@ impl StandbyCluster {
     /// The answer to a member's question.
     pub async fn answer(self, from: NodeId, asked: StandbyCall) -> Result<Value, String> {
         let (state, local) = (self.shared.state(), &self.local);
-        let member =
-            state.members.get(&from).filter(|m| m.has_membership()).ok_or("the asker is no member")?;
+        let member = state
+            .members
+            .get(&from)
+            .filter(|m| m.has_membership())
+            .ok_or("the sender is not a cluster member")?;
         let text = |e: postgres::Error| e.to_string();
         match asked {
             StandbyCall::Lack => {
-                let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
+                let source =
+                    &state.follows.as_ref().ok_or("the member has no link to a source cluster")?.source;
                 let keep =
                     PeerCall::Standby(StandbyCall::Keep(password(local, source)?.reveal().to_string()));
                 rpc::call_agent(&self.peers, &member.addresses.peers, &keep).await
@@ -160,7 +164,7 @@ impl StandbyCluster {
                     .await
             };
             if let Err(why) = answer {
-                tracing::debug!(%node, %why, "gave no password of the link");
+                tracing::debug!(%node, %why, "could not fetch the link's password");
             }
         }
     }
@@ -218,7 +222,7 @@ pub(crate) async fn probe_at(
 ) -> SourceProbe {
     match local.sources.probe_source(access, address).await {
         Ok(server) if server.sysid == sysid => Ok(server),
-        Ok(server) => Err(format!("{address} has another database, with system identifier {}", server.sysid)),
+        Ok(server) => Err(format!("{address} has a different system identifier ({})", server.sysid)),
         Err(postgres::Error::ProgramFailed { why, .. }) => {
             let line = why.split("; ").find(|line| line.contains("FATAL")).or(why.split("; ").next());
             Err(line.unwrap_or_default().trim_start_matches("psql: error: ").to_string())

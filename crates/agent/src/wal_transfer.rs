@@ -63,7 +63,7 @@ pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId
     let request = serde_json::from_slice::<WalRequest>(body);
     let no = |why: String| (WalResponse::No(why), Vec::new());
     let (answer, bytes) = match request {
-        _ if !may => no(format!("{from} has no seat with a database here")),
+        _ if !may => no(format!("{from} is not a database member of this cluster")),
         Err(why) => no(why.to_string()),
         Ok(request) => {
             let read = postgres::blocking::off_loop(move || look_up(&wal_source(&config)?, request));
@@ -140,18 +140,20 @@ async fn ask(
     let asked = peers.ask_for_wal(address, Bytes::from(body)).await;
     let (who, answer) = asked.map_err(|e| Error::Unreachable(e.to_string()))?;
     if who != of.holder.node {
-        return Err(Error::BadAnswer(format!("{who} answers where {} was asked", of.holder.node)));
+        return Err(Error::BadAnswer(format!("connected to {who} instead of {}", of.holder.node)));
     }
     let end = answer.iter().position(|b| *b == END).unwrap_or(answer.len());
     match serde_json::from_slice(&answer[..end]) {
-        Ok(WalResponse::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
+        Ok(WalResponse::No(why)) => {
+            Err(Error::BadAnswer(format!("{who} cannot provide the requested WAL: {why}")))
+        }
         Ok(said) => Ok((said, answer.slice((end + 1).min(answer.len())..))),
         Err(why) => Err(Error::BadAnswer(why.to_string())),
     }
 }
 
 fn unasked() -> Error {
-    Error::BadAnswer("it answered what was not asked".to_string())
+    Error::BadAnswer("unexpected response to a WAL request".to_string())
 }
 
 /// Where the WAL is that we may be asked for.

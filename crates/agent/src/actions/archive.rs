@@ -43,7 +43,7 @@ pub(crate) async fn keep_position(local: Arc<LocalServer>, shared: Arc<SharedSna
         shared.periodic.rest(Duration::ZERO).await;
         local.archiver.refresh_archive_gaps();
         if let Err(why) = update_position(&local, &shared.snapshot(), &me).await {
-            tracing::debug!(%why, "the archived position was not updated");
+            tracing::debug!(%why, "could not update the archived WAL position");
         }
     }
 }
@@ -109,7 +109,7 @@ impl ActionContext {
             tokio::select! {
                 _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}
                 closed = local.archiver.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
-                    tracing::warn!(%why, "whether the WAL archive has all from before the promotion is not known");
+                    tracing::warn!(%why, "could not verify that all WAL from before the promotion is archived");
                 },
             }
         });

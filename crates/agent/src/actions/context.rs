@@ -92,7 +92,7 @@ impl ActionContext {
     pub(crate) fn promise_to_follow(&self, term: Term) -> Result<()> {
         let current = self.durable_state.current();
         if current.promise > term {
-            return Err(cancelled_error("a later term is promised"));
+            return Err(cancelled_error("a newer term has started"));
         }
         if current.promise < term || current.attached < term {
             self.persist(|v| {

@@ -72,8 +72,8 @@ impl HookRunner {
                 told = Some(role);
                 let hook = &self.config.on_role_change;
                 match self.run(hook, self.limit(), ("on_role_change", role), &state).await {
-                    Ok(()) => tracing::info!(role = role.as_ref(), "the hook on_role_change is done"),
-                    Err(why) => tracing::error!("TAN0662: the hook on_role_change {why}"),
+                    Ok(()) => tracing::info!(role = role.as_ref(), "on_role_change hook finished"),
+                    Err(why) => tracing::error!("TAN0662: on_role_change hook {why}"),
                 }
                 continue;
             }
@@ -98,7 +98,7 @@ impl HookRunner {
     /// # Errors
     /// Why not, in words that follow "the hook pre_promote".
     pub async fn before_promotion(&self, term: Term, state: &ClusterState) -> Result<(), String> {
-        tracing::info!(%term, "runs the hook pre_promote");
+        tracing::info!(%term, "running pre_promote hook");
         let limit = self.limit().min(PRE_PROMOTE_MAX);
         self.run(&self.config.pre_promote, limit, ("pre_promote", HookRole::Primary), state).await
     }
@@ -118,11 +118,11 @@ impl HookRunner {
         hook.env("TANIST_TERM", state.ctl.term.0.to_string()).env("TANIST_REASON", api::assess::why(state));
         // What it says goes where our own log goes.
         let child = hook.stdin(Stdio::null()).process_group(0).spawn();
-        let mut group = ProcessGroup(child.map_err(|e| format!("can't be run: '{program}': {e}"))?);
+        let mut group = ProcessGroup(child.map_err(|e| format!("could not be started: '{program}': {e}"))?);
         match timeout(limit, group.0.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(format!("failed: {status}")),
-            Ok(Err(why)) => Err(format!("can't be waited for: {why}")),
+            Ok(Err(why)) => Err(format!("returned no exit status: {why}")),
             Err(_) => Err(format!("was killed after {} s (hooks.limit_s)", limit.as_secs())),
         }
     }

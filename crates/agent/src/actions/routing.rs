@@ -110,7 +110,7 @@ impl RoutePublisher {
         let waited = timeout(DRAIN_LIMIT, present.wait_for(all)).await.is_ok();
         if !waited {
             let late = present.borrow().values().filter(|s| !is_drained(s.drained.as_ref(), term)).count();
-            tracing::warn!(%term, late, "not every proxy has drained: its transactions are ended");
+            tracing::warn!(%term, late, "some proxies did not drain in time; terminating their transactions");
         }
     }
 

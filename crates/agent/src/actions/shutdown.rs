@@ -57,7 +57,7 @@ impl ShutdownHandler {
         let mut handler = Some(self);
         while let Some(event) = events.recv().await {
             if event != GuardEvent::Stopping {
-                tracing::warn!(?event, "from the guard");
+                tracing::warn!(?event, "received an event from the guard");
                 probe.notify_one();
             } else if let Some(handler) = handler.take() {
                 tokio::spawn(handler.run());
@@ -73,7 +73,7 @@ impl ShutdownHandler {
             loop {
                 let what = *current.borrow_and_update();
                 if let Err(why) = self.guard.wait_for(what).await {
-                    tracing::warn!(%why, "the guard does not wait for this agent");
+                    tracing::warn!(%why, "could not make the guard wait for this agent at shutdown");
                 }
                 let _ = timeout(ANSWER_EVERY, current.changed()).await;
             }
@@ -124,7 +124,7 @@ impl ShutdownHandler {
             tracing::info!("the primary is being stopped: switching over to {to}");
             self.submit(Change::Switchover { to: Some(to), at_ms: None }).await;
         } else {
-            tracing::info!("no switchover to {to}: it is stopping too, or does not answer");
+            tracing::info!("skipping switchover to {to}: that member is stopping or unreachable");
         }
     }
 
@@ -145,7 +145,7 @@ impl ShutdownHandler {
                 self.shared.wait_for(SUBMIT_LIMIT, |p| p.state.revision >= state.revision).await;
             }
             Ok(Err(why)) => tracing::warn!(%why, "the switchover request was not accepted"),
-            Err(_) => tracing::warn!("the store did not answer the switchover request in time"),
+            Err(_) => tracing::warn!("the switchover request timed out in the state store"),
         }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn keep(local: Arc<LocalServer>, peers: Peers, shared: Arc<Shar
         shared.periodic.rest(ASK).await;
         let trouble = follow(&local, &peers, &shared.snapshot(), &me).await.err();
         if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
-            tracing::warn!(%why, "the copies of logical slots stay as they are for now");
+            tracing::warn!(%why, "could not synchronize logical replication slots");
         }
         said = trouble;
     }

@@ -67,14 +67,16 @@ impl ActionContext {
         let (own, before) =
             (self.local.scanner.wal_end().await?, self.observe_source(access, address).await?);
         if !(before.primary && before.checkpointed && before.has_left(&own.lineage, own.end)) {
-            return Err(Error::CalledOff("the source has changed meanwhile".into()));
+            return Err(Error::CalledOff("the state of the source cluster has changed".into()));
         }
         let rewind = async {
             let from = before.shared(&own.lineage, own.end);
             let sysid = self.local.rebuilder.rewind(address, from, |p| self.report_progress(p)).await?;
             // A proxy carries a session over a failover: the files would then be of two servers.
             if self.observe_source(access, address).await?.lineage != before.lineage {
-                return Err(Error::BadCopy("the source changed its leader during the rewind".into()));
+                return Err(Error::BadCopy(
+                    "the primary of the source cluster changed during the rewind".into(),
+                ));
             }
             Ok(sysid)
         };

@@ -57,7 +57,8 @@ impl VipLeaseSender {
         let began = Instant::now();
         while let Some(ip) = self.all.iter().find(|ip| is_here(**ip)) {
             if began.elapsed() > GONE_LIMIT {
-                tracing::error!(%ip, "TAN0670: the virtual address is still on this host, where something else must have put it");
+                tracing::error!(%ip, "TAN0670: the virtual IP is still assigned to this host; another program probably \
+                     added it");
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -72,7 +73,7 @@ async fn renew_lease(guard: Guard, mut ours: watch::Receiver<Option<VipLease>>) 
     while let Some(hold) = ours.wait_for(Option::is_some).await.ok().and_then(|hold| *hold) {
         let said = guard.hold(hold).await.map_err(|why| why.to_string()).err();
         if let Some(why) = said.as_ref().filter(|_| said != refused) {
-            tracing::warn!(%why, "the guard does not hold the virtual address");
+            tracing::warn!(%why, "the guard could not hold the virtual IP");
         }
         refused = said;
         // Clients wait for the moment in which they become free.

@@ -75,7 +75,7 @@ impl ActionContext {
 
     fn upstream(&self, witness: &WalWitness, term: Term) -> Result<WitnessUpstream> {
         let me = self.view.state().member_id(&self.view.me());
-        let me = me.ok_or_else(|| cancelled_error("this node has no seat yet"))?;
+        let me = me.ok_or_else(|| cancelled_error("this host is not a cluster member yet"))?;
         Ok(WitnessUpstream { term, me, secrets: witness.secrets.clone() })
     }
 

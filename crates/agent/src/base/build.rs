@@ -45,6 +45,6 @@ pub fn write(message: &impl Serialize) -> Vec<u8> {
     } else {
         serde_json::to_writer(&mut bytes, message)
     };
-    written.expect("words with names for keys can be written into memory");
+    written.expect("serializing a value with string keys to memory cannot fail");
     bytes
 }

@@ -69,7 +69,8 @@ struct StateFile {
 pub enum DurableStateError {
     /// The disk failed.
     #[error(
-        "TAN0601: the promises in '{path}' can't be read or written: {source}. Check the disk and its permissions; until then this node promises nothing"
+        "TAN0601: could not access election state file '{path}': {source}. Check the disk and the \
+         file permissions; until then this member cannot take part in elections"
     )]
     Io {
         path: PathBuf,
@@ -78,17 +79,20 @@ pub enum DurableStateError {
     },
     /// Both slots are damaged.
     #[error(
-        "TAN0602: the promises in '{0}' are damaged. This node can't know what it has promised: remove its store directory so that it joins the cluster again"
+        "TAN0602: election state file '{0}' is corrupt. Remove this member's store directory so that \
+         it rejoins the cluster"
     )]
     Damaged(PathBuf),
     /// They are whole, and this build does not understand them.
     #[error(
-        "TAN0645: the promises in '{path}' can't be read by this build: {why}. Nothing was promised; start the version of Tanist that ran here last"
+        "TAN0645: this version cannot read election state file '{path}': {why}. Start the version of \
+         Tanist that last ran on this host"
     )]
     Foreign { path: PathBuf, why: String },
     /// More than a slot holds.
     #[error(
-        "TAN0603: the promises grew to {0} bytes and a slot holds 16 kB. This is a mistake in Tanist: please report it"
+        "TAN0603: election state of {0} bytes exceeds the limit of 16 kB. This is a bug in Tanist; \
+         please report it"
     )]
     TooLarge(usize),
 }

@@ -20,7 +20,10 @@ pub enum StartError {
     #[error(transparent)]
     Vows(#[from] durable_state::DurableStateError),
     /// The API cannot listen.
-    #[error("TAN0608: the API can't listen on {address}: {why}. Is another agent running there?")]
+    #[error(
+        "TAN0608: could not listen on API address {address}: {why}. Check listen.api, and that no \
+         other agent is using the port"
+    )]
     Listen {
         /// Where.
         address: String,
@@ -29,7 +32,8 @@ pub enum StartError {
     },
     /// The API's token file is unusable.
     #[error(
-        "TAN0609: the token file '{path}' can't be used: {why}. It must hold the token for changing verbs, mode 0600"
+        "TAN0609: could not use token file '{path}': {why}. The file must contain the cluster's API \
+         token and have mode 0600"
     )]
     Token {
         /// Which file.
@@ -42,7 +46,8 @@ pub enum StartError {
     Store(String),
     /// The certificate is another node's.
     #[error(
-        "TAN0605: the certificate in '{path}' is of {found}, and this host is configured as '{name}'. Nothing was started"
+        "TAN0605: certificate '{path}' was issued to {found}, but this host is configured as \
+         '{name}'. Nothing was started"
     )]
     OtherNode {
         /// The certificate.
@@ -54,12 +59,14 @@ pub enum StartError {
     },
     /// The passwords are missing.
     #[error(
-        "TAN0606: the cluster's passwords are not in '{0}'. Copy that folder from another member, mode 0600"
+        "TAN0606: the cluster's passwords are missing from '{0}'. Copy that directory from another \
+         member, with file mode 0600"
     )]
     NoSecrets(PathBuf),
     /// Nobody to ask for a seat.
     #[error(
-        "TAN0607: this node has no seat yet, no bootstrap file and nobody to ask: set 'join' to another agent's address"
+        "TAN0607: this host is not a cluster member and has neither a bootstrap file nor a join \
+         address. Set 'join' to the address of another agent"
     )]
     NobodyToAsk,
 }

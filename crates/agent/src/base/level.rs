@@ -27,7 +27,7 @@ pub(crate) async fn raise_new_cluster(config: &HostConfig, store: &Store) {
     let change = Change::Raise { level: build::level() };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
     if let Err(why) = store.submit(command).await {
-        tracing::info!(%why, "the level is raised later, by the primary");
+        tracing::info!(%why, "could not raise the compatibility level; the primary will raise it later");
     }
 }
 
@@ -41,6 +41,6 @@ pub(crate) async fn note(config: &HostConfig, known: &mut u32, agreed: u32) {
     let written =
         postgres::blocking::off_loop(move || Ok(durable::replace(&file, text.as_bytes(), RunAs::current())?));
     if let Err(why) = written.await {
-        tracing::warn!(%why, "the level can't be noted: a reload would not refuse an older Tanist");
+        tracing::warn!(%why, "could not record the compatibility level; a reload will not reject an older version");
     }
 }

@@ -34,7 +34,7 @@ impl Dispatcher {
     pub async fn answer(&self, from: &NodeId, body: &[u8]) -> Bytes {
         let answer = match serde_json::from_slice(body) {
             Ok(call) => self.answer_to(from, &call).await,
-            Err(why) => Err(format!("this agent does not know that question: {why}")),
+            Err(why) => Err(format!("this agent does not support the request: {why}")),
         };
         serde_json::to_vec(&answer).unwrap_or_default().into()
     }
@@ -49,7 +49,7 @@ impl Dispatcher {
         if *node == self.certificates.config.name {
             return serde_json::from_value(self.answer_to(node, call).await?).map_err(|e| e.to_string());
         }
-        let member = state.members.get(node).ok_or("it is no member any more")?;
+        let member = state.members.get(node).ok_or("no longer a cluster member")?;
         call_agent(&self.certificates.peers, &member.addresses.peers, call).await
     }
 
@@ -74,7 +74,9 @@ impl Dispatcher {
             }
             PeerCall::BeginRotation => {
                 let taken = certificates.rotation.take(from).map(yes);
-                taken.map_err(|(other, seconds)| format!("{other} began to rotate them {seconds} s ago"))
+                taken.map_err(|(other, seconds)| {
+                    format!("{other} started a certificate rotation {seconds} s ago")
+                })
             }
             PeerCall::EndRotation => {
                 certificates.rotation.end(from);

@@ -44,7 +44,7 @@ pub(crate) async fn validate_on_members(
         let (dispatcher, state, node, call) = (dispatcher.clone(), state.clone(), node.clone(), call.clone());
         asked.spawn(async move {
             let answer = timeout(VALIDATION_TIMEOUT, dispatcher.call_member(&state, &node, &call)).await;
-            let late = |_| Err(format!("it took longer than {VALIDATION_TIMEOUT:?}"));
+            let late = |_| Err(format!("timed out after {VALIDATION_TIMEOUT:?}"));
             (node, answer.unwrap_or_else(late))
         });
     }
@@ -53,7 +53,7 @@ pub(crate) async fn validate_on_members(
         match answer {
             Ok((node, Ok(said))) => all.add(&node, said),
             Ok((node, Err(why))) => drop(all.unasked.insert(node, why)),
-            Err(why) => tracing::error!(%why, "a question about settings ended badly"),
+            Err(why) => tracing::error!(%why, "settings validation task failed"),
         }
     }
     all

@@ -98,11 +98,11 @@ impl HeartbeatReceiver {
                     let _ = self.events.send(ControllerEvent::Report(Box::new(report)));
                 }
             }
-            Ok(_) => tracing::warn!(%from, "a report in another's name"),
+            Ok(_) => tracing::warn!(%from, "ignoring a heartbeat that names another member"),
             // It speaks several times a second; the same again is no news.
             Err(why) if self.unread.get(from) == Some(&why.to_string()) => {}
             Err(why) => {
-                tracing::error!(%from, %why, "TAN0643: its reports can't be read by this build");
+                tracing::error!(%from, %why, "TAN0643: this version cannot parse the member's heartbeats");
                 self.unread.insert(from.clone(), why.to_string());
             }
         }

@@ -173,13 +173,13 @@ pub fn is_token(digests: &[[u8; 32]], given: &str) -> bool {
 
 fn unauthorized(role: AccessRole, needed: AccessRole, has_token: bool) -> Response {
     let what = match (role, needed) {
-        (AccessRole::Reader, _) => "the read-only token does not allow this",
+        (AccessRole::Reader, _) => "the read-only token does not permit this request",
         _ if has_token => "the token is not valid for this cluster",
         (_, AccessRole::Reader) => "this agent requires a token for reads",
-        _ => "this changes the cluster and needs its token",
+        _ => "this request requires the cluster's token",
     };
     let token = if needed == AccessRole::Reader { "read-only" } else { "cluster's" };
-    let advice = format!("Give the {token} token with --token-file FILE or $TANIST_TOKEN_FILE");
+    let advice = format!("Specify the {token} token with --token-file FILE or $TANIST_TOKEN_FILE");
     let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, &advice);
     if needed == AccessRole::Reader {
         // Makes a browser ask for the token.

@@ -48,8 +48,8 @@ pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), Response> {
     if headers.contains_key(OURS) && origin.is_none_or(|o| Some(o) == text(header::HOST)) {
         return Ok(());
     }
-    let what = "a browser sent this on behalf of another site, so nothing was done";
-    let advice = "Use the dashboard of this agent itself, or give the token";
+    let what = "cross-origin request rejected";
+    let advice = "Use this agent's own dashboard, or send the cluster's token";
     Err(problem(StatusCode::FORBIDDEN, "TAN0653", what, advice))
 }
 

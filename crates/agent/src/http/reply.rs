@@ -19,7 +19,7 @@ use super::ApiState;
 use crate::base::clock;
 
 /// The advice for a change that the state of the cluster does not allow.
-pub const SEE_STATUS: &str = "Nothing was changed; 'tanist status' shows how things are";
+pub const SEE_STATUS: &str = "Nothing was changed; check 'tanist status'";
 
 /// A refusal as people and scripts read it.
 pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Response {
@@ -44,7 +44,7 @@ pub fn bad_request(what: &str, advice: &str) -> Response {
 
 /// Says why a request cannot be parsed, without quoting its values.
 pub fn unreadable(error: &impl ToString) -> String {
-    format!("the request can't be read: {}", text_file::without_values(&error.to_string()))
+    format!("invalid request: {}", text_file::without_values(&error.to_string()))
 }
 
 pub(super) type HttpResult<T = Response> = Result<T, Response>;
@@ -85,7 +85,7 @@ impl<B: Serialize + DeserializeOwned> Request<B> {
     {
         match &self.bytes[..] {
             b"" | b"null" => Ok(B::default()),
-            _ => self.required_body("See the handbook"),
+            _ => self.required_body("See the HTTP API reference"),
         }
     }
 }
@@ -116,8 +116,8 @@ pub(crate) fn require_membership(api: &ApiState) -> Result<(), Response> {
     if !gone {
         return Ok(());
     }
-    let what = format!("{} is no member of the cluster any more", api.config.name);
-    Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0619", &what, "Ask an agent that is, with --api URL"))
+    let what = format!("{} is no longer a cluster member", api.config.name);
+    Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0619", &what, "Select a current member with --api URL"))
 }
 
 pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
@@ -126,13 +126,13 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
     api.store.submit(command).await.map_err(|e| match e {
         SubmitError::Refused(why) => conflict(why.code(), &why.to_string(), SEE_STATUS),
         SubmitError::Unknown => {
-            let what = "the store did not answer in time, so whether it was done is not known";
-            let advice = "Look with 'tanist status' before trying again";
+            let what = "the request to the state store timed out, so its outcome is unknown";
+            let advice = "Check 'tanist status' before retrying";
             problem(StatusCode::GATEWAY_TIMEOUT, "TAN0201", what, advice)
         }
         SubmitError::Down => {
-            let what = "this node's store is not running";
-            problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0202", what, "Ask another node")
+            let what = "the state store is not running on this member";
+            problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0202", what, "Select another member with --api URL")
         }
         SubmitError::Distrusted(why) => {
             let (code, what) = why.split_once(": ").unwrap_or(("TAN0215", &why));
@@ -150,7 +150,7 @@ pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
 }
 
 pub(super) fn bad_name(error: impl ToString) -> Response {
-    problem(StatusCode::BAD_REQUEST, "TAN0005", &error.to_string(), "'tanist status' lists the nodes")
+    problem(StatusCode::BAD_REQUEST, "TAN0005", &error.to_string(), "'tanist status' lists the members")
 }
 
 pub(super) fn forecast_refusal(e: ForecastError) -> Response {

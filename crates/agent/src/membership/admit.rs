@@ -91,13 +91,12 @@ pub(crate) async fn serve(
         tokio::spawn(async move {
             let said = match serde_json::from_slice::<AdmitRequest>(&question) {
                 Ok(asked) => admit_host(&config, &store, &shared, &asked).await,
-                Err(_) => {
-                    Err("TAN0604: this agent does not understand the question: is it of another version?"
-                        .into())
-                }
+                Err(_) => Err("TAN0604: could not parse the join request; check that both hosts run the \
+                         same version"
+                    .into()),
             };
             if let Err(why) = &said {
-                tracing::warn!(%why, "a host was not let in");
+                tracing::warn!(%why, "rejected a join request");
             }
             let _ = answer.send(Bytes::from(serde_json::to_vec(&said).unwrap_or_default()));
         });
@@ -122,13 +121,14 @@ async fn admit_host(
     snapshot.state.apply(&command).map_err(refused)?;
     if !asked.renews && is_reachable(&snapshot, name) {
         return Err(format!(
-            "TAN0618: a node named '{name}' is running and heard: stop that one, or join by another name"
+            "TAN0618: a member named '{name}' is already running; stop it, or join under another name"
         ));
     }
     let kind = snapshot.state.members.get(name).map(|m| m.kind).unwrap_or_default();
     if asked.brings != 0 && asked.brings != snapshot.state.sysid {
         return Err(format!(
-            "TAN0045: its database (system identifier {}) is not this cluster's ({}). The token is still good",
+            "TAN0045: the system identifier of the host's database ({}) does not match the cluster's \
+             ({}). The token is still valid",
             asked.brings, snapshot.state.sysid
         ));
     }
@@ -148,10 +148,10 @@ async fn admit_host(
         let change = Change::SetTags { node: name.clone(), tags: Tags { zone: asked.zone.clone(), ..tags } };
         let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
         if let Err(why) = store.submit(command).await {
-            tracing::warn!(%name, %why, "its zone is not set; 'tanist member set' does it");
+            tracing::warn!(%name, %why, "could not set the member's zone; use 'tanist member set'");
         }
     }
-    tracing::info!(%name, address = %asked.addresses.peers, "a host was let in by its token");
+    tracing::info!(%name, address = %asked.addresses.peers, "host joined with a join token");
     Ok(grant)
 }
 
@@ -170,7 +170,9 @@ async fn must_be_reached(
 ) -> Result<(), String> {
     let (name, peers) = (&asked.name, &asked.addresses.peers);
     if kind == Kind::Data && asked.addresses.postgres.is_empty() {
-        return Err(format!("TAN0039: {name} is to have a database, and no PostgreSQL is installed there"));
+        return Err(format!(
+            "TAN0039: {name} was added as a database member, but PostgreSQL is not installed there"
+        ));
     }
     // Somebody would answer at either.
     let taken = whose(state, name, peers).await;
@@ -178,7 +180,8 @@ async fn must_be_reached(
     if let Some(other) = taken.or(own.then_some(&config.name)) {
         let option = if asked.renews { "'address' in its tanist.toml" } else { "--address" };
         return Err(format!(
-            "TAN0640: {peers} leads to {other}; {option} says how others reach {name}. The token is still good"
+            "TAN0640: address {peers} belongs to {other}; set {option} to the address of {name}. The \
+             token is still valid"
         ));
     }
     // A server that is there may listen on loopback only, until it is ours.
@@ -210,12 +213,16 @@ async fn whose<'a>(state: &'a ClusterState, name: &NodeId, peers: &str) -> Optio
 async fn reach(me: &NodeId, address: &str) -> Result<(), String> {
     let unreachable = |why: String| {
         format!(
-            "TAN0640: {me} can't reach {address}: {why}. Is it that host's address, and does a firewall let its port through? The token is still good"
+            "TAN0640: {me} could not connect to {address}: {why}. Check the address, and that no \
+             firewall blocks the port. The token is still valid"
         )
     };
     check_address(address).map_err(|why| unreachable(why.to_string()))?;
     let tried = timeout(REACH_LIMIT, TcpStream::connect(address)).await;
-    tried.map_err(|_| unreachable("no answer".into()))?.map(drop).map_err(|e| unreachable(e.to_string()))
+    tried
+        .map_err(|_| unreachable("connection timed out".into()))?
+        .map(drop)
+        .map_err(|e| unreachable(e.to_string()))
 }
 
 fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind: Kind) -> AdmitResponse {
@@ -226,8 +233,9 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind
     let host = host_of(&asked.addresses.peers).to_string();
     let certificate = signer.answer(&asked.name, &[host], &asked.request).map_err(|e| e.to_string())?;
     let dir = server_dir(config).map_err(|e| e.to_string())?;
-    let secrets =
-        Secrets::load(&dir.secrets()).map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
+    let secrets = Secrets::load(&dir.secrets())
+        .map_err(|e| e.to_string())?
+        .ok_or("the member's password files are missing")?;
     let api_token = text_file::read(&config.token_file).map_err(|e| e.to_string())?;
     Ok(AdmitGrant {
         kind,
@@ -238,7 +246,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind
         api_token: api_token.trim().to_string(),
         agents: agents(state, &asked.name),
         etcd: EtcdAccess::read(config.store.as_ref())
-            .map_err(|why| format!("{why}. Nothing was changed here"))?,
+            .map_err(|why| format!("{why}. Nothing was changed on this host"))?,
     })
 }
 

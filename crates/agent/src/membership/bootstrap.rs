@@ -51,15 +51,12 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     let keep =
         |link: &StandbyLink| standby_cluster::keep_password(&paths::server_dir(config)?, &link.password);
     while let Some(Err(why)) = link.as_ref().map(keep) {
-        tracing::error!(%why, "the link's password can't be kept");
+        tracing::error!(%why, "could not store the link's password");
         tokio::time::sleep(MOVED_AGAIN).await;
     }
     // Where there is to be a database already, none is made in its place.
     while link.is_none() && !first.is_empty() && ControlFile::read(&pgdata).is_err() {
-        tracing::error!(
-            "TAN0052: the database that was taken over is not in '{}' yet: move it there",
-            pgdata.display()
-        );
+        tracing::error!("TAN0052: the adopted data directory is missing; move it to '{}'", pgdata.display());
         tokio::time::sleep(MOVED_AGAIN).await;
     }
     let linked = link.as_ref().map(|link| link.settings.clone());
@@ -93,7 +90,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
             // The same again is no news.
             Err(why) if told.as_ref() == Some(&why) => {}
             Err(why) => {
-                tracing::warn!(%why, "the cluster can't be claimed yet");
+                tracing::warn!(%why, "could not initialize the cluster state yet");
                 told = Some(why);
             }
         }
@@ -102,7 +99,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     if let Some(file) = &config.bootstrap
         && let Err(why) = std::fs::remove_file(file)
     {
-        tracing::warn!(%why, "the bootstrap file could not be removed; remove it by hand");
+        tracing::warn!(%why, "could not remove the bootstrap file; remove it manually");
     }
 }
 

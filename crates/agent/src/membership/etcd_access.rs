@@ -31,7 +31,7 @@ impl EtcdAccess {
         let Some(store) = store.filter(|s| s.kind == StoreKind::Etcd) else { return Ok(None) };
         let read = |file: &Option<PathBuf>| {
             let text = |path: &PathBuf| {
-                let failed = |e| format!("TAN0217: '{}' can't be read: {e}", path.display());
+                let failed = |e| format!("TAN0217: could not read file '{}': {e}", path.display());
                 text_file::read(path).map_err(failed)
             };
             file.as_ref().map(text).transpose()

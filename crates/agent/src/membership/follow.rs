@@ -70,6 +70,6 @@ async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook)
     if let Err(why) =
         postgres::blocking::off_loop(move || Ok(durable::replace(&file, &text, RunAs::current())?)).await
     {
-        tracing::warn!(%why, "where the other members are can't be remembered");
+        tracing::warn!(%why, "could not save the addresses of the other members");
     }
 }

@@ -30,12 +30,12 @@ const EXIT_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 pub enum ForceNewStoreError {
     /// The store is well.
-    #[error("the store has just answered: it has its majority")]
+    #[error("the state store is responding and has a quorum")]
     Majority,
     /// A survivor does not know of it, or follows another founder.
-    #[error("{node} does not agree: {why}")]
+    #[error("{node} rejected the request: {why}")]
     Disagrees { node: NodeId, why: String },
-    #[error("the new store can't be written: {0}")]
+    #[error("could not write the new state store: {0}")]
     Disk(String),
 }
 
@@ -60,7 +60,8 @@ static FOLLOWED: MemberLock = MemberLock::new(TURN);
 /// Another one does, in words.
 pub fn agree(founder: &NodeId) -> Result<(), String> {
     let taken = FOLLOWED.take(founder);
-    taken.map_err(|(other, seconds)| format!("{other} was about to found it {seconds} s ago; try again soon"))
+    taken
+        .map_err(|(other, seconds)| format!("{other} started force-new-store {seconds} s ago; retry shortly"))
 }
 
 /// Founds the store as foretold. The agent ends soon after, and begins anew with it.
@@ -95,7 +96,7 @@ pub async fn create_store(
     let dir = paths::store_dir(config);
     prepare(&dir, config, &forecast.state, store.health().applied).map_err(ForceNewStoreError::Disk)?;
     let generation = forecast.state.store.generation;
-    tracing::warn!(generation, "the store is founded anew, as an operator asked; this agent begins anew");
+    tracing::warn!(generation, "created a new state store at an operator's request; restarting the agent");
     tokio::spawn(async {
         tokio::time::sleep(EXIT_DELAY).await;
         std::process::exit(0);
@@ -139,7 +140,7 @@ pub fn settle(dir: &Path) -> Result<(), String> {
         let after = std::fs::read_to_string(founded.join(AFTER)).map_err(text)?;
         let agreed = embedded::committed_up_to(dir).map_err(|e| e.to_string())?;
         if agreed > after.parse().unwrap_or(0) {
-            tracing::warn!("the old store has agreed on more meanwhile: it has its majority, and stays");
+            tracing::warn!("keeping the old state store: it has committed new entries, so it has a quorum");
             return std::fs::remove_dir_all(&founded).map_err(text);
         }
         copy(&dir.join("vows"), &founded.join("vows")).map_err(text)?;

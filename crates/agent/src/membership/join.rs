@@ -78,7 +78,7 @@ pub async fn request_join(
                 // The same answer again is no news.
                 Err(why) if why == told => {}
                 Err(why) => {
-                    tracing::warn!(%address, %why, "no seat yet");
+                    tracing::warn!(%address, %why, "could not join the cluster yet");
                     told = why;
                 }
             }
@@ -87,7 +87,7 @@ pub async fn request_join(
         pause = (pause * 2).min(RETRY_INTERVAL.1);
         // It may be our certificate that nobody believes, until `join --renew` brings another.
         if let Err(why) = peers.identity().refresh() {
-            tracing::debug!(%why, "certificates stay as they were");
+            tracing::debug!(%why, "could not reload certificates");
         }
     }
 }
@@ -96,7 +96,7 @@ pub async fn request_join(
 pub(crate) async fn ask(peers: &Peers, address: &str, request: &JoinRequest) -> Result<JoinResponse, String> {
     let body = serde_json::to_vec(request).map_err(|e| e.to_string())?;
     let (_, answer) = peers.ask(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
-    serde_json::from_slice(&answer).map_err(|e| format!("its answer can't be read by this build: {e}"))
+    serde_json::from_slice(&answer).map_err(|e| format!("this version cannot parse the response: {e}"))
 }
 
 async fn ask_one(
@@ -108,10 +108,12 @@ async fn ask_one(
     match ask(peers, address, request).await? {
         JoinResponse::Welcome(state) => {
             let member = state.members.get(&config.name).filter(|m| m.raft_id != 0).cloned();
-            member.map(|m| (m, *state)).ok_or_else(|| "it gave no seat".to_string())
+            member
+                .map(|m| (m, *state))
+                .ok_or_else(|| "the response does not list this host as a member".to_string())
         }
         JoinResponse::No(why) => Err(why),
-        JoinResponse::Gone | JoinResponse::Kept => Err("it answered what was not asked".to_string()),
+        JoinResponse::Gone | JoinResponse::Kept => Err("unexpected response to a join request".to_string()),
     }
 }
 
@@ -135,17 +137,19 @@ pub async fn answer_join(
             if gone { JoinResponse::Gone } else { JoinResponse::Kept }
         }
         Ok(_) if is_reachable(snapshot, &from) => JoinResponse::No(format!(
-            "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
+            "TAN0618: a member named '{from}' is already running; stop it, or give this host another name"
         )),
         Ok(request) if request.level < level_to_join(&snapshot.state) => {
             let (agreed, own) = (level_to_join(&snapshot.state), request.level);
             JoinResponse::No(CompatibilityError::Outdated { agreed, own }.to_string())
         }
         Ok(_) if is_invited(&snapshot.state, &from) => JoinResponse::No(format!(
-            "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
+            "TAN0639: a join token for '{from}' is outstanding, and only the host that presents it \
+             can join under that name; run 'tanist join' with the token"
         )),
         Ok(request) if is_replaced(&snapshot.state, &from, &request) => JoinResponse::No(format!(
-            "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
+            "TAN0639: the last join token for '{from}' was used from another address. To use this \
+             host instead, run 'tanist member add {from}', then 'tanist join --renew' on this host"
         )),
         Ok(request) => admit(store, &snapshot.state, from, request).await,
         Err(why) => JoinResponse::No(why.to_string()),
@@ -192,7 +196,7 @@ async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinR
             Ok(state) if goes_on(&state, &store.health().voters, &node, &request) => {
                 JoinResponse::Welcome(Box::new((*state).clone()))
             }
-            Ok(_) => JoinResponse::No("its seat has changed meanwhile".to_string()),
+            Ok(_) => JoinResponse::No("the host's membership changed during the request".to_string()),
             Err(why) => JoinResponse::No(why.to_string()),
         };
     }
@@ -201,7 +205,7 @@ async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinR
     let command = Command { at_ms: clock::unix_ms(), by: node.clone(), change };
     // What would be refused is not even written down: whoever was taken out asks on and on.
     if let Err(why @ cluster::CommandRefusal::NoSuchNode(_)) = known.apply(&command) {
-        let advice = format!("'tanist member add {node} ADDRESS' lets it in");
+        let advice = format!("Add the member with 'tanist member add {node} ADDRESS'");
         return JoinResponse::No(format!("{}: {why}. {advice}", why.code()));
     }
     let joined = match store.submit(command).await {

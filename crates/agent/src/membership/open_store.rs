@@ -37,12 +37,13 @@ pub(crate) fn was_member(config: &HostConfig) -> Result<bool, String> {
     let dir = store_dir(config);
     let (own, in_etcd) = (embedded::exists(&dir), etcd::exists(&dir));
     let (was, is) = match config.etcd() {
-        Some(_) if own => ("in the agents themselves", "an etcd"),
-        None if in_etcd => ("in an etcd", "none"),
+        Some(_) if own => ("in the built-in store", "etcd"),
+        None if in_etcd => ("in etcd", "the built-in store"),
         Some(_) | None => return Ok(own || in_etcd),
     };
     Err(format!(
-        "TAN0218: the cluster state of this member is kept {was}, and [store] in its configuration names {is}. Nothing was started; set [store] back"
+        "TAN0218: this member's cluster state is kept {was}, but [store] in its configuration selects \
+         {is}. Nothing was started; restore the previous [store] settings"
     ))
 }
 

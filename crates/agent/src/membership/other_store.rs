@@ -70,10 +70,11 @@ impl ReportFilter {
             if !read.is_ok_and(|state| state.store.relation_to(theirs) != StoreRelation::Newer) {
                 tracing::error!(
                     %from, %theirs,
-                    "TAN0219: the store was founded anew, and this host's etcd does not say so: its server is killed. Set the endpoints in [store] as on the other hosts"
+                    "TAN0219: a new state store was forced, but this host's etcd does not contain it; \
+                     killing PostgreSQL. Set the endpoints in [store] to match the other hosts"
                 );
                 if let Err(why) = filter.guard.kill_tree().await {
-                    tracing::error!(%why, "the server can't be killed");
+                    tracing::error!(%why, "could not kill PostgreSQL");
                 }
                 tokio::time::sleep(KILL_AGAIN).await;
             }
@@ -88,16 +89,17 @@ impl ReportFilter {
         let (theirs, ours) = (report.store, state.store);
         tracing::warn!(
             from = %report.member.node, %theirs, %ours,
-            "TAN0212: the store was founded anew without this node; its server is killed, and it asks for a seat there"
+            "TAN0212: a new state store was forced without this member; killing PostgreSQL and \
+             requesting to rejoin"
         );
         let retired = RetiredStore::from(&self.config, state);
         let (dir, guard) = (paths::store_dir(&self.config), self.guard.clone());
         tokio::spawn(async move {
             if let Err(why) = guard.kill_tree().await {
-                tracing::error!(%why, "the server of a store that was given up can't be killed");
+                tracing::error!(%why, "could not kill PostgreSQL after the state store was replaced");
             }
             if let Err(why) = retired.retire(&dir) {
-                tracing::error!(%why, "a store that was given up can't be set aside");
+                tracing::error!(%why, "could not move the replaced state store aside");
             }
             // Tried again from the start where it failed.
             std::process::exit(0);
@@ -116,17 +118,18 @@ impl ReportFilter {
         let (rival, ours) = (report.store, state.store);
         tracing::error!(
             from = %report.member.node, %rival, %ours,
-            "TAN0213: another store was founded anew beside ours; both stop until an operator decides"
+            "TAN0213: two new state stores were forced independently; both sides stop until an \
+             operator chooses one"
         );
         let change = Change::Contest { rival };
         let command = Command { at_ms: clock::unix_ms(), by: self.config.name.clone(), change };
         let (store, guard) = (self.store.clone(), self.guard.clone());
         tokio::spawn(async move {
             if let Err(why) = guard.kill_tree().await {
-                tracing::error!(%why, "the server can't be killed");
+                tracing::error!(%why, "could not kill PostgreSQL");
             }
             if let Err(why) = store.submit(command).await {
-                tracing::warn!(%why, "the store has not agreed yet that there is a rival");
+                tracing::warn!(%why, "could not record the conflicting state store yet");
             }
         });
     }

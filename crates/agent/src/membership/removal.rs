@@ -35,11 +35,12 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
         shared.periodic.rest(POLL_INTERVAL).await;
         if !in_etcd && has_diverged(&store, &shared).await {
             tracing::error!(
-                "TAN0214: the cluster went on without entries of this node's store; it rejoins as a new member"
+                "TAN0214: this member's state store has diverged from the cluster's; rejoining as a \
+                 new member"
             );
             match RetiredStore::retire_for_rejoin(&config, &store.state()) {
                 Ok(()) => std::process::exit(0),
-                Err(why) => tracing::error!(%why, "a store that has diverged can't be set aside"),
+                Err(why) => tracing::error!(%why, "could not move the diverged state store aside"),
             }
         }
         let health = store.health();
@@ -57,7 +58,7 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
         if config.agents_to_ask().is_empty() && !in_etcd {
             continue; // Nobody to ask for another: the operator who took it out stops it too.
         }
-        tracing::warn!("this node was taken out of the cluster; it asks for a seat anew");
+        tracing::warn!("this member was removed from the cluster; requesting to rejoin");
         // Where an etcd tells of it, whoever made the cluster hears of it too, and knows the others from there.
         let aside = if in_etcd {
             RetiredStore::retire_for_rejoin(&config, &store.state())
@@ -66,7 +67,7 @@ pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, sh
         };
         match aside {
             Ok(()) => std::process::exit(0),
-            Err(why) => tracing::error!(%why, "the store of a seat that is gone can't be set aside"),
+            Err(why) => tracing::error!(%why, "could not move the removed member's state store aside"),
         }
     }
 }

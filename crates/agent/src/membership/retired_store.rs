@@ -69,7 +69,7 @@ impl RetiredStore {
     /// A life goes on once: its promises are in the new store now, and may change there.
     pub fn forget(dir: &Path) {
         if let Err(why) = durable::remove(&aside(dir).join(FILE)) {
-            tracing::error!(%why, "what a store that was given up has left can't be removed");
+            tracing::error!(%why, "could not remove the remaining files of the old state store");
         }
     }
 }
@@ -94,7 +94,7 @@ pub(crate) fn retire(dir: &Path) -> Result<(), postgres::Error> {
     std::fs::rename(dir, &aside).map_err(postgres::Error::file("rename", dir))?;
     if let Err(why) = durable::sync_dir(dir.parent().unwrap_or(dir)) {
         // After a crash it may be there again, and is set aside again.
-        tracing::warn!(%why, "the store that was set aside may come back after a crash");
+        tracing::warn!(%why, "the old state store was moved aside but may reappear after a crash");
     }
     Ok(())
 }

@@ -85,7 +85,7 @@ async fn out_of_service(guard: &Guard, why: DiskError) -> StartError {
     if matches!(why, DiskError::Unfit(_))
         && let Err(why) = guard.kill_tree().await
     {
-        tracing::error!(%why, "the server of this node, which must not serve, can't be stopped");
+        tracing::error!(%why, "could not stop PostgreSQL, which must not accept connections on this host");
     }
     StartError::Store(why.to_string())
 }

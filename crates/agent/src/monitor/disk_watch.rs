@@ -46,7 +46,7 @@ impl DiskWatch {
                 std::thread::sleep(PROBE_INTERVAL);
             }
         });
-        thread.expect("a process that can't start a thread can't run an agent");
+        thread.expect("the agent cannot run without the disk monitor thread");
         this
     }
 
@@ -63,10 +63,11 @@ impl DiskWatch {
             tracing::error!(
                 code,
                 ?STALL_LIMIT,
-                "this host's disk keeps nothing: a leader falls silent, so that another can take over"
+                "disk writes are failing or stalled; a primary stops sending heartbeats so that the \
+                 cluster can fail over"
             );
         } else {
-            tracing::warn!(code, "this host's disk keeps what is written again");
+            tracing::warn!(code, "disk writes have recovered");
         }
         Some(stalled)
     }

@@ -34,9 +34,11 @@ pub fn watch(local: Arc<LocalServer>, runtime: Handle) {
                 match runtime.block_on(local.settings.take_back_overrides()) {
                     // Our own writing is looked at once more, and found to be ours.
                     Ok(_) => seen = written,
-                    Err(Error::NotReady(why)) => tracing::debug!(%why, "what overrides our settings waits"),
+                    Err(Error::NotReady(why)) => {
+                        tracing::debug!(%why, "postponed the reset of overridden settings")
+                    }
                     Err(why) => {
-                        tracing::warn!(%why, "what overrides our settings could not be taken back yet")
+                        tracing::warn!(%why, "could not reset overridden settings yet")
                     }
                 }
             }
@@ -50,7 +52,7 @@ pub fn watch(local: Arc<LocalServer>, runtime: Handle) {
         }
     };
     let spawned = std::thread::Builder::new().name("overrides".into()).spawn(watching);
-    spawned.expect("a process that can't start a thread can't run an agent");
+    spawned.expect("the agent cannot run without the settings monitor thread");
 }
 
 /// Two writings may fall into one tick of the file system's clock: inode or length tell them apart.

@@ -156,11 +156,11 @@ pub async fn arm(local: Arc<LocalServer>, mut deadline: watch::Receiver<Option<T
             }
         };
         if let Err(why) = said {
-            tracing::error!(%why, "the guard is gone; this agent ends with it, and the server before");
+            tracing::error!(%why, "lost the connection to the guard; killing PostgreSQL and exiting");
             // One that only stands still would kill nobody at the deadline, nor would we once we are gone.
             let pgdata = local.site().dir.pgdata();
             let gone = block_in_place(|| tree::kill_all(&pgdata));
-            tracing::info!(gone, "the server was killed");
+            tracing::info!(gone, "killed PostgreSQL");
             wait_until_written();
             std::process::exit(1);
         }
@@ -204,7 +204,7 @@ pub async fn maintain_slots_and_roles(
         {
             let why = why.to_string();
             if last_failure.replace(why.clone()) != Some(why.clone()) {
-                tracing::warn!(why, "Tanist's roles and database could not be checked or restored");
+                tracing::warn!(why, "could not check or restore Tanist's roles and database");
             }
         }
         let flushed = |n: &NodeId| Some(snapshot.reports.get(n)?.0.server.as_ref()?.end);
@@ -213,7 +213,7 @@ pub async fn maintain_slots_and_roles(
             *lsn = flushed(&member.node).unwrap_or(Lsn::ZERO);
         }
         if let Err(why) = local.keep_slots(&wanted).await {
-            tracing::debug!(%why, "slots stay as they are for now");
+            tracing::debug!(%why, "could not update replication slots");
         }
     }
 }

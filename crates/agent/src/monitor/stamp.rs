@@ -47,7 +47,8 @@ pub(crate) fn check_store(config: &HostConfig, start: &RaftStartMode) -> RaftSta
         stamp.mark_verified();
     } else if stamp.record.trust == WalTrust::Restored {
         tracing::warn!(
-            "TAN0220: the store's directory was replaced; this node votes only once it has heard a Raft leader or all other voters"
+            "TAN0220: the store directory was replaced; this member will not vote until it has \
+             contacted a Raft leader or all other voters"
         );
         return RaftStartMode::Restored;
     }
@@ -175,7 +176,7 @@ impl Stamp {
     /// Makes every earlier copy of the directory recognisable.
     fn touch(&mut self) {
         if let Err(why) = self.try_touch() {
-            tracing::debug!(%why, stamp = %self.files.stamp.display(), "a stamp can't be updated");
+            tracing::debug!(%why, stamp = %self.files.stamp.display(), "could not update stamp file");
         }
     }
 

@@ -37,7 +37,7 @@ impl Observer {
             let listed = known.values().filter_map(|(answer, _)| answer.clone().ok()).collect();
             self.watch(&name, |w| w.listed = listed);
             let failed = known.iter().find_map(|(id, (answer, _))| {
-                Some(format!("its replica {id} cannot be described: {}", answer.as_ref().err()?))
+                Some(format!("could not describe read replica {id}: {}", answer.as_ref().err()?))
             });
             self.record_error(&name, "replicas", failed);
         }

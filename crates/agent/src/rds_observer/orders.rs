@@ -126,7 +126,8 @@ mod tests {
     fn creation(kind: Option<&str>) -> RdsRequest {
         let storage = StorageSpec { kind: kind.map(Into::into), ..StorageSpec::default() };
         let shape = InstanceSpec { storage, deletion_protection: true, ..InstanceSpec::default() };
-        RdsRequest { id: InstanceId::parse("shop-t2", "east"), deed: RdsAction::Create("near".into(), shape) }
+        let id = InstanceId::parse("shop-t2", "east");
+        RdsRequest { id, deed: RdsAction::Create("near".into(), shape) }
     }
 
     fn refused(order: RdsRequest, code: &str) -> RecentOrder {

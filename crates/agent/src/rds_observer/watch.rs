@@ -36,7 +36,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const AFTER_FAILOVER_MS: u64 = 60_000;
 /// Reported for a listed replica that is neither a standby nor promoted.
 const NOT_PHYSICAL: &str =
-    "it is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
+    "the instance is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
 /// The event of a shutdown may be dated so long before the last answer.
 const SHUTDOWN: Duration = Duration::from_secs(2);
 /// One that is being renamed or promoted may not be found for a while.

@@ -147,7 +147,7 @@ impl SecretsState {
 }
 
 /// Whoever asked had an older snapshot, or there is another request beside it.
-const CHANGED: &str = "its passwords have changed meanwhile";
+const CHANGED: &str = "the member's passwords changed concurrently";
 
 impl KnownSecrets {
     /// What others may know.

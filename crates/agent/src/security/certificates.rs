@@ -60,7 +60,7 @@ impl CertificateManager {
                     Err(why) => {
                         next = Instant::now() + RETRY_INTERVAL;
                         if why != told {
-                            tracing::warn!(%why, "TAN0776: the certificate of this host can't be renewed");
+                            tracing::warn!(%why, "TAN0776: could not renew this host's certificate");
                         }
                         told = why;
                     }
@@ -85,7 +85,7 @@ impl CertificateManager {
     fn authority(&self) -> Result<Fingerprint, String> {
         let own = identity::chain(&self.config.tls.cert).map_err(|e| e.to_string())?;
         let all = TrustStore::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
-        let unsigned = || "the certificate is not of an authority that this host believes".to_string();
+        let unsigned = || "the certificate was not issued by a CA that this host trusts".to_string();
         own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)
     }
 
@@ -94,10 +94,10 @@ impl CertificateManager {
         match self.identity.refresh() {
             Ok(false) if self.config.postgres_tls.is_none() => return true,
             Ok(false) => {}
-            Ok(true) => tracing::info!("new certificates are in force"),
+            Ok(true) => tracing::info!("reloaded certificates"),
             // A file that is being written is whole a moment later.
             Err(why) => {
-                tracing::debug!(%why, "certificates stay as they were");
+                tracing::debug!(%why, "could not reload certificates");
                 return false;
             }
         }
@@ -110,7 +110,7 @@ impl CertificateManager {
             self.local.settings.keep_configured(true).await
         };
         if let Err(why) = given.await {
-            tracing::warn!(%why, "PostgreSQL takes the new certificate with its next reload");
+            tracing::warn!(%why, "PostgreSQL will use the new certificate after its next reload");
         }
         true
     }
@@ -168,7 +168,7 @@ impl CertificateManager {
     pub fn must_sign(&self, who: &NodeId) -> Result<(), String> {
         let state = &self.shared.snapshot().state;
         let signs = state.members.get(who).is_some_and(|m| state.signs(m.kind) && m.has_membership());
-        if signs { Ok(()) } else { Err(format!("{who} has no say about authorities")) }
+        if signs { Ok(()) } else { Err(format!("{who} is not permitted to change the trusted CAs")) }
     }
 
     /// Believes these authorities as well. Keys are kept only by members with a database.
@@ -181,7 +181,7 @@ impl CertificateManager {
     /// Believes the authority `print` alone, if our own certificate is of it.
     pub async fn forget_others(&self, print: &Fingerprint) -> Result<(), String> {
         if self.authority()? != *print {
-            return Err("its certificate is of the old authority still".to_string());
+            return Err("the member still uses a certificate from the old CA".to_string());
         }
         self.change(|all| all.only(print)).await
     }
@@ -217,5 +217,5 @@ impl CertificateManager {
 
 /// What a member without the key says.
 pub(crate) fn no_key(me: &NodeId) -> String {
-    format!("{me} has no key of the cluster's authority, so it can't sign")
+    format!("{me} cannot sign certificates because it does not have the CA key")
 }

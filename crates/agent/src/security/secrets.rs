@@ -114,7 +114,7 @@ pub(crate) fn read_token(file: &std::path::Path) -> Result<String, StartError> {
 pub(crate) fn strong_token(file: &std::path::Path) -> Result<String, String> {
     let token = text_file::read_token(file).map_err(|e| e.to_string())?;
     if token.len() < 16 {
-        return Err("it is shorter than 16 characters".to_string());
+        return Err("the token is shorter than 16 characters".to_string());
     }
     Ok(token)
 }
@@ -149,12 +149,12 @@ impl SecretManager {
     /// Whoever has no seat any more may have a certificate still, and has no say.
     async fn change(&self, from: &NodeId, asked: &SecretsCall) -> Result<(), String> {
         if !self.shared.snapshot().state.members.get(from).is_some_and(|m| m.has_membership()) {
-            return Err(format!("{from} is no member of the cluster"));
+            return Err(format!("{from} is not a cluster member"));
         }
         match asked {
             SecretsCall::Standing | SecretsCall::Superuser => Ok(()),
             SecretsCall::Hand { print, to, seen } => {
-                let set = self.set(print).ok_or("it does not know those passwords any more")?;
+                let set = self.set(print).ok_or("the requested passwords are no longer available")?;
                 self.send(to, SecretsCall::Offer { set, seen: seen.clone() }).await
             }
             SecretsCall::Offer { set, seen } => self.put(|known| known.offered(set.clone(), seen)).await,
@@ -174,7 +174,7 @@ impl SecretManager {
                     .await
             }
             SecretsCall::Take(theirs) => {
-                let wanted = self.turn.lock().await.take().ok_or("it has asked for no passwords")?;
+                let wanted = self.turn.lock().await.take().ok_or("the member did not request passwords")?;
                 self.put(|known| wanted.given(from, known, KnownSecrets::clone(theirs))).await?;
                 self.take_into_use().await
             }
@@ -192,7 +192,7 @@ impl SecretManager {
         }
         let state = self.shared.state();
         let member =
-            state.members.get(to).filter(|m| m.has_membership()).ok_or("it is no member any more")?;
+            state.members.get(to).filter(|m| m.has_membership()).ok_or("no longer a cluster member")?;
         call_agent::<bool>(&self.peers, &member.addresses.peers, &PeerCall::Secrets(asked)).await.map(drop)
     }
 
@@ -218,18 +218,18 @@ impl SecretManager {
         self.local.follower.renew_credential().await.map_err(|e| e.to_string())?;
         // A server that is down is no hindrance: it has them from the leader, or gets them when it leads.
         if let Err(why) = self.local.roles.settle_roles().await {
-            tracing::info!(%why, "the server's roles get their new passwords later");
+            tracing::info!(%why, "postponed setting the new role passwords");
         }
         Ok(())
     }
 
     async fn settle(&self, print: &SetDigest) -> Result<(), String> {
         if self.secret_store.known().used.fingerprint() != *print {
-            return Err("it uses other passwords".to_string());
+            return Err("the member uses different passwords".to_string());
         }
         let text = |e: postgres::Error| e.to_string();
         if !self.local.roles.settle_roles().await.map_err(text)? {
-            return Err("its server does not lead yet".to_string());
+            return Err("the member is not the primary yet".to_string());
         }
         // Whoever leads next has them as well: nobody knows the old ones then that may be in its roles.
         let state = self.shared.state();
@@ -248,8 +248,8 @@ impl SecretManager {
         let members: Vec<_> = state.members.keys().filter_map(|n| state.member_id(n)).collect();
         match self.local.roles.terminate_foreign_sessions(&members, superusers).await {
             Ok(0) => {}
-            Ok(ended) => tracing::info!(ended, "sessions that began with an old password were ended"),
-            Err(why) => tracing::warn!(%why, "sessions that began with an old password may go on"),
+            Ok(ended) => tracing::info!(ended, "terminated sessions that used an old password"),
+            Err(why) => tracing::warn!(%why, "could not terminate sessions that used an old password"),
         }
     }
 }

@@ -39,7 +39,8 @@ impl fmt::Debug for JoinToken {
 /// A text that is no token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "TAN0035: that is no whole token: it is one long word that begins with 'tanist1-'. Copy the whole line that 'tanist member add' printed"
+    "TAN0035: invalid or incomplete join token. A token starts with 'tanist1-' and contains no \
+     spaces; copy the whole line that 'tanist member add' printed"
 )]
 pub struct InvalidToken;
 

@@ -47,7 +47,9 @@ pub enum HostError {
     Token(#[from] token::InvalidToken),
     /// Something is there.
     #[error(
-        "TAN0036: there is '{}' already, so this host belongs to a cluster. Nothing was changed: 'tanist run' starts it. To begin anew, stop it and move {} and {} away: its database is there", .found.display(), .dir.display(), .data_dir.display()
+        "TAN0036: '{}' already exists, so this host belongs to a cluster. Nothing was changed; start \
+         it with 'tanist run'. To start over, stop Tanist and move away {} and {}, which holds the \
+         database", .found.display(), .dir.display(), .data_dir.display()
     )]
     Taken {
         /// What was found.
@@ -59,7 +61,9 @@ pub enum HostError {
     },
     /// It can't listen there.
     #[error(
-        "TAN0037: this host can't listen on {address}: {why}. Is it this host's address, and is the port free? Nothing was changed; --address says how others reach it, --listen where it listens"
+        "TAN0037: could not listen on {address}: {why}. Check that the address belongs to this host \
+         and that the port is free. Nothing was changed; --address sets the advertised address, \
+         --listen the listen address"
     )]
     Address {
         /// Where.
@@ -68,24 +72,25 @@ pub enum HostError {
         why: String,
     },
     /// Nobody who could let it in answers.
-    #[error("TAN0038: no member answers that could let this host in. Nothing was changed. {0}")]
+    #[error("TAN0038: could not reach a member that can admit this host. Nothing was changed. {0}")]
     Nobody(String),
     /// A member said no.
-    #[error("{0}. Nothing was changed here")]
+    #[error("{0}. Nothing was changed on this host")]
     Refused(String),
     /// No programs.
     #[error(
-        "TAN0039: no PostgreSQL is installed in the usual places. Install one, or name the folder of its programs with --pg-bin"
+        "TAN0039: could not find a PostgreSQL installation. Install PostgreSQL, or specify its binary \
+         directory with --pg-bin"
     )]
     NoPostgres,
     /// A standby cluster can't begin here.
-    #[error("TAN0092: this link can't be used: {0}. Nothing was changed")]
+    #[error("TAN0092: invalid link: {0}. Nothing was changed")]
     Link(String),
     /// A token of another host or cluster.
     #[error("TAN0045: {0}. Nothing was changed")]
     OtherHost(String),
     /// An existing server can't become a member's.
-    #[error("TAN0051: the PostgreSQL in '{}' can't be taken over: {why}. It runs on as before, and nothing was changed", .pgdata.display())]
+    #[error("TAN0051: cannot adopt the PostgreSQL server in '{}': {why}. Nothing was stopped or changed", .pgdata.display())]
     NotToTake {
         /// Its data directory.
         pgdata: PathBuf,
@@ -99,7 +104,8 @@ pub enum HostError {
     Unlogged(String),
     /// It was on its way.
     #[error(
-        "TAN0052: {why}. This host is a member, but its database is still in '{}': stop the server there, move that folder to '{}', and start Tanist", .pgdata.display(), .to.display()
+        "TAN0052: {why}. This host is a member, but its database is still in '{}'. Stop that server, \
+         move the directory to '{}', and start Tanist", .pgdata.display(), .to.display()
     )]
     HalfTaken {
         /// Its data directory.
@@ -113,10 +119,11 @@ pub enum HostError {
     #[error("TAN0842: {0}. Nothing was changed")]
     Unit(String),
     /// It stays a member.
-    #[error("TAN0843: this host is not released: {0}")]
+    #[error("TAN0843: could not release this host: {0}")]
     NotToRelease(String),
     /// It was on its way out.
-    #[error("TAN0844: Tanist has ended here, and PostgreSQL is not at work yet: {why}. Its data is whole, in '{}'; see its log, and this code's page", .pgdata.display())]
+    #[error("TAN0844: Tanist has stopped on this host, but PostgreSQL is not in service yet: {why}. The \
+         data in '{}' is intact; see the PostgreSQL log and the reference for this error code", .pgdata.display())]
     HalfReleased {
         /// What went wrong.
         why: String,
@@ -168,13 +175,14 @@ pub fn init_standby(
 ) -> Result<PathBuf, HostError> {
     if cluster == link.source.cluster {
         return Err(HostError::Link(format!(
-            "it leads to '{cluster}'; give this one another name, with --cluster"
+            "the source cluster is also named '{cluster}'; choose another name with --cluster"
         )));
     }
     let ours = Programs::find(layout.pg_bin.as_ref().ok_or(HostError::NoPostgres)?)?.version.major();
     if ours != link.major {
         let why = format!(
-            "it leads to PostgreSQL {}, and this is {ours}; --pg-bin names other programs",
+            "the source runs PostgreSQL {}, but this host has {ours}; select matching binaries with \
+             --pg-bin",
             link.major
         );
         return Err(HostError::Link(why));

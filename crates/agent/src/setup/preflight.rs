@@ -27,7 +27,8 @@ pub enum PreflightError {
     Host(#[from] HostError),
     /// This build.
     #[error(
-        "TAN0207: the cluster is on level {agreed}, and this program knows {own}: it would stop its server. Install the version that the other members run"
+        "TAN0207: the cluster is at compatibility level {agreed}, but this version supports only \
+         level {own} and would stop PostgreSQL. Install the version that the other members run"
     )]
     Outdated {
         /// What is agreed.

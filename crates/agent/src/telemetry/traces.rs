@@ -45,7 +45,7 @@ async fn deliver(collector: &Client, term: Term, trace: &Value) {
     for _ in 0..TRIES_MAX {
         match collector.send::<Value>("POST", "/v1/traces", trace).await {
             Ok(_) => return,
-            Err(why) => tracing::warn!(%term, %why, "the trace of this term was not taken"),
+            Err(why) => tracing::warn!(%term, %why, "could not export the trace of this term"),
         }
         tokio::time::sleep(AGAIN).await;
     }

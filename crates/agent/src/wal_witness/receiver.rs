@@ -79,7 +79,8 @@ impl WalWitness {
             WalState::Receiving(receiver) => {
                 let state = receiver.state();
                 let full = state.bytes > self.bytes_max;
-                let full = full.then(|| format!("TAN0623: it keeps {} MB of WAL", state.bytes >> 20));
+                let full =
+                    full.then(|| format!("TAN0623: the WAL witness retains {} MB of WAL", state.bytes >> 20));
                 let trouble = full.or(state.trouble);
                 let server = ServerReport {
                     state: ServerState::Standby,
@@ -137,11 +138,11 @@ impl WalWitness {
         }
         // That it can't be read now does not undo the cut.
         if let Err(why) = self.read(&mut wal) {
-            tracing::warn!(%why, "the WAL that is kept can't be read");
+            tracing::warn!(%why, "could not read the stored WAL");
         }
         if let WalState::Stopped(store, end) = &mut *wal {
             *end = store.end().unwrap_or_else(|why| {
-                tracing::warn!(%why, "where the WAL ends can't be told");
+                tracing::warn!(%why, "could not determine the end of WAL");
                 None
             });
         }
@@ -169,7 +170,7 @@ impl WalWitness {
             }
             other => {
                 *wal = other;
-                return Err(Error::StartFailed("no WAL is kept here yet".to_string()));
+                return Err(Error::StartFailed("the WAL witness has not stored any WAL yet".to_string()));
             }
         };
         Ok(())
@@ -218,12 +219,12 @@ pub(crate) async fn connect(identity: Identity, leader: MemberId, address: Strin
     }
     socket.write_all(&SSL_REQUEST).await.map_err(gone)?;
     if socket.read_u8().await.map_err(gone)? != SSL_YES {
-        return Err(Error::Unreachable(format!("{address} does not encrypt")));
+        return Err(Error::Unreachable(format!("{address} does not support TLS")));
     }
     let secured = identity.secure(socket, &address).await;
     let (stream, who) = secured.map_err(|e| Error::Unreachable(e.to_string()))?;
     if let Some(who) = who.filter(|who| *who != leader.node) {
-        return Err(Error::Unreachable(format!("{who} answers at {address} for {leader}")));
+        return Err(Error::Unreachable(format!("connected to {who} at {address} instead of {leader}")));
     }
     Ok(Box::new(stream))
 }

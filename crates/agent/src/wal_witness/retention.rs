@@ -118,6 +118,6 @@ mod tests {
             ("n3", Kind::Data, Clone, Some(0)),
             ("w", Kind::WalWitness, Voter, Some(100)),
         ];
-        assert_eq!(at(&others, 100), Some(900), "nor for who is made anew, or is no database");
+        assert_eq!(at(&others, 100), Some(900), "nor for a member being re-cloned or without a database");
     }
 }

@@ -69,14 +69,13 @@ async fn until<T>(api: &ApiState, limit: Duration, seen: impl Fn(&ClusterState) 
 fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Response> {
     let bytes = if bytes.is_empty() { b"{}".as_slice() } else { bytes };
     serde_json::from_slice(bytes)
-        .map_err(|e| reply(StatusCode::BAD_REQUEST, &format!("TAN0616: the request can't be read: {e}")))
+        .map_err(|e| reply(StatusCode::BAD_REQUEST, &format!("TAN0616: invalid request body: {e}")))
 }
 
 /// A moment to come, Unix milliseconds.
 fn scheduled(text: &str, what: &str) -> Result<u64, Response> {
     let at: Timestamp = text.parse().map_err(|_| {
-        let words =
-            format!("TAN0616: '{text}' is no moment with a time zone, such as 2027-01-31T04:00:00+00:00");
+        let words = format!("TAN0616: invalid timestamp '{text}'; use the form 2027-01-31T04:00:00+00:00");
         reply(StatusCode::UNPROCESSABLE_ENTITY, &words)
     })?;
     let at = u64::try_from(at.as_millisecond()).unwrap_or(0);
@@ -201,7 +200,9 @@ impl PatroniRestartRequest {
         let older = match self.postgres_version.as_deref().map(version) {
             None => true,
             Some(Some(wanted)) => server.version < wanted,
-            Some(None) => return Err(reply(StatusCode::BAD_REQUEST, "Invalid PostgreSQL version: say 15.2")),
+            Some(None) => {
+                return Err(reply(StatusCode::BAD_REQUEST, "Invalid PostgreSQL version: use the form 15.2"));
+            }
         };
         let pending = self.restart_pending.as_ref().is_none_or(|v| *v == Value::Bool(false));
         Ok(role && older && (pending || !server.pending_restart.is_empty()))
@@ -232,7 +233,7 @@ pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) 
     let asked: PatroniRestartRequest = read(&bytes)?;
     let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
     if at_ms.is_some() && asked.has_conditions() {
-        let words = "A restart for later takes no conditions here: ask for it when they are true";
+        let words = "A scheduled restart cannot have conditions; request it when they are satisfied";
         return Err(reply(StatusCode::BAD_REQUEST, words));
     }
     let (fits, limit) = (asked.fits(&LocalNode::of(&api))?, asked.limit()?);

@@ -70,7 +70,7 @@ pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> H
 
 /// `from`: what is changed, as it was in `state`; refused if others have changed it since.
 async fn take(api: ApiState, bytes: &Bytes, state: &ClusterState, from: Settings) -> HttpResult {
-    let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
+    let advice = format!("Nothing was changed. Supported keys are {KNOWN}; use 'tanist settings' for others");
     let asked: Map<String, Value> = parse_body(bytes, &advice)?;
     let ConfigChange { mut settings, pause } =
         wanted(from, &asked).map_err(|why| bad_request(&why, &advice))?;
@@ -107,21 +107,21 @@ fn wanted(from: Settings, asked: &Map<String, Value>) -> Result<ConfigChange, St
         (s.durability != Durability::Async, s.durability != Durability::QuorumRelaxed);
     for (name, value) in asked {
         match (name.as_str(), value) {
-            ("pause", _) => wanted.pause = Some(truth(value).ok_or("pause is true or false")?),
+            ("pause", _) => wanted.pause = Some(truth(value).ok_or("pause must be true or false")?),
             ("synchronous_mode", Value::String(word)) if word == "quorum" => mode = true,
             ("synchronous_mode", _) => {
-                mode = truth(value).ok_or("synchronous_mode is quorum, true or false")?
+                mode = truth(value).ok_or("synchronous_mode must be quorum, true or false")?
             }
             ("synchronous_mode_strict", _) => {
-                strict = truth(value).ok_or("synchronous_mode_strict is true or false")?;
+                strict = truth(value).ok_or("synchronous_mode_strict must be true or false")?;
             }
             ("synchronous_node_count", Value::Null) => s.acks = Settings::default().acks,
             ("synchronous_node_count", _) => {
                 let count = value.as_u64().and_then(|n| u32::try_from(n).ok());
-                s.acks = count.ok_or("synchronous_node_count is a whole number")?;
+                s.acks = count.ok_or("synchronous_node_count must be a non-negative integer")?;
             }
             ("postgresql", Value::Object(all)) => postgresql(s, all)?,
-            _ => return Err(format!("'{name}' has no meaning here")),
+            _ => return Err(format!("unsupported setting '{name}'")),
         }
     }
     s.durability = match (mode, strict) {
@@ -150,10 +150,10 @@ fn postgresql(s: &mut Settings, asked: &Map<String, Value>) -> Result<(), String
         match (name.as_str(), value) {
             ("parameters", Value::Null) => s.parameters.clear(),
             ("parameters", Value::Object(all)) => parameters(&mut s.parameters, all)?,
-            ("pg_hba", _) => s.hba = lines(value).ok_or("pg_hba is a list of lines")?,
-            ("pg_ident", _) => s.ident = lines(value).ok_or("pg_ident is a list of lines")?,
+            ("pg_hba", _) => s.hba = lines(value).ok_or("pg_hba must be a list of strings")?,
+            ("pg_ident", _) => s.ident = lines(value).ok_or("pg_ident must be a list of strings")?,
             ("use_pg_rewind" | "use_slots", Value::Bool(true)) => {}
-            _ => return Err(format!("'postgresql.{name}' has no meaning here")),
+            _ => return Err(format!("unsupported setting 'postgresql.{name}'")),
         }
     }
     Ok(())
@@ -167,7 +167,7 @@ fn parameters(into: &mut BTreeMap<String, String>, asked: &Map<String, Value>) -
             Value::String(text) => drop(into.insert(name, text.clone())),
             Value::Bool(set) => drop(into.insert(name, if *set { "on" } else { "off" }.to_string())),
             Value::Number(number) => drop(into.insert(name, number.to_string())),
-            _ => return Err(format!("the parameter '{name}' is neither text nor number")),
+            _ => return Err(format!("parameter '{name}' must be a string or a number")),
         }
     }
     Ok(())
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn what_has_no_meaning_here_is_named() {
         let refused = |asked| after(&asked).unwrap_err();
-        assert_eq!(refused(json!({ "ttl": 30 })), "'ttl' has no meaning here");
+        assert_eq!(refused(json!({ "ttl": 30 })), "unsupported setting 'ttl'");
         assert_eq!(
             refused(json!({ "postgresql": { "use_slots": false } })),
             "'postgresql.use_slots' has no meaning here"

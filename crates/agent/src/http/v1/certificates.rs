@@ -43,8 +43,8 @@ async fn require_all(api: &ApiState, call: &PeerCall) -> HttpResult<()> {
     if failed.is_empty() {
         return Ok(());
     }
-    let what = format!("not every member could be given its certificate ({})", failed.join("; "));
-    let advice = "Nobody is shut out: old and new certificates are believed. Bring them back, then ask again";
+    let what = format!("could not update the certificates of all members ({})", failed.join("; "));
+    let advice = "Both old and new certificates remain trusted. Restore the listed members, then retry";
     Err(conflict("TAN0660", &what, advice))
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn rotate_certificates(
 /// member refuses one before that has taken anything.
 async fn rotate_exclusively(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult {
     static HERE: Mutex<()> = Mutex::const_new(());
-    let _here = HERE.try_lock().map_err(|_| not_now("this agent is rotating them already"))?;
+    let _here = HERE.try_lock().map_err(|_| not_now("a rotation is already running on this agent"))?;
     let state = api.shared.state();
     let rotated = timeout(ROTATION_LIMIT / 2, async {
         for node in state.members.iter().filter(|(_, m)| m.has_membership()).map(|(node, _)| node) {
@@ -78,14 +78,14 @@ async fn rotate_exclusively(api: &ApiState, asked: &RotateCertificatesBody) -> C
         }
         steps(api, asked).await
     });
-    let rotated = rotated.await.unwrap_or_else(|_| Err(not_now("members took too long")));
+    let rotated = rotated.await.unwrap_or_else(|_| Err(not_now("timed out waiting for members")));
     call_all::<bool>(api, &PeerCall::EndRotation).await;
     rotated
 }
 
 fn not_now(why: &str) -> Response {
-    let what = format!("certificates can't be rotated now ({why})");
-    conflict("TAN0660", &what, "Nobody is shut out; look at 'tanist certs show', and ask again")
+    let what = format!("cannot rotate certificates now ({why})");
+    conflict("TAN0660", &what, "All members can still connect. Check 'tanist certs show', then retry")
 }
 
 async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult {
@@ -95,8 +95,7 @@ async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult 
         return Ok(done(state, "every member has a new certificate", false));
     }
     if !asked.authority && all_trust_one(api).await {
-        let said =
-            "nothing was left to finish: every member believes one authority alone, the same as before";
+        let said = "no CA rotation to finish: every member trusts only the existing CA";
         return Ok(done(state, said, false));
     }
     let (print, certificates, keys) = newest(api, !asked.authority)?;
@@ -104,15 +103,16 @@ async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult 
     let proxies = api.shared.standalone_proxies();
     if !asked.finish && !proxies.is_empty() {
         let said = format!(
-            "every member believes a new authority as well, and uses the old one until these proxies believe it too: {}. \
-             Give them new files ('tanist certs proxy NAME'), then 'tanist certs rotate --finish'",
+            "every member now also trusts the new CA, but uses the old CA until these proxies trust \
+             the new one: {}. Issue new files with 'tanist certs proxy NAME', then run 'tanist certs \
+             rotate --finish'",
             proxies.join(", ")
         );
         return Ok(done(state, said, false));
     }
     require_all(api, &PeerCall::Renew { by: Some(print.clone()) }).await?;
     require_all(api, &PeerCall::ForgetOthers { but: print }).await?;
-    Ok(done(state, "every member has a certificate of a new authority, and believes no other", false))
+    Ok(done(state, "every member has a certificate from the new CA and trusts only that CA", false))
 }
 
 /// Whether no member is between two authorities.
@@ -122,7 +122,11 @@ async fn all_trust_one(api: &ApiState) -> bool {
 }
 
 fn cannot_sign(why: impl ToString) -> Response {
-    conflict("TAN0641", &why.to_string(), "Nothing was changed; ask a member with a database, with --api URL")
+    conflict(
+        "TAN0641",
+        &why.to_string(),
+        "Nothing was changed; select a member with a database using --api URL",
+    )
 }
 
 /// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
@@ -153,7 +157,7 @@ pub(crate) async fn proxy_certificate(
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&api, true)?;
     let failed = |e: peers::PeersError| {
-        conflict("TAN0641", &e.to_string(), "Nothing was changed; look at the agent's log")
+        conflict("TAN0641", &e.to_string(), "Nothing was changed; check the agent's log")
     };
     let all = TrustStore::load(&api.config.tls.ca).map_err(failed)?;
     let signer = all.signer(&print).ok_or_else(|| cannot_sign(certificates::no_key(&api.config.name)))?;
@@ -161,7 +165,7 @@ pub(crate) async fn proxy_certificate(
     let state = api.shared.state();
     let agents = state.members.values().filter(|m| m.has_membership()).map(|m| m.addresses.peers.clone());
     let server_tls = api.dispatcher.local.pg.config().tls.is_some();
-    tracing::info!(proxy = %Principal::Proxy(name), "a certificate was given out");
+    tracing::info!(proxy = %Principal::Proxy(name), "issued a proxy certificate");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());
     Ok(ProxyCertificate { certificate, key, authorities, agents: agents.collect(), server_tls, rds_ca })

@@ -49,8 +49,8 @@ pub(crate) async fn checkup(api: ApiState, _: Request) -> HttpResult<Diagnostics
     // A task of its own: one whose client has gone keeps its turn until it is done.
     let examined = tokio::spawn(examine(api)).await.ok().flatten();
     examined.ok_or_else(|| {
-        let what = format!("{name} is being examined for somebody else");
-        problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Ask again in a moment")
+        let what = format!("diagnostics are already running on {name}");
+        problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Retry in a few seconds")
     })
 }
 
@@ -69,19 +69,19 @@ async fn examine(api: ApiState) -> Option<Diagnostics> {
         ..Diagnostics::default()
     };
     let config = || HostConfig::clone(&api.config);
-    let mut parts = vec![spawn_check("its host", host(config()))];
+    let mut parts = vec![spawn_check("host", host(config()))];
     if let Some(postgres) = api.config.postgres.clone() {
         let lines = api.shared.snapshot().state.settings.hba.clone();
-        parts.push(spawn_check("its PostgreSQL", own_server(config(), postgres, lines)));
+        parts.push(spawn_check("PostgreSQL", own_server(config(), postgres, lines)));
     }
     let state = api.shared.state();
     // Until a standby cluster is promoted, its roles have the source's passwords.
     for (member, address) in others(&state, &api.config).into_iter().filter(|_| state.standby().is_none()) {
-        let what = format!("logins at {}", member.node);
+        let what = format!("logins to {}", member.node);
         parts.push(spawn_check(&what, logins(config(), member, address)));
     }
     for part in parts {
-        add(&mut found, part.await.unwrap_or_else(|why| unknown("a part of it", why)));
+        add(&mut found, part.await.unwrap_or_else(|why| unknown("diagnostic task", why)));
     }
     found.answered_ms = clock::unix_ms();
     tokio::spawn(async move {
@@ -109,7 +109,7 @@ fn spawn_check(
         // A thread that waits for a hung disk does not even see its own limit.
         match timeout(PART_LIMIT + Duration::from_millis(100), run).await {
             Ok(Ok(Ok(found))) => found,
-            Ok(_) | Err(_) => unknown(&what, format!("it took longer than {PART_LIMIT:?}")),
+            Ok(_) | Err(_) => unknown(&what, format!("timed out after {PART_LIMIT:?}")),
         }
     })
 }
@@ -139,7 +139,7 @@ async fn host(config: HostConfig) -> Diagnostics {
     let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path));
     match ends {
         [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),
-        [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("its certificate", why)),
+        [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("certificate", why)),
     }
     if let Ok(all) = TrustStore::load(&config.tls.ca) {
         found.authorities =
@@ -148,7 +148,7 @@ async fn host(config: HostConfig) -> Diagnostics {
     if config.postgres.is_some() {
         match server::free_bytes(&pgdata(&config)) {
             Ok(free) => found.free_bytes = Some(free),
-            Err(why) => add(&mut found, unknown("its disk", why)),
+            Err(why) => add(&mut found, unknown("disk", why)),
         }
     }
     found
@@ -178,19 +178,19 @@ async fn own_server(
     };
     let (programs, secrets, foreign_hba, psql, found) = match asked.await {
         Ok(asked) => asked,
-        Err(why) => return unknown("its PostgreSQL", why),
+        Err(why) => return unknown("PostgreSQL", why),
     };
     let secrets = secrets.display().to_string();
     let known =
         Diagnostics { programs: Some(programs), secrets, foreign_hba, psql, ..Diagnostics::default() };
     let (facts, failed) = match found {
         Ok(found) => (found.facts, found.failed),
-        Err(why) => return Diagnostics { unchecked: unknown("its PostgreSQL", why).unchecked, ..known },
+        Err(why) => return Diagnostics { unchecked: unknown("PostgreSQL", why).unchecked, ..known },
     };
     let mut unchecked: Vec<SkippedCheck> =
         failed.into_iter().map(|(what, why)| SkippedCheck { what, why }).collect();
     let server = serde_json::from_value(Value::Object(facts));
-    let server = server.map_err(|why| unchecked.extend(unknown("its PostgreSQL", why).unchecked)).ok();
+    let server = server.map_err(|why| unchecked.extend(unknown("PostgreSQL", why).unchecked)).ok();
     Diagnostics { server, unchecked, ..known }
 }
 
@@ -209,7 +209,7 @@ fn others(state: &ClusterState, config: &HostConfig) -> Vec<(MemberId, String)> 
 async fn logins(config: HostConfig, member: MemberId, address: String) -> Diagnostics {
     let (identity, secrets) = match credentials(&config) {
         Ok(own) => own,
-        Err(why) => return unknown(&format!("logins at {}", member.node), why),
+        Err(why) => return unknown(&format!("logins to {}", member.node), why),
     };
     let mut roles = vec![(REPLICATION, ("replication", "true"), &secrets.replication)];
     if config.kind == Kind::Data {
@@ -239,7 +239,7 @@ async fn logins(config: HostConfig, member: MemberId, address: String) -> Diagno
 fn credentials(config: &HostConfig) -> Result<(Identity, Secrets), String> {
     let identity = server_tls::identity(config);
     let secrets = server_dir(config).and_then(|dir| Secrets::load(&dir.secrets()));
-    let secrets = secrets.map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
+    let secrets = secrets.map_err(|e| e.to_string())?.ok_or("the member's password files are missing")?;
     Ok((identity.map_err(|e| e.to_string())?, secrets))
 }
 

@@ -20,7 +20,7 @@ use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, pro
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
 
-const NOTICE_ADVICE: &str = "Only 'tanist drill' says this";
+const NOTICE_ADVICE: &str = "This route is intended for 'tanist drill'";
 
 /// Where a running drill says what it does.
 #[derive(Debug, Default)]
@@ -64,8 +64,8 @@ impl DrillStatus {
 pub(crate) async fn claim_drill(api: ApiState, request: Request<DrillProgress>) -> CommandResult {
     let claimant = request.head.uri.query().unwrap_or_default().to_string();
     api.drill.claim(request.required_body(NOTICE_ADVICE)?, claimant).map_err(|plan| {
-        let what = format!("another drill runs on this cluster ('{plan}')");
-        conflict("TAN0728", &what, "Nothing was touched; wait until it is over")
+        let what = format!("another drill ('{plan}') is running on this cluster");
+        conflict("TAN0728", &what, "Nothing was changed; wait for that drill to finish")
     })?;
     Ok(CommandOutcome::default())
 }
@@ -86,20 +86,20 @@ pub(crate) async fn report_drill(api: ApiState, request: Request<DrillProgress>)
 
 pub(crate) async fn inject_fault(api: ApiState, request: Request<FaultBody>) -> CommandResult {
     allowed(&api)?;
-    let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
+    let advice = "Send a body such as {\"fault\": \"freeze-agent\", \"ms\": 500}";
     let asked = request.required_body(advice)?;
     if let Some(why) = check_fault(&api, asked.fault).await {
-        let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
+        let what = format!("cannot inject {} on {}: {why}", name(asked.fault), api.config.name);
         let advice = &format!(
-            "Nothing was touched; GET {} tells what can be made",
+            "Nothing was changed; GET {} lists the supported faults",
             api::endpoints::list_faults().target
         );
         return Err(conflict("TAN0510", &what, advice));
     }
     let (fault, spared) = (asked.fault, api_port(&api.config));
     let made = api.guard.fault(FaultRequest { fault, ms: asked.ms, watched: asked.watched, spared }).await;
-    made.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was touched; see the guard's log"))?;
-    let said = format!("{:?} begins on {}", asked.fault, api.config.name);
+    made.map_err(|why| conflict(why.code(), &why.to_string(), "Nothing was changed; see the guard's log"))?;
+    let said = format!("injecting {:?} on {}", asked.fault, api.config.name);
     Ok(done(&api.shared.snapshot().state, said, false))
 }
 
@@ -117,8 +117,8 @@ fn allowed(api: &ApiState) -> HttpResult<()> {
     if api.config.allow_drills {
         return Ok(());
     }
-    let what = format!("{} does not allow drills: nothing was touched", api.config.name);
-    let advice = "Set allow_drills = true in its configuration and restart 'tanist run'";
+    let what = format!("drills are disabled on {}", api.config.name);
+    let advice = "Set allow_drills = true in the host's configuration and restart 'tanist run'";
     Err(problem(StatusCode::FORBIDDEN, "TAN0503", &what, advice))
 }
 
@@ -130,7 +130,7 @@ async fn check_fault(api: &ApiState, fault: Fault) -> Option<String> {
 }
 
 fn why_not(config: &HostConfig, fault: Fault) -> Option<String> {
-    let serverless = || config.postgres.is_none().then(|| "it has no PostgreSQL".to_string());
+    let serverless = || config.postgres.is_none().then(|| "the member does not run PostgreSQL".to_string());
     match fault {
         Fault::FreezeAgent | Fault::KillAgent | Fault::KillNode => None,
         Fault::FreezePostmaster | Fault::KillPostmaster => serverless(),

@@ -32,24 +32,30 @@ pub(crate) async fn invite(
     // is waited out, so that only one that goes on speaking is refused.
     let snapshot = api.shared.wait_for(HEARTBEAT_EXPIRY, |snapshot| !is_reachable(snapshot, &name)).await;
     if is_reachable(&snapshot, &name) {
-        let what =
-            format!("a member named '{name}' is running and heard, so nobody else can join by that name");
-        let advice = "Nothing was changed; give the new host another name, or stop that one first. Its own certificate is renewed by itself, or at once with 'tanist certs rotate'";
+        let what = format!("a member named '{name}' is already running");
+        let advice = "Nothing was changed; choose another name for the new host, or stop that member first. \
+             Its certificate is renewed automatically, or immediately by 'tanist certs rotate'";
         return Err(conflict("TAN0618", &what, advice));
     }
     let authority = ca_fingerprint(&api).map_err(|why| {
-        let advice = "Nothing was changed; ask another member, with --api URL";
+        let advice = "Nothing was changed; select another member with --api URL";
         problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &why, advice)
     })?;
     let mut secret = [0u8; 20];
     getrandom::fill(&mut secret).map_err(|e| {
-        problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &format!("no random bytes: {e}"), "Try again")
+        problem(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "TAN0641",
+            &format!("could not generate random bytes: {e}"),
+            "Try again",
+        )
     })?;
     let known = snapshot.state.members.get(&name).filter(|m| m.state != MemberState::Removed);
     let other_kind = |m: &Member| ![Kind::default(), m.kind].contains(&asked.kind);
     if known.is_some_and(|m| other_kind(m) || ![&Tags::default(), &m.tags].contains(&&asked.tags)) {
-        let what = format!("{name} is a member already, of another kind or with other tags");
-        let advice = "Nothing was changed; leave those flags out. 'tanist member set' changes tags, and another kind takes 'tanist member remove' first";
+        let what = format!("member {name} already exists with a different kind or different tags");
+        let advice = "Nothing was changed; omit those flags. Use 'tanist member set' to change tags; to change \
+             the kind, run 'tanist member remove' first";
         return Err(conflict(cluster::CommandRefusal::MemberExists(name).code(), &what, advice));
     }
     if known.is_none() {
@@ -78,7 +84,7 @@ fn ca_fingerprint(api: &ApiState) -> Result<[u8; 32], String> {
     let tls = &api.config.tls;
     let own = identity::chain(&tls.cert).map_err(|e| e.to_string())?;
     let all = TrustStore::load(&tls.ca).map_err(|e| e.to_string())?;
-    let unsigned = || "the certificate of this host is not of an authority that it believes".to_string();
+    let unsigned = || "this host's certificate was not issued by a trusted CA".to_string();
     let print = own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)?;
     hex::FromHex::from_hex(print).map_err(|_| unsigned())
 }

@@ -50,7 +50,7 @@ async fn check_storage(api: &ApiState, node: &NodeId) -> HttpResult<()> {
     let answer = timeout(CHECK_LIMIT, api.dispatcher.call_member::<Option<String>>(state, node, &call)).await;
     let Ok(Ok(Some(why))) = answer else { return Ok(()) };
     let (code, why) = why.split_once(": ").unwrap_or(("TAN0462", &why));
-    let (what, remedy) = why.rsplit_once(". ").unwrap_or((why, "Check its storage"));
+    let (what, remedy) = why.rsplit_once(". ").unwrap_or((why, "Check the member's storage"));
     let what = format!("{node} cannot be re-cloned: {what}");
     Err(conflict(code, &what, &format!("{remedy}. Nothing was changed")))
 }
@@ -69,12 +69,12 @@ pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
 }
 
 pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> CommandResult {
-    let asked = request.required_body("See the handbook")?;
+    let asked = request.required_body("See the HTTP API reference")?;
     check_addresses(&asked.registration.addresses)?;
     let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
     let state = submit(&api, change).await?;
     let said = format!(
-        "{} may join: start its agent with a certificate of this cluster's CA in that name",
+        "{} may join: start its agent with a certificate issued to that name by the cluster's CA",
         asked.name
     );
     Ok(done(&state, said, false))
@@ -86,8 +86,8 @@ fn check_addresses(given: &Addresses) -> HttpResult<()> {
     let known = |a: &&String| !a.is_empty();
     for address in [&given.peers, &given.api, &given.postgres].into_iter().filter(known) {
         if let Err(why) = check_address(address) {
-            let advice = "Nothing was changed; give the address where its agent listens for others";
-            let what = format!("'{address}' can't be an address: {why}");
+            let advice = "Nothing was changed; specify the peer address of the member's agent";
+            let what = format!("invalid address '{address}': {why}");
             return Err(problem(StatusCode::BAD_REQUEST, "TAN0620", &what, advice));
         }
     }
@@ -107,11 +107,13 @@ pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> HttpResult
     }
     let silent: Vec<&str> = silent.into_iter().map(NodeId::as_str).collect();
     let what = format!(
-        "without {node} only {} of {} votes would be there, and nothing could be agreed any more",
+        "removing {node} would leave only {} of {} voters reachable, so the state store would lose \
+         its quorum",
         there.len(),
         there.len() + silent.len()
     );
-    let advice = format!("Bring {} back first, or take out those that never come back", silent.join(", "));
+    let advice =
+        format!("Restore {} first, or remove the members that are permanently lost", silent.join(", "));
     Err(conflict("TAN0661", &what, &advice))
 }
 
@@ -119,5 +121,5 @@ pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> Co
     let node = parse_node(&node)?;
     must_leave_a_majority(&api, &node)?;
     let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;
-    Ok(done(&state, format!("{node} is being taken out"), false))
+    Ok(done(&state, format!("removing member {node}"), false))
 }

@@ -34,7 +34,7 @@ pub(crate) async fn new_store(api: ApiState, request: Request<NewStoreBody>) -> 
     };
     let foretold = foretold.map_err(refused)?;
     if asked.dry_run {
-        return Ok(done(&snapshot.state, format!("It would be done: {foretold}"), true));
+        return Ok(done(&snapshot.state, format!("Dry run: {foretold}"), true));
     }
     let founded = force_new_store::create_store(&api.config, &api.peers, &api.store, &foretold).await;
     founded.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))?;

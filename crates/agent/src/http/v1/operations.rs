@@ -25,7 +25,7 @@ fn later(at_ms: Option<u64>) -> Option<u64> {
 
 /// Schedules a task and replies. `end` is the result of [`schedule_end`], or empty.
 async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> CommandResult {
-    let said = format!("it is planned: {task}");
+    let said = format!("scheduled: {task}");
     let (state, when) = schedule(api, at_ms, task).await?;
     Ok(done(&state, format!("{said} {when}{end}"), false))
 }
@@ -39,7 +39,7 @@ async fn schedule(
     let state = submit(api, Change::Plan { at_ms, task }).await?;
     let id = state.plans.last().map_or(0, |p| p.id);
     let at = i64::try_from(at_ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
-    Ok((state, format!("(number {id}) at {}", at.unwrap_or(jiff::Timestamp::MAX))))
+    Ok((state, format!("(ID {id}) at {}", at.unwrap_or(jiff::Timestamp::MAX))))
 }
 
 /// What begins for a while is given its end first: so it never lasts because an answer was lost.
@@ -47,7 +47,7 @@ async fn schedule(
 async fn schedule_end(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: Task) -> HttpResult<String> {
     let Some(for_ms) = for_ms else { return Ok(String::new()) };
     let (_, when) = schedule(api, from_ms.saturating_add(for_ms), task).await?;
-    Ok(format!("; its end is planned {when}"))
+    Ok(format!("; scheduled to end {when}"))
 }
 
 pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> CommandResult {
@@ -68,10 +68,10 @@ pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> Com
     if dry_run {
         let stops_primary = turns.order.iter().any(|node| snapshot.state.is_led_by(node));
         let lost = would_be_lost(unlogged.filter(|_| stops_primary));
-        return Ok(done(&snapshot.state, format!("it would restart {said}{lost}"), true));
+        return Ok(done(&snapshot.state, format!("this would restart {said}{lost}"), true));
     }
     let state = submit(&api, turns.change).await?;
-    Ok(done(&state, format!("a restart is under way of {said}"), false))
+    Ok(done(&state, format!("restarting {said}"), false))
 }
 
 /// Whether what waits for a restart wants the leader first.
@@ -100,30 +100,30 @@ async fn has_the_only_slot(api: &ApiState, nodes: &BTreeSet<NodeId>) -> bool {
 }
 
 fn would_be_lost(rows: Option<String>) -> String {
-    rows.map(|rows| format!("; it would discard {rows}")).unwrap_or_default()
+    rows.map(|rows| format!("; this would discard {rows}")).unwrap_or_default()
 }
 
 fn describe_restart(state: &ClusterState, turns: &RestartPlan) -> String {
     let names = |all: &[NodeId]| all.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
     let mut said = names(&turns.order);
     if turns.order.len() > 1 {
-        said += ", one after the other";
+        said += ", one at a time";
     }
     if let Some(leader) = state.ctl.leader.as_ref().filter(|l| turns.order.contains(&l.node)) {
         said += &match turns.change {
-            Change::Restart { leader_first: true, .. } => format!("; {} stays the leader", leader.node),
-            _ => format!("; before {} is restarted another takes over, if one can", leader.node),
+            Change::Restart { leader_first: true, .. } => format!("; {} remains the primary", leader.node),
+            _ => format!("; a switchover precedes the restart of {}, if a standby is eligible", leader.node),
         };
     }
     if !turns.down.is_empty() {
-        said += &format!("; {} runs no server now", names(&turns.down));
+        said += &format!("; PostgreSQL is not running on {}", names(&turns.down));
     }
     said
 }
 
 pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> CommandResult {
     let state = submit(&api, Change::CancelRestart { why: None }).await?;
-    Ok(done(&state, "nobody else is restarted; one that is at it goes on", false))
+    Ok(done(&state, "rolling restart canceled; a server that is already restarting will finish", false))
 }
 
 pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
@@ -132,7 +132,7 @@ pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> Com
         return plan(&api, at, Task::Reload, "").await;
     }
     let state = submit(&api, Change::Reload).await?;
-    Ok(done(&state, "every server reads its configuration again", false))
+    Ok(done(&state, "reloading the configuration of every server", false))
 }
 
 pub(crate) async fn pause(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
@@ -157,7 +157,7 @@ pub(crate) async fn resume(api: ApiState, request: Request<ScheduleBody>) -> Com
         return plan(&api, at, Task::Resume, "").await;
     }
     let state = submit(&api, Change::Resume).await?;
-    Ok(done(&state, "automatic failover is on", false))
+    Ok(done(&state, "automatic failover is enabled", false))
 }
 
 pub(crate) async fn maintenance(
@@ -173,9 +173,12 @@ pub(crate) async fn maintenance(
     }
     let leads = needs_switchover(&api, &node, asked.on).await.map_err(forecast_refusal)?;
     if asked.dry_run {
-        let first = if leads { "another would take over, and then " } else { "" };
-        let word =
-            if asked.on { "begin: no commit waits for it, and it does not come to lead" } else { "end" };
+        let first = if leads { "after a switchover, " } else { "" };
+        let word = if asked.on {
+            "begin: it would not be a synchronous standby or a failover candidate"
+        } else {
+            "end"
+        };
         let lost = would_be_lost(if leads { unlogged_rows(&api).await } else { None });
         let said = format!("{first}maintenance of {node} would {word}{lost}");
         return Ok(done(&api.shared.snapshot().state, said, true));
@@ -183,11 +186,11 @@ pub(crate) async fn maintenance(
     let end = schedule_end(&api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
     if leads {
         let state = submit(&api, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
-        let said = format!("another takes over from {node}, and then its maintenance begins{end}");
+        let said = format!("switching over from {node}; its maintenance begins afterwards{end}");
         return Ok(done(&state, said, false));
     }
     let state = submit(&api, Change::Maintain { node: node.clone(), on: asked.on }).await?;
-    let word = if asked.on { "has begun" } else { "is over" };
+    let word = if asked.on { "has begun" } else { "has ended" };
     Ok(done(&state, format!("maintenance of {node} {word}{end}"), false))
 }
 
@@ -207,9 +210,9 @@ async fn needs_switchover(api: &ApiState, node: &NodeId, on: bool) -> Result<boo
 
 pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> CommandResult {
     let known = id.parse().map_err(|_| {
-        let (code, what) = (CommandRefusal::NoSuchPlan(0).code(), format!("'{id}' is no number of a plan"));
-        problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists them")
+        let (code, what) = (CommandRefusal::NoSuchPlan(0).code(), format!("invalid operation ID '{id}'"));
+        problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists the scheduled operations")
     })?;
     let state = submit(&api, Change::Unplan { id: known, outcome: None }).await?;
-    Ok(done(&state, format!("number {known} is called off"), false))
+    Ok(done(&state, format!("scheduled operation {known} canceled"), false))
 }

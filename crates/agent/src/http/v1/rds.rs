@@ -56,7 +56,8 @@ pub(crate) async fn fail_over(
                 && (!any_loss || asked.to.as_ref().is_none_or(|to| to == name)) =>
         {
             Err(format!(
-                "{name} is being promoted already; --to another, with --accept-loss {old}, gives that up"
+                "{name} is already being promoted; to abandon that promotion, name another replica \
+                 with --to and add --accept-loss {old}"
             ))
         }
         _ if asked.accept_loss.iter().any(|name| name != old) => {
@@ -68,19 +69,20 @@ pub(crate) async fn fail_over(
         }
     };
     let forecast = forecast.map_err(|why| {
-        let what = format!("no replica can be promoted: {why}");
+        let what = format!("no read replica can be promoted: {why}");
         conflict("TAN0922", &what, "Nothing was changed; 'tanist status' shows the replicas")
     })?;
     if asked.dry_run {
         let waiting = observers.heard.values().find_map(|(seen, _)| seen.waiting.as_ref());
-        let instead = waiting.map_or(String::new(), |why| format!(". Left alone, the observers wait {why}"));
+        let instead = waiting.map_or(String::new(), |why| format!(". Automatic failover is waiting {why}"));
         let said = format!(
-            "{forecast}. Clients wait for the minutes that RDS takes. It can't be taken back: {old} is fenced, and new replicas are made, which are billed{instead}"
+            "{forecast}. Clients wait while RDS promotes the replica, which takes minutes. This \
+             cannot be undone: {old} is fenced, and new read replicas are created and billed{instead}"
         );
         return Ok(done(observers.state, said, true));
     }
     let state = take(api, observers.state, FleetChange::Ask { to: asked.to, any_loss }).await?;
-    Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
+    Ok(done(&state, format!("failover started; expected result: {forecast}"), false))
 }
 
 pub(crate) async fn set_rds_policy(api: ApiState, request: Request<cluster::rds::Policy>) -> CommandResult {

@@ -38,8 +38,8 @@ async fn replace(api: &ApiState, asked: &RotateSecretsBody) -> CommandResult {
     if steps::next(&all) == RotationStep::Make {
         // Who is away now would know no password afterwards that is good.
         if let Some(why) = away {
-            let what = format!("not every member can be given new passwords ({why})");
-            return Err(refuse("TAN0665", &what, "Bring it back, or take it out, then ask again"));
+            let what = format!("cannot send new passwords to all members ({why})");
+            return Err(refuse("TAN0665", &what, "Restore or remove the listed members, then retry"));
         }
         begin(api, asked).await?;
     }
@@ -63,13 +63,15 @@ fn success_message(api: &ApiState, superuser: bool) -> String {
     let token = api.config.token_file.display();
     let whose = if superuser { "Tanist's own roles and the superuser" } else { "Tanist's own roles" };
     format!(
-        "{whose} have new passwords, and the API has a new token; the old ones are refused. Every member has them in its files: whoever else has a copy of '{token}' needs the new one"
+        "{whose} have new passwords, and the API has a new token; the old ones are no longer \
+         accepted. The files on all members are updated; replace any other copy of '{token}'"
     )
 }
 
 fn incomplete(why: &str) -> Response {
-    let what = format!("not every member uses the new passwords yet ({why})");
-    let advice = "Nobody is shut out: old and new ones are good. Bring back or take out whom this names; the same command goes on from here";
+    let what = format!("some members do not use the new passwords yet ({why})");
+    let advice = "Both old and new passwords remain valid. Restore or remove the listed members, then repeat \
+         the command to continue";
     conflict(ROTATION_INCOMPLETE, &what, advice)
 }
 
@@ -106,7 +108,7 @@ async fn round(api: &ApiState) -> Result<bool, String> {
             }
         }
         RotationStep::Forget { print, by } => {
-            let leader = leader(&state).ok_or("nobody leads")?;
+            let leader = leader(&state).ok_or("the cluster has no primary")?;
             require_each(api, to_all(vec![leader.clone()], &SecretsCall::Settle(print.clone()))).await?;
             // This one last: who asked with the old token can ask here again.
             let (last, rest) = by.into_iter().partition(|node| *node == api.config.name);
@@ -161,18 +163,18 @@ fn not_now(what: &str, advice: &str) -> Response {
 /// Makes a new set, known to this member alone, if nothing speaks against it.
 async fn begin(api: &ApiState, asked: &RotateSecretsBody) -> HttpResult<()> {
     let snapshot = api.shared.aged();
-    let failed = |why: String| not_now(&why, "Look at the agent's log");
+    let failed = |why: String| not_now(&why, "Check the agent's log");
     let certificate = api.dispatcher.certificates.host_certificate().map_err(failed)?;
     if certificate.believed.len() > 1 {
-        let what = "the old authority is believed still, so who has its key could read the new passwords";
-        return Err(not_now(what, "Finish that first: 'tanist certs rotate --finish'"));
+        let what = "the old CA is still trusted, so a holder of its key could read the new passwords";
+        return Err(not_now(what, "Run 'tanist certs rotate --finish' first"));
     }
     if let Some((node, _)) = snapshot.reports.iter().find(|(_, (report, _))| report.progress.is_some()) {
-        let what = format!("{node} is being made to agree with the leader, by a connection that would end");
-        return Err(not_now(&what, "'tanist status' shows when that is done"));
+        let what = format!("{node} is resynchronizing with the primary, and the rotation would interrupt it");
+        return Err(not_now(&what, "Retry when 'tanist status' shows that it has finished"));
     }
     let Some(leader) = leader(&snapshot.state) else {
-        return Err(not_now("nobody leads", "'tanist status' shows why"));
+        return Err(not_now("the cluster has no primary", "'tanist status' shows why"));
     };
     let keeps = asked.keep_superuser || !is_superuser_ours(api, leader).await?;
     let known = api.secret_store().known();
@@ -187,8 +189,9 @@ async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> HttpResult<bool> 
     let (mut ours, mut clients) = (false, Vec::new());
     for (node, said) in all {
         let unknown = |why: String| {
-            let what = format!("whether clients use the superuser's password is not known ({node}: {why})");
-            not_now(&what, "--keep-superuser leaves it as it is")
+            let what =
+                format!("could not check whether clients use the superuser's password ({node}: {why})");
+            not_now(&what, "Use --keep-superuser to leave that password unchanged")
         };
         let Some(found) = said.map_err(unknown)? else { continue };
         ours |= found.ours && node == *leader;
@@ -198,9 +201,11 @@ async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> HttpResult<bool> 
         return Ok(ours);
     }
     let what = format!(
-        "clients are logged in as the superuser, by the password that Tanist made, and could not come again (from {})",
+        "clients are connected as the superuser with the password that Tanist generated, and would be \
+         unable to reconnect (from {})",
         clients.iter().sorted().dedup().join(", ")
     );
-    let advice = "Give applications a role of their own, and end who is a stranger; or leave the superuser's password as it is, with --keep-superuser";
+    let advice = "Give applications their own role and terminate unknown sessions, or use --keep-superuser to \
+         leave the superuser's password unchanged";
     Err(refuse("TAN0668", &what, advice))
 }

@@ -29,11 +29,11 @@ pub(crate) async fn log_in(
     origin::require_same_origin(&request.head.headers)?;
     let asked = request.required_body("").map_err(|_| {
         // What can't be read may hold the token: it is not repeated.
-        bad_request("the request can't be read", "Say {\"token\": \"…\"}")
+        bad_request("invalid request body", "Send {\"token\": \"…\"}")
     })?;
     if !is_token(&api.secret_store().tokens(), &asked.token) {
-        let advice = "It is in the file that token_file names in every host's configuration";
-        let what = "that is not this cluster's token";
+        let advice = "Use the token in the file that the token_file setting names on any member";
+        let what = "the token is not valid for this cluster";
         return Err(problem(StatusCode::UNAUTHORIZED, "TAN0652", what, advice));
     }
     let until = clock::unix_ms() + u64::try_from(SESSION.as_millis()).unwrap_or(0);
@@ -49,7 +49,7 @@ pub(crate) async fn log_out(api: ApiState, request: Request) -> HttpResult<Reply
     // While there are two tokens, a cookie of either may be there.
     let cookies =
         api.secret_store().tokens().into_iter().map(|key| cookie::issue(&key, 0, Duration::ZERO, false));
-    Ok(with_cookies(cookies, CommandOutcome { said: "read-only again".into(), ..CommandOutcome::default() }))
+    Ok(with_cookies(cookies, CommandOutcome { said: "logged out".into(), ..CommandOutcome::default() }))
 }
 
 fn with_cookies<T: Serialize>(cookies: impl IntoIterator<Item = String>, body: T) -> Reply<T> {

@@ -36,21 +36,22 @@ fn standby_refusal(why: StandbyError) -> Response {
 }
 
 fn no_link(why: impl std::fmt::Display) -> Response {
-    conflict("TAN0691", &format!("no link was made: {why}"), "See 'tanist site link --help'")
+    conflict("TAN0691", &format!("could not create link: {why}"), "See 'tanist site link --help'")
 }
 
 pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> HttpResult<StandbyLink> {
     let asked = request.body()?;
     let state = api.shared.state();
     if api.config.kind != Kind::Data {
-        return Err(no_link("this is a witness; ask on a host with a database"));
+        return Err(no_link("this member is a witness; run the command on a member with a database"));
     }
     let (role, password) = match state.standby() {
         // It can make no role; the one that it follows by is in its copy too.
         Some(f) if asked.renew || asked.name != f.source.cluster => {
             let source = &f.source.cluster;
             return Err(no_link(format!(
-                "a standby cluster makes and renews no role, and gives a link only to its source; ask on '{source}'"
+                "a standby cluster cannot create or renew roles, and issues links only to its source; \
+                 run the command on '{source}'"
             )));
         }
         Some(f) => (
@@ -63,16 +64,19 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Http
         ),
     };
     if !roles::is_of_a_link(&role) {
-        return Err(no_link("a name has 1 to 51 small letters, digits, '-' and '_'"));
+        return Err(no_link("the name must consist of 1 to 51 lowercase letters, digits, '-' and '_'"));
     }
     let link = describe(&api, &state, asked.proxies, role.clone(), &password).map_err(no_link)?;
     if state.standby().is_none() {
         let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
-        let leader = &leader.ok_or_else(|| no_link("nobody leads"))?.node;
+        let leader = &leader.ok_or_else(|| no_link("the cluster has no primary"))?.node;
         let make =
             PeerCall::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
         if !api.dispatcher.call_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
-            return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
+            return Err(no_link(format!(
+                "a link for '{}' already exists; use --renew to replace it",
+                asked.name
+            )));
         }
     }
     Ok(link)
@@ -117,16 +121,16 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     let snapshot = api.shared.aged();
     let (state, source) = (&snapshot.state, &link.source);
     let unfit = |why: String| {
-        refuse("TAN0092", &format!("this link can't be used: {why}"), "Make one on the other cluster")
+        refuse("TAN0092", &format!("invalid link: {why}"), "Run 'tanist site link' on the source cluster")
     };
     standby_cluster::check(&link).map_err(unfit)?;
     let change = |rewinds_below| {
         Change::Standby(StandbyChange::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
     };
     let judged = state.apply(&Command { at_ms: 0, by: api.config.name.clone(), change: change(Timeline(0)) });
-    judged.map_err(|e| refuse(e.code(), &e.to_string(), "'tanist status' shows how things are"))?;
+    judged.map_err(|e| refuse(e.code(), &e.to_string(), "Check 'tanist status'"))?;
     if source.cluster == state.cluster {
-        return Err(unfit("it leads to this cluster itself".into()));
+        return Err(unfit("a cluster cannot follow itself".into()));
     }
     let calls_off = forecast::calls_off(state, force).map_err(standby_refusal)?;
     let look = probe_source(&api, state, source, &link.password).await?;
@@ -134,20 +138,24 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
     let cost = match look {
         Ok(server) => forecast::follow(snapshot.forecast_input(), source, &server, rewind, force)
             .map_err(standby_refusal)?,
-        Err(_) if force => "whether their histories agree is not known".to_string(),
+        Err(_) if force => "the timeline histories could not be compared".to_string(),
         Err(why) => {
-            let what = format!("'{}' can't be asked: {why}", source.cluster);
-            let advice = "Open the way to its proxies and servers; --force goes on without";
+            let what = format!("could not query cluster '{}': {why}", source.cluster);
+            let advice = "Allow connections to its proxies and servers, or use --force to skip this check";
             return Err(refuse("TAN0692", &what, advice));
         }
     };
-    let also = if calls_off { "; its promotion is called off" } else { "" };
-    let said = format!("'{}' takes no writes and follows '{}': {cost}{also}", state.cluster, source.cluster);
+    let also = if calls_off { "; the pending promotion is canceled" } else { "" };
+    let said = format!("'{}' is read-only and follows '{}': {cost}{also}", state.cluster, source.cluster);
     if dry_run {
-        return Ok(done(state, format!("It would be done: {said}"), true));
+        return Ok(done(state, format!("Dry run: {said}"), true));
     }
     if call_all::<bool>(&api, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
-        return Err(refuse("TAN0695", "no member could keep the link's password", "Look at their disks"));
+        return Err(refuse(
+            "TAN0695",
+            "no member could store the link's password",
+            "Check the members' disks",
+        ));
     }
     Ok(done(&*submit(&api, change).await?, said, false))
 }
@@ -158,7 +166,8 @@ pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -
     let look = match state.standby() {
         Some(follows) => {
             let password = standby_cluster::password(&api.dispatcher.local, &follows.source);
-            let password = password.map_err(|why| refuse("TAN0695", &why, "Ask another member"))?;
+            let password =
+                password.map_err(|why| refuse("TAN0695", &why, "Select another member with --api URL"))?;
             probe_source(&api, &state, &follows.source, password.reveal()).await?
         }
         None => Err(String::new()),
@@ -166,10 +175,10 @@ pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -
     let (order, loss) =
         forecast::promote(api.shared.aged().forecast_input(), &look, asked.force).map_err(standby_refusal)?;
     if asked.dry_run {
-        return Ok(done(&state, format!("It would be promoted: {loss}"), true));
+        return Ok(done(&state, format!("This cluster would be promoted: {loss}"), true));
     }
     if forecast::needs_consent(&state, order) && !asked.accept_loss {
-        return Err(refuse(LOSS_NOT_ACCEPTED, &loss, "--yes accepts that"));
+        return Err(refuse(LOSS_NOT_ACCEPTED, &loss, "Use --yes to accept the risk"));
     }
     let term = state.ctl.term;
     let state =
@@ -177,10 +186,10 @@ pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -
             if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
                 return answer;
             }
-            let what = "another 'site promote' or 'site follow' came first";
-            refuse("TAN0698", what, "'tanist status' shows what came of it")
+            let what = "another 'site promote' or 'site follow' ran concurrently";
+            refuse("TAN0698", what, "Check the result with 'tanist status'")
         })?;
-    Ok(done(&state, format!("it is being promoted: {loss}"), false))
+    Ok(done(&state, format!("promoting this cluster: {loss}"), false))
 }
 
 async fn probe_source(
@@ -191,8 +200,8 @@ async fn probe_source(
 ) -> HttpResult<SourceProbe> {
     let looks = call_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
-        let what = "no member could look at the other cluster";
-        return Err(refuse("TAN0695", what, "'tanist status' shows how they are"));
+        let what = "no member could check the source cluster";
+        return Err(refuse("TAN0695", what, "Check the members with 'tanist status'"));
     }
     Ok(forecast::best(looks))
 }

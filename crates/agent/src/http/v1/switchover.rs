@@ -21,13 +21,13 @@ pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) 
     let whom = forecast_switchover(&api, &asked).await?;
     if asked.dry_run {
         let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
-        let said = format!("It would go to {whom}: nothing acknowledged would be lost{except}");
+        let said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
         return Ok(done(&api.shared.snapshot().state, said, true));
     }
     let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
     let state = submit(&api, change).await?;
-    let when = if asked.at_ms.is_some() { "planned" } else { "under way" };
-    Ok(done(&state, format!("a switchover to {whom} is {when}"), false))
+    let when = if asked.at_ms.is_some() { "scheduled" } else { "in progress" };
+    Ok(done(&state, format!("switchover to {whom} is {when}"), false))
 }
 
 /// Refuses at once what would only be called off later, and says to whom it
@@ -39,7 +39,8 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
     let judged = if asked.at_ms.is_some_and(|at| at > clock::unix_ms()) {
         let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
         let judged = snapshot.state.apply(&Command { at_ms: clock::unix_ms(), by: me.clone(), change });
-        judged.map(|_| asked.to.as_ref().map_or("the best standby then".to_string(), ToString::to_string))
+        judged
+            .map(|_| asked.to.as_ref().map_or("the best available standby".to_string(), ToString::to_string))
     } else {
         let snapshot = fan_out::snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
         forecast::switchover(snapshot.forecast_input(), me, asked.to.as_ref()).map(|n| n.to_string())
@@ -48,8 +49,9 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
 }
 
 pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> CommandResult {
-    let state = submit(&api, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
-    Ok(done(&state, "the switchover was called off", false))
+    let state =
+        submit(&api, Change::CancelSwitchover { why: "requested by an operator".to_string() }).await?;
+    Ok(done(&state, "switchover canceled", false))
 }
 
 /// The request may name the term that it is meant to end, so that a repetition
@@ -69,8 +71,8 @@ pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> C
     };
     let forecast = forecast::failover(snapshot.forecast_input(), &asked_for).map_err(forecast_refusal)?;
     if asked.dry_run {
-        return Ok(done(&snapshot.state, format!("It would be done: {forecast}"), true));
+        return Ok(done(&snapshot.state, format!("Dry run: {forecast}"), true));
     }
     let state = submit(&api, asked_for.change()).await?;
-    Ok(done(&state, format!("a leader is being elected; most likely {forecast}"), false))
+    Ok(done(&state, format!("failover started; expected result: {forecast}"), false))
 }

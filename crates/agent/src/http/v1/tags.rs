@@ -15,5 +15,5 @@ pub(crate) async fn set_tags(api: ApiState, node: String, request: Request<TagsB
         must_leave_a_majority(&api, &node)?;
     }
     let state = submit(&api, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
-    Ok(done(&state, format!("{node} is tagged {tags}"), false))
+    Ok(done(&state, format!("tags of {node}: {tags}"), false))
 }

@@ -32,7 +32,7 @@ impl SecretManager {
                 Ok(true) => sure = Some(now),
                 Ok(false) => next = Instant::now() + AGAIN,
                 Err(why) => {
-                    tracing::debug!(%why, "which passwords the leader has is not known");
+                    tracing::debug!(%why, "could not compare passwords with the primary");
                     next = Instant::now() + AGAIN;
                 }
             }
@@ -67,7 +67,7 @@ impl SecretManager {
     async fn fetch(&self, leader: NodeId, address: &str, seen: SecretsState) -> Result<(), String> {
         *self.turn.lock().await = Some(PendingFetch { of: leader.clone(), seen });
         call_agent::<bool>(&self.peers, address, &PeerCall::Secrets(SecretsCall::Lack)).await?;
-        tracing::warn!(%leader, "the cluster's passwords were replaced while this host was away; it has the new ones");
+        tracing::warn!(%leader, "received the passwords that were rotated while this member was unreachable");
         Ok(())
     }
 }

@@ -69,14 +69,14 @@ fn manager() -> Option<&'static str> {
 /// Moves an empty folder the same way.
 pub(super) fn can_move(pgdata: &Path, to: &Path) -> Result<(), String> {
     let text = |e: std::io::Error| e.to_string();
-    let parent = pgdata.parent().ok_or("it has no parent")?;
+    let parent = pgdata.parent().ok_or("the data directory has no parent directory")?;
     if fs::metadata(pgdata).map_err(text)?.dev() != fs::metadata(parent).map_err(text)?.dev() {
-        return Err("it is a disk of its own: mount that one level higher".to_string());
+        return Err("the data directory is a mount point; mount the file system one level higher".to_string());
     }
     if to.starts_with(pgdata) {
-        return Err("that is inside of it".to_string());
+        return Err("the destination is inside the data directory".to_string());
     }
-    let to = to.ancestors().find(|p| p.is_dir()).ok_or("there is no such folder")?;
+    let to = to.ancestors().find(|p| p.is_dir()).ok_or("the destination directory does not exist")?;
     let (from, to) = (parent.join(".tanist-moves"), to.join(".tanist-moved"));
     fs::create_dir(&from).map_err(text)?;
     let moved = fs::rename(&from, &to).map_err(text);
@@ -94,34 +94,36 @@ impl RunningServer {
         let major = Programs::find(&self.bin).map_err(|e| no(e.to_string()))?.differences.major;
         if major < MAJOR_MIN {
             return Err(no(format!(
-                "it is of version {major}, and whole clusters run on {MAJOR_MIN} and newer"
+                "the server runs PostgreSQL {major}, but a cluster requires {MAJOR_MIN} or newer"
             )));
         }
         if self.wal_level == "minimal" {
-            return Err(no("its wal_level is minimal, and no standby can start from that WAL: set replica and restart it".into()));
-        }
-        if self.standby && !matches!(self.delay.as_str(), "0" | "0ms") {
             return Err(no(
-                "it is a delayed standby and would replay all that it holds back: join another one first"
+                "wal_level is minimal, which does not support standbys; set it to replica and restart \
+                 the server"
                     .into(),
             ));
         }
+        if self.standby && !matches!(self.delay.as_str(), "0" | "0ms") {
+            return Err(no("the server is a delayed standby and would replay all of its delayed WAL; join \
+                 another standby first"
+                .into()));
+        }
         if let Some(name) = manager() {
             return Err(no(format!(
-                "{name} runs here and would start or replace it: pause it and end it first"
+                "{name} is running on this host and could restart or replace the server; pause and \
+                 stop it first"
             )));
         }
         let destination = layout.data_dir.join("pgdata");
         if destination.symlink_metadata().is_ok() {
-            return Err(no(format!(
-                "its data can't be moved to '{}', which exists already",
-                destination.display()
-            )));
+            return Err(no(format!("the destination directory '{}' already exists", destination.display())));
         }
         can_move(&self.pgdata, &layout.data_dir).map_err(|why| {
             let beside = self.pgdata.with_file_name("tanist");
             no(format!(
-                "its data can't be moved to '{}' ({why}), and nothing is copied; give a folder beside it, such as --data-dir {}",
+                "cannot move the data directory to '{}' ({why}), and adoption does not copy data; \
+                 choose a directory on the same file system, such as --data-dir {}",
                 layout.data_dir.display(),
                 beside.display()
             ))
@@ -149,23 +151,23 @@ impl RunningServer {
             let at_once = ["stop", "-s", "-w", "-m", "immediate", "-t", "60", "-D", &pgdata];
             run(&self.bin.join("pg_ctl"), &at_once)
         });
-        stopped.map_err(|why| half(format!("the server does not stop: {why}")))?;
+        stopped.map_err(|why| half(format!("could not stop the server: {why}")))?;
         fs::rename(&self.pgdata, home.pgdata())
-            .map_err(|e| half(format!("the folder can't be moved: {e}")))?;
+            .map_err(|e| half(format!("could not move the data directory: {e}")))?;
         durable::sync_dir(data_dir)?;
         // All that these say is among the cluster's settings now; they may name files at the old place, and
         // what ALTER SYSTEM set would win over the cluster.
         let said =
-            "# What was here is in the cluster's settings ('tanist settings show') and in ../before.\n";
+            "# Moved to the cluster settings ('tanist settings show'). The original is in ../before.\n";
         for file in ["postgresql.conf", "postgresql.auto.conf"] {
             durable::replace(&home.conf(file), said.as_bytes(), server)?;
         }
         // Debian's own would not find it at the next boot, and say so every time.
         let start = self.config_file.with_file_name("start.conf");
         if start.exists()
-            && let Err(why) = fs::write(&start, "# Tanist runs this cluster now.\ndisabled\n")
+            && let Err(why) = fs::write(&start, "# This cluster is managed by Tanist.\ndisabled\n")
         {
-            eprintln!("'{}' can't be written ({why}): write 'disabled' into it", start.display());
+            eprintln!("could not write file '{}' ({why}); set its content to 'disabled'", start.display());
         }
         Ok(())
     }
@@ -196,7 +198,7 @@ pub fn adopt(
     first: &Settings,
 ) -> Result<PathBuf, HostError> {
     if running.standby {
-        let why = "it is a standby: adopt its primary first, and then join this one with --pgdata";
+        let why = "the server is a standby; adopt its primary first, then join this host with --pgdata";
         return Err(no(&running.pgdata, why));
     }
     running.check(layout)?;
@@ -219,7 +221,7 @@ pub async fn join(
     if !running.standby {
         return Err(no(
             &running.pgdata,
-            "it takes writes: only a standby of the cluster's database can join it",
+            "the server is a primary; only a standby of the cluster's database can join",
         ));
     }
     running.check(layout)?;

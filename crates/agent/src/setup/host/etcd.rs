@@ -16,7 +16,7 @@ const LOOK_LIMIT: Duration = Duration::from_secs(5);
 /// `Refused`.
 pub(crate) fn must_have_room(store: Option<&StoreSection>, cluster: &str) -> Result<(), HostError> {
     let Some(store) = store.filter(|s| s.kind == StoreKind::Etcd) else { return Ok(()) };
-    store.check().map_err(|why| HostError::Refused(format!("TAN0002: this store can't be used: {why}")))?;
+    store.check().map_err(|why| HostError::Refused(format!("TAN0002: invalid store settings: {why}")))?;
     let access = access(store);
     let look = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -25,11 +25,12 @@ pub(crate) fn must_have_room(store: Option<&StoreSection>, cluster: &str) -> Res
     // On a thread of its own: whoever calls may have a runtime, which must not be blocked by another.
     let looked = std::thread::scope(|scope| scope.spawn(look).join());
     let refused = |why: String| HostError::Refused(why);
-    let found = looked.map_err(|_| refused("TAN0217: etcd can't be asked".into()))?;
-    match found.map_err(|e| refused(format!("TAN0217: etcd can't be asked: {e}")))? {
+    let found = looked.map_err(|_| refused("TAN0217: could not query etcd".into()))?;
+    match found.map_err(|e| refused(format!("TAN0217: could not query etcd: {e}")))? {
         Ok(None) => Ok(()),
         Ok(Some(key)) => Err(refused(format!(
-            "TAN0216: etcd holds a cluster named '{cluster}' already, in the key '{key}'. Join that one, or give this one another --cluster or --etcd-prefix"
+            "TAN0216: a cluster named '{cluster}' already exists in etcd key '{key}'. Join that \
+             cluster, or choose another --cluster or --etcd-prefix"
         ))),
         Err(why) => Err(refused(why.to_string())),
     }

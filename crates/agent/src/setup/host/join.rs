@@ -63,7 +63,7 @@ pub async fn renew(dir: &Path, token: &JoinToken) -> Result<NodeId, HostError> {
     let config = HostConfig::load(&dir.join(CONFIG))?;
     if (&config.cluster, &config.name) != (&token.cluster, &token.name) {
         return Err(HostError::OtherHost(format!(
-            "the token is for {} of cluster '{}', and this host is {} of '{}'",
+            "the token is for {} of cluster '{}', but this host is {} of '{}'",
             token.name, token.cluster, config.name, config.cluster
         )));
     }
@@ -71,12 +71,12 @@ pub async fn renew(dir: &Path, token: &JoinToken) -> Result<NodeId, HostError> {
     // Two clusters may have one name, and members of the same names.
     let brings = ControlFile::read(&paths::pgdata(&config)).map_or(0, |found| found.sysid);
     if bootstrap::makes_cluster(&config) {
-        return Err(HostError::OtherHost("this host is the first of a cluster of its own".to_string()));
+        return Err(HostError::OtherHost("this host is configured to bootstrap its own cluster".to_string()));
     }
     let known: Vec<String> = config.address_book().into_values().map(|a| a.peers).collect();
     if brings == 0 && !known.is_empty() && !token.ask.iter().any(|address| known.contains(address)) {
         return Err(HostError::OtherHost(format!(
-            "the token names none of the members that this host knows; if all of those were replaced, remove '{}'",
+            "the token lists no member known to this host; if all members were replaced, remove '{}'",
             config.address_book_file().display()
         )));
     }
@@ -112,7 +112,7 @@ async fn ask(token: &JoinToken, asked: AdmitRequest) -> Result<AdmitGrant, HostE
             // That one can't sign; another can.
             Ok(Err(why)) if why.starts_with("TAN0641") => silent.push(why),
             Ok(Err(why)) => return Err(HostError::Refused(why)),
-            Err(why) => silent.push(format!("{address} answered what can't be read: {why}")),
+            Err(why) => silent.push(format!("invalid response from {address}: {why}")),
         }
     }
     Err(HostError::Nobody(silent.join("; ")))

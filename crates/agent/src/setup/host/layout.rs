@@ -82,10 +82,10 @@ impl HostLayout {
     fn hosts(&self) -> Result<Vec<String>, HostError> {
         let failed = |why: String| HostError::Address { address: self.address.clone(), why };
         if is_everywhere(&self.address) {
-            return Err(failed("nobody reaches a host under that address".to_string()));
+            return Err(failed("other hosts cannot connect to a wildcard address".to_string()));
         }
         if self.address.contains(':') && self.address.parse::<IpAddr>().is_err() {
-            return Err(failed("it is to be a name or an address without a port".to_string()));
+            return Err(failed("expected a host name or IP address without a port".to_string()));
         }
         if !self.listen.is_empty() {
             return Ok(self.listen.clone());

@@ -47,7 +47,7 @@ impl HostRelease {
         let lock = host.data_dir.join(LOCK_FILE);
         let pid = fs::read_to_string(&lock).unwrap_or_default();
         let guard = pid.trim().parse().ok().and_then(Pid::from_raw).filter(|_| is_held(&lock));
-        let guard = guard.ok_or(HostError::NotToRelease("Tanist does not run here: start it".into()))?;
+        let guard = guard.ok_or(HostError::NotToRelease("Tanist is not running; start it first".into()))?;
         let main = || systemctl(&["show", "--value", "-p", "MainPID", UNIT]);
         let under_systemd = unit::is_booted() && main().is_ok_and(|main| main == pid.trim());
         let server = match &host.postgres {
@@ -74,7 +74,7 @@ impl HostRelease {
         let began = Instant::now();
         while is_held(&self.lock) {
             if began.elapsed() > END_LIMIT {
-                return Err(format!("its guard has not ended after {END_LIMIT:?}"));
+                return Err(format!("the guard did not exit within {END_LIMIT:?}"));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -86,9 +86,10 @@ impl HostRelease {
     pub fn undo(&self, why: &str) -> HostError {
         let _ = rename(&self.retire(), &self.config);
         let runs = self.under_systemd && systemctl(&["enable", "--now", UNIT]).is_ok();
-        let next = if runs { "Tanist runs here again" } else { "Start Tanist here again" };
+        let next = if runs { "Tanist was restarted on this host" } else { "Restart Tanist on this host" };
         HostError::NotToRelease(format!(
-            "{why}. {next}; failover stays off until 'tanist resume', and until 'tanist member set' takes no_failover off the standbys"
+            "{why}. {next}; to enable failover again, run 'tanist resume' and clear no_failover on \
+             the standbys with 'tanist member set'"
         ))
     }
 
@@ -104,6 +105,6 @@ fn is_held(lock: &Path) -> bool {
 /// Durably.
 fn rename(from: &Path, to: &Path) -> Result<(), String> {
     fs::rename(from, to)
-        .map_err(|e| format!("'{}' can't be moved to '{}': {e}", from.display(), to.display()))?;
+        .map_err(|e| format!("could not move '{}' to '{}': {e}", from.display(), to.display()))?;
     [from, to].iter().filter_map(|p| p.parent()).try_for_each(durable::sync_dir).map_err(|e| e.to_string())
 }

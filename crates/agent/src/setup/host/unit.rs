@@ -64,7 +64,7 @@ pub fn text(packaged: &str, config: Option<&Path>) -> Result<String, HostError> 
 
 fn plain(path: &Path) -> Result<&str, HostError> {
     let special = |c: char| c.is_whitespace() || c.is_control() || "%$\"'\\".contains(c);
-    let why = || format!("the path '{}' holds a blank, a quote, %, $ or a backslash", path.display());
+    let why = || format!("path '{}' contains whitespace, a quote, %, $ or a backslash", path.display());
     path.to_str().filter(|p| !p.contains(special)).ok_or_else(|| HostError::Unit(why()))
 }
 
@@ -73,21 +73,21 @@ fn plain(path: &Path) -> Result<&str, HostError> {
 /// # Errors
 /// `Unit`.
 pub fn check(name: &str, pgdata: Option<&Path>) -> Result<(), HostError> {
-    let no = |why: &str| HostError::Unit(format!("PostgreSQL can't run in '{name}': {why}"));
+    let no = |why: &str| HostError::Unit(format!("cannot run PostgreSQL in unit '{name}': {why}"));
     host_config::check_unit(name).map_err(no)?;
     if !is_booted() || postgres::RunAs::current().uid != 0 {
-        return Err(no("that takes systemd, and root"));
+        return Err(no("systemd and root privileges are required"));
     }
     let show = |what| systemctl(&["show", "--value", "-p", what, name]).map_err(|why| no(&why));
     if show("LoadState")? != "loaded" {
-        return Err(no("there is no such unit, or it is masked"));
+        return Err(no("the unit does not exist or is masked"));
     }
     if show("Type")? == "oneshot" {
-        return Err(no("it runs no server itself; name one such as postgresql@15-main"));
+        return Err(no("the unit does not run a server; specify one such as postgresql@15-main"));
     }
     let runs_in = std::fs::read_link(format!("/proc/{}/cwd", show("MainPID")?)).ok();
     if runs_in.is_some() && runs_in != pgdata.and_then(|p| p.canonicalize().ok()) {
-        return Err(no("something else runs in it, which would be stopped"));
+        return Err(no("the unit is running another process, which would be stopped"));
     }
     text(POSTGRES, None).map(drop)
 }

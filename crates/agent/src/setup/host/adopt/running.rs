@@ -106,8 +106,8 @@ pub fn find() -> Result<PathBuf, HostError> {
     let home = homes.into_iter().find(|home| home.exists()).unwrap_or(homes[0]);
     match running.as_slice() {
         [one] => Ok(one.clone()),
-        [] => Err(no(home, "none runs there; name its data directory with --pgdata")),
-        _ => Err(no(home, "several run there; name the data directory of one with --pgdata")),
+        [] => Err(no(home, "no running server was found; specify the data directory with --pgdata")),
+        _ => Err(no(home, "several servers are running; select a data directory with --pgdata")),
     }
 }
 
@@ -122,21 +122,21 @@ impl RunningServer {
         let no = |why: &str| no(&pgdata, why);
         let owner = fs::metadata(&pgdata).map_err(|e| no(&e.to_string()))?.uid();
         if RunAs::for_server()?.uid != owner {
-            return Err(no("it belongs to another user than the one that Tanist runs servers as"));
+            return Err(no("the data directory is not owned by the user that Tanist runs PostgreSQL as"));
         }
         let file = fs::read_to_string(pgdata.join("postmaster.pid"));
         let file =
-            file.map_err(|_| no("no server runs on it; start it, so that it can say how it is set up"))?;
+            file.map_err(|_| no("the server is not running; start it so that its settings can be read"))?;
         // PostgreSQL, miscadmin.h: pid, directory, start, port, folder of the socket.
         let line = |n: usize| file.lines().nth(n).unwrap_or_default().trim().to_string();
         let program = fs::read_link(format!("/proc/{}/exe", line(0)));
         let bin = program.ok().and_then(|p| p.parent().map(Path::to_owned));
-        let bin = bin.ok_or_else(|| no("the process that its postmaster.pid names does not run"))?;
-        let port = line(3).parse().map_err(|_| no("its postmaster.pid names no port"))?;
+        let bin = bin.ok_or_else(|| no("the process named in postmaster.pid is not running"))?;
+        let port = line(3).parse().map_err(|_| no("postmaster.pid does not contain a port"))?;
         let (pgdata, socket) = (pgdata.clone(), line(4));
         let place = Self { pgdata, bin, port, socket, ..Self::default() };
         let answer = place.ask(FACTS_QUERY).map_err(|why| {
-            no(&format!("it can't be asked as the superuser 'postgres' through its socket ({why})"))
+            no(&format!("could not query it as superuser 'postgres' over its Unix socket ({why})"))
         })?;
         let said: Self = serde_json::from_str(answer.trim()).map_err(|e| no(&e.to_string()))?;
         Ok(Self { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
@@ -150,7 +150,7 @@ impl RunningServer {
         if self.standby {
             return Ok(None);
         }
-        let unlisted = |why: String| no(&self.pgdata, format!("its databases can't be listed ({why})"));
+        let unlisted = |why: String| no(&self.pgdata, format!("could not list databases ({why})"));
         let names = self.ask(unlogged::DATABASES).map_err(unlisted)?;
         let names: Vec<String> = serde_json::from_str(&names).map_err(|e| unlisted(e.to_string()))?;
         let mut found = UnloggedReport::default();
@@ -236,10 +236,7 @@ impl RunningServer {
             left.push(said);
         }
         if taken.len() > hba::LINES_MAX {
-            return Err(no(format!(
-                "{name}: it has more than {} rules: combine or remove some",
-                hba::LINES_MAX
-            )));
+            return Err(no(format!("{name} has more than {} rules; combine or remove some", hba::LINES_MAX)));
         }
         Ok(taken)
     }
@@ -250,22 +247,29 @@ impl RunningServer {
         let owned = |n: &&String| parameters::is_owned(n) && !UNFELT.contains(&n.as_str());
         let ours: Vec<&str> = self.settings.keys().filter(owned).map(String::as_str).collect();
         let mut all = vec![
-            format!("It keeps its programs, in {}.", self.bin.display()),
-            format!("Its socket is in {} then, and not in {} any more.", data_dir.join("run").display(), self.sockets),
-            "A client that matches no rule of pg_hba.conf may then log in with its password; 'tanist settings hba catch-all off' refuses such clients.".to_string(),
+            format!("The server keeps using the binaries in {}.", self.bin.display()),
+            format!(
+                "The Unix socket will be in {} instead of {}.",
+                data_dir.join("run").display(),
+                self.sockets
+            ),
+            "Clients that match no pg_hba.conf rule will be able to log in with a password; run \
+             'tanist settings hba catch-all off' to reject them."
+                .to_string(),
         ];
         if !ours.is_empty() {
-            all.push(format!("Tanist itself sets {}.", ours.join(", ")));
+            all.push(format!("Tanist manages these parameters: {}.", ours.join(", ")));
         }
         if self.archives {
             all.push(format!(
-                "Tell your archive's program where the data are then: {} (pgBackRest: pg1-path).",
+                "Configure your WAL archiving tool with the new data directory: {} (pgBackRest: pg1-path).",
                 data_dir.join("pgdata").display()
             ));
         }
         if self.slots > 0 {
             all.push(format!(
-                "Its {} replication slots stay. Drop those of standbys once these have joined.",
+                "Existing replication slots ({}) are kept. Drop each standby's old slot after it has \
+                 joined.",
                 self.slots
             ));
         }

@@ -89,14 +89,17 @@ impl UnmanagedServer {
         let home = paths::server_dir(host)?;
         let role = role(&home);
         let asked = async {
-            SqlConnection::connect(&home, server.port).await?.value("its settings", FACTS_QUERY).await
+            SqlConnection::connect(&home, server.port)
+                .await?
+                .value("read the server's settings", FACTS_QUERY)
+                .await
         };
-        let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;
+        let answer = asked.await.map_err(|e| no(format!("could not query PostgreSQL ({e})")))?;
         let mut facts: ServerFacts = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
         let major = Programs::find(&server.bin_dir)?.differences.major;
         if major < OLDEST_MAJOR {
             return Err(no(format!(
-                "it has PostgreSQL {major}, and a release needs {OLDEST_MAJOR} or newer"
+                "the host runs PostgreSQL {major}, but 'tanist release' requires {OLDEST_MAJOR} or newer"
             )));
         }
         if facts.standby {
@@ -124,27 +127,32 @@ impl UnmanagedServer {
     /// Refuses what would otherwise be found out with the server stopped.
     fn check(&self, is_named: bool) -> Result<(), String> {
         if self.facts.standby && !self.facts.streams {
-            return Err("its server does not stream: wait until it does".into());
+            return Err("the standby is not streaming; retry when it is".into());
         }
         if self.facts.unapplied {
-            return Err("a setting waits for a restart: 'tanist restart' first".into());
+            return Err("a setting is pending a restart; run 'tanist restart' first".into());
         }
         let other = |why: &str| {
-            format!("its data can't go to '{}': {why}; name another folder with --to", self.pgdata.display())
+            format!(
+                "cannot move the data to '{}': {why}; choose another directory with --to",
+                self.pgdata.display()
+            )
         };
         if self.pgdata.symlink_metadata().is_ok() || self.pgdata.starts_with(self.home.dir()) {
-            return Err(other("that exists, or is in Tanist's folder"));
+            return Err(other("the path already exists or is inside Tanist's directory"));
         }
         let adopted = fs::read_to_string(self.conf.join("start.conf")).is_ok_and(|t| t.contains("Tanist"));
         if self.conf.exists() && !adopted {
-            return Err(other(&format!("{} is another server's", self.conf.display())));
+            return Err(other(&format!("{} belongs to another server", self.conf.display())));
         }
         let above = self.pgdata.ancestors().find(|p| p.exists()).unwrap_or(&self.pgdata).to_string_lossy();
         let reached = run(Path::new("test"), &["-x", &format!("{above}/.")]);
-        reached.map_err(|_| other(&format!("PostgreSQL's user can't enter {above}")))?;
+        reached.map_err(|_| other(&format!("the PostgreSQL user cannot access {above}")))?;
         // That user can change where it is remembered to be from, and must not gain a folder among root's by it.
         if !is_named && run(Path::new("test"), &["-w", &above]).is_err() {
-            return Err(other(&format!("{above} is not PostgreSQL's, so it is taken only when it is named")));
+            return Err(other(&format!(
+                "{above} is not writable by the PostgreSQL user, so it must be specified explicitly"
+            )));
         }
         can_move(&self.home.pgdata(), &self.pgdata).map_err(|why| other(&why))
     }
@@ -164,18 +172,18 @@ impl UnmanagedServer {
     /// The stop is shorter by what is written before it.
     pub(super) async fn checkpoint(&self) {
         if let Ok(sql) = SqlConnection::connect(&self.home, self.server.port).await {
-            let _ = sql.rows_within("a checkpoint", "CHECKPOINT", DISK_LIMIT).await;
+            let _ = sql.rows_within("run a checkpoint", "CHECKPOINT", DISK_LIMIT).await;
         }
     }
 
     /// Of a server that was stopped: a leader that was demoted since the look must not open for writes.
     pub(super) fn is_as_seen(&self) -> Result<(), String> {
         if tree::is_alive(&self.home.pgdata()) {
-            return Err("something of its server still runs".into());
+            return Err("PostgreSQL processes are still running".into());
         }
         (role(&self.home) == self.role)
             .then_some(())
-            .ok_or("its role or commit rule changed meanwhile".into())
+            .ok_or("the server's role or synchronous standbys changed during the release".into())
     }
 
     /// What goes into the folder of its configuration, by name.
@@ -229,7 +237,7 @@ impl UnmanagedServer {
         }
         settings.insert("unix_socket_directories".into(), sockets().into());
         let lines: String = settings.iter().map(|(name, value)| setting_line(name, value)).collect();
-        let text = format!("# What the server ran with until 'tanist release'. Yours to edit.\n{lines}");
+        let text = format!("# Settings in effect at 'tanist release'. You may edit this file.\n{lines}");
         files.push(("postgresql.conf", text));
         Ok(files)
     }
@@ -303,7 +311,7 @@ impl UnmanagedServer {
             match ask(WORKS) {
                 Ok(works) if works.trim() == "t" => break,
                 _ if began.elapsed() < WORK_LIMIT => tokio::time::sleep(Duration::from_millis(100)).await,
-                Ok(_) => return Err(format!("it runs, and does not stream after {WORK_LIMIT:?}")),
+                Ok(_) => return Err(format!("the standby did not start streaming within {WORK_LIMIT:?}")),
                 Err(why) => return Err(why),
             }
         }
