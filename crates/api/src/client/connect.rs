@@ -223,10 +223,10 @@ mod tests {
             (" db_1", Ok((false, "db_1:8008"))),
             ("db1:9", Ok((false, "db1:9"))),
             ("https://db1", Ok((true, "db1:443"))),
-            ("http://db1:8008/v1/status", Err("it has a path")),
-            ("postgres://db1:5432", Err("its scheme is neither http nor https")),
-            ("http://db1:80080", Err("its port is not a valid number")),
-            ("", Err("it is not a URL")),
+            ("http://db1:8008/v1/status", Err("a path is not allowed")),
+            ("postgres://db1:5432", Err("the scheme must be http or https")),
+            ("http://db1:80080", Err("the port is not a valid number")),
+            ("", Err("not a URL")),
         ];
         for (url, expected) in cases {
             let parsed = AgentAddress::parse(url).map(|agent| (agent.https, agent.authority()));
