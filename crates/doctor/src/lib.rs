@@ -25,11 +25,8 @@ pub use finding::{Finding, Severity};
 
 /// What no agent can find out, and why: said each time, or somebody would rely on it.
 const UNKNOWABLE: [(&str, &str); 2] = [
-    ("backups", "PostgreSQL keeps no record of them: only restoring one tells"),
-    (
-        "whether clients find the new leader by themselves",
-        "what their connection strings say is not seen here",
-    ),
+    ("backups", "only a test restore can verify a backup"),
+    ("whether clients reconnect to a new primary", "client connection strings are not visible to Tanist"),
 ];
 
 /// Everything that was found.

@@ -48,7 +48,7 @@ pub fn healthy() -> ClusterFacts {
         members: ["n1", "n2", "n3"].map(member).to_vec(),
         outlook: FailoverReadiness {
             may_fail: 1,
-            words: "Any one host may fail.".into(),
+            words: "Tolerates 1 host failure.".into(),
             ..FailoverReadiness::default()
         },
         ..Status::default()
@@ -126,7 +126,7 @@ pub fn fires(
     assert!(!found.is_empty() && found.iter().all(|f| f.code == code), "{found:?}");
     assert!(found.iter().all(|f| !f.what.is_empty() && !f.fix.is_empty()), "{found:?}");
     mend(&mut facts);
-    assert_eq!(run(&facts), [], "once mended");
+    assert_eq!(run(&facts), [], "once fixed");
     found
 }
 

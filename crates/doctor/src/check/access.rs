@@ -11,7 +11,7 @@ pub fn unprotected(facts: &ClusterFacts) -> Vec<Finding> {
             "TAN0679",
             format!("the agent of {name} cannot use a certificate or token file ({why})"),
             "Clients that depend on that certificate or token may be refused.",
-            "repair the file; the agent reads it again within seconds",
+            "correct the file; the agent reloads it within seconds",
         ))
     });
     let plain: Vec<&String> =

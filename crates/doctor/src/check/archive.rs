@@ -14,19 +14,22 @@ pub fn failing(facts: &ClusterFacts) -> Vec<Finding> {
     let archiver = &leader.server.archiver;
     let (what, fix) = if !archiver.has_command {
         (
-            format!("{} is to archive WAL and has no archive_command", leader.name),
-            "set archive_command, or archive_mode to off".to_string(),
+            format!("archive_mode is enabled on {}, but archive_command is not set", leader.name),
+            "set archive_command, or set archive_mode = off".to_string(),
         )
     } else if archiver.failing {
         (
-            format!("{} can't archive {}", leader.name, archiver.failed_file),
-            "run its archive_command by hand for that file; the server's log has what it said".to_string(),
+            format!("{} could not archive WAL file {}", leader.name, archiver.failed_file),
+            "check the PostgreSQL log for the error, or run archive_command manually for that file"
+                .to_string(),
         )
     } else {
         return Vec::new();
     };
-    let then =
-        format!("WAL is kept until it is archived: the disk of {} fills, and then writes stop.", leader.name);
+    let then = format!(
+        "WAL is retained until it is archived, so the disk of {} will fill up and writes will stop.",
+        leader.name
+    );
     vec![Finding::harm("TAN0772", what, then, fix)]
 }
 
@@ -40,10 +43,13 @@ pub fn ends(facts: &ClusterFacts) -> Vec<Finding> {
         let lacks = if archives(&m) { "no archive_command" } else { "archive_mode = off" };
         Finding::harm(
             "TAN0773",
-            format!("{} archives its WAL, and {} has {lacks}", leader.name, m.name),
-            format!("When {} leads, the archive has a gap, and backups can't be restored beyond it.", m.name),
+            format!("{} archives WAL, but {} has {lacks}", leader.name, m.name),
             format!(
-                "set archive_mode and archive_command on {} as on {}; the first takes a restart",
+                "If {} is promoted, the archive will have a gap that point-in-time recovery cannot pass.",
+                m.name
+            ),
+            format!(
+                "set archive_mode and archive_command on {} to match {}; archive_mode requires a restart",
                 m.name, leader.name
             ),
         )
@@ -56,9 +62,10 @@ pub fn none(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(leader) = facts.leader().filter(|m| !archives(m)) else { return Vec::new() };
     vec![Finding::remark(
         "TAN0774",
-        format!("{} archives no WAL", leader.name),
-        "A failover needs none, but what is deleted by mistake is deleted on every member at once.",
-        "have a backup tool archive WAL, with archive_mode and archive_command alike on every member",
+        format!("WAL archiving is disabled on {}", leader.name),
+        "Failover does not need an archive, but replication does not protect against accidental deletion.",
+        "configure a backup tool to archive WAL, with the same archive_mode and archive_command on \
+         every member",
     )]
 }
 

@@ -13,20 +13,24 @@ const WEEK_MS: u64 = 7 * 86_400_000;
 pub fn ending(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |(name, host): (&String, &HostFacts)| {
         let left = host.checkup.certificate_ends_ms?.saturating_sub(host.checkup.answered_ms);
-        let when = if left == 0 { "has ended".to_string() } else { format!("ends in {}", span(left)) };
+        let when = if left == 0 { "has expired".to_string() } else { format!("expires in {}", span(left)) };
         let level = if left < WEEK_MS { Severity::Danger } else { Severity::Harm };
         let fix = match left {
-            0 => format!("'tanist member add {name}', then 'tanist join --renew' there"),
-            _ => "'tanist certs rotate', with --authority if 'tanist certs show' says that it is that one"
+            0 => format!("run 'tanist member add {name}', then 'tanist join --renew' on that host"),
+            _ => "run 'tanist certs rotate', with --authority if 'tanist certs show' lists the CA as \
+                 expiring"
                 .into(),
         };
-        let fix = fix + "; with an authority of your own, put new files in place";
+        let fix = fix + "; with an external CA, install new certificate files";
         (left < MONTH_MS).then(|| {
             Finding::new(
                 "TAN0776",
                 level,
-                format!("the certificate of {name}, or of its authority, {when}"),
-                format!("Then no other agent believes {name}: it can neither vote, nor lead, nor follow."),
+                format!("the certificate of {name} or of its CA {when}"),
+                format!(
+                    "Other agents reject an expired certificate, so {name} cannot vote, be promoted or \
+                     replicate."
+                ),
                 fix,
             )
         })
@@ -40,19 +44,21 @@ pub fn half_rotated(facts: &ClusterFacts) -> Vec<Finding> {
         let hosts = facts.hosts.iter().filter(|(_, host)| is_half_way(&host.checkup));
         let hosts: Vec<&str> = hosts.map(|(name, _)| name.as_str()).collect();
         (!hosts.is_empty()).then(|| {
-            let what = format!("a rotation is not finished: {old} still good on {}", names(&hosts));
-            Finding::harm("TAN0784", what, "Whoever it was to shut out still gets in.", fix)
+            let what = format!("a rotation is incomplete: {old} still accepted on {}", names(&hosts));
+            Finding::harm("TAN0784", what, "The credentials being replaced still grant access.", fix)
         })
     };
     // Several of the operator's own, of which no member has a key, may be meant.
     let is_ours = facts.hosts.values().any(|host| host.checkup.authorities.values().any(|signs| *signs));
     let authority = finding(
         &|c| is_ours && c.authorities.len() > 1,
-        "the old authority is",
-        "give each proxy that stands alone new files ('tanist certs proxy NAME'), then 'tanist certs rotate --finish'",
+        "the old CA is",
+        "issue new files for each standalone proxy with 'tanist certs proxy NAME', then run 'tanist \
+         certs rotate --finish'",
     );
     let old = "the old passwords and the old token are";
-    let secrets = finding(&|c| c.replaces_secrets, old, "'tanist certs rotate --secrets' goes on");
+    let secrets =
+        finding(&|c| c.replaces_secrets, old, "run 'tanist certs rotate --secrets' to resume the rotation");
     authority.into_iter().chain(secrets).collect()
 }
 

@@ -30,9 +30,18 @@ pub fn apart(facts: &ClusterFacts) -> Vec<Finding> {
         (surely >= APART_MS_MIN).then(|| {
             Finding::harm(
                 "TAN0771",
-                format!("the clock of {name} is {} {way} that of {leader}", span((own - base).unsigned_abs())),
-                format!("When {name} leads, now() jumps by as much: rows get times out of order, and what expires does so too early or too late."),
-                format!("have {name} and {leader} follow the same time servers; 'chronyc tracking' tells whether they do"),
+                format!(
+                    "the clock of {name} is {} {way} that of {leader}",
+                    span((own - base).unsigned_abs())
+                ),
+                format!(
+                    "If {name} is promoted, now() will jump by that amount, which affects timestamp \
+                     order and expiry times."
+                ),
+                format!(
+                    "synchronize {name} and {leader} with the same NTP servers; verify with 'chronyc \
+                     tracking'"
+                ),
             )
         })
     };

@@ -35,7 +35,7 @@ pub fn changed(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 fn named(c: &Collation) -> &str {
-    if c.name.is_empty() { "its own collation" } else { &c.name }
+    if c.name.is_empty() { "the default collation" } else { &c.name }
 }
 
 fn here(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Finding {
@@ -53,13 +53,10 @@ fn here(leader: &MemberFacts<'_>, d: &DatabaseDiagnostics) -> Finding {
         d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
     Finding::danger(
         "TAN0767",
-        format!(
-            "indexes of database {} were built with other collation versions: {}",
-            d.name,
-            all.join(", ")
-        ),
-        "Lookups by text may miss rows already, on every member.",
-        "build its indexes anew, which locks each while it is built, and then record the new versions",
+        format!("database {} has a collation version mismatch: {}", d.name, all.join(", ")),
+        "Index scans on text columns may already miss rows on every member.",
+        "reindex the database, which locks each index while it is rebuilt, then refresh the \
+         collation versions",
     )
     .run(leader.name, leader.sql(&d.name, &statements))
 }
@@ -68,15 +65,18 @@ fn there(m: &MemberFacts<'_>, d: &DatabaseDiagnostics, c: &Collation) -> Finding
     Finding::danger(
         "TAN0767",
         format!(
-            "{} sorts text of database {} by version {} of {}, and its indexes were built by {}",
+            "{} sorts text in database {} with version {} of {}, but the indexes were built with version {}",
             m.name,
             d.name,
             c.actual,
             named(c),
             c.recorded
         ),
-        format!("When {} leads, lookups by text miss rows, and unique indexes let duplicates in.", m.name),
-        format!("bring {} to the operating system's release that the leader has", m.name),
+        format!(
+            "If {} is promoted, index scans may miss rows and unique indexes may accept duplicates.",
+            m.name
+        ),
+        format!("run the same operating system release on {} as on the primary", m.name),
     )
 }
 

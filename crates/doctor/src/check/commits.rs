@@ -37,8 +37,8 @@ fn by_name(leader: &MemberFacts<'_>, found: &CommitOverride) -> Finding {
     Finding::danger(
         "TAN0760",
         format!("{who} has {NAME} = {value}"),
-        "Its last commits before a failover are lost, though it was told that they are done.",
-        "take the setting back; it holds for new sessions",
+        "A failover can lose commits that were acknowledged to the affected sessions.",
+        "reset synchronous_commit; the change applies to new sessions",
     )
     .run(leader.name, leader.sql("postgres", &[format!("ALTER {statement} RESET {NAME}")]))
 }
@@ -48,9 +48,9 @@ fn by_server(m: &MemberFacts<'_>) -> Finding {
     let file = m.setting(NAME).map_or("", |s| &s.file);
     let found = Finding::danger(
         "TAN0760",
-        format!("the server of {} has {NAME} = {value}, from {file}", m.name),
-        format!("While {} leads, commits are acknowledged that a failover loses.", m.name),
-        "take the setting back",
+        format!("{} has {NAME} = {value}, set in {file}", m.name),
+        format!("While {} is the primary, a failover can lose acknowledged commits.", m.name),
+        "reset synchronous_commit",
     );
     if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
 }

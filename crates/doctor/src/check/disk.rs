@@ -28,23 +28,24 @@ fn outgrown(m: &MemberFacts<'_>) -> Option<Finding> {
     let (level, what) = match most {
         _ if free < interval.saturating_sub(now) => (
             Severity::Danger,
-            format!("{name} has {room} free, and WAL takes up to {} between checkpoints", bytes(interval)),
+            format!("{name} has {room} free, but WAL can grow to {} between checkpoints", bytes(interval)),
         ),
         // Nothing mends it, so it must not keep the doctor from ever being content.
         None if m.setting(KEEP).is_none() => (
             Severity::Remark,
             format!(
-                "before PostgreSQL 13 nothing bounds the WAL that {name} keeps for a member that is away"
+                "{name} retains unlimited WAL for an unreachable member; a limit requires \
+                 PostgreSQL 13 or later"
             ),
         ),
-        None => (
-            Severity::Harm,
-            format!("nothing bounds the WAL that {name} keeps for a member that is away ({KEEP} = -1)"),
-        ),
+        None => {
+            (Severity::Harm, format!("{name} retains unlimited WAL for an unreachable member ({KEEP} = -1)"))
+        }
         Some(most) if most.saturating_sub(now) > free => (
             Severity::Harm,
             format!(
-                "{name} may keep {} of WAL for a member that is away, has {} now, and {room} are free",
+                "WAL on {name} can grow to {} while a member is unreachable; it uses {} now, with \
+                 {room} free",
                 bytes(most),
                 bytes(now)
             ),
@@ -53,11 +54,12 @@ fn outgrown(m: &MemberFacts<'_>) -> Option<Finding> {
     };
     let fix = match m.setting(KEEP) {
         Some(_) => {
-            format!("make room there, or bound what is kept for others: beyond {KEEP} they are copied anew")
+            format!("free up disk space or limit {KEEP}; a standby that exceeds the limit is re-cloned")
         }
-        None => "make room there, and take out a member that stays away: 'tanist member remove'".to_string(),
+        None => "free up disk space; if a member stays unreachable, run 'tanist member remove'".to_string(),
     };
-    let then = format!("While another member is away, the disk of {name} fills and its server stops.");
+    let then =
+        format!("While another member is unreachable, the disk of {name} can fill up and stop PostgreSQL.");
     let found = Finding::new("TAN0763", level, what, then, fix);
     let fits = ((free + now) / 2).saturating_sub(interval) / MB;
     let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Severity::Danger;
@@ -83,7 +85,9 @@ mod tests {
 
     #[test]
     fn wal_for_others_must_fit() {
-        for (broken, says) in [("-1", "nothing bounds"), ("900000", "may keep")] {
+        for (broken, says) in
+            [("-1", "max_slot_wal_keep_size = -1"), ("900000", "while a member is unreachable")]
+        {
             let found = fires(room, "TAN0763", |f| keep(f, broken), |f| keep(f, "4096"));
             assert!(found[0].what.contains(says), "{found:?}");
             // What it advises is what silences it: half of 100 GB, less one interval.

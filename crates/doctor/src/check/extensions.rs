@@ -19,9 +19,9 @@ pub fn missing(facts: &ClusterFacts) -> Vec<Finding> {
         let who = names(&members);
         Finding::danger(
             "TAN0768",
-            format!("database {database} has the extension '{extension}', and its files are not on {who}"),
-            format!("Statements that need it fail as soon as {} leads.", members.join(" or ")),
-            format!("install the package with '{extension}' on {who}, of the version that the others have"),
+            format!("extension '{extension}' of database {database} is not installed on {who}"),
+            format!("Statements that use the extension will fail if {} is promoted.", members.join(" or ")),
+            format!("install the same version of '{extension}' on {who} as on the other members"),
         )
     };
     lacking.into_iter().map(finding).collect()
@@ -43,6 +43,6 @@ mod tests {
             },
             |f| ["n2", "n3"].iter().for_each(|n| f.server(n).databases[0].missing_extensions.clear()),
         );
-        assert!(found.len() == 1 && found[0].what.ends_with("not on n2 and n3"), "{found:?}");
+        assert!(found.len() == 1 && found[0].what.ends_with("n2 and n3"), "{found:?}");
     }
 }

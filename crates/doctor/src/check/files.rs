@@ -12,8 +12,8 @@ pub fn errors(facts: &ClusterFacts) -> Vec<Finding> {
         Finding::danger(
             "TAN0755",
             format!("{}: {} line {}: {}", m.name, e.file, e.line, e.why),
-            format!("The server of {} does not start again, and takes no new settings until then.", m.name),
-            "correct that line, or take it out",
+            format!("PostgreSQL on {} cannot restart or reload its configuration.", m.name),
+            "correct or remove the line",
         )
         .run(m.name, format!("sed -i '{}s/^/# /' {file} && {reload}", e.line))
     };
@@ -27,9 +27,9 @@ pub fn libraries(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |(m, library): (MemberFacts<'_>, &String)| {
         let found = Finding::danger(
             "TAN0756",
-            format!("{} has no library '{library}', which its {NAME} names", m.name),
-            format!("The server of {} does not start again.", m.name),
-            format!("install the package with '{library}' on {}, or take the name out of {NAME}", m.name),
+            format!("library '{library}' in {NAME} is not installed on {}", m.name),
+            format!("PostgreSQL on {} will fail to restart.", m.name),
+            format!("install '{library}' on {}, or remove it from {NAME}", m.name),
         );
         if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
     };

@@ -16,9 +16,9 @@ fn added(m: &MemberFacts<'_>) -> Finding {
     let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
     Finding::harm(
         "TAN0770",
-        format!("pg_hba.conf of {} has rules that Tanist did not write: {}", m.name, rules.join("; ")),
-        format!("Whoever logs in by them can't when another member leads, nor at {} after its next start.", m.name),
-        "let these clients log in with a password by SCRAM, which every member takes from every address, and take the rules out",
+        format!("pg_hba.conf on {} has rules that Tanist does not manage: {}", m.name, rules.join("; ")),
+        format!("These rules do not apply on other members, and are removed when {} restarts.", m.name),
+        "add the rules that are needed with 'tanist settings hba add', and remove them from the file",
     )
     .run(m.name, format!("sed -i{out} {file} && {reload}"))
 }

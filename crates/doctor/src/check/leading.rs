@@ -15,8 +15,8 @@ pub fn whole(facts: &ClusterFacts) -> Vec<Finding> {
             Finding::danger(
                 "TAN0779",
                 format!("{} runs with {} off", m.name, crate::facts::names(&names)),
-                "After a crash its database may be damaged, and pg_rewind can't bring it back.",
-                format!("restart 'tanist run' on {}, which starts the server with them on", m.name),
+                "A crash can corrupt the database, and pg_rewind cannot rewind it.",
+                format!("restart 'tanist run' on {} to start PostgreSQL with safe settings", m.name),
             )
         })
     };
@@ -31,12 +31,12 @@ pub fn read_only(facts: &ClusterFacts) -> Vec<Finding> {
         let file = m.setting(NAME).map_or("", |s| &s.file);
         let found = Finding::danger(
             "TAN0781",
-            format!("the server of {} has {NAME} on, from {file}", m.name),
+            format!("{} has {NAME} = on, set in {file}", m.name),
             format!(
-                "While {} leads, clients' writes are refused, and 'tanist status' does not see it.",
+                "While {} is the primary, writes fail, and 'tanist status' does not detect this.",
                 m.name
             ),
-            "take the setting back",
+            "reset default_transaction_read_only",
         );
         if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
     };
@@ -51,10 +51,11 @@ pub fn wal_level(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |m: MemberFacts<'_>| {
         Finding::harm(
             "TAN0783",
-            format!("{} has wal_level = logical and {} has not", leader.name, m.name),
-            format!("When {} leads, logical replication from this cluster ends.", m.name),
+            format!("{} has wal_level = logical, but {} does not", leader.name, m.name),
+            format!("If {} is promoted, logical replication from this cluster will stop.", m.name),
             format!(
-                "set it on {} too, and restart 'tanist run' there; or take it back on {}, if nobody needs it",
+                "set wal_level = logical on {} and restart 'tanist run' there, or reset it on {} if \
+                 logical decoding is not used",
                 m.name, leader.name
             ),
         )

@@ -42,10 +42,11 @@ fn passwords(facts: &ClusterFacts, role: &str, tried: &[(&str, &LoginAttempt)]) 
         let good = right.iter().find(|r| **r != *from).copied().unwrap_or("another member");
         Finding::danger(
             "TAN0753",
-            format!("{from} has a wrong password for {role}: the others' servers refuse it"),
-            format!("When another member leads, {from} can't follow it."),
+            format!("{from} has a wrong password for role {role}: the other members reject it"),
+            format!("After a failover, {from} cannot replicate from the new primary."),
             format!(
-                "copy {dir}/{file} from {good} to {from}, with its owner and mode 0600, and restart the agent there"
+                "copy {dir}/{file} from {good} to {from}, keeping its owner and mode 0600, and \
+                 restart the agent on {from}"
             ),
         )
     };
@@ -57,10 +58,11 @@ fn changed(facts: &ClusterFacts, role: &str, file: &str) -> Vec<Finding> {
     let found = Finding::danger(
         "TAN0753",
         format!(
-            "nobody can log in as {role}: its password in the database is not the one that the members have"
+            "no member can log in as {role}: the role's password differs from the one stored on the members"
         ),
-        "The next leader gets no standby, and without one it acknowledges no write; streams that run now end with their connection.",
-        "give the role its password back",
+        "Standbys cannot reconnect, so after a failover the new primary will have no standby to \
+         acknowledge commits.",
+        "restore the role's password",
     );
     let Some(leader) = facts.leader() else { return vec![found] };
     let path = api::diagnostics::shell_word(&format!("{}/{file}", leader.checkup.secrets));
@@ -83,9 +85,9 @@ fn refused(from: &str, login: &LoginAttempt) -> Option<Finding> {
     let at = &login.at;
     Some(Finding::danger(
         "TAN0753",
-        format!("{from} can't log in at {at} as {}: {why}", login.role),
-        format!("When {at} leads, {from} can't follow it."),
-        format!("open the way from {from} to {at}'s PostgreSQL port; what else it takes, the message says"),
+        format!("{from} could not connect to {at} as {}: {why}", login.role),
+        format!("If {at} is promoted, {from} cannot replicate from it."),
+        format!("check that {from} can reach the PostgreSQL port of {at}, and correct the reported error"),
     ))
 }
 
@@ -136,7 +138,7 @@ mod tests {
         refuse(&mut facts, "n3", "n2", Some("password authentication failed"), true);
         let found = logins(&facts);
         assert!(
-            found.len() == 2 && found.iter().all(|f| f.what.starts_with("n3 can't log in at")),
+            found.len() == 2 && found.iter().all(|f| f.what.starts_with("n3 could not connect to")),
             "{found:?}"
         );
     }

@@ -7,9 +7,9 @@ use crate::{ClusterFacts, Finding, Severity};
 pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |p: &api::requests::Problem| {
         let (level, then) = match p.code.as_str() {
-            "TAN0612" => (Severity::Harm, "It can neither take over nor acknowledge a commit."),
-            "TAN0613" => (Severity::Danger, "When the leader fails, nobody takes over."),
-            "TAN0621" => (Severity::Harm, "It can't help in a failover before it has joined."),
+            "TAN0612" => (Severity::Harm, "The member cannot be promoted or acknowledge commits."),
+            "TAN0613" => (Severity::Danger, "If the primary fails, no standby will be promoted."),
+            "TAN0621" => (Severity::Harm, "The member cannot take part in a failover until it has joined."),
             _ => (Severity::Danger, ""),
         };
         Finding::new(&p.code, level, &p.what, then, &p.advice)
@@ -25,17 +25,18 @@ pub fn successor(facts: &ClusterFacts) -> Vec<Finding> {
     let (what, fix) = if standbys.is_empty() {
         (
             format!("{leader} has the only copy of the database"),
-            "'tanist member add NAME' lets another host in, and says what to run there".to_string(),
+            "add a standby with 'tanist member add NAME', which prints the command to run on the new host"
+                .to_string(),
         )
     } else if facts.followers().filter(barred).count() == standbys.len() {
         (
-            format!("nobody but {leader} may lead: {} tagged no_failover", are(&standbys)),
-            "let one of them lead: 'tanist member set NODE --no-failover=false'".to_string(),
+            format!("no standby can replace {leader}: {} tagged no_failover", are(&standbys)),
+            "make a standby eligible with 'tanist member set NODE --no-failover=false'".to_string(),
         )
     } else {
         return Vec::new();
     };
-    let then = format!("When {leader} fails, writes stay away until it is back.");
+    let then = format!("If {leader} fails, the cluster will not be writable until it recovers.");
     vec![Finding::danger("TAN0750", what, then, fix)]
 }
 
@@ -58,10 +59,13 @@ pub fn voters(facts: &ClusterFacts) -> Vec<Finding> {
     let fix = if away.is_empty() {
         "add a witness on a third host: 'tanist member add --witness NAME'".to_string()
     } else {
-        format!("bring {} back, or 'tanist member remove NODE' what is gone for good", names(&away))
+        format!(
+            "bring {} back online, or remove permanently lost members with 'tanist member remove NODE'",
+            names(&away)
+        )
     };
-    let what = format!("{heard} of {all} voters are there, and agreeing on a leader takes {}", all / 2 + 1);
-    let then = "When one more host fails, nobody can be elected, and nothing can be agreed on.";
+    let what = format!("{heard} of {all} voters are reachable, and a quorum requires {}", all / 2 + 1);
+    let then = "If one more host fails, failover and changes to the cluster state will be impossible.";
     vec![Finding::danger("TAN0751", what, then, fix)]
 }
 
@@ -77,11 +81,18 @@ pub fn acknowledgements(facts: &ClusterFacts) -> Vec<Finding> {
     let away: Vec<&str> =
         facts.followers().filter(|m| m.state != "streaming").map(|m| m.name.as_str()).collect();
     let fix = if away.is_empty() {
-        "let another host in: 'tanist member add NAME'".to_string()
+        "add a standby with 'tanist member add NAME'".to_string()
     } else {
-        format!("bring {} back to streaming: 'tanist status' tells what keeps it", names(&away))
+        format!(
+            "restore streaming replication on {}; 'tanist status' shows why it is not streaming",
+            names(&away)
+        )
     };
-    let what = format!("commits wait for {} of {}, and none is to spare", s.sync.acks, names(&s.sync.names));
+    let what = format!(
+        "there is no spare synchronous standby: commits require {} of {}",
+        s.sync.acks,
+        names(&s.sync.names)
+    );
     vec![Finding::danger("TAN0752", what, &s.outlook.words, fix)]
 }
 

@@ -44,10 +44,10 @@ impl Prerequisite {
                 Some("a standby cluster's roles have the source's passwords until it is promoted".to_string())
             }
             Self::Hosts | Self::Logins if facts.hosts.is_empty() => {
-                Some("no member could be examined".to_string())
+                Some("no member could be checked".to_string())
             }
             Self::Leader if facts.leader().is_none() => {
-                Some("there is no answer of the leader's server".to_string())
+                Some("PostgreSQL on the primary did not respond".to_string())
             }
             Self::Status | Self::Hosts | Self::Logins | Self::Leader => None,
         }
@@ -68,39 +68,39 @@ const fn check(about: &'static str, needs: Prerequisite, run: fn(&ClusterFacts) 
 }
 
 pub const ALL: [Check; 35] = [
-    check("problems that 'tanist status' shows", Prerequisite::Status, margin::known),
-    check("somebody who could lead next", Prerequisite::Status, margin::successor),
-    check("enough voters for one to fail", Prerequisite::Status, margin::voters),
-    check("enough standbys for one to fail", Prerequisite::Status, margin::acknowledgements),
-    check("logins between members, each tried", Prerequisite::Logins, logins::logins),
+    check("cluster status", Prerequisite::Status, margin::known),
+    check("failover candidates", Prerequisite::Status, margin::successor),
+    check("spare voters", Prerequisite::Status, margin::voters),
+    check("spare synchronous standbys", Prerequisite::Status, margin::acknowledgements),
+    check("logins between members", Prerequisite::Logins, logins::logins),
     check("configuration files", Prerequisite::Hosts, files::errors),
-    check("libraries that servers load at their start", Prerequisite::Hosts, files::libraries),
-    check("settings that a standby must not have lower", Prerequisite::Hosts, parameters::uneven),
-    check("settings that make WAL whole", Prerequisite::Hosts, leading::whole),
-    check("servers that are read-only by default", Prerequisite::Hosts, leading::read_only),
+    check("shared_preload_libraries", Prerequisite::Hosts, files::libraries),
+    check("hot standby parameters", Prerequisite::Hosts, parameters::uneven),
+    check("crash safety settings", Prerequisite::Hosts, leading::whole),
+    check("default_transaction_read_only", Prerequisite::Hosts, leading::read_only),
     check("synchronous_commit of roles, databases and members", Prerequisite::Leader, commits::weakened),
-    check("files of extensions on each member", Prerequisite::Hosts, extensions::missing),
+    check("extension files", Prerequisite::Hosts, extensions::missing),
     check("collation versions", Prerequisite::Hosts, collations::changed),
-    check("room for WAL", Prerequisite::Hosts, disk::room),
-    check("slots at risk", Prerequisite::Leader, slots::at_risk),
-    check("slots that nobody uses", Prerequisite::Hosts, slots::unused),
+    check("disk space for WAL", Prerequisite::Hosts, disk::room),
+    check("WAL retention of replication slots", Prerequisite::Leader, slots::at_risk),
+    check("inactive replication slots", Prerequisite::Hosts, slots::unused),
     check("logical slots", Prerequisite::Leader, slots::logical),
-    check("replay", Prerequisite::Hosts, standbys::paused),
-    check("standbys that keep up", Prerequisite::Status, standbys::behind),
+    check("WAL replay", Prerequisite::Hosts, standbys::paused),
+    check("replication lag", Prerequisite::Status, standbys::behind),
     check("unlogged tables", Prerequisite::Leader, tables::unlogged),
     check("prepared transactions", Prerequisite::Leader, tables::prepared),
-    check("long transactions", Prerequisite::Leader, tables::open),
+    check("long-running transactions", Prerequisite::Leader, tables::open),
     check("pg_hba.conf", Prerequisite::Hosts, hba::foreign),
-    check("archiving now", Prerequisite::Leader, archive::failing),
+    check("archive_command", Prerequisite::Leader, archive::failing),
     check("archiving after a failover", Prerequisite::Leader, archive::ends),
-    check("an archive", Prerequisite::Leader, archive::none),
+    check("archive_mode", Prerequisite::Leader, archive::none),
     check("logical decoding after a failover", Prerequisite::Leader, leading::wal_level),
     check("certificates", Prerequisite::Hosts, certificates::ending),
-    check("rotations of authority and passwords", Prerequisite::Hosts, certificates::half_rotated),
-    check("access to the API", Prerequisite::Hosts, access::unprotected),
+    check("CA and password rotation", Prerequisite::Hosts, certificates::half_rotated),
+    check("API access", Prerequisite::Hosts, access::unprotected),
     check("clocks", Prerequisite::Hosts, clocks::apart),
     check("PostgreSQL versions", Prerequisite::Hosts, versions::postgres),
     check("agent versions", Prerequisite::Hosts, versions::agents_and_etcd),
-    check("settings that wait for a restart", Prerequisite::Hosts, parameters::pending),
+    check("settings pending restart", Prerequisite::Hosts, parameters::pending),
     check("proxies", Prerequisite::Leader, proxies::absent),
 ];

@@ -70,15 +70,16 @@ fn uneven_in(facts: &ClusterFacts, name: &str) -> Vec<Finding> {
 fn less(name: &str, l: &SettingShortfall<'_>) -> Finding {
     let (member, top) = (l.member.name, l.top.name);
     let fix = if l.restart_does {
-        format!("restart 'tanist run' on {member}: its files give it enough already")
+        format!("restart 'tanist run' on {member} to apply the value that is already configured")
     } else {
-        format!("give {member} as much as {top}; to lower it everywhere, begin with the leader")
+        format!("raise {name} on {member} to match {top}; to lower it on all members, start with the primary")
     };
     let found = Finding::danger(
         "TAN0754",
-        format!("{member} has {name} = {}, and {top} has {}", l.has, l.needs),
+        format!("{member} has {name} = {}, but {top} has {}", l.has, l.needs),
         format!(
-            "PostgreSQL replays nothing where a standby has less than its leader: {member} does not start again as a standby, or its replay stops."
+            "A standby requires at least the primary's value, so {member} will fail to start as a \
+             standby or stop replaying WAL."
         ),
         fix,
     );
@@ -91,9 +92,9 @@ fn higher(name: &str, most: &SettingShortfall<'_>, lacks: &[SettingShortfall<'_>
     let (others, member) = (names(&others), most.top.name);
     Finding::danger(
         "TAN0754",
-        format!("{member} has {name} = {}, and {others} only {}", most.needs, most.has),
-        format!("Once {member} leads with that, replay stops on {others}."),
-        format!("set it on all members, standbys first, or take it back on {member}"),
+        format!("{member} has {name} = {}, but the value on {others} is {}", most.needs, most.has),
+        format!("If {member} runs as the primary with this value, WAL replay will stop on {others}."),
+        format!("set {name} on all members, standbys first, or reset it on {member}"),
     )
     .run(member, most.top.reset(name))
 }
@@ -111,9 +112,12 @@ pub fn pending(facts: &ClusterFacts) -> Vec<Finding> {
             let (name, settings) = (m.name, names(&waiting));
             Finding::remark(
                 "TAN0777",
-                format!("the server of {name} takes changes of {settings} at its next start only"),
-                "The change comes with the next failover, when nobody expects one.",
-                format!("restart 'tanist run' on {name}, a standby first and the leader after a switchover"),
+                format!("{name} needs a restart to apply changes to {settings}"),
+                "The changes may take effect unexpectedly during the next failover.",
+                format!(
+                    "restart 'tanist run' on {name}; restart standbys first, and the primary after a \
+                     switchover"
+                ),
             )
         })
     };

@@ -13,17 +13,18 @@ pub fn absent(facts: &ClusterFacts) -> Vec<Finding> {
     let from: Vec<&String> = leader.server.clients.keys().collect();
     let direct = match sessions {
         0 => String::new(),
-        1 => format!(", and the server of {} has a session from {}", leader.name, names(&from)),
-        n => format!(", and the server of {} has {n} sessions from {}", leader.name, names(&from)),
+        1 => format!(", and {} has a direct session from {}", leader.name, names(&from)),
+        n => format!(", and {} has {n} direct sessions from {}", leader.name, names(&from)),
     };
     let servers = facts.status.members.iter().filter(|m| !m.postgres.is_empty());
     let servers: Vec<&str> = servers.map(|m| m.postgres.as_str()).collect();
     vec![Finding::remark(
         "TAN0780",
-        format!("no proxy follows the cluster{direct}"),
-        "A client that knows one host alone does not find the next leader.",
+        format!("no proxy is connected to the cluster{direct}"),
+        "Clients configured with a single host will not find the new primary after a failover.",
         format!(
-            "start 'tanist proxy' and connect through it, or name every host: postgresql://{}/DATABASE?target_session_attrs=read-write",
+            "start 'tanist proxy' and connect through it, or list every host in the connection \
+             string: postgresql://{}/DATABASE?target_session_attrs=read-write",
             servers.join(",")
         ),
     )]

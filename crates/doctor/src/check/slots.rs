@@ -28,22 +28,26 @@ pub fn at_risk(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |s: &SlotDiagnostics| {
         let lost = s.wal_status == "lost";
         let what = if lost {
-            format!("slot {} on {} has lost WAL that its reader needs", s.name, leader.name)
+            format!("replication slot {} on {} has lost required WAL", s.name, leader.name)
         } else {
-            format!("slot {} on {} loses WAL at the next checkpoint", s.name, leader.name)
+            format!(
+                "replication slot {} on {} will lose required WAL at the next checkpoint",
+                s.name, leader.name
+            )
         };
         let (then, fix) = match owner(facts, s) {
             Some(member) if lost => (
-                format!("{member} can't follow any more, so it can't take over."),
-                format!("'tanist reinit {member}' copies it anew"),
+                format!("{member} can no longer replicate or be promoted."),
+                format!("re-clone the member with 'tanist reinit {member}'"),
             ),
             Some(member) => (
-                format!("{member} can't follow then, and can't take over."),
-                format!("bring {member} back at once, or raise max_slot_wal_keep_size"),
+                format!("{member} will then be unable to replicate or be promoted."),
+                format!("bring {member} back online now, or raise max_slot_wal_keep_size"),
             ),
-            None => {
-                ("Its reader must begin anew.".to_string(), "drop it, and make its reader anew".to_string())
-            }
+            None => (
+                "The slot's consumer cannot resume without that WAL.".to_string(),
+                "drop the replication slot and re-create its consumer".to_string(),
+            ),
         };
         let found = Finding::harm("TAN0757", what, then, fix);
         if lost && owner(facts, s).is_none() { found.run(leader.name, drop_it(&leader, s)) } else { found }
@@ -65,9 +69,12 @@ pub fn unused(facts: &ClusterFacts) -> Vec<Finding> {
         let kept = bytes(s.retained_bytes);
         Finding::harm(
             "TAN0758",
-            format!("nobody reads from slot {} on {}, and it keeps {kept} of WAL", s.name, m.name),
-            format!("It grows until max_slot_wal_keep_size or the disk of {} ends it.", m.name),
-            "start its reader, or drop it if there is none any more",
+            format!("replication slot {} on {} is inactive and retains {kept} of WAL", s.name, m.name),
+            format!(
+                "WAL will accumulate until it reaches max_slot_wal_keep_size or fills the disk of {}.",
+                m.name
+            ),
+            "start the slot's consumer, or drop the slot if it is no longer needed",
         )
         .run(m.name, drop_it(&m, s))
     };
@@ -90,15 +97,17 @@ pub fn logical(facts: &ClusterFacts) -> Vec<Finding> {
     let copied = |s: &SlotDiagnostics| facts.standbys().next().is_some() && lacking(s).is_empty();
     let by_restart = leader.server.version < FAILOVER_SLOTS_SINCE;
     let fix = if by_restart {
-        "restart the standbys, which then keep a copy of it; drop it if nobody needs it"
+        "restart the standbys so that they copy the slot, or drop the slot if it is not needed"
     } else {
-        "have it made with failover = true, so that the standbys keep a copy of it; drop it if nobody needs it"
+        "create the slot with failover = true so that the standbys synchronize it, or drop it if it \
+         is not needed"
     };
     let finding = |s: &SlotDiagnostics| {
         let found = Finding::harm(
             "TAN0759",
-            format!("logical slot {} is on {} alone", s.name, leader.name),
-            "The next leader has no such slot: its subscriber stops, and what is written until it is made anew is missed.",
+            format!("logical slot {} on {} is not synchronized to every standby", s.name, leader.name),
+            "After a failover to a standby without the slot, the subscriber will stop and miss all \
+             changes until the slot is re-created.",
             fix,
         );
         if by_restart && !lacking(s).is_empty() {

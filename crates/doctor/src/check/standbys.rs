@@ -16,9 +16,13 @@ pub fn paused(facts: &ClusterFacts) -> Vec<Finding> {
         let backlog = bytes(m.server.replay_backlog_bytes);
         Finding::harm(
             "TAN0765",
-            format!("replay is paused on {}, which has {backlog} still to replay", m.name),
-            format!("Before {} can lead it has to replay all that came meanwhile, and writes stay away for so long.", m.name),
-            "resume it",
+            format!("WAL replay is paused on {}, with {backlog} left to replay", m.name),
+            format!(
+                "{} must replay this WAL before it can be promoted, which extends the downtime of a \
+                 failover.",
+                m.name
+            ),
+            "resume WAL replay",
         )
         .run(m.name, m.sql("postgres", &["SELECT pg_wal_replay_resume()".to_string()]))
     };
@@ -38,14 +42,19 @@ pub fn behind(facts: &ClusterFacts) -> Vec<Finding> {
         }
         let before = facts.before.members.iter().find(|b| b.name == m.name)?;
         let lacks = lags(m.lag_bytes, before.lag_bytes, BEHIND_BYTES_MIN);
-        let lacks = lacks.map(|n| format!("{} lacks {} of the leader's WAL", m.name, bytes(n)));
+        let lacks = lacks.map(|n| format!("{} is {} of WAL behind the primary", m.name, bytes(n)));
         let old = lags(m.replay_lag_ms, before.replay_lag_ms, BEHIND_MS_MIN).filter(|_| !is_paused(&m.name));
-        let old = old.map(|ms| format!("{} is {} behind with its replay", m.name, span(ms)));
+        let old = old.map(|ms| format!("{} has a replay lag of {}", m.name, span(ms)));
         Some(Finding::harm(
             "TAN0766",
-            format!("{}, and does not get nearer", lacks.or(old)?),
-            format!("A failover to {} takes as much longer, and it acknowledges late or not at all.", m.name),
-            "find what holds it up: its disk, its link to the leader, or its processor, on which one process replays",
+            format!("{} and is not catching up", lacks.or(old)?),
+            format!(
+                "A failover to {} will take longer, and the standby acknowledges commits late or not at \
+                 all.",
+                m.name
+            ),
+            "check the standby's disk, its network link to the primary, and its CPU (WAL replay \
+             uses one process)",
         ))
     };
     facts.followers().filter_map(finding).collect()

@@ -23,9 +23,11 @@ pub fn unlogged(facts: &ClusterFacts) -> Vec<Finding> {
             d.unlogged.iter().map(|t| format!("ALTER TABLE {t} SET LOGGED")).collect();
         Finding::harm(
             "TAN0761",
-            format!("unlogged in database {}: {}", d.name, names(&d.unlogged)),
-            "They are emptied by every failover, switchover and restart of the primary, even a clean one.",
-            "have them logged, which writes each anew under a lock, if what is in them can't be made again",
+            format!("database {} has unlogged tables: {}", d.name, names(&d.unlogged)),
+            "Unlogged tables are emptied by every failover, switchover and restart of the primary, \
+             even a clean one.",
+            "if the data cannot be regenerated, convert the tables with SET LOGGED, which locks and \
+             rewrites each one",
         )
         .run(leader.name, leader.sql(&d.name, &statements))
     };
@@ -40,9 +42,13 @@ pub fn prepared(facts: &ClusterFacts) -> Vec<Finding> {
         let age = span(p.age_ms);
         Finding::harm(
             "TAN0762",
-            format!("transaction {gid} in database {} was prepared {age} ago and not ended", p.database),
-            "Its locks outlive every failover, and vacuum cleans up nothing that is younger.",
-            "have its coordinator end it; if that is gone, roll it back, or commit it with COMMIT PREPARED",
+            format!(
+                "transaction {gid} in database {} was prepared {age} ago and is still pending",
+                p.database
+            ),
+            "The transaction keeps its locks across failovers and prevents VACUUM from removing dead rows.",
+            "resolve it through its transaction manager or, if that is lost, with ROLLBACK PREPARED \
+             or COMMIT PREPARED",
         )
         .run(leader.name, leader.sql(&p.database, &[format!("ROLLBACK PREPARED {gid}")]))
     };
@@ -55,14 +61,20 @@ pub fn open(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |t: &OpenTransaction| {
         let least = if t.idle { IDLE_MS_MIN } else { BUSY_MS_MIN };
         (t.age_ms >= least).then(|| {
-            let (level, does) = if t.idle { (Severity::Harm, "waits for its client") } else { (Severity::Remark, "works") };
+            let (level, does) =
+                if t.idle { (Severity::Harm, "is idle") } else { (Severity::Remark, "is active") };
             let (role, pid) = (&t.role, t.pid);
             let found = Finding::new(
                 "TAN0778",
                 level,
-                format!("a transaction of {role} (pid {pid}) is open for {} and {does}", span(t.age_ms)),
-                "A failover or switchover undoes all that it did; until then vacuum cleans up nothing younger.",
-                "wait for it before a planned switchover; end it if its client has forgotten it",
+                format!(
+                    "a transaction of role {role} (pid {pid}) has been open for {} and {does}",
+                    span(t.age_ms)
+                ),
+                "A failover or switchover will roll the transaction back; until then it prevents \
+                 VACUUM from removing dead rows.",
+                "let the transaction finish before a switchover, or terminate the session if it is \
+                 abandoned",
             );
             let end = leader.sql("postgres", &[format!("SELECT pg_terminate_backend({pid})")]);
             if t.idle { found.run(leader.name, end) } else { found }

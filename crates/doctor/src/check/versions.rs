@@ -24,9 +24,9 @@ pub fn postgres(facts: &ClusterFacts) -> Vec<Finding> {
     let differ = running.map(|each| {
         Finding::remark(
             "TAN0769",
-            format!("PostgreSQL is {each}"),
-            "After a failover another release answers, with its own faults and fixes.",
-            "finish the upgrade: standbys first, then a switchover, and the last one",
+            format!("PostgreSQL versions differ: {each}"),
+            "A failover may change the PostgreSQL release that serves clients.",
+            "finish the upgrade: upgrade the standbys, switch over, then upgrade the former primary",
         )
     });
     let replaced = facts.members().filter_map(|m| {
@@ -34,9 +34,12 @@ pub fn postgres(facts: &ClusterFacts) -> Vec<Finding> {
         let (runs, files) = (printed(m.server.version), printed(files));
         Some(Finding::remark(
             "TAN0769",
-            format!("{} runs PostgreSQL {runs}, and its files are of {files}", m.name),
-            "Its next start, in a failover say, is the upgrade.",
-            format!("restart 'tanist run' on {}, a standby first and the leader after a switchover", m.name),
+            format!("{} runs PostgreSQL {runs}, but {files} is installed", m.name),
+            "The next restart, which a failover can cause, will change the running version.",
+            format!(
+                "restart 'tanist run' on {}; restart standbys first, and the primary after a switchover",
+                m.name
+            ),
         ))
     });
     differ.into_iter().chain(replaced).collect()
@@ -82,9 +85,10 @@ fn agents(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |each: String| {
         Finding::remark(
             "TAN0775",
-            format!("Tanist is {each}"),
-            "They work together for as long as an upgrade takes; what is new works once all have it.",
-            "install the same version everywhere, and restart the agents, which their servers outlive",
+            format!("Tanist versions differ: {each}"),
+            "Mixed versions are supported during an upgrade; new features require all members to be \
+             upgraded.",
+            "install the same version on every host and restart the agents; PostgreSQL keeps running",
         )
     };
     found.into_iter().map(finding).collect()
