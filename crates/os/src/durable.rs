@@ -36,7 +36,7 @@ pub fn replace(path: &Path, bytes: &[u8], owner: RunAs) -> Result<()> {
         let _ = fs::remove_file(beside);
     }
     written?;
-    fs::rename(beside, path).map_err(Error::file("rename to", path))?;
+    fs::rename(beside, path).map_err(Error::file("rename a file to", path))?;
     sync_parent(path)
 }
 
@@ -49,7 +49,7 @@ fn write_new(path: &Path, bytes: &[u8], owner: RunAs) -> Result<()> {
         .map_err(Error::file("create", path))?;
     // The umask may have taken bits away, never added any.
     file.set_permissions(fs::Permissions::from_mode(PRIVATE))
-        .map_err(Error::file("set the mode of", path))?;
+        .map_err(Error::file("set permissions of", path))?;
     owner.own(path)?;
     file.write_all(bytes).map_err(Error::file("write", path))?;
     file.sync_all().map_err(Error::file("fsync", path))
@@ -121,7 +121,7 @@ fn remove_if_there(path: &Path) -> Result<bool> {
 pub fn make_dir(path: &Path, mode: u32, owner: RunAs) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path).map_err(Error::file("create", path))?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
-        .map_err(Error::file("set the mode of", path))?;
+        .map_err(Error::file("set permissions of", path))?;
     owner.own(path)
 }
 

@@ -9,7 +9,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file could not be read, written or made durable.
-    #[error("TAN0401: can't {operation} {}: {source}", path.display())]
+    #[error("TAN0401: could not {operation} {}: {source}", path.display())]
     File {
         /// What was tried, as a verb.
         operation: &'static str,
@@ -19,7 +19,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The user that PostgreSQL should run as does not exist.
-    #[error("TAN0407: postgres failed: it can't run as root and there is no system user '{0}'")]
+    #[error("TAN0407: PostgreSQL cannot run as root, and system user '{0}' does not exist")]
     NoUser(String),
 }
 

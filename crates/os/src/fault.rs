@@ -3,23 +3,23 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a drill may have done to the node that is asked.
+/// A fault that a drill injects on the member that receives the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// The agent stands still.
+    /// Suspend the agent.
     FreezeAgent,
-    /// The agent is killed, and stays away for the time given.
+    /// Kill the agent and keep it stopped for the given duration.
     KillAgent,
-    /// The postmaster stands still.
+    /// Suspend the postmaster.
     FreezePostmaster,
-    /// The postmaster alone is killed.
+    /// Kill only the postmaster.
     KillPostmaster,
-    /// Guard, agent and server are killed at once.
+    /// Kill the guard, the agent and PostgreSQL at the same time.
     KillNode,
-    /// Nothing comes or goes by the network, but for ssh and this API, and nobody is told.
+    /// Silently drop all network traffic except SSH and this API.
     CutNetwork,
-    /// The server's disk does few writes a second.
+    /// Limit PostgreSQL's disk to a few writes per second.
     SlowDisk,
 }
 

@@ -11,5 +11,5 @@ pub fn last_lines(output: &Output) -> String {
     let text = String::from_utf8_lossy(said).into_owned();
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
     let tail = lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default().join("; ");
-    if tail.is_empty() { format!("it ended with {}", output.status) } else { tail }
+    if tail.is_empty() { format!("the process terminated with {}", output.status) } else { tail }
 }

@@ -99,6 +99,6 @@ impl RunAs {
             return Ok(());
         }
         std::os::unix::fs::lchown(path, Some(self.uid), Some(self.gid))
-            .map_err(Error::file("give away", path))
+            .map_err(Error::file("change the owner of", path))
     }
 }

@@ -110,7 +110,7 @@ impl ServerConfig {
         if self.tls.is_none() && self.listens_beyond_loopback() {
             return Err(Error::BadParameter {
                 name: "listen_addresses".to_string(),
-                why: "listening beyond this host needs certificates".to_string(),
+                why: "listening on a non-loopback address requires TLS certificates".to_string(),
             });
         }
         self.parameters.iter().try_for_each(|(name, value)| parameters::check(name, value))?;
@@ -160,7 +160,7 @@ impl ServerConfig {
         [
             ("defaults", parameters::defaults(self, features, host)),
             ("cluster-wide parameters", clusters),
-            ("what Tanist insists on", owned),
+            ("settings managed by Tanist", owned),
         ]
     }
 

@@ -24,7 +24,7 @@ pub enum Error {
     #[error(transparent)]
     Os(#[from] os::Error),
     /// `bin_dir` holds no PostgreSQL.
-    #[error("TAN0402: no PostgreSQL programs in {}: {why}. Set [postgres] bin_dir", bin_dir.display())]
+    #[error("TAN0402: could not find PostgreSQL binaries in {}: {why}. Set [postgres] bin_dir", bin_dir.display())]
     NoPrograms {
         /// Where they were looked for.
         bin_dir: PathBuf,
@@ -32,10 +32,12 @@ pub enum Error {
         why: String,
     },
     /// A major version this build does not know.
-    #[error("TAN0403: PostgreSQL {0} is not supported: Tanist runs 11 to 18")]
+    #[error("TAN0403: PostgreSQL {0} is not supported: Tanist supports versions 11 to 18")]
     UnsupportedVersion(u32),
     /// The directory was made by another major version than the programs are.
-    #[error("TAN0404: the data directory {} belongs to PostgreSQL {found}, the programs are PostgreSQL {programs}. Nothing was touched; set [postgres] bin_dir to the programs of {found}", pgdata.display())]
+    #[error("TAN0404: data directory {} was initialized by PostgreSQL {found}, but the binaries are \
+         PostgreSQL {programs}. Nothing was changed; set [postgres] bin_dir to the binaries of \
+         PostgreSQL {found}", pgdata.display())]
     WrongMajor {
         /// Which directory.
         pgdata: PathBuf,
@@ -45,7 +47,7 @@ pub enum Error {
         programs: u32,
     },
     /// Another cluster's data.
-    #[error("TAN0405: the data directory {} has the system identifier {found}, this cluster's is {expected}", pgdata.display())]
+    #[error("TAN0405: data directory {} has system identifier {found}, but the cluster has {expected}", pgdata.display())]
     WrongSystem {
         /// Which directory.
         pgdata: PathBuf,
@@ -55,7 +57,7 @@ pub enum Error {
         expected: u64,
     },
     /// `initdb` on a directory that is there already.
-    #[error("TAN0406: {} exists already: nothing was initialised", .0.display())]
+    #[error("TAN0406: could not initialize data directory {}: it already exists", .0.display())]
     DirectoryExists(PathBuf),
     /// A program ended badly.
     #[error("TAN0407: {program} failed: {why}")]
@@ -67,11 +69,12 @@ pub enum Error {
     },
     /// A method made nothing that can follow the leader.
     #[error(
-        "TAN0490: the copy can't be used: {0}. Take a new backup, or add \"basebackup\" to replica.methods"
+        "TAN0490: the base backup is not usable: {0}. Take a new backup, or add \"basebackup\" to \
+         replica.methods"
     )]
     BadCopy(String),
     /// The WAL archive does not give a file.
-    #[error("TAN0491: the WAL archive does not give {file}: {why}")]
+    #[error("TAN0491: could not restore {file} from the WAL archive: {why}")]
     Archive {
         /// Which.
         file: String,
@@ -79,7 +82,8 @@ pub enum Error {
         why: String,
     },
     /// Where a tablespace is to go, there are files that may be another server's.
-    #[error("TAN0492: tablespace {name} would replace {}, which may be another server's. Remove it, or name another folder in replica.tablespaces", path.display())]
+    #[error("TAN0492: tablespace {name} would overwrite {}, which may belong to another server. Remove it, \
+         or set another directory in replica.tablespaces", path.display())]
     TablespaceTaken {
         /// Its name.
         name: String,
@@ -87,7 +91,8 @@ pub enum Error {
         path: PathBuf,
     },
     /// A file system is too small for its part of a new copy.
-    #[error("TAN0461: a new copy needs {needed_mb} MB in {}, which has {free_mb} MB free. Free up space or enlarge the volume", path.display())]
+    #[error("TAN0461: the base backup needs {needed_mb} MB in {}, which has {free_mb} MB free. Free up \
+         space or enlarge the volume", path.display())]
     NoRoom {
         /// A directory on that file system.
         path: PathBuf,
@@ -97,7 +102,8 @@ pub enum Error {
         free_mb: u64,
     },
     /// The data directory, `pg_wal` or a tablespace cannot receive a new copy.
-    #[error("TAN0462: a new copy cannot be stored in {}: {why}. Mount the volume or correct the path, and give it to the server's user", path.display())]
+    #[error("TAN0462: cannot store the base backup in {}: {why}. Mount the volume or correct the path, and \
+         make the PostgreSQL user its owner", path.display())]
     BadVolume {
         /// Which directory.
         path: PathBuf,
@@ -105,7 +111,8 @@ pub enum Error {
         why: String,
     },
     /// The directory for unix sockets is too deep for the kernel's 107 bytes.
-    #[error("TAN0408: the socket directory {} is too long: PostgreSQL's socket path may have {max} bytes", path.display())]
+    #[error("TAN0408: socket directory path {} is too long: a Unix socket path is limited to {max} bytes. \
+         Set a shorter [postgres] socket_dir", path.display())]
     SocketPathTooLong {
         /// Which directory.
         path: PathBuf,
@@ -113,7 +120,7 @@ pub enum Error {
         max: usize,
     },
     /// A cluster-wide parameter that may not be set.
-    #[error("TAN0409: the parameter '{name}' can't be set: {why}")]
+    #[error("TAN0409: cannot set parameter '{name}': {why}")]
     BadParameter {
         /// Which.
         name: String,
@@ -121,7 +128,7 @@ pub enum Error {
         why: String,
     },
     /// A line of `pg_hba.conf` or `pg_ident.conf` that is not taken.
-    #[error("TAN0627: {file} can't have the line '{line}': {why}")]
+    #[error("TAN0627: invalid {file} line '{line}': {why}")]
     BadRule {
         /// Of which file.
         file: &'static str,
@@ -132,7 +139,8 @@ pub enum Error {
     },
     /// Another process listens there.
     #[error(
-        "TAN0410: PostgreSQL can't listen on port {port}: something else does already ({said}). Stop that, or give this node another [postgres] port"
+        "TAN0410: PostgreSQL could not listen on port {port}, which is in use ({said}). Stop the \
+         other process, or change [postgres] port"
     )]
     PortTaken {
         /// Which port.
@@ -144,7 +152,8 @@ pub enum Error {
     #[error("TAN0411: PostgreSQL did not start: {0}")]
     StartFailed(String),
     /// Processes of an earlier run are still there.
-    #[error("TAN0412: {count} process(es) of an earlier run still use {}: they must be killed before PostgreSQL may start", pgdata.display())]
+    #[error("TAN0412: {count} process(es) of a previous server still use {}; PostgreSQL cannot start until \
+         they are killed", pgdata.display())]
     Orphans {
         /// Whose.
         pgdata: PathBuf,
@@ -163,13 +172,13 @@ pub enum Error {
         why: String,
     },
     /// Nobody takes connections.
-    #[error("TAN0415: PostgreSQL can't be reached: {0}")]
+    #[error("TAN0415: PostgreSQL is unreachable: {0}")]
     Unreachable(String),
     /// 57P03: it is starting, shutting down, or not yet consistent.
-    #[error("TAN0416: PostgreSQL is not taking connections yet: {0}")]
+    #[error("TAN0416: PostgreSQL is not ready: {0}")]
     NotReady(String),
     /// No answer in time, though a connection may exist.
-    #[error("TAN0417: PostgreSQL did not answer within {limit:?} ({what})")]
+    #[error("TAN0417: timed out after {limit:?} waiting for PostgreSQL to {what}")]
     Hung {
         /// What was asked.
         what: &'static str,
@@ -177,7 +186,7 @@ pub enum Error {
         limit: Duration,
     },
     /// It refused a statement.
-    #[error("TAN0418: PostgreSQL refused to {what}: {message} ({sqlstate})")]
+    #[error("TAN0418: PostgreSQL could not {what}: {message} ({sqlstate})")]
     Sql {
         /// What was asked, in words.
         what: &'static str,
@@ -190,7 +199,7 @@ pub enum Error {
     #[error("{}", wal::Error::Invalid(.0.clone()))]
     BadAnswer(String),
     /// A setting we wrote is not the one in force.
-    #[error("TAN0420: '{name}' is set to something else than Tanist wrote ('{found}')")]
+    #[error("TAN0420: parameter '{name}' is overridden: its value '{found}' is not the one that Tanist set")]
     Overridden {
         /// Which setting.
         name: &'static str,
@@ -198,7 +207,9 @@ pub enum Error {
         found: String,
     },
     /// C-5: a walreceiver that does not go away.
-    #[error("TAN0421: a walreceiver (pid {pid}) still runs {limit:?} after its ack path was cut")]
+    #[error(
+        "TAN0421: the WAL receiver (pid {pid}) is still running {limit:?} after replication was disabled"
+    )]
     AckPathStays {
         /// Which.
         pid: u32,
@@ -206,7 +217,7 @@ pub enum Error {
         limit: Duration,
     },
     /// C5: replay does not get there.
-    #[error("TAN0422: replay stands at {replayed} and has not reached {needed} within {limit:?}")]
+    #[error("TAN0422: WAL replay has stalled at {replayed} for {limit:?} and has not reached {needed}")]
     ReplayBehind {
         /// Where it is.
         replayed: Lsn,
@@ -216,16 +227,18 @@ pub enum Error {
         limit: Duration,
     },
     /// It is not a standby, so it can't be promoted.
-    #[error("TAN0423: PostgreSQL is not in recovery, so it can't be promoted")]
+    #[error("TAN0423: cannot promote PostgreSQL: the server is not in recovery")]
     NotInRecovery,
     /// The agent withdrew its permission in the last moment.
-    #[error("TAN0424: the promotion was called off: {0}")]
+    #[error("TAN0424: the operation was canceled: {0}")]
     CalledOff(String),
     /// It stays in recovery.
-    #[error("TAN0425: PostgreSQL has not left recovery within {0:?} of being asked to promote")]
+    #[error("TAN0425: promotion timed out after {0:?}: PostgreSQL is still in recovery")]
     PromotionLate(Duration),
     /// C6: it opened another timeline than the one reserved.
-    #[error("TAN0426: PostgreSQL opened timeline {found}, the term's is {expected}")]
+    #[error(
+        "TAN0426: PostgreSQL selected timeline {found}, but timeline {expected} is reserved for this term"
+    )]
     WrongTimeline {
         /// What it opened.
         found: Timeline,
@@ -233,11 +246,12 @@ pub enum Error {
         expected: Timeline,
     },
     /// C6: its history file has no legal form.
-    #[error("TAN0427: the history file of timeline {0} does not say what it must")]
+    #[error("TAN0427: the history file of timeline {0} does not match the expected history")]
     WrongHistory(Timeline),
     /// A walsender that neither flushed L nor could be ended.
     #[error(
-        "TAN0428: the rule is not proven: {name} (pid {pid}) has not passed {lsn} and can't be ended within {limit:?}"
+        "TAN0428: could not confirm the synchronous standbys: the WAL sender for {name} (pid {pid}) \
+         neither passed {lsn} nor terminated within {limit:?}"
     )]
     BarrierStuck {
         /// Its `application_name`.
@@ -250,9 +264,7 @@ pub enum Error {
         limit: Duration,
     },
     /// Too few standbys have flushed L.
-    #[error(
-        "TAN0429: {have} of the {need} standbys that must have flushed {lsn} have done so within {limit:?}"
-    )]
+    #[error("TAN0429: only {have} of {need} required standbys flushed WAL up to {lsn} within {limit:?}")]
     BarrierShort {
         /// How many did.
         have: usize,

@@ -34,14 +34,14 @@ impl Programs {
         let fail = |why: String| Error::NoPrograms { bin_dir: bin_dir.to_path_buf(), why };
         for program in ["postgres", "initdb"] {
             if !bin_dir.join(program).is_file() {
-                return Err(fail(format!("there is no '{program}'")));
+                return Err(fail(format!("'{program}' does not exist")));
             }
         }
         let answer = Command::new(bin_dir.join("postgres")).arg("--version").env_clear().output();
         let answer = answer.map_err(|e| fail(e.to_string()))?;
         let printed = String::from_utf8_lossy(&answer.stdout).into_owned();
-        let version =
-            Version::parse(&printed).ok_or_else(|| fail(format!("it calls itself '{}'", printed.trim())))?;
+        let version = Version::parse(&printed)
+            .ok_or_else(|| fail(format!("unrecognized version string '{}'", printed.trim())))?;
         Ok(Self { bin_dir: bin_dir.to_path_buf(), version, differences: version.differences()? })
     }
 
@@ -65,16 +65,19 @@ impl Programs {
     pub fn rewind(&self) -> Result<PathBuf> {
         let (path, row) = (self.path("pg_rewind"), self.differences);
         let why = if !path.is_file() {
-            "it is not installed".to_string()
+            "the program is not installed".to_string()
         } else if !self.version.rewinds_standbys() {
             format!(
-                "before PostgreSQL {}.{} it overlooks a standby's last changes",
+                "versions before PostgreSQL {}.{} can miss a standby's latest changes",
                 row.major, row.rewind_from_minor
             )
         } else {
             return Ok(path);
         };
-        Err(Error::ProgramFailed { program: "pg_rewind", why: format!("{why}; the database is copied anew") })
+        Err(Error::ProgramFailed {
+            program: "pg_rewind",
+            why: format!("{why}; the member will be re-cloned"),
+        })
     }
 
     /// The value of a parameter as `pg_settings` would show it: judged by PostgreSQL itself, without

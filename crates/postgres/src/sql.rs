@@ -73,7 +73,7 @@ impl SqlConnection {
     /// # Errors
     /// As `connect`.
     pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<Self> {
-        let hung = || Error::Hung { what: "connect", limit: CONNECT_LIMIT };
+        let hung = || Error::Hung { what: "accept a connection", limit: CONNECT_LIMIT };
         let blocked = || BLOCKED_LOGINS.lock();
         let key = (dir.sockets().to_path_buf(), port, database.to_string());
         blocked().retain(|(_, login)| !login.is_finished());
@@ -101,7 +101,7 @@ impl SqlConnection {
             }
             connected => connected,
         };
-        let (client, connection) = connected.map_err(|e| refused("connect", &e))?;
+        let (client, connection) = connected.map_err(|e| refused("accept a connection", &e))?;
         let task = tokio::spawn(async move {
             // Its error is the one that the question at hand gets too.
             let _ = connection.await;
@@ -120,7 +120,7 @@ impl SqlConnection {
     /// # Errors
     /// As `rows`.
     pub async fn prepare(&self, name: &'static str, query: &str) -> Result<()> {
-        self.rows("prepare a question", &format!("PREPARE {name} AS {query}")).await.map(|_| ())
+        self.rows("prepare a query", &format!("PREPARE {name} AS {query}")).await.map(|_| ())
     }
 
     /// Runs statements and gives the rows of the last.
@@ -167,7 +167,7 @@ impl SqlConnection {
     pub async fn value(&self, what: &'static str, query: &str) -> Result<String> {
         let rows = self.rows(what, query).await?;
         let value = rows.first().and_then(|r| r.get(0)).map(str::to_string);
-        value.ok_or_else(|| Error::BadAnswer(format!("no row for '{what}'")))
+        value.ok_or_else(|| Error::BadAnswer(format!("the query to {what} returned no rows")))
     }
 }
 

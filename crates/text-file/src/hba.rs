@@ -66,7 +66,7 @@ fn read_hba_token(text: &str) -> Result<(HbaToken, &str), String> {
     loop {
         let before = chars.as_str();
         match chars.next() {
-            None if inside => return Err("a quote does not end".to_string()),
+            None if inside => return Err("unterminated quoted string".to_string()),
             None => return Ok((word, "")),
             Some('"') if inside && chars.as_str().starts_with('"') => {
                 chars.next();

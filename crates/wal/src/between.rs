@@ -45,7 +45,7 @@ pub fn fill(pgdata: &Path, timeline: Timeline, owner: RunAs) -> Result<usize, Wa
         let Some(wanted) = later.first().map(|t| path(*t)) else { continue };
         let Some(source) = source.filter(|_| shared > 0 && !wanted.exists()) else { continue };
         copy(&source, &pg_wal.join(NEW), shared, u64::from(form.segment_bytes), owner)?;
-        fs::rename(pg_wal.join(NEW), &wanted).map_err(WalError::write("rename to", &wanted))?;
+        fs::rename(pg_wal.join(NEW), &wanted).map_err(WalError::write("rename a file to", &wanted))?;
         made += 1;
     }
     if made > 0 {
@@ -64,7 +64,7 @@ pub(super) fn copy(from: &Path, to: &Path, shared: u64, whole: u64, owner: RunAs
         .and_then(|_| new.set_len(whole))
         .and_then(|()| new.sync_all());
     written.map_err(WalError::write("write", to))?;
-    owner.own(to).map_err(write_failed("give away", to))
+    owner.own(to).map_err(write_failed("change the owner of", to))
 }
 
 pub(super) fn write_failed(operation: &'static str, path: &Path) -> impl FnOnce(os::Error) -> WalError {

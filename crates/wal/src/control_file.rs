@@ -31,7 +31,7 @@ const READ_ATTEMPTS_MAX: u32 = 20;
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// The file system said no.
-    #[error("can't read {}: {source}", path.display())]
+    #[error("could not read {}: {source}", path.display())]
     Read {
         /// Which file.
         path: PathBuf,
@@ -39,12 +39,10 @@ pub enum ControlError {
         source: io::Error,
     },
     /// Its checksum is wrong, or a number in it impossible.
-    #[error("pg_control is damaged: {0}")]
+    #[error("pg_control is corrupt: {0}")]
     Damaged(&'static str),
     /// A version or machine that we can't read.
-    #[error(
-        "pg_control has the version number {0}, which is of no PostgreSQL from 11 to 18 on this kind of machine"
-    )]
+    #[error("pg_control version {0} does not match PostgreSQL 11 to 18 on this architecture")]
     Version(u32),
 }
 
@@ -139,7 +137,7 @@ impl ControlFile {
     /// `Read`, and what `parse` says once it says so for good.
     pub fn read(pgdata: &Path) -> Result<Self, ControlError> {
         let path = pgdata.join("global/pg_control");
-        let mut last = ControlError::Damaged("it is empty");
+        let mut last = ControlError::Damaged("the file is empty");
         for _ in 0..READ_ATTEMPTS_MAX {
             let mut bytes = Vec::new();
             File::open(&path)
@@ -166,9 +164,9 @@ impl ControlFile {
             1800 => LAYOUT_18,
             other => return Err(ControlError::Version(other)),
         };
-        let covered = bytes.get(..layout.crc).ok_or(ControlError::Damaged("it is too short"))?;
+        let covered = bytes.get(..layout.crc).ok_or(ControlError::Damaged("the file is too short"))?;
         if bytes.len() < layout.crc + 4 || crc32c::crc32c(covered) != u32_at(bytes, layout.crc) {
-            return Err(ControlError::Damaged("its checksum is wrong"));
+            return Err(ControlError::Damaged("incorrect checksum"));
         }
         let float_format = u64_at(bytes, (layout.max_align + 4).next_multiple_of(8));
         if u32_at(bytes, layout.max_align) != MAX_ALIGN || float_format != FLOAT_FORMAT {
@@ -184,7 +182,7 @@ impl ControlFile {
     /// `Damaged` when the sizes are impossible.
     pub fn form(&self) -> Result<WalFormat, ControlError> {
         WalFormat::new(self.major(), self.sysid, self.page_bytes, self.segment_bytes)
-            .ok_or(ControlError::Damaged("its WAL sizes are impossible"))
+            .ok_or(ControlError::Damaged("invalid WAL page or segment size"))
     }
 
     /// The major version of the server that it belongs to.
@@ -214,7 +212,7 @@ fn read_fields(bytes: &[u8], version: u32, layout: &ControlFileLayout) -> Result
         4 => DbState::InCrashRecovery,
         5 => DbState::InArchiveRecovery,
         6 => DbState::InProduction,
-        _ => return Err(ControlError::Damaged("it is in no known state")),
+        _ => return Err(ControlError::Damaged("unknown database state")),
     };
     let flag = |at: usize| bytes.get(at).is_some_and(|b| *b != 0);
     let sizes = layout.max_align + if version == 1100 { 24 } else { 20 };

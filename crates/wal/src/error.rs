@@ -18,7 +18,7 @@ pub enum Error {
     #[error(transparent)]
     Os(#[from] os::Error),
     /// WAL is missing, damaged or not what was expected.
-    #[error("TAN0419: PostgreSQL's answer can't be read: {0}")]
+    #[error("TAN0419: invalid data from PostgreSQL: {0}")]
     Invalid(String),
 }
 
@@ -34,7 +34,7 @@ impl Error {
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// A file or directory could not be read. It may hold acknowledged commits.
-    #[error("can't read {}: {source}", path.display())]
+    #[error("could not read {}: {source}", path.display())]
     Read {
         /// Which.
         path: PathBuf,
@@ -42,7 +42,7 @@ pub enum WalError {
         source: io::Error,
     },
     /// What was found could not be made durable.
-    #[error("can't fsync {}: {source}", path.display())]
+    #[error("could not fsync {}: {source}", path.display())]
     Sync {
         /// Which file.
         path: PathBuf,
@@ -50,7 +50,7 @@ pub enum WalError {
         source: io::Error,
     },
     /// A file could not be written or moved.
-    #[error("can't {operation} {}: {source}", path.display())]
+    #[error("could not {operation} {}: {source}", path.display())]
     Write {
         /// What was tried, as a verb.
         operation: &'static str,
@@ -66,10 +66,10 @@ pub enum WalError {
     #[error(transparent)]
     History(#[from] HistoryError),
     /// There is no whole record where there must be one.
-    #[error("there is no whole WAL record at {0}, where recovery would begin")]
+    #[error("no complete WAL record at the recovery start point {0}")]
     NoRecord(Lsn),
     /// The log ends before a place that this server is known to have reached.
-    #[error("the WAL ends at {end}, though this server has been at {known}")]
+    #[error("the WAL ends at {end}, but this server previously reached {known}")]
     EndsEarly {
         /// End of the last whole record.
         end: Lsn,
@@ -77,13 +77,13 @@ pub enum WalError {
         known: Lsn,
     },
     /// Asked for bytes that are not here.
-    #[error("the WAL of {from} is not here any more (or not yet)")]
+    #[error("WAL at {from} has been removed or has not been received yet")]
     Gone {
         /// First byte that is missing.
         from: Lsn,
     },
     /// Handed bytes that fit nowhere.
-    #[error("WAL bytes at {at} can't be taken: {why}")]
+    #[error("could not store WAL at {at}: {why}")]
     Misplaced {
         /// Where they should go.
         at: Lsn,
@@ -115,7 +115,7 @@ impl WalError {
 fn classify(code: &'static str, operation: &'static str, path: PathBuf, source: io::Error) -> Error {
     use std::io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
     if [InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof].contains(&source.kind()) {
-        return Error::Invalid(format!("{code}: can't {operation} {}: {source}", path.display()));
+        return Error::Invalid(format!("{code}: could not {operation} {}: {source}", path.display()));
     }
     Error::file(operation, path)(source)
 }

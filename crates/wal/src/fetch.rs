@@ -53,7 +53,8 @@ impl WalSource {
     /// `Os`, `Invalid`: it keeps nothing yet.
     pub fn of_witness(dir: &Path) -> Result<Self> {
         let store = WitnessStore::open(dir, RunAs::current())?;
-        let store = store.ok_or_else(|| Error::Invalid("no WAL is kept here yet".to_string()))?;
+        let store =
+            store.ok_or_else(|| Error::Invalid("this WAL witness has not stored any WAL yet".to_string()))?;
         Ok(Self { dir: dir.to_owned(), form: store.form() })
     }
 
@@ -160,7 +161,7 @@ impl StagedWal {
         let offset = chunk.at.0 - self.form.segment_start(number);
         let misplaced = |why| Error::from(WalError::Misplaced { at: chunk.at, why });
         if chunk.bytes.is_empty() || offset + chunk.bytes.len() as u64 > u64::from(self.form.segment_bytes) {
-            return Err(misplaced("it is empty or reaches over the end of a segment"));
+            return Err(misplaced("the data is empty or crosses a segment boundary"));
         }
         let segment = Segment { timeline: chunk.timeline, number };
         let path = self.dir.join(segment.file_name(self.form.segment_bytes));
@@ -172,7 +173,7 @@ impl StagedWal {
             self.segments.push((segment, file));
         }
         let Some((_, file)) = self.segments.iter().find(|(s, _)| *s == segment) else {
-            return Err(misplaced("it has no file"));
+            return Err(misplaced("the segment file does not exist"));
         };
         file.write_all_at(&chunk.bytes, offset).map_err(Error::file("write", &path))?;
         Ok(Lsn(chunk.at.0 + chunk.bytes.len() as u64))
@@ -200,7 +201,7 @@ impl StagedWal {
         segments.sort_by_key(|segment| (segment.number, segment.timeline));
         for name in segments.iter().map(|segment| segment.file_name(self.form.segment_bytes)) {
             let to = self.pg_wal.join(&name);
-            fs::rename(self.dir.join(&name), &to).map_err(Error::file("rename to", &to))?;
+            fs::rename(self.dir.join(&name), &to).map_err(Error::file("rename a file to", &to))?;
         }
         durable::sync_dir(&self.pg_wal)?;
         for (timeline, text) in &self.histories {
@@ -224,7 +225,7 @@ impl StagedWal {
         let got = read_up_to(&file, &mut a, 0).map_err(Error::file("read", self.pg_wal.join(name)))?;
         read_up_to(&theirs, &mut b, 0).map_err(Error::file("read", self.dir.join(name)))?;
         if a.get(..got) != b.get(..got) {
-            let why = "it is another log than ours before the place where ours ends";
+            let why = "the fetched WAL differs from the local WAL where they overlap";
             return Err(WalError::Misplaced { at: Lsn(start), why }.into());
         }
         Ok(())

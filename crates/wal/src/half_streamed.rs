@@ -67,6 +67,6 @@ fn hiding(
 fn rename(path: &Path) -> Result<PathBuf, WalError> {
     let mut aside = path.as_os_str().to_owned();
     aside.push(ASIDE);
-    fs::rename(path, &aside).map_err(WalError::write("set aside", path))?;
+    fs::rename(path, &aside).map_err(WalError::write("rename", path))?;
     Ok(path.to_path_buf())
 }

@@ -21,7 +21,7 @@ const HISTORY_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The file system said no.
-    #[error("can't {operation} {}: {source}", path.display())]
+    #[error("could not {operation} {}: {source}", path.display())]
     File {
         /// What was tried, as a verb.
         operation: &'static str,
@@ -34,7 +34,7 @@ pub enum HistoryError {
     #[error(transparent)]
     NotDurable(#[from] Error),
     /// It is no history.
-    #[error("the history of timeline {timeline} is damaged in line {line}: {why}")]
+    #[error("the history file of timeline {timeline} is corrupt at line {line}: {why}")]
     Damaged {
         /// Whose.
         timeline: Timeline,
@@ -44,7 +44,10 @@ pub enum HistoryError {
         why: &'static str,
     },
     /// A promoted server wrote another history than the one it must have.
-    #[error("the history of timeline {timeline} does not grow from timeline {parent} at {switch}")]
+    #[error(
+        "timeline {timeline} does not branch from timeline {parent} at {switch} according to its \
+         history file"
+    )]
     Unexpected {
         /// The new timeline.
         timeline: Timeline,
@@ -78,10 +81,10 @@ pub fn parse(timeline: Timeline, text: &[u8]) -> Result<Lineage, HistoryError> {
         let branch = parse_line(line).map_err(damaged)?;
         let rises = ancestors.last().is_none_or(|b| b.timeline < branch.timeline && b.end <= branch.end);
         if !rises {
-            return Err(damaged("it does not come after the line before"));
+            return Err(damaged("entries are not in increasing order"));
         }
         if branch.timeline.0 == 0 || branch.timeline >= timeline {
-            return Err(damaged("that timeline can't be an ancestor"));
+            return Err(damaged("invalid parent timeline"));
         }
         ancestors.push(branch);
     }
@@ -92,8 +95,8 @@ fn parse_line(line: &[u8]) -> Result<Branch, &'static str> {
     // Only what follows the second field may be something else than ASCII.
     let mut fields = line.split(u8::is_ascii_whitespace).filter(|f| !f.is_empty());
     let mut field = || fields.next().and_then(|f| std::str::from_utf8(f).ok());
-    let timeline = field().and_then(|f| f.parse().ok()).ok_or("it begins with no timeline id")?;
-    let end = field().and_then(|f| f.parse().ok()).ok_or("it has no switch point")?;
+    let timeline = field().and_then(|f| f.parse().ok()).ok_or("expected a timeline ID")?;
+    let end = field().and_then(|f| f.parse().ok()).ok_or("expected a switch point")?;
     Ok(Branch { timeline: Timeline(timeline), end })
 }
 

@@ -39,7 +39,7 @@ fn restore(pgdata: &Path, owner: RunAs) -> Result<(), WalError> {
         durable::replace(&done, b"", owner).map_err(write_failed("create", &done))?;
         let bytes = entry.metadata().map_err(WalError::read(&from))?.len();
         copy(&from, &pg_wal.join(NEW), bytes, bytes, owner)?;
-        fs::rename(pg_wal.join(NEW), &wanted).map_err(WalError::write("rename to", &wanted))?;
+        fs::rename(pg_wal.join(NEW), &wanted).map_err(WalError::write("rename a file to", &wanted))?;
     }
     Ok(())
 }

@@ -61,7 +61,7 @@ pub fn cut_off(pgdata: &Path, keep: &Path) -> Result<bool, WalError> {
     let path = file_of(&end, &form).expect("a record that begins was read from some file");
     let offset = end.end.0 - form.segment_start(form.segment_of(end.end.0));
     if let Err(why) = keep_tail(keep, path, offset) {
-        tracing::warn!(%why, "what is cut off could not be kept aside");
+        tracing::warn!(%why, "could not save a copy of the truncated WAL");
     }
     blank(path, offset, u64::from(form.segment_bytes))?;
     Ok(true)
@@ -126,7 +126,7 @@ fn blank(path: &Path, offset: u64, bytes: u64) -> Result<(), WalError> {
     let mut at = offset;
     while at < bytes {
         let chunk = usize::try_from(bytes - at).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
-        file.write_all_at(&zeros[..chunk], at).map_err(WalError::write("blank", path))?;
+        file.write_all_at(&zeros[..chunk], at).map_err(WalError::write("zero-fill", path))?;
         at += chunk as u64;
     }
     file.sync_all().map_err(WalError::sync(path))

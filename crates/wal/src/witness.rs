@@ -57,7 +57,7 @@ impl WalOrigin {
     /// `Invalid` where a number is impossible.
     pub fn form(&self) -> Result<WalFormat> {
         let form = WalFormat::new(self.major, self.sysid, self.page_bytes, self.segment_bytes);
-        form.ok_or_else(|| Error::Invalid(format!("no WAL has the form {self:?}")))
+        form.ok_or_else(|| Error::Invalid(format!("invalid WAL format {self:?}")))
     }
 }
 
@@ -82,7 +82,7 @@ impl WitnessStore {
     pub fn open(dir: &Path, owner: RunAs) -> Result<Option<Self>> {
         let Some(text) = durable::read_if_there(&dir.join(ORIGIN))? else { return Ok(None) };
         let origin: WalOrigin = serde_json::from_slice(&text)
-            .map_err(|e| Error::Invalid(format!("{} is damaged: {e}", dir.join(ORIGIN).display())))?;
+            .map_err(|e| Error::Invalid(format!("file {} is corrupt: {e}", dir.join(ORIGIN).display())))?;
         let form = origin.form()?;
         Ok(Some(Self { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) }))
     }
@@ -228,7 +228,8 @@ impl WitnessStore {
     }
 
     fn refuse_doubted(&self) -> Result<()> {
-        let why = "an fsync of its WAL has failed: look at the disk, then 'tanist reinit' this witness";
+        let why =
+            "an earlier fsync of the WAL failed: check the disk, then run 'tanist reinit' for this witness";
         if self.doubted.get() { Err(Error::Invalid(why.to_string())) } else { Ok(()) }
     }
 
@@ -255,7 +256,7 @@ impl WitnessStore {
         }
         file.sync_all().map_err(Error::file("fsync", &beside))?;
         self.owner.own(&beside)?;
-        fs::rename(&beside, path).map_err(Error::file("rename to", path))?;
+        fs::rename(&beside, path).map_err(Error::file("rename a file to", path))?;
         durable::sync_dir(&self.dir)?;
         Ok(file)
     }

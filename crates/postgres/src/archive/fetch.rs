@@ -35,9 +35,9 @@ pub async fn fetch(
         None => ("/bin/sh", vec!["-c".to_string(), replica.restore_line(name, to)]),
     };
     let command = command(Path::new(program), &args, pg.site.run_as, pgdata);
-    let why = match watched::run_quiet("its command", command, FETCH_STALL_LIMIT).await {
+    let why = match watched::run_quiet("the restore command", command, FETCH_STALL_LIMIT).await {
         Ok(()) if path.exists() => return Ok(path),
-        Ok(()) => "its command succeeded, and wrote no file".to_string(),
+        Ok(()) => "the restore command succeeded but did not create the file".to_string(),
         Err(why) => why.to_string(),
     };
     Err(Error::Archive { file: name.to_string(), why })

@@ -88,7 +88,7 @@ impl Archiver {
         if !pg_wal.join(name).exists() {
             return Ok(());
         }
-        tracing::info!("the archive lacks {name}, which this server archives now");
+        tracing::info!("archiving {name}, which is missing from the WAL archive");
         // In this order: the archiver may rename the one to the other at any moment.
         durable::remove(&pg_wal.join(format!("archive_status/{name}.done")))?;
         durable::replace(&pg_wal.join(format!("archive_status/{name}.ready")), b"", self.pg.site.run_as)?;

@@ -180,10 +180,10 @@ impl Archiver {
 
     /// Raises the warning after `inherit_archiving` has failed on the primary of `timeline`.
     pub fn note_unknown_gap(&self, timeline: Timeline, why: &Error) {
-        tracing::warn!(%why, "the former primary's unarchived WAL could not be queued");
+        tracing::warn!(%why, "could not queue the former primary's unarchived WAL");
         let name = format!("segments before timeline {timeline}");
         if let Err(why) = record_gap(&self.pg.site.dir, &name, None, self.pg.site.run_as) {
-            tracing::warn!(%why, "the gap could not be recorded");
+            tracing::warn!(%why, "could not record the gap in the WAL archive");
         }
     }
 

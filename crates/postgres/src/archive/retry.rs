@@ -27,7 +27,7 @@ const ARCHIVER: &str = "SELECT archived_count, failed_count, CASE WHEN last_fail
 impl Archiver {
     /// Defers the inherited file on which the archiver is failing, or retries deferred ones.
     pub(super) async fn unblock_archiver(&self, wal: &WalDir, ledger: ArchiveLedger) -> Result<()> {
-        let rows = self.pg.sql().await?.rows("report on its archiver", ARCHIVER).await?;
+        let rows = self.pg.sql().await?.rows("report archiver statistics", ARCHIVER).await?;
         let row = rows.first().ok_or_else(|| Error::BadAnswer("pg_stat_archiver is empty".to_string()))?;
         let (archived_count, failed_count) =
             (read(row, "archived_count").unwrap_or(0), read(row, "failed_count").unwrap_or(0));

@@ -74,7 +74,11 @@ pub async fn run(
     if status.success() {
         return Ok(());
     }
-    let why = if last.is_empty() { format!("it ended with {status}") } else { Vec::from(last).join("; ") };
+    let why = if last.is_empty() {
+        format!("the process terminated with {status}")
+    } else {
+        Vec::from(last).join("; ")
+    };
     Err(Error::ProgramFailed { program: name, why })
 }
 

@@ -37,7 +37,7 @@ pub fn local_users(server: RunAs) -> Vec<String> {
 pub const LINE_BYTES_MAX: usize = 1000;
 /// Most lines of the cluster's in one file.
 pub const LINES_MAX: usize = 200;
-const TOO_LARGE: &str = "a file takes at most 200 lines of at most 1000 bytes";
+const TOO_LARGE: &str = "the file is limited to 200 lines of 1000 bytes each";
 /// Our map of operating-system users.
 const MAP: &str = "tanist";
 /// Replaces the catch-all. A proxy has applied the rules to its client's address, and proves with a
@@ -103,13 +103,13 @@ impl AuthFileKind {
         if line.len() > LINE_BYTES_MAX {
             Some(TOO_LARGE)
         } else if line.trim().is_empty() || line.chars().any(|c| c.is_control() && c != '\t') {
-            Some("it is empty or contains a control character")
+            Some("the line is empty or contains a control character")
         } else if line.trim_end().ends_with('\\') {
-            Some("it would take the next line with it")
+            Some("line continuation with a trailing backslash is not supported")
         } else if is_include(line) || fields.iter().flatten().any(is_file) {
-            Some("it names a file, which would differ from member to member")
+            Some("references to other files are not supported, because files can differ between members")
         } else if self == Self::Ident && first == MAP {
-            Some("the map 'tanist' says who acts for Tanist itself; take another name")
+            Some("map name 'tanist' is reserved; choose another name")
         } else {
             None
         }
@@ -241,13 +241,16 @@ pub fn objection(kind: &str, databases: &[String], users: &[String], method: &st
     }
     if databases.iter().any(|d| d == "replication") {
         return Some(
-            "replication without a password would let anybody copy the database, and acknowledge commits",
+            "replication without a password would allow any matching client to copy the database \
+             and acknowledge commits",
         );
     }
     // Through the socket, our own rules for the superuser come first.
     let many = |u: &String| u == "all" || u.starts_with('+') || u.starts_with('/') || u == SUPERUSER;
     if kind != "local" && users.iter().any(many) {
-        return Some("it would let the superuser in without a password; name the roles that are trusted");
+        return Some(
+            "the rule would allow superuser logins without a password; list the trusted roles by name",
+        );
     }
     None
 }

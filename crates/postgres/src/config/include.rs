@@ -62,7 +62,7 @@ pub fn strip_overrides(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     if kept == text {
         return Ok(false);
     }
-    tracing::warn!("settings of ours had been overridden by ALTER SYSTEM; they were taken out again");
+    tracing::warn!("removed ALTER SYSTEM overrides of settings that Tanist manages");
     Ok(durable::replace_if_other(&path, kept.as_bytes(), owner)?)
 }
 

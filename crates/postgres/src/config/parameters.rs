@@ -230,29 +230,30 @@ pub fn check(name: &str, value: &str) -> Result<()> {
     let letter_first = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let name_ok = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.');
     if !letter_first || !name_ok || name.len() > 63 {
-        return bad("that is no name of a setting");
+        return bad("invalid parameter name");
     }
     if value.chars().any(char::is_control) {
-        return bad("its value holds a control character");
+        return bad("the value contains a control character");
     }
     if is_owned(name) {
-        return bad("Tanist sets it itself, because replication, failover or security depends on it");
+        return bad("Tanist manages this parameter, because replication, failover or security depends on it");
     }
     if name.eq_ignore_ascii_case("wal_level")
         && !matches!(value.trim().to_ascii_lowercase().as_str(), "replica" | "logical")
     {
-        return bad("a standby needs 'replica' or 'logical'");
+        return bad("replication requires 'replica' or 'logical'");
     }
     let counted = ["max_wal_senders", "max_replication_slots"].iter().any(|n| name.eq_ignore_ascii_case(n));
     if counted && value.trim().parse::<u32>().is_err() {
         // PostgreSQL never sees it: ours comes after it.
-        return bad("it takes a whole number");
+        return bad("the value must be a non-negative integer");
     }
     let weakens =
         !matches!(value.trim().to_ascii_lowercase().as_str(), "on" | "true" | "yes" | "1" | "remote_apply");
     if name.eq_ignore_ascii_case("synchronous_commit") && weakens {
         return bad(
-            "anything below 'on' acknowledges commits that a failover may lose; durability is a setting of the cluster",
+            "values weaker than 'on' can lose acknowledged commits in a failover; use the cluster's \
+             durability setting instead",
         );
     }
     Ok(())

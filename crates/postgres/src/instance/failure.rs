@@ -51,7 +51,7 @@ impl FailureTracker {
         if said.contains("Address already in use") {
             return Error::PortTaken { port: self.pg.port(), said };
         }
-        let silent = "it ended at once and said nothing";
+        let silent = "the server exited immediately without logging an error";
         Error::StartFailed(if said.is_empty() { silent.to_string() } else { said })
     }
 
@@ -122,7 +122,7 @@ fn tail(log: &Path) -> String {
 /// when it is told to.
 fn panic_in(tail: &str) -> Option<String> {
     let said = last_run(tail).lines().rev().find_map(|l| l.split_once("PANIC:"))?.1.trim();
-    Some(format!("it ended: {said}"))
+    Some(format!("the server exited: {said}"))
 }
 
 /// The error with which the startup process ended in the last run. One that was killed says nothing.
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_panic_is_told_until_the_next_start() {
-        let why = "it ended: could not write to file \"pg_wal/xlogtemp.9\": No space left on device";
+        let why = "the server exited: could not write to file \"pg_wal/xlogtemp.9\": No space left on device";
         assert_eq!(panic_in(LOG).as_deref(), Some(why));
         assert_eq!(panic_in(&format!("{LOG}x [8] LOG:  starting PostgreSQL 15.18\n")), None);
     }

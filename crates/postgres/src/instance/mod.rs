@@ -98,7 +98,7 @@ impl Instance {
 
     pub(crate) fn me(&self) -> Result<MemberId> {
         let me = self.me.lock().clone();
-        me.ok_or_else(|| Error::CalledOff("this node has no seat in the cluster yet".to_string()))
+        me.ok_or_else(|| Error::CalledOff("this host is not a cluster member yet".to_string()))
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -143,8 +143,8 @@ impl Instance {
 
     pub(crate) async fn replayed(&self) -> Result<Lsn> {
         let sql = self.sql().await?;
-        let lsn = sql.value("tell how far it has replayed", "SELECT pg_last_wal_replay_lsn()").await?;
-        lsn.parse().map_err(|_| Error::BadAnswer(format!("'{lsn}' is no position")))
+        let lsn = sql.value("report its replay position", "SELECT pg_last_wal_replay_lsn()").await?;
+        lsn.parse().map_err(|_| Error::BadAnswer(format!("invalid LSN '{lsn}'")))
     }
 
     /// A checkpoint, completed.
@@ -153,7 +153,7 @@ impl Instance {
     /// `Sql` and its kin.
     pub async fn checkpoint(&self) -> Result<()> {
         let sql = self.sql().await?;
-        self.await_checkpointer(sql.run("checkpoint", "CHECKPOINT"), |_| ()).await
+        self.await_checkpointer(sql.run("run a checkpoint", "CHECKPOINT"), |_| ()).await
     }
 
     /// Makes a shutdown quick: what a first checkpoint leaves dirty, a second takes.
@@ -163,8 +163,8 @@ impl Instance {
     pub async fn prepare(&self, tell: impl Fn(Progress)) -> Result<()> {
         let sql = self.sql().await?;
         let twice = async {
-            sql.run("checkpoint", "CHECKPOINT").await?;
-            sql.run("checkpoint", "CHECKPOINT").await
+            sql.run("run a checkpoint", "CHECKPOINT").await?;
+            sql.run("run a checkpoint", "CHECKPOINT").await
         };
         self.await_checkpointer(twice, tell).await
     }
@@ -183,7 +183,7 @@ impl Instance {
                 Err(_) => tell(checkpoint_progress("checkpoint", &checkpointer)),
             }
         }
-        Err(Error::Hung { what: "advance in its checkpoint", limit: CHECKPOINT_STALL_LIMIT })
+        Err(Error::Hung { what: "make progress with a checkpoint", limit: CHECKPOINT_STALL_LIMIT })
     }
 
     pub(crate) fn program(&self, name: &str, args: &[String]) -> std::process::Command {

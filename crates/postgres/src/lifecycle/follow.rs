@@ -91,7 +91,7 @@ impl Follower {
     pub async fn follow(&self, term: Term, address: &str) -> Result<()> {
         let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
         if !self.pg.has_data() {
-            return Err(Error::StartFailed("there is no data directory".to_string()));
+            return Err(Error::StartFailed("the data directory does not exist".to_string()));
         }
         self.cut_off_torn_record(term).await?;
         let (host, port) = split_address(address)?;
@@ -142,7 +142,9 @@ impl Follower {
         }
         self.lifecycle.stop_and_cut_off().await?;
         if self.leads_behind_a_hole().await {
-            return Err(Error::StartFailed("its log ends within a record that can't be cut off".to_string()));
+            return Err(Error::StartFailed(
+                "the WAL ends with an incomplete record that cannot be truncated".to_string(),
+            ));
         }
         Ok(())
     }
@@ -156,7 +158,7 @@ impl Follower {
         });
         looked.await.unwrap_or_else(|why| {
             // A rewound directory, say, ends before the point at which it is consistent.
-            tracing::info!(%why, "whether the log ends within a record can't be told");
+            tracing::info!(%why, "could not determine whether the WAL ends with an incomplete record");
             false
         })
     }
@@ -166,8 +168,8 @@ impl Follower {
     async fn resume_replay(&self) -> Result<()> {
         // One that takes no connections yet has just started, and pauses do not survive that.
         let Ok(sql) = self.pg.sql().await else { return Ok(()) };
-        if sql.value("tell whether replay is paused", "SELECT pg_is_wal_replay_paused()").await? == "t" {
-            tracing::warn!("replay was paused by hand and is resumed, to follow the new leader");
+        if sql.value("report whether replay is paused", "SELECT pg_is_wal_replay_paused()").await? == "t" {
+            tracing::warn!("resuming manually paused WAL replay to follow the new primary");
             sql.rows("resume replay", "SELECT pg_wal_replay_resume()").await?;
         }
         Ok(())

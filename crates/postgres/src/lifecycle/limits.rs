@@ -59,7 +59,7 @@ impl Lifecycle {
         let ran = run("postgres", pg.program("postgres", &args)).await;
         upstream::make_standby(&pg.site.dir, features, owner)?;
         ran?;
-        tracing::info!(from = ?control.limits, to = ?wished, "limits were lowered in the log");
+        tracing::info!(from = ?control.limits, to = ?wished, "recorded lower hot standby parameters in the WAL");
         Ok(true)
     }
 }

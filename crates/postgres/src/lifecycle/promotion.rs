@@ -86,8 +86,13 @@ impl Promoter {
         let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
         tokio::task::spawn_blocking(move || {
             match between::fill(&pgdata, timeline, owner) {
-                Ok(made) => tracing::debug!(made, "timelines between have the segment that they share"),
-                Err(why) => tracing::warn!(%why, "a standby that is behind may have to be made anew"),
+                Ok(made) => {
+                    tracing::debug!(made, "created the shared WAL segment for intermediate timelines")
+                }
+                Err(why) => {
+                    tracing::warn!(%why, "could not create WAL segments for intermediate timelines; a lagging standby may \
+                     need to be re-cloned")
+                }
             }
             partial::restore_or_log(&pgdata, owner);
         });
@@ -101,7 +106,7 @@ impl Promoter {
         if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
             return Ok(log);
         }
-        tracing::warn!(timeline = %log.lineage.timeline, "restarting a server that knows of abandoned timelines");
+        tracing::warn!(timeline = %log.lineage.timeline, "restarting PostgreSQL to discard abandoned timelines");
         self.lifecycle.kill_tree().await?;
         self.lifecycle.start_cut().await?;
         self.lifecycle.scanner.wal_end().await
@@ -133,7 +138,7 @@ impl Promoter {
                     let reached = startup.segment_start(segment_bytes).unwrap_or(0);
                     let at_end = reached + u64::from(segment_bytes) >= needed.0;
                     if idle >= if at_end { LOGIN_GRACE } else { PROGRESS_EXPIRES } {
-                        tracing::warn!(%why, "the server accepts no login and is promoted without one");
+                        tracing::warn!(%why, "PostgreSQL does not accept connections; promoting without one");
                         return Ok(None);
                     }
                     tokio::time::sleep(POLL * 10).await;
@@ -151,8 +156,8 @@ impl Promoter {
         };
         let query = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_is_in_recovery() AS standby, \
             CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused";
-        let rows = sql.rows("tell how far it has replayed", query).await?;
-        let row = rows.first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        let rows = sql.rows("report its replay position", query).await?;
+        let row = rows.first().ok_or_else(|| Error::BadAnswer("the query returned no rows".to_string()))?;
         if text(row, "standby") != Some("t") {
             return Err(Error::NotInRecovery);
         }
@@ -171,7 +176,7 @@ impl Promoter {
             "SELECT txid_snapshot_xmax(txid_current_snapshot())"
         };
         let Some(sql) = sql else { return 0 };
-        let xid = sql.value("tell its next transaction id", query).await;
+        let xid = sql.value("report the next transaction ID", query).await;
         xid.ok().and_then(|xid| xid.parse().ok()).unwrap_or(0)
     }
 
@@ -219,7 +224,7 @@ impl Promoter {
                 Err(why) => return Ok(!matches!(why, Error::NotReady(_))),
             },
         };
-        let Ok(recovers) = sql.value("tell whether it recovers", "SELECT pg_is_in_recovery()").await else {
+        let Ok(recovers) = sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await else {
             return Ok(false);
         };
         *kept = Some(sql);
@@ -237,7 +242,7 @@ impl Promoter {
         }
         let text = history::read(&pgdata.join("pg_wal"), expected)?.ok_or(Error::WrongHistory(expected))?;
         history::verify(expected, &text, &log.lineage, log.end).map_err(|why| {
-            tracing::error!(%why, "the history file is not what the election reserved");
+            tracing::error!(%why, "the history file does not match the timeline reserved for this term");
             Error::WrongHistory(expected)
         })
     }
@@ -258,7 +263,7 @@ impl Promoter {
     /// sent the file and the signal that `pg_promote()` and `pg_ctl` both use.
     async fn request_promotion(&self, method: PromotionMethod, sql: Option<&SqlConnection>) -> Result<()> {
         let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
-        tracing::info!(way = ?method, "the server is promoted");
+        tracing::info!(way = ?method, "promoting PostgreSQL");
         let Some(sql) = sql else { return self.signal_promotion().await };
         match method {
             PromotionMethod::Function => match sql.rows("be promoted", "SELECT pg_promote(false)").await {

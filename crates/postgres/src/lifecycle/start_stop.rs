@@ -118,7 +118,7 @@ impl Lifecycle {
             if let Err(why) = self.settle_timelines().await {
                 // A rewound directory's log ends before the point at which it is consistent
                 // until the rest has been streamed; the server itself judges what is there.
-                tracing::info!(%why, "the end of the log can't be told before this start");
+                tracing::info!(%why, "could not determine the end of WAL before startup");
             }
             self.scanner.forget_stopped_end();
             self.last_seen.remember(&ServerReport::default());
@@ -159,7 +159,7 @@ impl Lifecycle {
                 return Ok(());
             }
             if idle >= START_STALL_LIMIT {
-                return Err(Error::Hung { what: "advance in its recovery", limit: START_STALL_LIMIT });
+                return Err(Error::Hung { what: "make progress with recovery", limit: START_STALL_LIMIT });
             }
             // Each refused login forks a backend and writes a line to the server's log.
             tokio::time::sleep((began.elapsed() / 20).clamp(POLL * 3, POLL * 50)).await;
@@ -191,12 +191,12 @@ impl Lifecycle {
         let pgdata = self.pg.site.dir.pgdata();
         let killing = tokio::task::spawn_blocking(move || tree::kill_all(&pgdata));
         let gone = killing.await.unwrap_or(false);
-        tracing::warn!(gone, "the guard does not answer: the server was killed without it");
+        tracing::warn!(gone, "the guard is not responding; the agent killed PostgreSQL directly");
         if gone {
             return Ok(());
         }
         let why =
-            format!("it does not answer, and after {:?} something of the server was left", tree::KILL_LIMIT);
+            format!("the guard is not responding, and server processes remain after {:?}", tree::KILL_LIMIT);
         Err(Error::Guard { deed: "kill the server", why })
     }
 
@@ -227,12 +227,12 @@ impl Lifecycle {
             return Ok(());
         }
         if let Err(why) = self.pg.prepare(tell).await {
-            tracing::info!(%why, "it is stopped without a checkpoint before");
+            tracing::info!(%why, "stopping PostgreSQL without a preliminary checkpoint");
         }
         let uncopied = self.slot_copies.ready_to_place();
         self.stop().await?;
         if let Err(why) = self.slot_copies.place_slot_copies(&uncopied).await {
-            tracing::warn!(%why, "it is started without new copies of logical slots");
+            tracing::warn!(%why, "could not copy logical slots; starting PostgreSQL without them");
         }
         Ok(())
     }
@@ -295,10 +295,10 @@ impl Lifecycle {
             Ok(wal::unfinished::cut_off(&pgdata, &keep)?)
         });
         match cut.await {
-            Ok(true) => tracing::warn!("what followed the last whole record was cut off"),
+            Ok(true) => tracing::warn!("truncated the WAL after the last complete record"),
             Ok(false) => {}
             // The server itself judges what is there.
-            Err(why) => tracing::warn!(%why, "what follows the last whole record could not be cut off"),
+            Err(why) => tracing::warn!(%why, "could not truncate the WAL after the last complete record"),
         }
         Ok(())
     }
@@ -371,6 +371,6 @@ fn keep_only(pgdata: &Path, lineage: &Lineage, owner: RunAs) -> Result<()> {
     wal::half_streamed::set_aside(pgdata)?;
     let newest = lineage.timeline.max(control.timeline).max(control.min_recovery_timeline);
     let removed = timelines::forget_newer(&pg_wal, newest)?;
-    tracing::warn!(removed, "removed the history files of timelines of which the WAL has no record");
+    tracing::warn!(removed, "removed the history files of timelines that have no WAL records");
     Ok(())
 }

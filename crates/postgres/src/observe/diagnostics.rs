@@ -38,7 +38,7 @@ const QUERIES: [(&str, &str); 9] = [
     ("replay and WAL", STATE),
     ("settings", SETTINGS),
     ("errors in configuration files", FILE_ERRORS),
-    ("libraries to load", LIBRARIES),
+    ("shared_preload_libraries", LIBRARIES),
     ("replication slots", SLOTS),
     ("synchronous_commit of roles and databases", COMMITS),
     ("prepared transactions", PREPARED),
@@ -182,7 +182,7 @@ pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result
         }
     }
     if let Some(more) = names.len().checked_sub(DATABASES_MAX).filter(|n| *n > 0) {
-        let why = format!("only the first {DATABASES_MAX} are looked into");
+        let why = format!("only the first {DATABASES_MAX} databases are checked");
         found.failed.push((format!("{more} more databases"), why));
     }
     found.facts.insert("databases".to_string(), Value::Array(databases));
@@ -197,12 +197,12 @@ async fn database(
     began: Instant,
 ) -> Result<Map<String, Value>> {
     let connecting = tokio::time::timeout(left(began), SqlConnection::connect_to(dir, port, name)).await;
-    let sql = connecting.map_err(|_| Error::Hung { what: "connect", limit: LIMIT })??;
+    let sql = connecting.map_err(|_| Error::Hung { what: "accept a connection", limit: LIMIT })??;
     object(&sql, query, began).await
 }
 
 async fn object(sql: &SqlConnection, query: &str, began: Instant) -> Result<Map<String, Value>> {
-    let rows = sql.rows_within("examine itself", query, left(began)).await?;
+    let rows = sql.rows_within("run a diagnostic query", query, left(began)).await?;
     let text = rows.first().and_then(|row| row.get(0)).unwrap_or("{}");
     serde_json::from_str(text).map_err(|e| Error::BadAnswer(e.to_string()))
 }
@@ -242,7 +242,7 @@ fn foreign(text: &str, ours: &str) -> Vec<(u32, String)> {
 /// `Os`.
 pub fn free_bytes(pgdata: &Path) -> Result<u64> {
     let path = pgdata.join("pg_wal");
-    let found = rustix::fs::statvfs(&path).map_err(|e| Error::file("look at", &path)(e.into()))?;
+    let found = rustix::fs::statvfs(&path).map_err(|e| Error::file("stat", &path)(e.into()))?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 

@@ -172,7 +172,7 @@ impl Prober {
         let mut asked = if self.has_probed.swap(true, Ordering::Relaxed) {
             self.ask(&mut kept).await
         } else {
-            let late = Error::Hung { what: "connect", limit: FIRST_PROBE_LIMIT };
+            let late = Error::Hung { what: "accept a connection", limit: FIRST_PROBE_LIMIT };
             tokio::time::timeout(FIRST_PROBE_LIMIT, self.ask(&mut kept)).await.unwrap_or(Err(late))
         };
         if was_connected && asked.as_ref().is_err_and(is_disconnect) {
@@ -212,15 +212,17 @@ impl Prober {
         let Some(sql) = kept else { return Err(Error::Unreachable("no connection".to_string())) };
         let ruled = self.parts.sync.rule_in_force();
         // Both in one question: each costs two processes a wake-up.
-        let rows = sql.rows("tell how it is", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
-        let (row, standbys) = rows.split_first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        let rows = sql.rows("report its status", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
+        let (row, standbys) =
+            rows.split_first().ok_or_else(|| Error::BadAnswer("the query returned no rows".to_string()))?;
         // PostgreSQL counts whoever gives a member's name, whatever its role.
         for pid in standbys.iter().filter(|r| is_impostor(r)).filter_map(|r| read::<u32>(r, "pid")) {
             tracing::warn!(
                 pid,
-                "a link's role acknowledges commits under a member's name; its walsender is ended"
+                "terminating a WAL sender: a standby cluster's role is acknowledging commits under \
+                 a member's name"
             );
-            sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({pid})")).await?;
+            sql.rows("terminate a WAL sender", &format!("SELECT pg_terminate_backend({pid})")).await?;
         }
         let copy_senders = standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid"));
         self.parts.pacer.pace(copy_senders.collect());
@@ -341,7 +343,7 @@ impl Prober {
     pub async fn end_recovery_conflicts(&self) -> Result<usize> {
         let kept = self.probing.lock().await;
         let Some(sql) = kept.as_ref() else { return Ok(0) };
-        Ok(sql.rows("end queries that block replay", END_CONFLICTS).await?.len())
+        Ok(sql.rows("terminate queries that block replay", END_CONFLICTS).await?.len())
     }
 }
 

@@ -20,7 +20,7 @@ pub fn check(chosen: Promotion, programs: &Programs) -> Result<()> {
     offered(chosen, programs).map(drop).ok_or_else(|| Error::BadParameter {
         name: "promotion".to_string(),
         why: format!(
-            "this PostgreSQL {} has no {chosen}; 'auto' takes what there is",
+            "PostgreSQL {} on this host does not support {chosen}; use 'auto' to select an available method",
             programs.version.major()
         ),
     })

@@ -36,14 +36,14 @@ impl Rebuilder {
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         if !self.pg.site.programs.path("pg_combinebackup").exists() {
-            let why = "an incremental one needs pg_combinebackup, of PostgreSQL 17 or newer";
+            let why = "an incremental backup requires pg_combinebackup (PostgreSQL 17 or later)";
             return Err(Error::BadCopy(why.to_string()));
         }
         let increment = self.increment();
         let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.theirs, &s.increment())).collect();
         args.push(format!("--incremental={base}/backup_manifest"));
         self.base_backup(params, &increment, args, tell).await?;
-        tell(progress("clone", None, "pg_combinebackup runs"));
+        tell(progress("clone", None, "running pg_combinebackup"));
         let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.increment(), &s.fresh())).collect();
         args.push(format!("--output={}", self.pg.site.dir.pgdata_new().display()));
         args.extend([base.to_string(), increment.display().to_string()]);

@@ -59,7 +59,7 @@ impl Rebuilder {
             let name = match self.fetch_segment(params.replica, &pgdata, &remote.lineage, &form, number).await
             {
                 Err(why) if self.is_by_archive(params) => {
-                    tracing::debug!(%why, "the archive ends here for now");
+                    tracing::debug!(%why, "reached the current end of the WAL archive");
                     return Ok(());
                 }
                 fetched => fetched?,
@@ -78,13 +78,16 @@ impl Rebuilder {
                 let percent = percent.filter(|_| !self.is_by_archive(params));
                 tell(progress(FROM_ARCHIVE, percent, &format!("{name} fetched")));
             } else if form.segment_start(number).saturating_sub(before.0) > AHEAD_BYTES_MAX {
-                return Err(Error::Archive { file: name, why: format!("no whole record follows {before}") });
+                return Err(Error::Archive {
+                    file: name,
+                    why: format!("no complete WAL record follows {before}"),
+                });
             }
             self.wait_until_replayed(Lsn(own.end.0.saturating_sub(AHEAD_BYTES_MAX))).await?;
         }
         tracing::info!(
             segments = remote.oldest - first,
-            "WAL that the leader has no more came from the archive"
+            "restored WAL from the archive that the primary has already removed"
         );
         self.wait_until_replayed(own.end).await
     }
@@ -100,7 +103,7 @@ impl Rebuilder {
     ) -> Result<()> {
         let form = ControlFile::read(fresh)?.form()?;
         let mut next = form.segment_of(from.0);
-        let mut ended = Error::BadCopy(format!("the leader has the WAL from {from} on no more"));
+        let mut ended = Error::BadCopy(format!("the primary has already removed the WAL at {from}"));
         // Also what the leader has still: its next checkpoint may remove that.
         while params.replica.has_archive() && next <= remote.newest {
             match self.fetch_segment(params.replica, fresh, &remote.lineage, &form, next).await {
@@ -140,7 +143,7 @@ impl Rebuilder {
         let whole = size == u64::from(form.segment_bytes);
         let first_page = head(&path, form.page_bytes.into())?;
         if !whole || page::validate_header(&first_page, form.segment_start(number), form, lineage).is_err() {
-            let why = "what came is cut short, or is not that segment of this database".to_string();
+            let why = "the file is truncated or is not the requested segment of this cluster".to_string();
             return Err(Error::Archive { file: name, why });
         }
         off_loop(move || File::open(&path).and_then(|f| f.sync_all()).map_err(Error::file("fsync", &path)))
@@ -222,7 +225,7 @@ fn continues(pgdata: &Path, form: &WalFormat, own: &WalPosition, name: &str) -> 
     if bytes == 0 || head(&ours, bytes)? == head(&pgdata.join(FETCHED), bytes)? {
         return Ok(());
     }
-    Err(Error::Archive { file: name.to_string(), why: "it differs from the WAL that is here".to_string() })
+    Err(Error::Archive { file: name.to_string(), why: "the file differs from the local WAL".to_string() })
 }
 
 fn head(path: &Path, bytes: u64) -> Result<Vec<u8>> {

@@ -60,18 +60,18 @@ impl Rebuilder {
         plan: &ClonePlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
-        let mut made = Err(Error::BadCopy("no method is configured".to_string()));
+        let mut made = Err(Error::BadCopy("no clone method is configured".to_string()));
         let from_leader = [CloneMethod::Basebackup];
         let methods =
             if params.is_needed && self.pg.has_data() { &from_leader[..] } else { &params.replica.methods };
         for method in methods {
-            tell(progress("clone", Some(0), &format!("{} begins", method.as_ref())));
+            tell(progress("clone", Some(0), &format!("starting {}", method.as_ref())));
             made = self.copy_by(method, params, plan, tell).await;
             let Err(why) = &made else {
-                tracing::info!("the copy was made by the method {}", method.as_ref());
+                tracing::info!("cloned the data directory with method {}", method.as_ref());
                 break;
             };
-            tracing::warn!(%why, "the method {} made no copy", method.as_ref());
+            tracing::warn!(%why, "clone method {} failed", method.as_ref());
             self.clear_copy(plan)?;
         }
         made
@@ -132,7 +132,7 @@ impl Rebuilder {
         tokio::select! {
             ended = watched::run(name, command, &watchdog, |_| false) => ended,
             () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
-                let why = format!("it was killed after {:?} (replica.limit_s)", limit.unwrap_or_default());
+                let why = format!("timed out after {:?} (replica.limit_s)", limit.unwrap_or_default());
                 Err(Error::ProgramFailed { program: name, why })
             }
             never = report_growth(name, (folders, plan.bytes), &watchdog, tell) => match never {},
@@ -158,7 +158,9 @@ impl Rebuilder {
             && own.as_ref().is_none_or(|own| own.lineage.can_follow(own.end, &remote.lineage));
         if !fits {
             let timeline = control.timeline;
-            return Err(Error::BadCopy(format!("its timeline {timeline} has left the leader's history")));
+            return Err(Error::BadCopy(format!(
+                "its timeline {timeline} has diverged from the primary's history"
+            )));
         }
         remote.install_histories(fresh, self.pg.site.run_as)?;
         let from = own.map(|own| own.end).or_else(|| backup_start(&label)).unwrap_or(control.redo);

@@ -65,15 +65,15 @@ impl Rebuilder {
     /// # Errors
     /// `ProgramFailed`, `StartFailed`, `WrongSystem`; the directory must then be cloned.
     pub async fn rewind(&self, address: &str, keep_from: Lsn, tell: impl Fn(Progress)) -> Result<u64> {
-        tell(progress("rewind", None, "stopping the server in order"));
+        tell(progress("rewind", None, "shutting down PostgreSQL cleanly"));
         self.lifecycle.start_cut().await?;
         self.lifecycle.stop().await?;
         if let Err(why) = self.keep_aside(keep_from) {
             // It is for an audit only, and a full disk is no reason to stay away.
-            tracing::warn!(%why, "WAL that nobody else has could not be kept aside whole");
+            tracing::warn!(%why, "could not save all diverged WAL");
         }
         let program = self.pg.site.programs.rewind()?;
-        tell(progress("rewind", None, "pg_rewind runs"));
+        tell(progress("rewind", None, "running pg_rewind"));
         let pgdata = self.pg.site.dir.pgdata();
         let source = self.sources.rewind_source(address)?;
         let mut args =
@@ -128,7 +128,7 @@ impl Rebuilder {
         let mut room = KEPT_BYTES_MAX / size;
         for s in newest {
             if room == 0 {
-                tracing::warn!("more WAL diverged than is kept aside");
+                tracing::warn!("diverged WAL exceeds the size limit and is saved only in part");
                 break;
             }
             room -= 1;

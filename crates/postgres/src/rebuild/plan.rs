@@ -67,7 +67,7 @@ impl Rebuilder {
             Ok(sizes) => sizes,
             // A backup can be restored without the primary.
             Err(why) => {
-                tracing::warn!(%why, "free space is not checked: the size of the database is unknown");
+                tracing::warn!(%why, "skipping the free space check: the database size is unknown");
                 return Ok(ClonePlan { volumes, spaces, bytes: 0, placement: ClonePlacement::Beside });
             }
         };
@@ -99,7 +99,7 @@ impl Rebuilder {
         if plan.placement == ClonePlacement::Beside {
             return Ok(());
         }
-        tracing::warn!("there is no room for two copies, so the old data directory is deleted first");
+        tracing::warn!("not enough disk space for two copies; deleting the old data directory first");
         let (old, owner): (Vec<_>, _) =
             (plan.spaces.iter().filter_map(|s| s.old.clone()).collect(), self.pg.site.run_as);
         let discard = move |volumes: &Volumes| {

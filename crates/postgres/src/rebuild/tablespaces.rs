@@ -56,7 +56,7 @@ pub async fn locate(
         Ok(rows) => rows,
         // Most databases have none, and no method writes into a folder that is in use.
         Err(why) if params.replica.tablespaces.is_empty() => {
-            tracing::info!(%why, "the leader's tablespaces are not known");
+            tracing::info!(%why, "could not list the primary's tablespaces");
             Vec::new()
         }
         Err(why) => return Err(why),

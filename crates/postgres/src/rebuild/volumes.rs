@@ -160,7 +160,7 @@ impl Volumes {
             self.owner.own(&self.pgdata)?;
             self.pgdata.parent().map_or(Ok(()), durable::sync_dir)?;
         }
-        fs::set_permissions(&self.pgdata, mode).map_err(Error::file("set the mode of", &self.pgdata))?;
+        fs::set_permissions(&self.pgdata, mode).map_err(Error::file("set permissions of", &self.pgdata))?;
         move_entries(&self.staging, &self.pgdata, &[CLEARED, PG_VERSION])?;
         if self.staging.join(PG_VERSION).exists() {
             rename(&self.staging.join(PG_VERSION), &self.pgdata.join(PG_VERSION))?;
@@ -224,7 +224,7 @@ pub fn require_writable(path: &Path, owner: RunAs) -> Result<()> {
     owner.with_its_rights(access).map_err(|e| {
         let target =
             fs::read_link(path).map_or("it".to_string(), |to| format!("its target {}", to.display()));
-        bad(path, &format!("the server's user cannot write to {target}: {}", std::io::Error::from(e)))
+        bad(path, &format!("the PostgreSQL user cannot write to {target}: {}", std::io::Error::from(e)))
     })
 }
 
@@ -241,7 +241,7 @@ fn install_tablespaces(fresh: &Path) -> Result<()> {
         let new_link = fresh.join("tanist.link");
         durable::remove(&new_link)?;
         symlink(place, &new_link).map_err(Error::file("create", &new_link))?;
-        fs::rename(&new_link, &link).map_err(Error::file("rename to", &link))?;
+        fs::rename(&new_link, &link).map_err(Error::file("rename a file to", &link))?;
         durable::sync_dir(&fresh.join("pg_tblspc"))?;
     }
     Ok(())

@@ -39,8 +39,8 @@ impl FailoverSlots {
     /// `Sql` and its kin; `NotReady` on a standby.
     pub async fn failover_slots(&self) -> Result<Vec<String>> {
         let sql = self.pg.sql().await?;
-        if sql.value("tell its role", "SELECT pg_is_in_recovery()").await? == "t" {
-            return Err(Error::NotReady("it does not lead".to_string()));
+        if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? == "t" {
+            return Err(Error::NotReady("the server is not the primary".to_string()));
         }
         sql.column("list its logical slots", ORIGINALS).await
     }
@@ -57,11 +57,11 @@ impl FailoverSlots {
         for slot in leftovers.iter().filter(|name| originals.contains(name)) {
             tracing::info!(
                 slot,
-                "a logical slot of when this server led is dropped, to make room for its copy"
+                "dropping a logical slot of this former primary so that it can be synchronized"
             );
             let drop_it =
                 format!("SELECT pg_drop_replication_slot({}) WHERE pg_is_in_recovery()", literal(slot));
-            sql.rows("drop a slot", &drop_it).await?;
+            sql.rows("drop a replication slot", &drop_it).await?;
         }
         let copies = sql.column("list its logical slots", COPIES).await?;
         *self.unsynced.lock() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();

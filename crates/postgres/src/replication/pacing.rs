@@ -51,7 +51,7 @@ impl Pacer {
         for &pid in senders.difference(&known.paced).filter(|_| rate > 0) {
             tokio::task::spawn_blocking(move || {
                 if let Err(why) = pace(pid, rate) {
-                    tracing::info!(pid, %why, "a copy keeps its rate in bursts, as PostgreSQL sends it");
+                    tracing::info!(pid, %why, "could not pace the base backup; only PostgreSQL's own rate limit applies");
                 }
             });
         }

@@ -89,8 +89,8 @@ impl SlotCopies {
     /// `Sql` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
     pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
         let sql = self.pg.sql().await?;
-        if !sql.rows("tell its role", STANDBY).await?.is_empty() {
-            return Err(Error::NotReady("it does not lead".to_string()));
+        if !sql.rows("report its recovery status", STANDBY).await?.is_empty() {
+            return Err(Error::NotReady("the server is not the primary".to_string()));
         }
         let rows = sql.rows("list its logical slots", SLOTS).await?;
         let original = |row: &SimpleQueryRow| {
@@ -98,7 +98,8 @@ impl SlotCopies {
                 ["slot_name", "database", "plugin"].map(|c| text(row, c).unwrap_or_default().to_string());
             let folder = self.pg.site.dir.slot(&name);
             let state = BASE64_STANDARD.decode(text(row, "state").unwrap_or_default().replace('\n', ""));
-            let state = state.map_err(|e| Error::BadAnswer(format!("the state of slot {name}: {e}")))?;
+            let state = state
+                .map_err(|e| Error::BadAnswer(format!("could not decode the state of slot {name}: {e}")))?;
             durable::replace_if_other(&folder.join(SHARED_SLOT), b"", self.pg.site.run_as)?;
             let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
             Ok(LogicalSlot { name, database, plugin, confirmed, state })
@@ -113,7 +114,9 @@ impl SlotCopies {
     /// `Sql` and its kin, of one copy; the others were seen to.
     pub async fn keep_slot_copies(&self, originals: &[LogicalSlot]) -> Result<()> {
         let sql = self.pg.sql().await?;
-        let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
+        let Some(standby) = sql.rows("report its recovery status", STANDBY).await?.pop() else {
+            return Ok(());
+        };
         let replay = read(&standby, "replay").unwrap_or(Lsn::ZERO);
         let rows = sql.rows("list its logical slots", SLOTS).await?;
         self.note_uncopied(originals, replay, read(&standby, "room").unwrap_or(0));
@@ -151,16 +154,16 @@ impl SlotCopies {
             return Ok(());
         }
         let why = match original {
-            None => "the leader has no such slot",
+            None => "the slot does not exist on the primary",
             // PostgreSQL would notice only when the subscriber comes.
             Some(_) if read(row, "restart_lsn") < Some(oldest_wal(sql).await?) => {
-                "WAL that it needs is not here"
+                "required WAL is missing on this standby"
             }
             Some(original) => return self.advance(row, original, replay).await,
         };
-        tracing::warn!(slot = name, why, "the copy of a logical slot is dropped");
+        tracing::warn!(slot = name, why, "dropping the copy of a logical slot");
         let drop_it = format!("SELECT pg_drop_replication_slot('{name}') WHERE pg_is_in_recovery()");
-        sql.rows("drop a slot", &drop_it).await.map(drop)
+        sql.rows("drop a replication slot", &drop_it).await.map(drop)
     }
 
     async fn advance(&self, copy: &SimpleQueryRow, original: &LogicalSlot, replay: Lsn) -> Result<()> {
@@ -172,7 +175,7 @@ impl SlotCopies {
         let sql = SqlConnection::connect_to(&self.pg.site.dir, self.pg.port(), &original.database).await?;
         let advance =
             format!("SELECT pg_replication_slot_advance('{name}', '{to}') WHERE pg_is_in_recovery()");
-        sql.rows("advance a slot", &advance).await.map(drop)
+        sql.rows("advance a replication slot", &advance).await.map(drop)
     }
 
     /// Forgets what waits for a restart: it was the word of a leader that we don't follow now.
@@ -211,7 +214,7 @@ impl SlotCopies {
             return Ok(());
         }
         self.pg.site.dir.shared_slots().try_for_each(|slot| {
-            tracing::warn!(slot = %slot.display(), "a logical slot is dropped, as wal_level was lowered");
+            tracing::warn!(slot = %slot.display(), "dropping a logical slot because wal_level was lowered");
             rename(slot.clone(), slot.with_extension("tmp"))
         })
     }
@@ -239,9 +242,9 @@ fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
 }
 
 async fn oldest_wal(sql: &SqlConnection) -> Result<Lsn> {
-    let rows = sql.rows("tell its oldest WAL", OLDEST).await?;
+    let rows = sql.rows("report its oldest WAL segment", OLDEST).await?;
     let oldest = rows.first().and_then(|row| read(row, "oldest"));
-    oldest.ok_or_else(|| Error::BadAnswer("no oldest WAL".to_string()))
+    oldest.ok_or_else(|| Error::BadAnswer("the query returned no WAL segment".to_string()))
 }
 
 fn is_lost(row: &SimpleQueryRow) -> bool {

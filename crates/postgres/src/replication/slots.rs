@@ -68,7 +68,7 @@ const DUPLICATE_OBJECT: &str = "42710";
 
 async fn make(sql: &SqlConnection, name: &str) -> Result<()> {
     let make = format!("SELECT pg_create_physical_replication_slot('{name}', true)");
-    match sql.rows("make a slot", &make).await {
+    match sql.rows("create a replication slot", &make).await {
         // One that was broken off a moment ago has made it since we looked.
         Err(Error::Sql { sqlstate, .. }) if sqlstate == DUPLICATE_OBJECT => Ok(()),
         made => made.map(drop),
@@ -87,7 +87,7 @@ async fn keep(sql: &SqlConnection, wanted: &SlotNeed, unarchived: Option<Lsn>) -
         if !there.contains(&ARCHIVE_SLOT)
             && let Err(why) = make(sql, ARCHIVE_SLOT).await
         {
-            tracing::debug!(%why, "unarchived WAL is not retained");
+            tracing::debug!(%why, "could not retain unarchived WAL");
         }
     }
     for row in &rows {
@@ -103,9 +103,11 @@ async fn keep(sql: &SqlConnection, wanted: &SlotNeed, unarchived: Option<Lsn>) -
             Some(_) if is("lost") => {
                 // Nobody streams through a lost one ever again, also not once its member was made anew.
                 let loss = if name == ARCHIVE_SLOT {
-                    "lost WAL that the primary has not archived; a failover now would leave a gap in the archive"
+                    "replication slot lost WAL that the primary has not archived; a failover now \
+                     would leave a gap in the archive"
                 } else {
-                    "lost WAL that its member needs; it is made anew, and so will the member be unless an archive has that WAL"
+                    "re-creating a replication slot that lost required WAL; its member will be \
+                     re-cloned unless the archive has that WAL"
                 };
                 tracing::warn!(slot = name, "{loss}");
                 drop_it(sql, name).await?;
@@ -118,7 +120,7 @@ async fn keep(sql: &SqlConnection, wanted: &SlotNeed, unarchived: Option<Lsn>) -
                 let to = (*flushed).min(replay);
                 if to > at {
                     let advance = format!("SELECT pg_replication_slot_advance('{name}', '{to}')");
-                    sql.rows("advance a slot", &advance).await?;
+                    sql.rows("advance a replication slot", &advance).await?;
                 }
             }
             Some(_) => {}
@@ -128,14 +130,17 @@ async fn keep(sql: &SqlConnection, wanted: &SlotNeed, unarchived: Option<Lsn>) -
 }
 
 async fn drop_it(sql: &SqlConnection, name: &str) -> Result<()> {
-    sql.rows("drop a slot", &format!("SELECT pg_drop_replication_slot('{name}')")).await.map(drop)
+    sql.rows("drop a replication slot", &format!("SELECT pg_drop_replication_slot('{name}')")).await.map(drop)
 }
 
 /// The feedback of a standby that is gone keeps VACUUM from cleaning up on all others, for as
 /// long as its slot remembers it. Only a new slot forgets: a copy would have the same `xmin`
 /// (`copy_replication_slot` in slotfuncs.c). The new one keeps WAL from the last checkpoint on.
 async fn release(sql: &SqlConnection, name: &str) -> Result<()> {
-    tracing::info!(slot = name, "its member does not stream from here, and holds VACUUM up no longer");
+    tracing::info!(
+        slot = name,
+        "releasing the xmin of a replication slot whose member does not stream from this server"
+    );
     drop_it(sql, name).await?;
     make(sql, name).await
 }

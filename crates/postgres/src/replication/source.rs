@@ -113,7 +113,7 @@ impl SourceConnector {
         let said = String::from_utf8_lossy(&asked.ok_or_else(|| no_answer(address, LOOK_LIMIT))??.stdout)
             .into_owned();
         parse_source_probe(&said, address)
-            .ok_or_else(|| Error::BadAnswer(format!("{address} told no history")))
+            .ok_or_else(|| Error::BadAnswer(format!("{address} returned no timeline history")))
     }
 
     /// The answer to a query that gives one JSON value. It is run by `psql` as the role of `pg_rewind`.
@@ -162,7 +162,7 @@ impl SourceConnector {
 }
 
 fn no_answer(address: &str, limit: Duration) -> Error {
-    Error::ProgramFailed { program: "psql", why: format!("{address} did not answer in {limit:?}") }
+    Error::ProgramFailed { program: "psql", why: format!("{address} did not respond within {limit:?}") }
 }
 
 /// Of `IDENTIFY_SYSTEM`'s row, and the JSON after it.
@@ -197,7 +197,7 @@ fn parse_source_probe(said: &str, address: &str) -> Option<SourceServer> {
 /// # Errors
 /// `BadAnswer` when it is neither.
 pub fn split_address(address: &str) -> Result<(String, u16)> {
-    let bad = || Error::BadAnswer(format!("'{address}' is no host:port"));
+    let bad = || Error::BadAnswer(format!("invalid address '{address}': expected host:port"));
     cluster::address::host_and_port(address).map(|(host, port)| (host.to_string(), port)).ok_or_else(bad)
 }
 

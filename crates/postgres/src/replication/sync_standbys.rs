@@ -67,7 +67,7 @@ impl SyncStandbys {
         while !acked(&senders(&sql).await?, rule, lsn) {
             if began.elapsed() > limit {
                 return Err(Error::Hung {
-                    what: "be acknowledged by the standbys of the commit rule",
+                    what: "receive acknowledgments from the synchronous standbys",
                     limit,
                 });
             }
@@ -129,10 +129,10 @@ impl SyncStandbys {
         }
         let trouble = Error::Overridden { name: "synchronous_standby_names", found: found.to_string() };
         if !before.overridden {
-            tracing::error!("{trouble}: our files are written anew");
+            tracing::error!("{trouble}; rewriting the configuration files");
         }
         if let Err(why) = self.rewrite_files().await {
-            tracing::debug!(%why, "the commit rule is not put back yet");
+            tracing::debug!(%why, "could not restore synchronous_standby_names yet");
         }
         Some(trouble)
     }
@@ -154,7 +154,12 @@ impl SyncStandbys {
         self.pg.reload().await?;
         let (began, mut rewritten) = (Instant::now(), false);
         loop {
-            let found = self.pg.sql().await?.value("show its rule", "SHOW synchronous_standby_names").await?;
+            let found = self
+                .pg
+                .sql()
+                .await?
+                .value("show synchronous_standby_names", "SHOW synchronous_standby_names")
+                .await?;
             if found == names {
                 break;
             }
@@ -193,7 +198,8 @@ async fn every_walsender_reads(
         match behind {
             None => return Ok(()),
             Some(s) if began.elapsed() > LAGGING_LIMIT => {
-                sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({})", s.pid)).await?;
+                sql.rows("terminate a WAL sender", &format!("SELECT pg_terminate_backend({})", s.pid))
+                    .await?;
             }
             Some(_) => {}
         }
@@ -204,7 +210,7 @@ async fn every_walsender_reads(
 
 fn in_time(began: Instant) -> Result<()> {
     if began.elapsed() > CHANGE_LIMIT {
-        return Err(Error::Hung { what: "put the new commit rule in force", limit: CHANGE_LIMIT });
+        return Err(Error::Hung { what: "apply synchronous_standby_names", limit: CHANGE_LIMIT });
     }
     Ok(())
 }
@@ -216,17 +222,19 @@ fn acked(senders: &[WalSender], rule: &SyncRule, lsn: Lsn) -> bool {
 /// Writes a record and gives a position behind its commit. It also makes
 /// standbys reply, which frees waiters after a change (finding 5).
 async fn emit(sql: &SqlConnection) -> Result<Lsn> {
-    let what = "write a barrier";
+    let what = "write a barrier record to the WAL";
     sql.rows(what, "SELECT pg_logical_emit_message(true, 'tanist', 'barrier')").await?;
     let rows = sql.rows(what, "SELECT pg_current_wal_insert_lsn() AS lsn").await?;
-    rows.first().and_then(|r| read(r, "lsn")).ok_or_else(|| Error::BadAnswer("no position".to_string()))
+    rows.first()
+        .and_then(|r| read(r, "lsn"))
+        .ok_or_else(|| Error::BadAnswer("the query returned no LSN".to_string()))
 }
 
 /// Walsenders that stream, each through its own slot (C-8).
 async fn senders(sql: &SqlConnection) -> Result<Vec<WalSender>> {
     let query = "SELECT r.pid, r.application_name, r.flush_lsn, s.slot_name FROM pg_stat_replication r \
                  LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
-    let rows = sql.rows("list its walsenders", query).await?;
+    let rows = sql.rows("list its WAL senders", query).await?;
     let sender = |row| {
         let member: Option<MemberId> = read(row, "application_name");
         let own_slot = |m: &MemberId| text(row, "slot_name") == Some(m.slot_name().as_str());

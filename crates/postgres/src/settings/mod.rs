@@ -54,7 +54,7 @@ impl ConfigManager {
     /// # Errors
     /// `NotReady` while the server starts, `Os`, `Guard`, `BadParameter`.
     pub async fn keep_configured(&self, again: bool) -> Result<()> {
-        let starts = || Error::NotReady("it is starting".to_string());
+        let starts = || Error::NotReady("the server is starting".to_string());
         let held = self.files.try_lock().map_err(|_| starts())?;
         if !self.pg.has_data() || !self.pg.is_running().await? {
             return Ok(());
@@ -89,7 +89,7 @@ impl ConfigManager {
         if owed && self.pg.is_running().await? {
             // One that has just begun has no handler yet, and would die of the signal.
             if !self.pg.pid_file_says_ready() {
-                return Err(Error::NotReady("it is starting".to_string()));
+                return Err(Error::NotReady("the server is starting".to_string()));
             }
             self.pg.reload().await?;
             self.pending.look_for_pending();
@@ -110,7 +110,7 @@ impl ConfigManager {
             return Ok(true);
         }
         let shown = format!("SELECT 1 WHERE current_setting('{NOTICE}', true) <> ''");
-        Ok(self.pg.sql().await?.rows("tell its notice", &shown).await?.is_empty())
+        Ok(self.pg.sql().await?.rows("report its notice setting", &shown).await?.is_empty())
     }
 
     /// Takes back what ALTER SYSTEM or `postgresql.conf` has set of ours, and has a
@@ -132,7 +132,7 @@ impl ConfigManager {
     async fn keep_include_last(&self) -> Result<()> {
         let Some(text) = include::overruling(&self.pg.site.dir)? else { return Ok(()) };
         tokio::time::sleep(WRITTEN_AFTER).await;
-        let busy = || Error::NotReady("its settings are being written".to_string());
+        let busy = || Error::NotReady("the configuration files are being written".to_string());
         let _held = self.files.try_lock().map_err(|_| busy())?;
         if !self.pg.is_running().await? {
             return Ok(());
@@ -140,7 +140,10 @@ impl ConfigManager {
         if include::overruling(&self.pg.site.dir)? != Some(text) {
             return Err(busy());
         }
-        tracing::warn!("postgresql.conf overrode settings of ours; our include is its last line again");
+        tracing::warn!(
+            "postgresql.conf overrode settings that Tanist manages; moved the include of tanist.conf \
+             back to the end"
+        );
         include::include_ours_last(&self.pg.site.dir, self.pg.site.run_as)?;
         self.owe_reload();
         Ok(())

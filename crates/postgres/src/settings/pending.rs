@@ -62,7 +62,7 @@ impl PendingRestart {
                 return Ok((known.names.clone(), known.limit_falls));
             }
         }
-        let rows = sql.rows("tell what waits for a restart", "EXECUTE tanist_pending").await?;
+        let rows = sql.rows("list settings pending restart", "EXECUTE tanist_pending").await?;
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
         let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.compare_pending_limit(row)));

@@ -78,7 +78,7 @@ impl Roles {
     pub async fn settle_roles(&self) -> Result<bool> {
         let _turn = self.turn.lock().await;
         let sql = self.pg.sql().await?;
-        if sql.value("tell whether it recovers", "SELECT pg_is_in_recovery()").await? != "f" {
+        if sql.value("report its recovery status", "SELECT pg_is_in_recovery()").await? != "f" {
             return Ok(false);
         }
         // All are changed in one transaction, so one speaks for all.
@@ -105,7 +105,7 @@ impl Roles {
             Ok(all)
         };
         let all = off_loop(made).await?;
-        run_unlogged(sql, "make Tanist's roles", &all).await?;
+        run_unlogged(sql, "create Tanist's roles", &all).await?;
         self.note_roles(sql).await
     }
 
@@ -135,7 +135,7 @@ impl Roles {
              OR ({superusers} AND usename = '{SUPERUSER}' AND client_addr IS NOT NULL)) AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL AND slot_name IN ({}))",
             if slots.is_empty() { "''".to_string() } else { slots.join(", ") }
         );
-        Ok(self.pg.sql().await?.rows("end sessions with old passwords", &end).await?.len())
+        Ok(self.pg.sql().await?.rows("terminate sessions with old passwords", &end).await?.len())
     }
 
     /// Restores Tanist's objects if they differ from what was last written. Only for a primary.
@@ -198,16 +198,16 @@ impl Roles {
     /// `Sql` and its kin.
     pub async fn make_link_role(&self, role: &str, verifier: &str, renew: bool) -> Result<bool> {
         if !roles::is_of_a_link(role) {
-            return Err(Error::BadAnswer(format!("'{role}' is no role of a link")));
+            return Err(Error::BadAnswer(format!("'{role}' is not a standby cluster role")));
         }
         let _turn = self.turn.lock().await;
         let sql = self.pg.sql().await?;
         let there =
-            sql.rows("look for a role", &format!("SELECT 1 FROM pg_roles WHERE rolname = '{role}'")).await?;
+            sql.rows("look up a role", &format!("SELECT 1 FROM pg_roles WHERE rolname = '{role}'")).await?;
         if !there.is_empty() && !renew {
             return Ok(false);
         }
-        run_unlogged(&sql, "make a link's role", &roles::link_statements(role, verifier)).await?;
+        run_unlogged(&sql, "create a standby cluster role", &roles::link_statements(role, verifier)).await?;
         Ok(true)
     }
 }
@@ -227,5 +227,5 @@ async fn made(password: Password, verifier: String) -> Result<bool> {
 /// What the server has of a role's password; empty: nothing.
 async fn verifier(sql: &SqlConnection, role: &str) -> Result<String> {
     let query = format!("SELECT rolpassword FROM pg_authid WHERE rolname = '{role}'");
-    Ok(sql.column("read a verifier", &query).await?.pop().unwrap_or_default())
+    Ok(sql.column("read a password verifier", &query).await?.pop().unwrap_or_default())
 }

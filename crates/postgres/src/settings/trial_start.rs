@@ -54,10 +54,11 @@ pub async fn try_to_start(pg: &Instance, all: &BTreeMap<String, String>) -> Resu
     let logs = log_directory(all).map(|logs| pgdata.join(logs));
     off_loop(move || {
         if let Some(logs) = logs.filter(|logs| !can_be_filled(logs, owner)) {
-            return Ok(Some(format!("it may not write into the log_directory '{}'", logs.display())));
+            return Ok(Some(format!("log_directory '{}' is not writable", logs.display())));
         }
         let control = durable::read_if_there(&pgdata.join(CONTROL_FILE))?;
-        let control = control.ok_or_else(|| Error::NotReady("it has no database yet".to_string()))?;
+        let control =
+            control.ok_or_else(|| Error::NotReady("the data directory is not initialized".to_string()))?;
         let _alone = ONE_AT_A_TIME.lock();
         remove_tree(&folder)?;
         durable::make_dir(&folder, 0o700, owner)?;

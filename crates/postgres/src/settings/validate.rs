@@ -88,7 +88,8 @@ impl ConfigManager {
         let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
         if !changed.is_empty() && validation.refused.is_empty() {
             let why = try_to_start(&self.pg, &all).await?;
-            let why = why.map(|why| format!("TAN0409: a server could not start with them: {why}"));
+            let why =
+                why.map(|why| format!("TAN0409: PostgreSQL could not start with these settings: {why}"));
             validation.refused.extend(why);
         }
         if !validation.refused.is_empty() {
@@ -104,7 +105,7 @@ impl ConfigManager {
             Err(_) => return Ok(validation),
         };
         if libraries {
-            let folder = sql.value("tell where its libraries are", LIBRARIES).await?;
+            let folder = sql.value("report its library directory", LIBRARIES).await?;
             validation.refused.extend(missing_libraries(&all, &folder));
         }
         if access {
@@ -178,10 +179,15 @@ impl ConfigManager {
         for l in lines.iter().filter(|l| !l.trim_start().starts_with('#')) {
             let words: Vec<&str> = l.split_whitespace().collect();
             if words.len() != 3 {
-                refused.push(bad(AuthFileKind::Ident, l, "it takes a map, a system's user and a role"));
+                refused.push(bad(
+                    AuthFileKind::Ident,
+                    l,
+                    "expected a map name, a system user name and a role name",
+                ));
             } else if let Some(pattern) = words[1].strip_prefix('/')
-                && let Err(why) =
-                    sql.rows("try a pattern", &format!("SELECT '' ~ {}", literal(pattern))).await
+                && let Err(why) = sql
+                    .rows("compile a regular expression", &format!("SELECT '' ~ {}", literal(pattern)))
+                    .await
             {
                 refused.push(bad(AuthFileKind::Ident, l, &why.to_string()));
             }
@@ -197,7 +203,7 @@ async fn waiting(sql: &SqlConnection, wanted: &BTreeMap<String, String>) -> Resu
         let to = wanted.get(name).filter(|to| *to != from)?;
         Some(PendingParameter { name: name.into(), from: from.into(), to: to.clone() })
     };
-    Ok(sql.rows("tell what it was started with", STARTED_WITH).await?.iter().filter_map(waits).collect())
+    Ok(sql.rows("report its startup settings", STARTED_WITH).await?.iter().filter_map(waits).collect())
 }
 
 async fn refused_rules(sql: &SqlConnection, file: &str, lines: &[String]) -> Result<Vec<String>> {
@@ -253,7 +259,7 @@ fn missing_libraries(all: &BTreeMap<String, String>, libdir: &str) -> Vec<String
         let named = all.get(setting).map_or("", String::as_str);
         let names = named.split(',').map(|n| n.trim().trim_matches('"')).filter(|n| !n.is_empty());
         for name in names.filter(|name| !is_found(name)) {
-            let why = format!("the library '{name}' is not installed, and nobody could connect without it");
+            let why = format!("library '{name}' is not installed, so all connections would fail");
             missing.push(Error::BadParameter { name: setting.into(), why }.to_string());
         }
     }

@@ -60,7 +60,7 @@ pub async fn init_store<S: DuplexStream, F: Future<Output = Result<S>>>(
         };
         Ok(if has { wanted } else { newest })
     };
-    let late = Error::Hung { what: "answer the WAL witness", limit: CONNECT_LIMIT };
+    let late = Error::Hung { what: "respond to the WAL witness", limit: CONNECT_LIMIT };
     let origin = timeout(CONNECT_LIMIT, asking).await.map_err(|_| late)??;
     Ok(WitnessStore::create(dir, owner, origin)?)
 }
@@ -86,7 +86,8 @@ async fn newest_origin(
     let version = number(leader.show("server_version_num").await?)?;
     let page_bytes = number(leader.show("wal_block_size").await?)?;
     let size = leader.show("wal_segment_size").await?;
-    let segment_bytes = bytes_of(&size).ok_or_else(|| Error::BadAnswer(format!("a segment of '{size}'")))?;
+    let segment_bytes =
+        bytes_of(&size).ok_or_else(|| Error::BadAnswer(format!("invalid wal_segment_size '{size}'")))?;
     let (sysid, timeline) = (system.sysid, system.timeline.0);
     Ok(WalOrigin { sysid, major: version / 10_000, page_bytes, segment_bytes, begin: Lsn::ZERO, timeline })
 }

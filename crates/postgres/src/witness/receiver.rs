@@ -157,7 +157,7 @@ impl WalReceiver {
     pub fn state(&self) -> ReceiverStatus {
         let state = self.shared.state.lock().clone();
         if self.is_dead() {
-            let trouble = Some("what receives WAL has died".to_string());
+            let trouble = Some("the WAL receiver thread has exited".to_string());
             return ReceiverStatus { streams: false, trouble, ..state };
         }
         state
@@ -209,7 +209,7 @@ impl ReceiverTask<'_> {
                 continue;
             }
             if told != why {
-                tracing::warn!(%why, "no WAL is received");
+                tracing::warn!(%why, "could not receive WAL");
             }
             // Whole records only, or a torn one would make us look diverged.
             let end = self.store.end().ok().flatten();
@@ -239,12 +239,12 @@ impl ReceiverTask<'_> {
             let system = leader.identify().await?;
             let origin = self.store.origin();
             if system.sysid != origin.sysid {
-                return Err(Error::BadAnswer("the leader's database is another one".to_string()));
+                return Err(Error::BadAnswer("the primary has a different system identifier".to_string()));
             }
             self.fetch_histories(&mut leader, system.timeline).await?;
             Ok((leader, system))
         };
-        let late = Error::Hung { what: "answer the WAL witness", limit: CONNECT_LIMIT };
+        let late = Error::Hung { what: "respond to the WAL witness", limit: CONNECT_LIMIT };
         let (mut leader, system) = timeout(CONNECT_LIMIT, asking).await.map_err(|_| late)??;
         loop {
             let start = self.stream_start(&self.store.lineage(system.timeline)?)?;
@@ -290,7 +290,10 @@ impl ReceiverTask<'_> {
             Some(ours) if ours.lineage.can_follow(ours.end, leader) => {
                 Ok(stream_start_after(ours.lineage.timeline, ours.end, leader, &form))
             }
-            Some(ours) => Err(Error::BadAnswer(format!("our WAL up to {} is not the leader's", ours.end))),
+            Some(ours) => Err(Error::BadAnswer(format!(
+                "local WAL up to {} is not part of the primary's history",
+                ours.end
+            ))),
         }
     }
 
@@ -313,14 +316,14 @@ impl ReceiverTask<'_> {
                 Ok(Ok(StreamMessage::Alive { reply })) => owed = reply,
                 Ok(Ok(StreamMessage::Wal { at, bytes })) => {
                     if at != written {
-                        return Err(Error::BadAnswer(format!("WAL at {at} came where {written} was due")));
+                        return Err(Error::BadAnswer(format!("received WAL at {at}, expected {written}")));
                     }
                     self.store.write(start.timeline, at, &bytes)?;
                     written = Lsn(written.0 + bytes.len() as u64);
                 }
                 Ok(Err(why)) => return Err(why),
                 Err(_) if heard.elapsed() >= SILENCE_LIMIT => {
-                    return Err(Error::Unreachable("the leader's server is silent".to_string()));
+                    return Err(Error::Unreachable("the primary stopped responding".to_string()));
                 }
                 Err(_) => {
                     leader.acknowledge(flushed, true).await?;

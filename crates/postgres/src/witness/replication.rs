@@ -109,12 +109,12 @@ impl<S: DuplexStream> ReplicationConnection<S> {
             let mut message = it.message().await?;
             match message.tag {
                 b'R' => it.authenticate(&mut message.body, &mut scram, password).await?,
-                b'E' => return Err(refusal("log in", &message.body)),
+                b'E' => return Err(refusal("authenticate the WAL witness", &message.body)),
                 b'Z' => return Ok(it),
                 _ => {}
             }
         }
-        Err(bad("it does not end logging in"))
+        Err(bad("the server did not complete authentication"))
     }
 
     async fn authenticate(
@@ -124,14 +124,14 @@ impl<S: DuplexStream> ReplicationConnection<S> {
         password: &Password,
     ) -> Result<()> {
         let broken = |e: std::io::Error| bad(&format!("SCRAM failed: {e}"));
-        let kind = body.try_get_i32().map_err(|_| bad("a short message"))?;
+        let kind = body.try_get_i32().map_err(|_| bad("truncated authentication message"))?;
         match (kind, scram.as_mut()) {
-            (0, None) => Err(bad("it lets us in without a password, so it is no member's server")),
+            (0, None) => Err(bad("the server did not request a password, so it is not a cluster member")),
             (0, Some(_)) => Ok(()),
             (10, None) => {
                 let offered = body.split(|b| *b == 0).any(|m| m == SCRAM_SHA_256.as_bytes());
                 if !offered {
-                    return Err(bad("it offers no SCRAM-SHA-256"));
+                    return Err(bad("the server does not offer SCRAM-SHA-256"));
                 }
                 let fresh = scram
                     .insert(ScramSha256::new(password.reveal().as_bytes(), ChannelBinding::unsupported()));
@@ -145,7 +145,7 @@ impl<S: DuplexStream> ReplicationConnection<S> {
             }
             // With it the server proves that it knows the password too.
             (12, Some(scram)) => scram.finish(body).map_err(broken),
-            _ => Err(bad("it asks for another authentication than SCRAM")),
+            _ => Err(bad("the server requested an authentication method other than SCRAM")),
         }
     }
 
@@ -154,13 +154,13 @@ impl<S: DuplexStream> ReplicationConnection<S> {
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
     pub async fn identify(&mut self) -> Result<SystemIdentity> {
-        let rows = self.ask("identify itself", "IDENTIFY_SYSTEM").await?;
+        let rows = self.ask("run IDENTIFY_SYSTEM", "IDENTIFY_SYSTEM").await?;
         let sysid = field(&rows, 0).and_then(|t| t.parse().ok());
         let timeline = field(&rows, 1).and_then(|t| t.parse().ok()).map(Timeline);
         let flushed = field(&rows, 2).and_then(|t| t.parse().ok());
         match (sysid, timeline, flushed) {
             (Some(sysid), Some(timeline), Some(flushed)) => Ok(SystemIdentity { sysid, timeline, flushed }),
-            _ => Err(bad("it does not say what it is")),
+            _ => Err(bad("malformed response to IDENTIFY_SYSTEM")),
         }
     }
 
@@ -170,7 +170,7 @@ impl<S: DuplexStream> ReplicationConnection<S> {
     /// `Unreachable`, `Sql`, `BadAnswer`.
     pub async fn show(&mut self, setting: &'static str) -> Result<String> {
         let rows = self.ask("show a setting", &format!("SHOW {setting}")).await?;
-        field(&rows, 0).map(str::to_string).ok_or_else(|| bad("no value"))
+        field(&rows, 0).map(str::to_string).ok_or_else(|| bad("SHOW returned no value"))
     }
 
     /// The history file of `timeline`.
@@ -178,8 +178,11 @@ impl<S: DuplexStream> ReplicationConnection<S> {
     /// # Errors
     /// `Unreachable`, `Sql` where there is none, `BadAnswer`.
     pub async fn history(&mut self, timeline: Timeline) -> Result<Bytes> {
-        let rows = self.ask("send a history", &format!("TIMELINE_HISTORY {timeline}")).await?;
-        rows.into_iter().next().and_then(|r| r.into_iter().nth(1).flatten()).ok_or_else(|| bad("no history"))
+        let rows = self.ask("send a timeline history file", &format!("TIMELINE_HISTORY {timeline}")).await?;
+        rows.into_iter()
+            .next()
+            .and_then(|r| r.into_iter().nth(1).flatten())
+            .ok_or_else(|| bad("TIMELINE_HISTORY returned no file"))
     }
 
     /// Asks for WAL of `timeline` from `at` on, through `slot`. False: that timeline
@@ -316,7 +319,7 @@ impl<S: DuplexStream> ReplicationConnection<S> {
             self.input.reserve(READ_BYTES);
             let got = self.stream.read_buf(&mut self.input).await.map_err(gone)?;
             if got == 0 {
-                return Err(Error::Unreachable("the server hung up".to_string()));
+                return Err(Error::Unreachable("the server closed the connection".to_string()));
             }
         }
     }
@@ -336,12 +339,12 @@ fn frame_bytes(input: &[u8]) -> Result<Option<usize>> {
     };
     match length as usize {
         length @ 4..=MESSAGE_BYTES_MAX => Ok(Some(length + 1)),
-        _ => Err(bad("a message of an impossible length")),
+        _ => Err(bad("invalid message length")),
     }
 }
 
 fn read_stream(body: &mut Bytes) -> Result<StreamMessage> {
-    let short = |_| bad("a short message in the stream");
+    let short = |_| bad("truncated replication message");
     match body.try_get_u8().map_err(short)? {
         b'w' => {
             let at = Lsn(body.try_get_u64().map_err(short)?);
@@ -355,12 +358,12 @@ fn read_stream(body: &mut Bytes) -> Result<StreamMessage> {
             body.try_get_u64().map_err(short)?;
             Ok(StreamMessage::Alive { reply: body.try_get_u8().map_err(short)? != 0 })
         }
-        _ => Err(bad("a message in the stream that is not known")),
+        _ => Err(bad("unknown replication message type")),
     }
 }
 
 fn row(mut body: Bytes) -> Result<Row> {
-    let short = |_| bad("a short row");
+    let short = |_| bad("truncated data row");
     let columns = body.try_get_u16().map_err(short)?;
     let mut row = Row::new();
     for _ in 0..columns {
@@ -368,7 +371,7 @@ fn row(mut body: Bytes) -> Result<Row> {
         match usize::try_from(length) {
             Err(_) => row.push(None),
             Ok(n) if n <= body.len() => row.push(Some(body.split_to(n))),
-            Ok(_) => return Err(bad("a short row")),
+            Ok(_) => return Err(bad("truncated data row")),
         }
     }
     Ok(row)

@@ -86,7 +86,7 @@ fn a_standby_with_half_a_record_asks_for_what_does_not_exist() {
         let words = ["ahead of the WAL flush position", "ahead of the upstream server's flush position"];
         wait_until("what it is told", || words.iter().any(|w| standby.log().contains(w)));
         let eye = Session::open(&standby);
-        wait_until_sure("it stands still", || {
+        wait_until_sure("it has stalled", || {
             eye.sql("select pg_last_wal_replay_lsn()") == message.to_string()
                 && eye.sql("select count(*) from t") == "0"
         });

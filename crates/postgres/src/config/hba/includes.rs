@@ -47,7 +47,7 @@ impl ExpandedFile {
                 for list in fields {
                     let words = self.names(list, path, depth)?;
                     if words.is_empty() {
-                        return Err(format!("{place} names an empty list: remove the rule"));
+                        return Err(format!("{place} refers to an empty list: remove the rule"));
                     }
                     texts.push(words.iter().map(quoted).collect::<Vec<_>>().join(","));
                 }
@@ -77,7 +77,7 @@ impl ExpandedFile {
     fn read(&mut self, path: &Path, depth: usize) -> Result<Vec<(String, String)>, String> {
         let name = path.display();
         if depth > DEPTH_MAX || self.files.len() >= FILES_MAX {
-            return Err(format!("{name}: files are nested too deeply or are too many: combine them"));
+            return Err(format!("{name}: too many included files or levels of nesting: combine the files"));
         }
         let bytes =
             text_file::read_bytes(path, BYTES_MAX - self.bytes).map_err(|e| format!("{name}: {e}"))?;
@@ -157,11 +157,11 @@ mod tests {
     #[test]
     fn what_cannot_be_copied_is_refused() {
         for (text, why) in [
-            ("include hba", "nested too deeply"),
-            ("host a @hba all md5", "nested too deeply"),
+            ("include hba", "levels of nesting"),
+            ("host a @hba all md5", "levels of nesting"),
             ("# /\\\n# old \\\nlocal a b trust", "line 2 continues"),
             ("include none", "none: No such file"),
-            ("\nhost a @empty all md5", "line 2 names an empty list"),
+            ("\nhost a @empty all md5", "line 2 refers to an empty list"),
             ("host a b all \\\n md5", "line 1 continues"),
         ] {
             let said = expand(&[("hba", text), ("empty", "# nobody")]).unwrap_err();
