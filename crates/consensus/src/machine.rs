@@ -295,7 +295,7 @@ impl RaftMachine {
             None => ConfChangeType::RemoveNode,
         });
         if self.raw.raft.has_pending_conf() {
-            return Err(DropReason("a change of voters is under way".into()));
+            return Err(DropReason("a Raft membership change is in progress".into()));
         }
         self.raw.propose_conf_change(Vec::new(), change).map_err(dropped)
     }

@@ -105,7 +105,7 @@ impl AgentSupervisor {
     fn check_liveness(&mut self, spoke: bool, since: Instant) {
         let limit = if spoke { SILENCE_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
         if since.elapsed() > limit && self.child.as_ref().is_some_and(|c| !c.killed) {
-            say!("the agent has been silent for {limit:?}: killing it");
+            say!("the agent has not responded for {limit:?}: killing it");
             self.kill();
         }
     }
@@ -116,7 +116,7 @@ impl AgentSupervisor {
                 self.child = Some(AgentProcess { pid, born: Instant::now(), heard: None, killed: false })
             }
             Err(why) => {
-                say!("TAN0501: the agent can't be started: {why}");
+                say!("TAN0501: could not start the agent: {why}");
                 self.again = (Instant::now() + AGAIN.1, AGAIN.1);
             }
         }
@@ -135,11 +135,11 @@ pub(super) fn sweep(spared: &[i32], mut reap: impl FnMut()) {
             return;
         }
         if began.elapsed() > SWEEP_LIMIT {
-            say!("processes {left:?} of the last agent live on {SWEEP_LIMIT:?} after SIGKILL");
+            say!("processes {left:?} of the previous agent are still running {SWEEP_LIMIT:?} after SIGKILL");
             return;
         }
         if !std::mem::replace(&mut said, true) {
-            say!("the agent left processes {left:?} behind: killing them");
+            say!("killing orphaned processes {left:?} of the previous agent");
         }
         for pid in left {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);

@@ -20,7 +20,9 @@ pub fn keep(guard: &Client, pgdata: &Path) {
     loop {
         guard.alarm.wait();
         if is_due(guard, pgdata) {
-            tracing::error!("the guard stands still and its deadline has passed: the agent kills the server");
+            tracing::error!(
+                "the guard is stalled and its deadline has passed; the agent is killing PostgreSQL"
+            );
             let gone = tree::kill_all(pgdata);
             tracing::info!(gone, "the server was killed");
         }

@@ -41,7 +41,7 @@ impl Cgroup {
         let domain = fs::read_to_string(cgroup.dir.join("cgroup.type")).is_ok_and(|t| t.trim() == "domain");
         match cgroup.open_procs() {
             Ok(_) if domain => Ok(cgroup),
-            Ok(_) => Err(format!("{} takes no processes", cgroup.give_up())),
+            Ok(_) => Err(format!("cgroup {} cannot contain processes", cgroup.give_up())),
             Err(why) => Err(format!("{}: {why}", cgroup.give_up())),
         }
     }

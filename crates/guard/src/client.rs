@@ -84,7 +84,7 @@ impl Client {
     pub async fn connect(socket: &Path) -> Result<(Self, mpsc::UnboundedReceiver<GuardEvent>)> {
         let stream = UnixStream::connect(socket).await;
         let stream = stream.map_err(|e| failed("be reached", &e.to_string()))?;
-        let alarm = Arc::new(Alarm::new().map_err(|e| failed("be watched", &e.to_string()))?);
+        let alarm = Arc::new(Alarm::new().map_err(|e| failed("be monitored", &e.to_string()))?);
         let (read, write) = stream.into_split();
         let pending = Arc::new(Mutex::new(PendingRequests::default()));
         let (line, lines) = mpsc::channel(WAITING_MAX);
@@ -122,17 +122,18 @@ impl Client {
         match self.ask(operation, ask).await? {
             GuardResponse::Done => Ok(()),
             GuardResponse::Started(_) | GuardResponse::Status(_) | GuardResponse::Failed(_) => {
-                Err(failed(operation, "it said something else"))
+                Err(failed(operation, "unexpected response"))
             }
         }
     }
 
     /// A guard that does not know numbers refuses a numbered request, without one.
     async fn greet(&self) -> Result<bool> {
-        let reply =
-            self.send("be greeted", |number| NumberedRequest { number, ask: GuardCommand::Hello }).await?;
+        let reply = self
+            .send("complete the handshake", |number| NumberedRequest { number, ask: GuardCommand::Hello })
+            .await?;
         if !reply.numbered {
-            tracing::info!("the guard is older than this agent and answers in turn");
+            tracing::info!("the guard is older than this agent and handles requests sequentially");
         }
         Ok(reply.numbered)
     }
@@ -145,8 +146,8 @@ impl Client {
         let answer = self.hand_over(operation, request)?;
         match timeout(ANSWER_LIMIT, answer).await {
             Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(_)) => Err(failed(operation, "it hung up")),
-            Err(_) => Err(failed(operation, "it did not answer in time")),
+            Ok(Err(_)) => Err(failed(operation, "connection closed")),
+            Err(_) => Err(failed(operation, "request timed out")),
         }
     }
 
@@ -159,10 +160,10 @@ impl Client {
     ) -> Result<oneshot::Receiver<Reply>> {
         let mut pending = self.pending.lock();
         if pending.over {
-            return Err(failed(operation, "it hung up"));
+            return Err(failed(operation, "connection closed"));
         }
         if pending.waiting.len() >= WAITING_MAX {
-            return Err(failed(operation, "it has too many requests to answer"));
+            return Err(failed(operation, "too many pending requests"));
         }
         pending.last += 1;
         let number = pending.last;
@@ -191,7 +192,7 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn hold(&self, lease: VipLease) -> Result<()> {
-        self.perform("hold the virtual address", &GuardCommand::Hold(lease)).await
+        self.perform("assign the virtual IP", &GuardCommand::Hold(lease)).await
     }
 
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
@@ -224,7 +225,7 @@ impl Client {
         match self.ask("start the server", &GuardCommand::Start(start)).await? {
             GuardResponse::Started(pid) => Ok(pid),
             GuardResponse::Done | GuardResponse::Status(_) | GuardResponse::Failed(_) => {
-                Err(failed("start the server", "it said something else"))
+                Err(failed("start the server", "unexpected response"))
             }
         }
     }
@@ -250,7 +251,7 @@ impl Client {
     /// # Errors
     /// [`Error`], also where drills are not allowed.
     pub async fn fault(&self, request: FaultRequest) -> Result<()> {
-        self.perform("make a fault", &GuardCommand::Fault(request)).await
+        self.perform("inject a fault", &GuardCommand::Fault(request)).await
     }
 
     /// Tells that a drill runs, or is over.
@@ -258,7 +259,7 @@ impl Client {
     /// # Errors
     /// [`Error`], also by one that does not know of drills.
     pub async fn drill(&self, runs: bool) -> Result<()> {
-        self.perform("hear of a drill", &GuardCommand::Drill { runs }).await
+        self.perform("register a drill", &GuardCommand::Drill { runs }).await
     }
 
     /// Tells a guard that is stopping what to wait for.
@@ -266,7 +267,7 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn wait_for(&self, what: ShutdownWait) -> Result<()> {
-        self.perform("delay its stop", &GuardCommand::WaitFor(what)).await
+        self.perform("delay its shutdown", &GuardCommand::WaitFor(what)).await
     }
 
     /// What is.
@@ -274,10 +275,10 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn status(&self) -> Result<GuardStatus> {
-        match self.ask("tell how things are", &GuardCommand::Status).await? {
+        match self.ask("report its status", &GuardCommand::Status).await? {
             GuardResponse::Status(status) => Ok(status),
             GuardResponse::Done | GuardResponse::Started(_) | GuardResponse::Failed(_) => {
-                Err(failed("tell how things are", "it said something else"))
+                Err(failed("report its status", "unexpected response"))
             }
         }
     }
@@ -319,7 +320,7 @@ async fn listen(
             ) => {
                 let _ = news.send(event);
             }
-            Err(why) => tracing::warn!(%why, "the guard said something that can't be read"),
+            Err(why) => tracing::warn!(%why, "could not parse a message from the guard"),
         }
     }
 }

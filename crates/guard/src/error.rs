@@ -7,7 +7,8 @@ use std::path::PathBuf;
 pub enum GuardError {
     /// There is one already.
     #[error(
-        "TAN0502: another guard (pid {pid}) runs on {}. Nothing was started or stopped; one 'tanist run' is enough for a node", dir.display()
+        "TAN0502: another guard (pid {pid}) is already running in {}. Nothing was started or \
+         stopped; use only one 'tanist run' per member", dir.display()
     )]
     Taken {
         /// Of which directory.
@@ -16,7 +17,7 @@ pub enum GuardError {
         pid: String,
     },
     /// A file of its own.
-    #[error("TAN0504: the guard can't use {}: {why}. Nothing was started", path.display())]
+    #[error("TAN0504: the guard could not access {}: {why}. Nothing was started", path.display())]
     Unusable {
         /// Which.
         path: PathBuf,
@@ -24,6 +25,6 @@ pub enum GuardError {
         why: String,
     },
     /// The virtual address.
-    #[error("TAN0520: this host can't hold the virtual address: {0}. Nothing was started")]
+    #[error("TAN0520: cannot use the virtual IP on this host: {0}. Nothing was started")]
     Address(String),
 }

@@ -62,10 +62,10 @@ impl FaultInjector {
                 .to_string());
         }
         if request.ms > TIME_MS_MAX {
-            return Err(format!("a fault lasts {TIME_MS_MAX} ms at most, not {}", request.ms));
+            return Err(format!("fault duration {} ms exceeds the maximum of {TIME_MS_MAX} ms", request.ms));
         }
         if self.due.is_some() {
-            return Err("another fault is about to begin".to_string());
+            return Err("another fault is already pending".to_string());
         }
         self.record_drill_heartbeat(true);
         self.due = Some((Instant::now() + NOTICE, request));
@@ -89,7 +89,7 @@ impl FaultInjector {
             }
             let left = held.watched && silent;
             if left {
-                say!("a drill has fallen silent: its fault ends now");
+                say!("lost contact with the drill: ending its fault");
             }
             let over = left || now >= held.until;
             if over {
@@ -98,7 +98,7 @@ impl FaultInjector {
             !over
         });
         if let Some((_, request)) = self.due.take_if(|(at, ..)| now >= *at) {
-            say!("a drill asks for {:?} ({} ms)", request.fault, request.ms);
+            say!("injecting fault {:?} for a drill ({} ms)", request.fault, request.ms);
             self.begin(request, agent, server, pgdata);
         }
     }
@@ -154,7 +154,7 @@ impl FaultInjector {
         let until = Instant::now() + Duration::from_millis(request.ms);
         match made {
             Ok(effect) => self.held.push(ActiveFault { until, watched: request.watched, effect }),
-            Err(why) => say!("{:?} could not be made: {why}", request.fault),
+            Err(why) => say!("could not inject fault {:?}: {why}", request.fault),
         }
     }
 }

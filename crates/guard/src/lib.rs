@@ -243,7 +243,7 @@ impl Guard {
         match &killed {
             Ok(()) => self.is_killed(),
             Err(why) => {
-                say!("{why}; it is struck again until nothing is left");
+                say!("{why}; repeating SIGKILL until all processes have exited");
                 self.dying = Some(Instant::now() + AGAIN);
             }
         }
@@ -263,7 +263,7 @@ impl Guard {
         }
         self.server.send_kill();
         if self.server.is_gone() {
-            say!("nothing is left of the server now");
+            say!("all PostgreSQL processes have exited");
             self.is_killed();
         } else {
             self.dying = Some(Instant::now() + AGAIN);
@@ -394,7 +394,7 @@ impl Guard {
             if !stop.has_stalled(&self.pgdata) {
                 return false;
             }
-            say!("PostgreSQL's shutdown makes no progress: killing it");
+            say!("PostgreSQL shutdown has stalled: killing the server");
         }
         // What is left when the postmaster is gone, or would not go.
         let _ = self.kill_server();
@@ -416,7 +416,7 @@ impl Guard {
             GuardCommand::Arm { deadline_ms } => self.deadline_ms = deadline_ms,
             // A word that was on its way while the server was killed is for nobody.
             GuardCommand::Hold(lease) if self.server.postmaster() != Some(lease.postmaster) => {
-                return Err("that postmaster does not run any more".to_string());
+                return Err("the postmaster is no longer running".to_string());
             }
             GuardCommand::Hold(lease) => self.addresses.hold(&lease)?,
             GuardCommand::Status => {

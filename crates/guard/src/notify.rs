@@ -26,9 +26,9 @@ pub(super) enum ServiceState {
 impl ServiceState {
     fn message(self) -> &'static str {
         match self {
-            Self::Running => "READY=1\nSTATUS=Agent and PostgreSQL run",
-            Self::NoServer => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
-            Self::NoAgent => "READY=1\nSTATUS=The agent has ended and is started again",
+            Self::Running => "READY=1\nSTATUS=Agent and PostgreSQL are running",
+            Self::NoServer => "READY=1\nSTATUS=Agent is running, PostgreSQL is stopped",
+            Self::NoAgent => "READY=1\nSTATUS=Agent exited and is restarting",
             Self::Draining => {
                 "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Switching over if primary, then draining the proxy"
             }

@@ -50,7 +50,7 @@ impl ProxySupervisor {
         match sys::spawn_proxy(&self.command) {
             Ok(pid) => self.child = Some((pid, Instant::now())),
             Err(why) => {
-                say!("TAN0505: the proxy can't be started: {why}");
+                say!("TAN0505: could not start the proxy: {why}");
                 self.again = (Instant::now() + AGAIN.1, AGAIN.1);
             }
         }

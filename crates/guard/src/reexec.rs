@@ -86,7 +86,7 @@ impl ReexecCheck {
         // A shell would be given an empty file to run, and would find nothing wrong with it.
         if self.command.first().is_some_and(|program| std::fs::metadata(program).is_ok_and(|m| m.len() == 0))
         {
-            refuse("its file is empty");
+            refuse("the file is empty");
         } else if !self.command.is_empty() {
             let spawned = sys::spawn_proxy(&self.command);
             self.child = spawned.inspect_err(|why| refuse(&why.to_string())).ok();
@@ -105,5 +105,5 @@ impl ReexecCheck {
 }
 
 pub(super) fn refuse(why: &str) {
-    say!("TAN0506: the new program can't be run: {why}; this one goes on");
+    say!("TAN0506: could not run the new binary: {why}; the current version keeps running");
 }

@@ -42,15 +42,17 @@ pub(super) struct ServerSupervisor {
 impl ServerSupervisor {
     /// With a cgroup in which the host lets us put it.
     pub fn new(pgdata: &Path, dir: &Path, unit: Option<Unit>) -> Self {
-        let cgroup =
-            unit.as_ref().map_or_else(|| Cgroup::make(dir), |u| Err(format!("it runs in {}", u.name)));
+        let cgroup = unit.as_ref().map_or_else(
+            || Cgroup::make(dir),
+            |u| Err(format!("the server runs in systemd unit {}", u.name)),
+        );
         match &cgroup {
             Ok(c) => {
                 // A guard that was killed in a drill had no time to end what it had done.
                 throttle::lift_left(c.dir());
-                say!("the server gets the cgroup {}", c.dir().display());
+                say!("using cgroup {} for PostgreSQL", c.dir().display());
             }
-            Err(why) => say!("no cgroup for the server, its processes are known by their directory: {why}"),
+            Err(why) => say!("no cgroup for PostgreSQL; tracking its processes by working directory: {why}"),
         }
         Self { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None, unit, watched: None }
     }
@@ -126,13 +128,17 @@ impl ServerSupervisor {
         while self.is_alive() {
             if began.elapsed() > KILL_LIMIT {
                 let left = self.pids();
-                return Err(format!("processes {left:?} of the server live on {KILL_LIMIT:?} after SIGKILL"));
+                return Err(format!(
+                    "PostgreSQL processes {left:?} are still running {KILL_LIMIT:?} after SIGKILL"
+                ));
             }
             std::thread::sleep(LOOK);
             self.send_kill();
         }
         if !self.is_gone() {
-            return Err("/proc can't be read, so nobody can tell what is left of the server".to_string());
+            return Err(
+                "could not read /proc to verify that all PostgreSQL processes have exited".to_string()
+            );
         }
         Ok(())
     }
@@ -145,7 +151,7 @@ impl ServerSupervisor {
         }
         let recovers = ["standby.signal", "recovery.conf"].iter().any(|f| self.pgdata.join(f).exists());
         if !recovers {
-            return Err("without standby.signal the server would open read-write by itself".into());
+            return Err("standby.signal is missing, so the server would start read-write".into());
         }
         self.kill()?;
         tree::remove_stale_pid_file(&self.pgdata);
@@ -168,7 +174,10 @@ impl ServerSupervisor {
             return;
         }
         if let Err(why) = cgroup.admit(pid) {
-            say!("the server can't be put into its cgroup, so it is known by its directory: {why}");
+            say!(
+                "could not move PostgreSQL into its cgroup; tracking its processes by working \
+                 directory: {why}"
+            );
             cgroup.remove();
             self.cgroup = None;
         }

@@ -38,7 +38,7 @@ pub(super) struct IncomingRequest {
 impl IncomingRequest {
     /// The number is read by itself: it is needed for the refusal too.
     fn read(line: &[u8]) -> Self {
-        let unknown = |e: serde_json::Error| format!("this guard does not know that request ({e})");
+        let unknown = |e: serde_json::Error| format!("this guard does not support the request ({e})");
         match serde_json::from_slice::<NumberedRequest<serde_json::Value>>(line) {
             Ok(NumberedRequest { number, ask }) => {
                 Self { number: Some(number), ask: serde_json::from_value(ask).map_err(unknown) }
@@ -74,7 +74,7 @@ impl GuardSocket {
             let caller = getsockopt(&stream, PeerCredentials).map(|c| c.pid()).ok();
             if caller.is_none() || caller != agent {
                 let who = caller.unwrap_or_default();
-                say!("process {who} is not the agent and was turned away");
+                say!("rejected a connection from process {who}, which is not the agent");
             } else if stream.set_nonblocking(true).is_ok() {
                 (self.stream, self.pending) = (Some(stream), Vec::new());
             }

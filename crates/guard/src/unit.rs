@@ -83,7 +83,7 @@ impl Unit {
             }
             std::thread::sleep(LOOK);
         }
-        Err(io::Error::other(format!("it did not run 'tanist postmaster' within {LAUNCH_LIMIT:?}")))
+        Err(io::Error::other(format!("the unit did not run 'tanist postmaster' within {LAUNCH_LIMIT:?}")))
     }
 
     /// Not `start`, which does nothing while systemd has not seen the last launcher end.
@@ -95,7 +95,7 @@ impl Unit {
         while child.try_wait()?.is_none() {
             if Instant::now() > until {
                 child.kill()?;
-                return Err(io::Error::other(format!("systemd did not do it within {LAUNCH_LIMIT:?}")));
+                return Err(io::Error::other(format!("systemctl timed out after {LAUNCH_LIMIT:?}")));
             }
             std::thread::sleep(LOOK);
         }

@@ -123,7 +123,7 @@ async fn an_answer_to_another_question_is_refused() {
     fake.greet().await;
     let kill = fake.receive().await;
     fake.answer(&kill, GuardResponse::Status(status(7))).await;
-    assert!(killing.await.unwrap().unwrap_err().to_string().contains("something else"));
+    assert!(killing.await.unwrap().unwrap_err().to_string().contains("unexpected response"));
 }
 
 /// It knows no numbers: refuses the greeting without one, and answers in turn.
@@ -158,8 +158,8 @@ async fn a_guard_that_hangs_up_is_no_riddle() {
     fake.greet().await;
     fake.receive().await;
     drop(fake);
-    assert!(asking.await.unwrap().unwrap_err().to_string().contains("hung up"));
-    assert!(client.status().await.unwrap_err().to_string().contains("hung up"));
+    assert!(asking.await.unwrap().unwrap_err().to_string().contains("connection closed"));
+    assert!(client.status().await.unwrap_err().to_string().contains("connection closed"));
 }
 
 /// A guard that stands still kills nobody: the agent does, at the newest deadline.

@@ -67,14 +67,14 @@ fn only_the_guards_own_agent_is_heard() {
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     assert_eq!(guarded.call_as_a_stranger(&GuardCommand::Kill), "", "a stranger was answered");
     assert_eq!(agent.status().postmaster, Some(postmaster));
-    assert!(guarded.log().contains("was turned away"));
+    assert!(guarded.log().contains("rejected a connection"));
 }
 
 #[test]
 fn a_request_that_is_not_known_is_answered_in_its_turn() {
     let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
-    assert!(refused(&agent.ask_raw(r#"{"of-the-future":{}}"#)).contains("does not know"));
+    assert!(refused(&agent.ask_raw(r#"{"of-the-future":{}}"#)).contains("does not support"));
     assert_eq!(agent.status().postmaster, None);
 }
 
@@ -98,7 +98,7 @@ fn a_numbered_request_is_answered_by_its_number() {
         }
     };
     let (number, why) = failed(agent.receive());
-    assert!(number == 3 && why.contains("does not know"), "{number}: {why}");
+    assert!(number == 3 && why.contains("does not support"), "{number}: {why}");
     let (number, why) = failed(agent.receive());
     assert!(number == 9 && why.contains("no postmaster"), "{number}: {why}");
     assert_eq!(agent.status().postmaster, None);
@@ -112,9 +112,13 @@ fn a_silent_agent_is_replaced_before_and_after_its_first_word() {
     let mut second = guarded.agent();
     assert!(!lives(first.pid) && second.pid != first.pid);
     // The guard says which patience ended: one that is starting has more of it.
-    assert!(guarded.log().contains(&format!("silent for {FIRST_REQUEST_TIMEOUT:?}")), "{}", guarded.log());
     assert!(
-        !guarded.log().contains(&format!("silent for {SILENCE_TIMEOUT:?}")),
+        guarded.log().contains(&format!("not responded for {FIRST_REQUEST_TIMEOUT:?}")),
+        "{}",
+        guarded.log()
+    );
+    assert!(
+        !guarded.log().contains(&format!("not responded for {SILENCE_TIMEOUT:?}")),
         "an agent that is starting was killed"
     );
     second.status();
@@ -132,7 +136,7 @@ fn a_guard_that_was_held_up_blames_nobody() {
     wait_until("more time than an agent may be silent", || began.elapsed() > SILENCE_TIMEOUT * 2);
     kill(guarded.pid(), Signal::SIGCONT).unwrap();
     agent.status();
-    assert!(lives(agent.pid) && !guarded.log().contains("silent"));
+    assert!(lives(agent.pid) && !guarded.log().contains("not responded"));
 }
 
 #[test]
@@ -246,7 +250,7 @@ fn without_a_cgroup_the_directory_tells_also_when_it_is_gone() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
-    assert_eq!(guarded.log().matches("no cgroup for the server").count(), 1, "{}", guarded.log());
+    assert_eq!(guarded.log().matches("no cgroup for PostgreSQL").count(), 1, "{}", guarded.log());
     std::fs::remove_dir_all(guarded.pgdata()).unwrap();
     assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
     assert!(!lives(postmaster) && !lives(child), "a removed directory hid the server");
@@ -269,7 +273,7 @@ fn a_log_that_takes_nothing_ends_nobody() {
     let size =
         std::fs::read_to_string("/proc/sys/fs/pipe-max-size").unwrap().trim().parse::<usize>().unwrap();
     fill(&full.1, size);
-    check("a reader that stands still", &|_| full.1.try_clone().unwrap().into());
+    check("a stalled reader", &|_| full.1.try_clone().unwrap().into());
 }
 
 /// A file system in a file, which can be frozen; thawed and unmounted when dropped.
@@ -379,19 +383,19 @@ fn faults_happen_last_and_end_where_drills_are_allowed() {
     let state = |pid| guard::tree::state_of(pid);
     assert!(
         refused(&agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillNode, 3_600_000))))
-            .contains("at most")
+            .contains("exceeds the maximum")
     );
     assert_eq!(
         agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::FreezePostmaster, 200))),
         GuardResponse::Done
     );
-    agent.wait_until("it to stand still", |_, _| state(postmaster) == Some('T'));
+    agent.wait_until("it to freeze", |_, _| state(postmaster) == Some('T'));
     agent.wait_until("it to go on", |_, _| state(postmaster) != Some('T'));
     assert_eq!(
         agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::FreezeAgent, 200))),
         GuardResponse::Done
     );
-    wait_until("it to stand still", || state(agent.pid) == Some('T'));
+    wait_until("it to freeze", || state(agent.pid) == Some('T'));
     wait_until("it to go on", || state(agent.pid) != Some('T'));
     assert_eq!(
         agent.ask(&GuardCommand::Fault(FaultRequest::plain(Fault::KillPostmaster, 0))),
@@ -430,7 +434,7 @@ fn a_proxy_outlives_agents_and_is_started_again_when_it_dies() {
 #[test]
 fn a_virtual_address_goes_with_its_server_and_outlives_nobody() {
     if !geteuid().is_root() {
-        return skipped("a virtual address", "it needs root");
+        return skipped("a virtual IP", "it needs root");
     }
     let guarded = TestGuard::start(GuardSetup { floating: true, ..GuardSetup::default() });
     let mut agent = guarded.agent();
@@ -439,7 +443,7 @@ fn a_virtual_address_goes_with_its_server_and_outlives_nobody() {
         GuardCommand::Hold(VipLease { postmaster, until_ms, are_free })
     };
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    assert!(refused(&agent.ask(&hold(postmaster + 1, true))).contains("does not run any more"));
+    assert!(refused(&agent.ask(&hold(postmaster + 1, true))).contains("no longer running"));
     assert_eq!(agent.ask(&hold(postmaster, false)), GuardResponse::Done);
     assert_eq!(agent.ask(&hold(postmaster, true)), GuardResponse::Done);
     agent.wait_until("the address", |_, _| guarded.has_address());

@@ -104,13 +104,13 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut q
                 send_frames(&mut stream, &mut queues).await;
             }
             Ok(Ok((_, who))) => {
-                tracing::warn!(%address, expected = %node, found = %who, "another node answers there")
+                tracing::warn!(%address, expected = %node, found = %who, "a different member responded at this address")
             }
             Ok(Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. }))) => {
                 throttled_log::warn_untrusted(node.as_str(), &why);
             }
-            Ok(Err(why)) => tracing::debug!(%node, %why, "can't connect"),
-            Err(_) => tracing::debug!(%node, %address, "connecting took too long"),
+            Ok(Err(why)) => tracing::debug!(%node, %why, "could not connect"),
+            Err(_) => tracing::debug!(%node, %address, "connection attempt timed out"),
         }
         if queues.0.is_closed() {
             return;

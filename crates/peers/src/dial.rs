@@ -24,7 +24,8 @@ pub(crate) async fn connect(identity: &Identity, address: &str) -> Result<(TlsSt
     let socket = TcpStream::connect(address).await.map_err(gone)?;
     tune(&socket);
     let (stream, who) = handshake(TlsConnector::from(identity.client.clone()), socket, address).await?;
-    who.map(|who| (stream, who)).ok_or_else(|| unreachable_at(address, "its certificate names no node"))
+    who.map(|who| (stream, who))
+        .ok_or_else(|| unreachable_at(address, "the certificate does not identify a member"))
 }
 
 impl Identity {

@@ -67,21 +67,21 @@ impl JoinQueue {
 
     /// Serves one, if there is a place.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
-        let full = |_| PeersError::BadFrame("too many hosts ask to be let in at once");
+        let full = |_| PeersError::BadFrame("too many concurrent join requests");
         let place = self.places.clone().try_acquire_owned().map_err(full)?;
         let served = timeout(JOIN_TIMEOUT, self.answer(stream)).await;
         tokio::spawn(async move {
             sleep(REST).await;
             drop(place);
         });
-        served.unwrap_or_else(|_| Err(PeersError::Timeout("a host that asks to be let in".into())))
+        served.unwrap_or_else(|_| Err(PeersError::Timeout("a joining host".into())))
     }
 
     async fn answer(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
-        let gone = |e: std::io::Error| unreachable_at("a host that asks to be let in", e);
+        let gone = |e: std::io::Error| unreachable_at("a joining host", e);
         let question = read(&mut stream, REQUEST_BYTES_MAX).await.map_err(gone)?;
         let (answer, answered) = oneshot::channel();
-        let nobody = || unreachable_at("this agent", "nobody answers here");
+        let nobody = || unreachable_at("this host", "join requests are not being served");
         self.joins.send(PendingJoin { question, answer }).await.map_err(|_| nobody())?;
         let answer = answered.await.map_err(|_| nobody())?;
         write(&mut stream, &answer).await.map_err(gone)?;

@@ -9,7 +9,8 @@ use rustls::{AlertDescription, CertificateError as Bad, Error as Tls};
 pub enum PeersError {
     /// A certificate or key file.
     #[error(
-        "TAN0301: the file '{path}' can't be used: {why}. Check that it exists, is readable by this user and is a PEM file"
+        "TAN0301: could not load file '{path}': {why}. Check that it exists, is readable by this \
+         user and is in PEM format"
     )]
     File {
         /// Which file.
@@ -19,12 +20,13 @@ pub enum PeersError {
     },
     /// The TLS library refused the material.
     #[error(
-        "TAN0302: the certificates of this node can't be used together: {0}. Make new ones from the cluster's CA"
+        "TAN0302: invalid TLS certificate or key on this host: {0}. Issue new ones from the cluster's CA"
     )]
     Material(String),
     /// The address can't be listened on.
     #[error(
-        "TAN0303: can't listen for other agents on {address}: {why}. Is another agent running, or is the address not this host's?"
+        "TAN0303: could not listen for other agents on {address}: {why}. Check that no other agent \
+         is running and that the address belongs to this host"
     )]
     Listen {
         /// Where.
@@ -33,7 +35,7 @@ pub enum PeersError {
         why: String,
     },
     /// Nobody there, or not one of us.
-    #[error("TAN0304: the agent at {address} can't be reached: {why}")]
+    #[error("TAN0304: the agent at {address} is unreachable: {why}")]
     Unreachable {
         /// Where.
         address: String,
@@ -41,14 +43,16 @@ pub enum PeersError {
         why: String,
     },
     /// Bytes that are no frame.
-    #[error("TAN0305: an agent sent something that is no message: {0}")]
+    #[error("TAN0305: rejected a message from a peer: {0}")]
     BadFrame(&'static str),
     /// It did not answer in time.
-    #[error("TAN0306: the agent at {0} did not answer in time")]
+    #[error("TAN0306: timed out waiting for the agent at {0}")]
     Timeout(String),
     /// A certificate has expired: ours, or that of who is there.
     #[error(
-        "TAN0307: the certificate of {whose} has expired, so nobody believes it. Its agent renews it by itself where it can sign; else give that host a new one: 'tanist member add NAME', then 'tanist join --renew' there"
+        "TAN0307: the certificate of {whose} has expired. An agent that has the CA key renews its \
+         certificate automatically; otherwise run 'tanist member add NAME', then 'tanist join \
+         --renew' on that host"
     )]
     Expired {
         /// Whose.
@@ -56,7 +60,9 @@ pub enum PeersError {
     },
     /// Signed by nobody whom we believe, or the other way round.
     #[error(
-        "TAN0308: {who} has a certificate of another authority: it belongs to another cluster, or was away while the authority was replaced. In the latter case 'tanist member add NAME' and 'tanist join --renew' give it a new one"
+        "TAN0308: {who} has a certificate from an untrusted CA: it belongs to another cluster, or \
+         was unreachable during a CA rotation. In the latter case, run 'tanist member add NAME', \
+         then 'tanist join --renew' on that host"
     )]
     OtherAuthority {
         /// Who.
@@ -68,7 +74,7 @@ pub enum PeersError {
 /// other is told by an alert.
 pub(crate) fn of_handshake(peer: &str, why: std::io::Error) -> PeersError {
     let tls = why.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
-    let (theirs, ours) = (|| format!("the host at {peer}"), || format!("this host, as {peer} says,"));
+    let (theirs, ours) = (|| format!("the host at {peer}"), || format!("this host, according to {peer},"));
     match tls {
         Some(Tls::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. })) => {
             PeersError::Expired { whose: theirs() }

@@ -78,7 +78,8 @@ pub async fn write(to: &mut (impl AsyncWrite + Unpin), frame: &Frame) -> std::io
 /// # Errors
 /// `InvalidInput` for one over 8 MB; nothing is added then.
 pub fn append(out: &mut Vec<u8>, frame: &Frame) -> std::io::Result<()> {
-    let too_long = || std::io::Error::new(std::io::ErrorKind::InvalidInput, "a message over 8 MB");
+    let too_long =
+        || std::io::Error::new(std::io::ErrorKind::InvalidInput, "the message is larger than 8 MB");
     let length = u32::try_from(frame.body.len()).map_err(|_| too_long())?;
     if frame.body.len() > BODY_BYTES_MAX {
         return Err(too_long());
@@ -103,17 +104,17 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, 
         let [a, b, c, d, version, kind] = header;
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if version != VERSION {
-            return Err(PeersError::BadFrame("it speaks another version of the protocol"));
+            return Err(PeersError::BadFrame("unsupported protocol version"));
         }
         if length > BODY_BYTES_MAX {
-            return Err(PeersError::BadFrame("it announces more than 8 MB"));
+            return Err(PeersError::BadFrame("the message is larger than 8 MB"));
         }
         let mut body = Vec::new();
         while body.len() < length {
             let at = body.len();
             body.resize((at + CHUNK_BYTES).min(length), 0);
             let read = from.read_exact(&mut body[at..]).await;
-            read.map_err(|_| PeersError::BadFrame("it ended midway"))?;
+            read.map_err(|_| PeersError::BadFrame("the message is truncated"))?;
         }
         if let Some(kind) = FrameKind::from_repr(kind) {
             return Ok(Some(Frame { kind, body: body.into() }));

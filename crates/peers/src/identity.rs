@@ -117,7 +117,7 @@ impl Identity {
         let material = self.files.read()?;
         let bearer = bearer_in(&material, &self.files.certificate)?;
         if bearer != self.bearer {
-            let why = format!("it is of {bearer} now, and we are {}", self.bearer);
+            let why = format!("the certificate was issued to {bearer}, but this is {}", self.bearer);
             return Err(file_error(&self.files.certificate, why));
         }
         Ok(self.newest.replace(material))
@@ -160,7 +160,7 @@ impl IdentityFiles {
 }
 
 fn bearer_in(material: &TlsMaterial, path: &Path) -> Result<Principal, PeersError> {
-    let why = "it names no node and no proxy of a Tanist cluster";
+    let why = "the certificate does not identify a Tanist member or proxy";
     bearer_of(material.certificate()).ok_or_else(|| file_error(path, why))
 }
 
@@ -195,7 +195,7 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
     let pem = text_file::read_pem(path).map_err(|e| file_error(path, e))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let all = all.map_err(|e| file_error(path, e))?;
-    if all.is_empty() { Err(file_error(path, "it holds no certificate")) } else { Ok(all) }
+    if all.is_empty() { Err(file_error(path, "the file contains no certificate")) } else { Ok(all) }
 }
 
 /// Reads a certificate chain and its key.
@@ -228,7 +228,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {
     let pem = text_file::read_pem(path).map_err(|e| file_error(path, e))?;
     // The parser's error may quote a line of the key.
     PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|_| file_error(path, "it holds no unencrypted private key in PEM"))
+        .map_err(|_| file_error(path, "the file contains no unencrypted private key in PEM format"))
 }
 
 /// Whom a certificate names. One that named both would be a proxy's: that may less.

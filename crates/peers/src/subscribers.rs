@@ -172,7 +172,7 @@ impl Subscribers {
             }
             room
         });
-        let full = PeersError::BadFrame("too many subscribe already");
+        let full = PeersError::BadFrame("too many subscribers");
         if entered { Ok(SubscriberGuard { of: self, number }) } else { Err(full) }
     }
 
@@ -211,9 +211,7 @@ impl Subscribers {
         while let Some(frame) = frame::read(from).await? {
             let may = matches!(frame.kind, FrameKind::Drained | FrameKind::LeaseAsk | FrameKind::Presence);
             if !may || frame.body.len() > MESSAGE_BYTES_MAX {
-                return Err(PeersError::BadFrame(
-                    "a subscriber says when it is drained and how its clients fare, asks for leases, and no more",
-                ));
+                return Err(PeersError::BadFrame("unexpected or oversized message from a subscriber"));
             }
             if frame.kind == FrameKind::LeaseAsk {
                 let _ =
@@ -236,5 +234,5 @@ impl Subscribers {
 async fn write(to: &mut (impl AsyncWrite + Unpin), frame: Frame) -> Result<(), PeersError> {
     let lost = |why: &str| unreachable_at("a subscriber", why);
     let written = timeout(USER_TIMEOUT, frame::write(to, &frame)).await;
-    written.map_err(|_| lost("it takes nothing"))?.map_err(|e| lost(&e.to_string()))
+    written.map_err(|_| lost("write timed out"))?.map_err(|e| lost(&e.to_string()))
 }

@@ -68,13 +68,11 @@ impl SubscriptionReader {
     pub async fn next(&mut self) -> Result<SubscriptionUpdate, PeersError> {
         let read = timeout(SILENCE, frame::read(&mut self.from)).await;
         let read = read.map_err(|_| PeersError::Timeout(self.address.clone()))??;
-        let frame = read.ok_or_else(|| unreachable_at(&self.address, "it hung up"))?;
+        let frame = read.ok_or_else(|| unreachable_at(&self.address, "connection closed"))?;
         match frame.kind {
             FrameKind::Routes => Ok(SubscriptionUpdate::Routes(frame.body)),
             FrameKind::Lease => Ok(SubscriptionUpdate::Lease(frame.body)),
-            _ => Err(PeersError::BadFrame(
-                "an agent tells a subscriber where clients may go and for how long, and no more",
-            )),
+            _ => Err(PeersError::BadFrame("unexpected message type on a subscription")),
         }
     }
 }

@@ -24,5 +24,5 @@ pub(crate) fn warn_untrusted(peer: &str, why: &PeersError) {
         last_warned.clear();
     }
     last_warned.insert(peer.to_string(), Instant::now());
-    tracing::warn!(%peer, %why, "a certificate is not believed");
+    tracing::warn!(%peer, %why, "certificate verification failed");
 }

@@ -191,7 +191,7 @@ async fn ask(
         let gone = |e: std::io::Error| unreachable_at(address, e);
         frame::write(&mut stream, &Frame { kind, body }).await.map_err(gone)?;
         let answer = frame::read(&mut stream).await?;
-        answer.map(|f| (who, f.body)).ok_or_else(|| unreachable_at(address, "it hung up"))
+        answer.map(|f| (who, f.body)).ok_or_else(|| unreachable_at(address, "connection closed"))
     };
     timeout(ANSWER_LIMIT, asking).await.map_err(|_| PeersError::Timeout(address.to_string()))?
 }
@@ -220,7 +220,7 @@ async fn accept(listener: TcpListener, inbound: InboundChannels) {
                 Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. })) => {
                     throttled_log::warn_untrusted(&from.ip().to_string(), &why);
                 }
-                Err(why) => tracing::debug!(%from, %why, "a connection that came in ended"),
+                Err(why) => tracing::debug!(%from, %why, "incoming connection closed"),
             }
         });
     }
@@ -240,7 +240,7 @@ async fn receive(
     let join_queue = inbound.join_queue.clone();
     tokio::spawn(async move {
         if let Err(why) = join_queue.serve(stream).await {
-            tracing::debug!(%why, "a host that asked to be let in was not answered");
+            tracing::debug!(%why, "could not respond to a join request");
         }
     });
     Ok(None)
@@ -263,17 +263,19 @@ async fn serve(
     let certificate = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
     let who = certificate
         .and_then(bearer_of)
-        .ok_or_else(|| unreachable_at(&peer, "its certificate names no node and no proxy"))?;
+        .ok_or_else(|| unreachable_at(&peer, "the certificate does not identify a Tanist member or proxy"))?;
     permit.touch(true);
     let silent = |_| PeersError::Timeout(peer.clone());
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {
             (_, Watch) => return inbound.subscribers.serve(stream, who).await,
             (_, Routes | Drained | LeaseAsk | Lease | Presence | Answer) => {
-                return Err(PeersError::BadFrame("nobody has asked for that"));
+                return Err(PeersError::BadFrame("unsolicited message"));
             }
             (Principal::Proxy(_), Raft | Report | Request | Wal | Call) => {
-                return Err(PeersError::BadFrame("a proxy may subscribe and ask for verifiers, and no more"));
+                return Err(PeersError::BadFrame(
+                    "a proxy may only subscribe and request password verifiers",
+                ));
             }
             (Principal::Proxy(name) | Principal::Node(name), Verifier) => name.clone(),
             (Principal::Node(node), Raft | Report | Request | Wal | Call) => node.clone(),
@@ -299,7 +301,7 @@ async fn answer(
     let (reply, wait) = oneshot::channel();
     let incoming =
         IncomingMessage { from: from.clone(), kind: frame.kind, body: frame.body, answer: Some(reply) };
-    let hung_up = || unreachable_at(from.as_str(), "nobody answers requests here");
+    let hung_up = || unreachable_at(from.as_str(), "requests are not being served");
     tx.send(incoming).await.map_err(|_| hung_up())?;
     let body = timeout(ANSWER_LIMIT, wait).await.map_err(|_| hung_up())?.map_err(|_| hung_up())?;
     frame::write(stream, &Frame { kind: FrameKind::Answer, body })

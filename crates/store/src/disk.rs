@@ -33,7 +33,8 @@ pub struct LogIdentity {
 pub enum DiskError {
     /// The file can't be opened or read.
     #[error(
-        "TAN0203: the store's file '{path}' can't be used: {why}. Check the disk; a file that is damaged may be removed, and this node then joins the cluster again"
+        "TAN0203: could not use state store file '{path}': {why}. Check the disk; if the file is \
+         corrupt, remove it and this member will rejoin the cluster"
     )]
     Unusable {
         /// Which file.
@@ -43,7 +44,8 @@ pub enum DiskError {
     },
     /// It belongs to another cluster.
     #[error(
-        "TAN0204: the store in '{path}' belongs to cluster '{found}', and this node is configured for '{expected}'. Nothing was changed"
+        "TAN0204: the state store in '{path}' belongs to cluster '{found}', but this host is \
+         configured for '{expected}'. Nothing was changed"
     )]
     OtherCluster {
         /// Which file.
@@ -55,7 +57,8 @@ pub enum DiskError {
     },
     /// Another build's.
     #[error(
-        "TAN0209: the store in '{path}' has format {found}, and this build reads {FORMAT}. Nothing was changed; start the version of Tanist that ran here last"
+        "TAN0209: the state store in '{path}' has format {found}, but this version reads format \
+         {FORMAT}. Nothing was changed; start the version of Tanist that last ran on this host"
     )]
     OtherFormat {
         /// Which file.
@@ -105,7 +108,7 @@ impl RaftStorage {
     }
 
     fn db(&self) -> Result<&Database, String> {
-        self.db.as_ref().ok_or_else(|| "it is closed since it could not be written".to_string())
+        self.db.as_ref().ok_or_else(|| "the file was closed after a write error".to_string())
     }
 
     fn bad(&self, why: impl ToString) -> DiskError {
@@ -174,7 +177,7 @@ impl RaftStorage {
     pub fn write(&mut self, batch: &WriteBatch<'_>) -> Result<(), String> {
         if self.db.is_none() {
             self.db =
-                Some(rewrite_database(&self.path).map_err(|e| format!("it could not be written anew: {e}"))?);
+                Some(rewrite_database(&self.path).map_err(|e| format!("could not rewrite the file: {e}"))?);
         }
         let written = self.write_all(batch);
         if written.is_err() {
@@ -260,7 +263,7 @@ fn rewrite_database(path: &Path) -> Result<Database, Box<dyn Error>> {
         return Err(e.into());
     }
     std::fs::rename(&copy, path)?;
-    File::open(path.parent().ok_or("it is in no directory")?)?.sync_all()?;
+    File::open(path.parent().ok_or("the path has no parent directory")?)?.sync_all()?;
     Ok(Database::create(path)?)
 }
 

@@ -24,11 +24,12 @@ pub enum SubmitError {
     Refused(CommandRefusal),
     /// No answer in time: it may or may not have been applied. Read before acting on either.
     #[error(
-        "TAN0201: the store did not answer in time; whether the change was made is not known. Look again with 'tanist status'"
+        "TAN0201: the state store did not respond in time; the change may or may not have been \
+         applied. Check with 'tanist status'"
     )]
     Unknown,
     /// The store is not running.
-    #[error("TAN0202: the store of this node is not running")]
+    #[error("TAN0202: the state store on this member is not running")]
     Down,
     /// What etcd holds is not what was agreed; why, with what to do.
     #[error("{0}")]

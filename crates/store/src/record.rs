@@ -19,7 +19,9 @@ use serde::{Deserialize, Serialize};
 pub enum CompatibilityError {
     /// It is older than what is agreed.
     #[error(
-        "TAN0207: the cluster is on level {agreed}, and the Tanist of this host knows {own}: install the version that the other members run. Until then this node neither votes nor serves"
+        "TAN0207: the cluster is on level {agreed}, but Tanist on this host supports only level \
+         {own}: install the version that the other members run. Until then this member cannot vote \
+         or serve clients"
     )]
     Outdated {
         /// What is agreed.
@@ -29,12 +31,15 @@ pub enum CompatibilityError {
     },
     /// Its log is older than what it has acknowledged.
     #[error(
-        "TAN0214: the store of this node is an older copy of itself, as from a backup: it lacks what the node has promised. It takes no part any more; the node asks for a seat as if its disk were empty"
+        "TAN0214: the state store on this member lacks entries that it has acknowledged, possibly \
+         because it was restored from a backup. The store has stopped; the member will rejoin the \
+         cluster as if its disk were empty"
     )]
     Restored,
     /// It should know it, and does not.
     #[error(
-        "TAN0206: {what} can't be read by this build: {why}. Nothing was changed; until it can, this node neither votes nor serves"
+        "TAN0206: this version cannot read {what}: {why}. Nothing was changed; this member cannot \
+         vote or serve clients until the data can be read"
     )]
     Unreadable {
         /// What.
@@ -126,7 +131,7 @@ impl RecordCodec {
         entry: &[u8],
     ) -> Result<Option<AppliedEntry>, CompatibilityError> {
         let unreadable = |e: serde_json::Error| CompatibilityError::Unreadable {
-            what: "an entry of the store's log",
+            what: "a Raft log entry",
             why: e.to_string(),
         };
         if entry.is_empty() {

@@ -207,10 +207,10 @@ async fn a_restored_snapshot_is_refused_until_the_store_is_founded_anew() {
     for (store, name) in stores.iter().zip(["n1", "n2", "n3"]) {
         until(store, "the new store", |s| s.store.generation == 2).await;
         let seat = founded.members[&NodeId::new(name).unwrap()].raft_id;
-        wait_until_health(store, "its new seat", |h| h.id == seat && h.trouble.is_none()).await;
+        wait_until_health(store, "its new ID", |h| h.id == seat && h.trouble.is_none()).await;
     }
     let again = stores[1].force_new_store(founded).await.unwrap_err();
-    assert!(again.contains("all that was agreed"), "{again}");
+    assert!(again.contains("a new store is not needed"), "{again}");
     made(&stores[2], &by("n3", Change::Resume)).await;
 }
 

@@ -114,7 +114,7 @@ pub fn why_not(pgdata: &Path) -> Option<String> {
 fn device(pgdata: &Path) -> Result<String, String> {
     let dev = fs::metadata(pgdata.join("pg_wal")).map_err(|e| format!("pg_wal: {e}"))?.dev();
     let at = format!("/sys/dev/block/{}:{}", major(dev), minor(dev));
-    let mut at = fs::canonicalize(at).map_err(|_| "its data is on no block device".to_string())?;
+    let mut at = fs::canonicalize(at).map_err(|_| "pg_wal is not on a block device".to_string())?;
     if at.join("partition").exists() {
         at.pop();
     }
@@ -135,7 +135,7 @@ fn target(postmaster: i32) -> Result<ThrottleTarget, String> {
         return Ok(ThrottleTarget::Own(own));
     }
     let home = locate_v1("blkio", &read("/proc/self/cgroup")?, &mounts);
-    let none = "the server's cgroup has no limits for disks: the host gives it no 'io' controller";
+    let none = "the 'io' controller is not enabled for the server's cgroup";
     let home = home.filter(|home| writable(&home.join("cgroup.procs"))).ok_or(none)?;
     Ok(ThrottleTarget::Beside { group: home.join(format!("tanist-drill-{postmaster}")), home })
 }

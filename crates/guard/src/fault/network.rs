@@ -35,7 +35,7 @@ pub(super) fn restore() {
 #[must_use]
 pub fn why_not(address: &str, spared: Option<u16>) -> Option<String> {
     if is_loopback(address) {
-        return Some("its nodes share one host's loopback, which can't be cut for one alone".to_string());
+        return Some("the members share a loopback interface, so one member cannot be isolated".to_string());
     }
     let asked = begin(&["--check", "-f", "-"], &script(1000, spared));
     let out = asked.and_then(|child| child.wait_with_output().map_err(|e| e.to_string()));
@@ -43,7 +43,7 @@ pub fn why_not(address: &str, spared: Option<u16>) -> Option<String> {
         Ok(out) if out.status.success() => None,
         Ok(out) => {
             let why = String::from_utf8_lossy(&out.stderr);
-            Some(format!("nftables refuses: {}", why.lines().next().unwrap_or("it does not say why")))
+            Some(format!("nftables failed: {}", why.lines().next().unwrap_or("no error message")))
         }
         Err(why) => Some(why),
     }
@@ -53,10 +53,10 @@ pub fn why_not(address: &str, spared: Option<u16>) -> Option<String> {
 fn begin(arguments: &[&str], script: &str) -> Result<std::process::Child, String> {
     let mut command = Command::new("nft");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|e| format!("'nft' (package nftables) can't be run: {e}"))?;
+    let mut child = command.spawn().map_err(|e| format!("could not run 'nft' (package nftables): {e}"))?;
     if let Some(mut input) = child.stdin.take() {
         // Less than a pipe holds, so this does not wait.
-        input.write_all(script.as_bytes()).map_err(|e| format!("'nft' does not listen: {e}"))?;
+        input.write_all(script.as_bytes()).map_err(|e| format!("could not write to 'nft': {e}"))?;
     }
     Ok(child)
 }

@@ -117,7 +117,7 @@ fn change_address(kind: u16, how: u16, body: &[u8]) -> Result<()> {
     let length = recv(line.as_raw_fd(), &mut answer, MsgFlags::empty())?;
     match messages(&answer[..length]).next() {
         Some((ERROR, body)) => refusal(body),
-        _ => Err(Error::new(ErrorKind::InvalidData, "the kernel said something else")),
+        _ => Err(Error::new(ErrorKind::InvalidData, "unexpected netlink response")),
     }
 }
 
@@ -174,7 +174,7 @@ impl Segment {
     /// # Errors
     /// There is no such interface, it has no card, or we may not.
     pub fn open(interface: &str, ip: IpAddr) -> Result<Self> {
-        let missing = || Error::new(ErrorKind::NotFound, "there is no Ethernet interface of that name");
+        let missing = || Error::new(ErrorKind::NotFound, "no such Ethernet interface");
         let beyond = |flags: InterfaceFlags| !flags.contains(InterfaceFlags::IFF_LOOPBACK);
         let mut all = getifaddrs()?.filter(|i| i.interface_name == interface && beyond(i.flags));
         let link: LinkAddr = all.find_map(|i| i.address?.as_link_addr().copied()).ok_or_else(missing)?;

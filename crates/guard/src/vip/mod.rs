@@ -75,7 +75,8 @@ impl VipConfig {
         for (bit, name) in CAPABILITIES {
             if rights.is_some_and(|all| all & (1 << bit) == 0) {
                 return Err(format!(
-                    "this process has no {name}: run it as root, or give its unit AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW"
+                    "the process lacks capability {name}: run it as root, or set \
+                     AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW in its systemd unit"
                 ));
             }
         }
@@ -83,13 +84,14 @@ impl VipConfig {
             let opened = link::Segment::open(&self.interface, net.addr());
             opened.map_err(|e| {
                 format!(
-                    "the interface '{}' can't be used: {e}; 'ip link' lists those there are",
+                    "could not use interface '{}': {e}; list the available interfaces with 'ip link'",
                     self.interface
                 )
             })?;
             if matches!(link::find(net.addr()), Ok(Some(true))) {
                 return Err(format!(
-                    "{} is an address of this host's own, for good: give one that nobody has, or take it off with 'ip address del'",
+                    "{} is permanently assigned to this host: choose an unused address, or remove \
+                     it with 'ip address del'",
                     net.addr()
                 ));
             }
@@ -132,7 +134,7 @@ impl VipHandle {
     /// # Errors
     /// There are none.
     pub fn hold(&self, lease: &VipLease) -> Result<(), String> {
-        self.thread.as_ref().ok_or("this guard was started without a virtual address")?;
+        self.thread.as_ref().ok_or("the guard was started without a virtual IP")?;
         // The word of before is good as long as it lasts: it ended with any server that ended.
         if lease.are_free || left_ms(&self.shared).is_some() {
             self.set_expiry(lease.until_ms);
@@ -233,7 +235,7 @@ impl Vip {
         let taken = link::Segment::open(interface, ip).and_then(|segment| {
             if let Some(card) = segment.probe(ip)? {
                 let card = card.map(|byte| format!("{byte:02x}")).join(":");
-                say!("TAN0521: {ip} is not taken: the host with the card {card} has it");
+                say!("TAN0521: cannot add virtual IP {ip}: it is in use by the host with MAC address {card}");
                 return Ok(false);
             }
             // Asking took a while: the leadership may be over.
@@ -242,13 +244,13 @@ impl Vip {
         });
         match taken {
             Ok(true) => {
-                say!("{ip} is on {interface} now");
+                say!("added virtual IP {ip} to {interface}");
                 self.held = Some((Instant::now(), Instant::now(), 0));
                 // This host may have stood still just before it was added.
                 if left_ms(shared).is_some() { self.stay(interface, shared) } else { self.leave(interface) }
             }
             Ok(false) => {}
-            Err(why) => say!("TAN0522: {ip} can't be put on {interface}: {why}; it is tried again"),
+            Err(why) => say!("TAN0522: could not add virtual IP {ip} to {interface}: {why}; retrying"),
         }
     }
 
@@ -259,13 +261,16 @@ impl Vip {
         {
             // The guard stood still and the kernel took it off: somebody else may have it by now.
             if matches!(link::find(self.net.addr()), Ok(None)) {
-                say!("{} has gone from {interface} by itself", self.net.addr());
+                say!("virtual IP {} is no longer assigned to {interface}", self.net.addr());
                 (self.held, self.again) = (None, Instant::now());
                 return;
             }
             *renewed = Instant::now();
             if let Err(why) = link::add(interface, self.net, seconds) {
-                say!("TAN0522: {} can't be kept on {interface}: {why}; it is tried again", self.net.addr());
+                say!(
+                    "TAN0522: could not renew virtual IP {} on {interface}: {why}; retrying",
+                    self.net.addr()
+                );
             }
         }
         let later = |n: usize| ANNOUNCE_LATER * u32::try_from(n + 1 - ANNOUNCE_MS.len()).unwrap_or(u32::MAX);
@@ -284,11 +289,14 @@ impl Vip {
         }
         match link::remove(interface, self.net) {
             Ok(()) => {
-                say!("{} is off {interface}", self.net.addr());
+                say!("removed virtual IP {} from {interface}", self.net.addr());
                 (self.held, self.again) = (None, Instant::now());
             }
             Err(why) => {
-                say!("TAN0522: {} can't be taken off {interface}: {why}; it is tried again", self.net.addr())
+                say!(
+                    "TAN0522: could not remove virtual IP {} from {interface}: {why}; retrying",
+                    self.net.addr()
+                )
             }
         }
     }

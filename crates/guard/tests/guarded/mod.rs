@@ -229,7 +229,7 @@ impl TestGuard {
     /// line, which comes after all of it.
     pub fn log(&self) -> String {
         let read = || std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
-        let turned_away = || read().matches("was turned away").count();
+        let turned_away = || read().matches("rejected a connection").count();
         let before = turned_away();
         // One that has ended has written its last lines before.
         if UnixStream::connect(self.dir.path().join("guard.sock")).is_ok() {

@@ -57,7 +57,7 @@ impl RaftInbox {
     /// A message from the store of `from`.
     pub fn deliver(&self, from: NodeId, body: Bytes) {
         let Some(message) = read_message(&body) else {
-            return tracing::warn!(%from, "TAN0208: a message of its store can't be read by this build");
+            return tracing::warn!(%from, "TAN0208: this version cannot parse a state store message from another member");
         };
         let may_wait = message.is_idle_answer() && self.replicated.load(Ordering::Relaxed);
         let input = RaftInput::Message(from, Box::new(message));
@@ -148,7 +148,7 @@ pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
     let (replayed, replaying) = channel();
     let spawned =
         std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx, &answers, &replayed));
-    spawned.expect("a process that can't start a thread can't run an agent");
+    spawned.expect("the agent cannot run without its store thread");
     let _ = replaying.recv_timeout(REPLAY_LIMIT);
     RaftInbox { inputs: tx, idle, replicated }
 }
@@ -161,7 +161,7 @@ impl RaftNode {
         });
         if let Err(why) = ended {
             // Others would take what we say from here on for the word of somebody who agrees.
-            tracing::error!(%why, "the store of this node has stopped");
+            tracing::error!(%why, "the state store on this member has stopped");
             self.health.send_modify(|h| h.unfit = Some(why));
         }
     }
@@ -307,7 +307,7 @@ impl RaftNode {
             None => Ok(()),
         };
         if let Err(why) = asked {
-            tracing::debug!(?change, why = %why.0, "voters stay as they are for now");
+            tracing::debug!(?change, why = %why.0, "could not change the Raft voters yet");
         }
     }
 
@@ -354,7 +354,8 @@ impl RaftNode {
             return;
         }
         while let Err(why) = self.disk.write(batch) {
-            tracing::error!(%why, "TAN0205: the store can't write; this node neither votes nor agrees until it can");
+            tracing::error!(%why, "TAN0205: could not write to the state store; this member cannot vote or commit changes \
+                 until a write succeeds");
             self.health.send_modify(|h| h.trouble = Some(why));
             std::thread::sleep(DISK_RETRY_INTERVAL);
         }

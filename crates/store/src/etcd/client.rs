@@ -65,7 +65,7 @@ pub enum WatchEvent {
 
 /// No endpoint did what it was asked in time; the reason that tells most.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("TAN0217: no endpoint of etcd does what it is asked ({endpoint}: {why})")]
+#[error("TAN0217: the request failed on every etcd endpoint ({endpoint}: {why})")]
 pub struct EtcdUnavailable {
     /// Who.
     pub endpoint: String,
@@ -241,8 +241,10 @@ impl EtcdClient {
         let mut watch = Watch(self.endpoint(turn).follow(&self.config, "/v3/watch", body).await?);
         match watch.next().await? {
             WatchEvent::Begun => Ok(watch),
-            WatchEvent::Written(_) => Err(EndpointError::Other("it begins in the middle".into())),
-            WatchEvent::Over(why) => Err(EndpointError::Other(format!("it does not watch: {why}"))),
+            WatchEvent::Written(_) => {
+                Err(EndpointError::Other("received an event before the watch was created".into()))
+            }
+            WatchEvent::Over(why) => Err(EndpointError::Other(format!("could not create a watch: {why}"))),
         }
     }
 
@@ -318,13 +320,15 @@ impl Watch {
     /// The connection broke.
     pub async fn next(&mut self) -> Result<WatchEvent, EndpointError> {
         loop {
-            let Some(said) = self.0.next().await? else { return Ok(WatchEvent::Over("it ended".into())) };
+            let Some(said) = self.0.next().await? else {
+                return Ok(WatchEvent::Over("the stream ended".into()));
+            };
             let result = &said["result"];
             if result.is_null() || result["canceled"] == true {
                 // Compacted, no leader, or the login has run out.
                 let why = said["error"]["message"].as_str().or(result["cancel_reason"].as_str());
                 let why = why.and_then(|why| self.0.shown(why));
-                return Ok(WatchEvent::Over(why.unwrap_or_else(|| "it was cancelled".into())));
+                return Ok(WatchEvent::Over(why.unwrap_or_else(|| "the watch was canceled".into())));
             }
             if result["created"] == true {
                 return Ok(WatchEvent::Begun);

@@ -51,7 +51,7 @@ pub enum EndpointError {
     #[error("{0}")]
     Login(String),
     /// It said nothing for as long as it was waited for.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Late,
     /// Anything else.
     #[error("{0}")]
@@ -153,7 +153,7 @@ impl Endpoint {
         let answer =
             ask.send_request(request.map_err(EndpointError::other)?).await.map_err(EndpointError::other)?;
         let version = whole(answer).await?["etcdserver"].as_str().map(one_line);
-        version.ok_or_else(|| EndpointError::other("it reports no version"))
+        version.ok_or_else(|| EndpointError::other("the endpoint did not report a version"))
     }
 
     fn host(&self) -> &str {
@@ -236,7 +236,9 @@ impl Endpoint {
         match answer.status() {
             StatusCode::OK => Ok((ask, answer)),
             StatusCode::NOT_FOUND => Err(EndpointError::Other(
-                "it has no HTTP gateway at /v3: this needs etcd 3.4 or newer with the gateway enabled; in a configuration file, set 'enable-grpc-gateway: true'".into(),
+                "no HTTP gateway at /v3: Tanist requires etcd 3.4 or newer with the gateway \
+                 enabled; if etcd uses a configuration file, set 'enable-grpc-gateway: true'"
+                    .into(),
             )),
             status => {
                 let secret = token.or(body["password"].as_str());
@@ -253,8 +255,7 @@ impl Endpoint {
                 return Ok(kept);
             }
         }
-        let (scheme, host) =
-            self.url.split_once("://").ok_or_else(|| EndpointError::other("it is no URL"))?;
+        let (scheme, host) = self.url.split_once("://").ok_or_else(|| EndpointError::other("invalid URL"))?;
         let stream = TcpStream::connect(host).await.map_err(EndpointError::other)?;
         let _ = stream.set_nodelay(true);
         let socket = SockRef::from(&stream);
@@ -303,7 +304,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, EndpointErr
 
 fn read(path: &Path) -> Result<Vec<u8>, EndpointError> {
     text_file::read_bytes(path, text_file::BYTES_MAX)
-        .map_err(|why| EndpointError::Other(format!("'{}' can't be read: {why}", path.display())))
+        .map_err(|why| EndpointError::Other(format!("could not read file '{}': {why}", path.display())))
 }
 
 /// Has files read on a thread that may wait for a disk, as those that carry heartbeats may not. One at a time:
@@ -348,9 +349,9 @@ fn failure(status: StatusCode, body: &[u8], secret: Option<&str>) -> EndpointErr
     let is_login = status == StatusCode::UNAUTHORIZED || message.is_some_and(|said| said.contains("auth"));
     let said = match shown(message.unwrap_or(&text), secret) {
         Some(said) if message.is_some() => said,
-        Some(said) => format!("it answered with status {status}: {said}"),
+        Some(said) => format!("HTTP status {status}: {said}"),
         None if is_login => format!("authentication failed with status {status}"),
-        None => format!("it answered with status {status}"),
+        None => format!("HTTP status {status}"),
     };
     if is_login { EndpointError::Login(said) } else { EndpointError::Other(said) }
 }
@@ -404,7 +405,7 @@ impl ResponseStream {
                 return serde_json::from_slice(&line).map(Some).map_err(EndpointError::other);
             }
             if self.unread.len() > ANSWER_BYTES_MAX {
-                return Err(EndpointError::other("its answer has no end"));
+                return Err(EndpointError::other("the response is too large"));
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             let frame = frame.map_err(|e| EndpointError::other(innermost(&e)))?;

@@ -89,7 +89,8 @@ pub fn read(
     let path = path(dir);
     let bad = |why: String| DiskError::Unusable { path: path.clone(), why };
     let bytes = std::fs::read(&path).map_err(|e| bad(e.to_string()))?;
-    let end = bytes.iter().position(|b| *b == b'\n').ok_or_else(|| bad("it has no first line".into()))?;
+    let end =
+        bytes.iter().position(|b| *b == b'\n').ok_or_else(|| bad("the header line is missing".into()))?;
     let membership: LocalMembership =
         serde_json::from_slice(&bytes[..end]).map_err(|e| bad(e.to_string()))?;
     if membership.form != FORMAT {

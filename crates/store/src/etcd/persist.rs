@@ -53,7 +53,7 @@ async fn copy(sync: &EtcdSync, dir: &Path) -> Option<PersistedRevision> {
             tokio::task::spawn_blocking(move || local::write(&dir, &membership, &value, codec)).await;
         match written.ok()? {
             Ok(()) => return Some(at),
-            Err(why) => tracing::error!(%why, "TAN0205: the copy of what is agreed can't be written"),
+            Err(why) => tracing::error!(%why, "TAN0205: could not write the local copy of the cluster state"),
         }
         sleep(WRITE_AGAIN).await;
     }

@@ -132,7 +132,11 @@ impl EtcdSync {
         let value = known.write(self.codec);
         let written = self.client.swap(base, (mark, &value), Instant::now() + READ_LIMIT).await;
         let mended = matches!(written, Ok(TxnOutcome::Stands(_)));
-        tracing::warn!(key = self.client.key.as_str(), mended, "somebody wrote over the state in etcd");
+        tracing::warn!(
+            key = self.client.key.as_str(),
+            mended,
+            "the cluster state in etcd was overwritten by another client"
+        );
     }
 
     /// Takes in what was found by a question that was asked when `before` was known.
@@ -200,7 +204,7 @@ impl EtcdSync {
             changed
         });
         if news {
-            tracing::error!(%why, "the store does not answer as it should; nothing is agreed until it does");
+            tracing::error!(%why, "the state store is unavailable; the cluster state cannot change until it recovers");
         }
     }
 
@@ -208,7 +212,7 @@ impl EtcdSync {
         match why {
             SyncError::Lost(_) | SyncError::Broken(_) => self.report_error(&why.to_string()),
             SyncError::Unfit(why) => {
-                tracing::error!(%why, "the store of this node has stopped");
+                tracing::error!(%why, "the state store on this member has stopped");
                 self.health.send_modify(|h| h.unfit = Some(why.clone()));
             }
         }
@@ -299,7 +303,7 @@ impl EtcdSync {
         let value = Arc::new(StateRecord::default().then(header, state));
         loop {
             let TxnOutcome::Other(stored) = self.client.read(None, until).await.map_err(text)? else {
-                return Err("etcd gave no answer that can be understood".into());
+                return Err("unexpected response from etcd".into());
             };
             let there = match self.decode(stored.as_ref()) {
                 Ok((there, _)) => Some(there),
@@ -309,7 +313,7 @@ impl EtcdSync {
             if there.as_ref() != Some(&*value) {
                 let goes_on = |there| known.state.contested.is_none() && continues(&known, there).is_ok();
                 if there.as_ref().is_some_and(goes_on) {
-                    return Err("etcd holds all that was agreed: nothing needs to be founded anew".into());
+                    return Err("etcd has the current cluster state, so a new store is not needed".into());
                 }
                 // Its mark may be missing, or of something else.
                 let base = stored.as_ref().map_or(Precondition::Nothing, |h| Precondition::At(h.at));
@@ -332,7 +336,7 @@ impl EtcdSync {
         if self.known().state.revision < revision
             && let Err(why) = self.read(Instant::now() + READ_LIMIT).await
         {
-            tracing::debug!(?why, "news that another agent knows of can't be read yet");
+            tracing::debug!(?why, "could not yet read a revision reported by another agent");
         }
     }
 
@@ -472,7 +476,7 @@ async fn answer(sync: Arc<EtcdSync>, request: StoreRequest) {
         StoreRequest::Submit(command, answer) => drop(answer.send(sync.submit(*command).await)),
         StoreRequest::Read(answer) => match sync.read(Instant::now() + READ_LIMIT).await {
             Ok(found) => drop(answer.send(Arc::new(found.state.clone()))),
-            Err(why) => tracing::debug!(?why, "the store can't be read"),
+            Err(why) => tracing::debug!(?why, "could not read the state store"),
         },
         StoreRequest::Found(state, answer) => drop(answer.send(sync.force_new_store(*state).await)),
         StoreRequest::Hear(revision) => sync.note_revision(revision).await,

@@ -107,11 +107,14 @@ impl StateRecord {
         let what = "the cluster state in etcd";
         let unreadable = |why: String| CompatibilityError::Unreadable { what, why };
         let end = bytes.iter().position(|b| *b == b'\n');
-        let end = end.ok_or_else(|| unreadable("it has no first line".into()))?;
+        let end = end.ok_or_else(|| unreadable("the header line is missing".into()))?;
         let summary: RecordSummary =
             serde_json::from_slice(&bytes[..end]).map_err(|e| unreadable(e.to_string()))?;
         if summary.tanist != FORMAT {
-            return Err(unreadable(format!("its form is {}, and this build knows {FORMAT}", summary.tanist)));
+            return Err(unreadable(format!(
+                "found format {}, but this version reads format {FORMAT}",
+                summary.tanist
+            )));
         }
         let state = miniz_oxide::inflate::decompress_to_vec_with_limit(&bytes[end + 1..], STATE_MAX);
         let state = codec.decode_snapshot(&state.map_err(|e| unreadable(e.to_string()))?)?;

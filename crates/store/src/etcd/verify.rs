@@ -14,7 +14,9 @@ use crate::record::{CompatibilityError, ProposalHeader, RecordCodec};
 pub enum IntegrityError {
     /// It lacks what was agreed: an old copy of etcd's data, or none at all.
     #[error(
-        "TAN0215: etcd has forgotten what was agreed (it holds revision {found}, and {known} is known here), as after the restore of an old snapshot. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
+        "TAN0215: etcd has lost committed cluster state (it has revision {found}, but this member \
+         has seen {known}), possibly because an old snapshot was restored. Tanist has stopped using \
+         it; run 'tanist force-new-store' to recover the state from the members"
     )]
     Forgotten {
         /// Its revision; 0 for nothing at all.
@@ -24,7 +26,9 @@ pub enum IntegrityError {
     },
     /// It went another way: two copies of etcd's data lived on.
     #[error(
-        "TAN0215: what etcd holds (revision {found}) does not continue what was agreed (revision {known} is known here), as after the restore of an old snapshot. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
+        "TAN0215: the cluster state in etcd (revision {found}) has diverged from the state on this \
+         member (revision {known}), possibly because an old snapshot was restored. Tanist has \
+         stopped using it; run 'tanist force-new-store' to recover the state from the members"
     )]
     Forked {
         /// Its revision.
@@ -34,7 +38,8 @@ pub enum IntegrityError {
     },
     /// Somebody else wrote there, or cut it short.
     #[error(
-        "TAN0215: what etcd holds in '{key}' can't be read ({why}): no Tanist wrote it. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
+        "TAN0215: etcd key '{key}' does not contain a valid cluster state ({why}). Tanist has \
+         stopped using it; run 'tanist force-new-store' to recover the state from the members"
     )]
     Unreadable {
         /// Which key.
@@ -44,7 +49,8 @@ pub enum IntegrityError {
     },
     /// Another cluster of that name was there first.
     #[error(
-        "TAN0216: the etcd key '{key}' is of another cluster of the same name. Nothing was changed there; give this one another name, or another prefix in [store]"
+        "TAN0216: etcd key '{key}' belongs to another cluster with the same name. Nothing was \
+         changed; choose another cluster name, or another prefix in [store]"
     )]
     Foreign {
         /// Which key.
