@@ -29,6 +29,8 @@ pub const HEALTHY_LIMIT: Duration = Duration::from_secs(120);
 pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(15);
 /// Longest that it may take with one.
 const SWITCHOVER_STOP_LIMIT: Duration = Duration::from_secs(60);
+/// How long to wait for a killed guard. A process that waits for a hung disk survives SIGKILL.
+const KILL_LIMIT: Duration = Duration::from_secs(10);
 /// Most data nodes of a local cluster.
 pub(crate) const NODES_MAX: u16 = 7;
 
@@ -291,12 +293,18 @@ impl LocalCluster {
         self.pids(node).postmaster.is_some_and(|pid| send(pid, Signal::SIGKILL))
     }
 
-    /// Kills every process of a node with SIGKILL.
+    /// Kills every process of a node with SIGKILL, and waits for the guard to exit, so that `start` can follow at once.
     pub fn kill(&self, node: &PlannedNode) {
         let pids = self.pids(node);
         let tree = guard::tree::pids(&self.plan.node_dir(node).join("pgdata"));
         for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {
             send(pid, Signal::SIGKILL);
+        }
+        // A child of the guard that has not called exec yet has the same command line, and is found here too.
+        let began = Instant::now();
+        while let Some(guard) = self.pids(node).guard.filter(|_| began.elapsed() < KILL_LIMIT) {
+            send(guard, Signal::SIGKILL);
+            std::thread::sleep(Duration::from_millis(1));
         }
     }
 
