@@ -20,7 +20,7 @@ use crate::tree::Tree;
 
 /// Every finding of every check, by file and line.
 pub fn all(tree: &Tree) -> Vec<TidyFinding> {
-    let checks: [fn(&Tree) -> Vec<TidyFinding>; 9] = [
+    let checks: [fn(&Tree) -> Vec<TidyFinding>; 8] = [
         shape::check,
         crates::check,
         modules::check,
