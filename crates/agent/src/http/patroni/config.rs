@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(refused(json!({ "ttl": 30 })), "unsupported setting 'ttl'");
         assert_eq!(
             refused(json!({ "postgresql": { "use_slots": false } })),
-            "'postgresql.use_slots' has no meaning here"
+            "unsupported setting 'postgresql.use_slots'"
         );
     }
 

@@ -302,7 +302,12 @@ mod tests {
         assert_eq!(names, ["max_slot_wal_keep_size", "work_mem"]);
         assert_eq!(first.hba.len(), 3, "{:?}", first.hba);
         assert_eq!(left.len(), 2, "{left:?}");
-        assert!(running.changes(Path::new("/x")).iter().any(|c| c == "Tanist itself sets ssl_cert_file."));
+        assert!(
+            running
+                .changes(Path::new("/x"))
+                .iter()
+                .any(|c| c == "Tanist manages these parameters: ssl_cert_file.")
+        );
     }
 
     #[test]
