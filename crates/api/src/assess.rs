@@ -22,7 +22,7 @@ use crate::failover_readiness::{FailoverReadiness, outlook};
 use crate::operations::planned;
 use crate::proxies::ProxyStatus;
 use crate::requests::Problem;
-use crate::status::{EtcdStatus, MemberStatus, Status, SyncStatus, minority};
+use crate::status::{ANY_STANDBY, EtcdStatus, MemberStatus, Status, SyncStatus, minority};
 use member_problems::{of_member, warnings};
 use problems::{
     few_acks, is_one_zone, no_etcd, no_majority, old_store, one_copy, one_zone, problems, read_only, stall,
@@ -135,7 +135,7 @@ fn of_members(
 }
 
 fn successor(switchover: &Switchover) -> String {
-    switchover.to.as_ref().map_or("anybody".to_string(), ToString::to_string)
+    switchover.to.as_ref().map_or(ANY_STANDBY.to_string(), ToString::to_string)
 }
 
 /// The problems and warnings of all members. `stalls` is given while there is a primary to stream from.

@@ -19,28 +19,28 @@ use crate::units::bytes;
 const PROMOTION_MS: u64 = 380;
 
 /// What the next failure costs then.
-const PAUSED: &str = "Failover is paused: if the leader is lost, writes stop until it is back or somebody asks for a failover.";
+const PAUSED: &str = "Failover is paused: if the primary fails, writes stop until it returns or an operator runs 'tanist failover'.";
 
-/// The forecast.
+/// Failover readiness: the expected effect of the next host failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FailoverReadiness {
-    /// So many hosts may fail at once, whichever they are, and writes go on.
+    /// Number of simultaneous failures of any hosts that the cluster tolerates.
     pub may_fail: u32,
-    /// Who would most likely lead if the leader were lost now.
+    /// The standby most likely to be promoted if the primary failed now.
     pub successor: Option<String>,
-    /// Writes would be away for about so long, in milliseconds.
+    /// Expected failover time (write downtime), in milliseconds.
     pub away_ms: Option<u64>,
-    /// Acknowledged bytes of WAL that would be lost with the leader; always 0 in the quorum durabilities.
+    /// Acknowledged bytes of WAL that would be lost with the primary; always 0 in the quorum modes.
     pub at_risk_bytes: u64,
-    /// All of it in one sentence.
+    /// A summary for display.
     pub words: String,
 }
 
 impl FailoverReadiness {
     /// Where the leader's server does not run as agreed, as by another commit rule (TAN0420), or cannot be queried.
     pub(crate) fn unknown() -> Self {
-        let words = "What a failure would cost can't be told: the primary reports an error.";
+        let words = "Failover readiness is unknown: the primary reports an error.";
         Self { words: words.to_string(), ..Self::default() }
     }
 }
@@ -124,22 +124,25 @@ pub fn outlook(state: &ClusterState, leads: &LeaderReport, heard: usize) -> Fail
 
 fn describe(o: &FailoverReadiness, lonely: bool, asynchronous: bool) -> String {
     if lonely {
-        return "Commits are on the leader's disk alone: if it is lost, writes stop until it is back."
-            .to_string();
+        return "No synchronous standby: if the primary fails, writes stop until it returns.".to_string();
     }
     let Some(away) = o.away_ms.filter(|_| o.may_fail > 0) else {
-        return "No host may fail now: one more, and writes stop until it is back.".to_string();
+        return "Tolerates no host failure: the next one may stop writes until the host returns.".to_string();
     };
-    let who = match o.may_fail {
-        1 => "Any one host may fail".to_string(),
-        n => format!("Any {n} hosts may fail"),
+    let failures = match o.may_fail {
+        1 => "1 host failure".to_string(),
+        n => format!("{n} host failures"),
     };
     let lost = match o.at_risk_bytes {
-        0 if asynchronous => "the last moment's writes may be lost".to_string(),
-        0 => "nothing lost".to_string(),
-        n => format!("{} of acknowledged writes lost", bytes(n)),
+        0 if asynchronous => "possible loss of the latest commits".to_string(),
+        0 => "no data loss".to_string(),
+        n => format!("the loss of {} of committed WAL", bytes(n)),
     };
-    format!("{who}: {lost}, about {}.{} s away.", away / 1000, away % 1000 / 100)
+    format!(
+        "Tolerates {failures} with {lost}; expected failover time {}.{} s.",
+        away / 1000,
+        away % 1000 / 100
+    )
 }
 
 #[cfg(test)]
@@ -205,17 +208,20 @@ mod tests {
         assert!(said.words.starts_with("Failover is paused"), "{}", said.words);
         assert_eq!(predict_with(3, 0, 2, Durability::Async, true).at_risk_bytes, 10);
         let said = predict_with(3, 1, 1, Durability::Quorum, true);
-        assert!(said.words.starts_with("No host may fail"), "{}", said.words);
+        assert!(said.words.starts_with("Tolerates no host failure"), "{}", said.words);
     }
 
     #[test]
     fn it_is_said_in_words() {
         let said = predict(3, 1, 2, Durability::Quorum);
-        assert_eq!(said.words, "Any one host may fail: nothing lost, about 0.8 s away.");
+        assert_eq!(said.words, "Tolerates 1 host failure with no data loss; expected failover time 0.8 s.");
         let said = predict(3, 0, 2, Durability::Async);
         assert_eq!((said.at_risk_bytes, said.may_fail), (10, 1));
-        assert_eq!(said.words, "Any one host may fail: 10 B of acknowledged writes lost, about 3.5 s away.");
+        assert_eq!(
+            said.words,
+            "Tolerates 1 host failure with the loss of 10 B of committed WAL; expected failover time 3.5 s."
+        );
         let said = predict(3, 0, 2, Durability::QuorumRelaxed);
-        assert!(said.words.starts_with("Commits are on the leader's disk alone"), "{said:?}");
+        assert!(said.words.starts_with("No synchronous standby"), "{said:?}");
     }
 }

@@ -6,54 +6,54 @@ use cluster::{ClusterState, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/members/{name}/maintenance`.
+/// Request body of `POST /v1/members/{name}/maintenance`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MaintenanceBody {
-    /// Whether it begins.
+    /// True to begin maintenance, false to end it.
     pub on: bool,
-    /// Not before, Unix milliseconds.
+    /// Schedule the operation for this time, in Unix milliseconds.
     pub at_ms: Option<u64>,
-    /// It ends by itself so long after it began, in milliseconds.
+    /// End maintenance automatically after this many milliseconds.
     pub for_ms: Option<u64>,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// `POST /v1/restart`.
+/// Request body of `POST /v1/restart`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RestartBody {
-    /// Whose servers; empty: all.
+    /// Members on which to restart PostgreSQL; all if empty.
     pub nodes: BTreeSet<NodeId>,
-    /// The leader's first: where a limit falls that a standby must not have below its leader's.
+    /// Restart the primary first, as required when lowering a setting such as `max_connections`.
     pub leader_first: bool,
-    /// Also where commits would have to wait for a server that is down.
+    /// Restart a standby even if commits block while it is down.
     pub anyway: bool,
-    /// Not before, Unix milliseconds.
+    /// Schedule the operation for this time, in Unix milliseconds.
     pub at_ms: Option<u64>,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// `POST /v1/pause`, `/v1/resume` and `/v1/reload`.
+/// Request body of `POST /v1/pause`, `/v1/resume` and `/v1/reload`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScheduleBody {
-    /// Not before, Unix milliseconds.
+    /// Schedule the operation for this time, in Unix milliseconds.
     pub at_ms: Option<u64>,
-    /// Of a pause: it ends by itself so long after it began, in milliseconds.
+    /// For a pause, resume automatic failover after this many milliseconds.
     pub for_ms: Option<u64>,
 }
 
-/// Something that is to be done later, as `status` tells it.
+/// A scheduled operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanStatus {
-    /// By which it is called off; a planned switchover has none.
+    /// ID with which to cancel the operation; null for a scheduled switchover.
     pub id: Option<u64>,
-    /// When, Unix milliseconds.
+    /// Scheduled time, in Unix milliseconds.
     pub at_ms: u64,
-    /// What, in words.
+    /// Description of the operation.
     pub what: String,
 }
 

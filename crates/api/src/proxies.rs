@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::units;
 
-/// One proxy.
+/// The status of one proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ProxyStatus {
-    /// Its name, as its certificate says.
+    /// The name in the proxy's certificate.
     pub name: String,
-    /// Where its clients come in: the first of its addresses.
+    /// The proxy's first listen address.
     pub listens: String,
-    /// Clients that are connected.
+    /// Number of client connections.
     pub clients: u64,
-    /// Of those, who has a server now.
+    /// Number of clients that have a server connection.
     pub active: u64,
-    /// Who waits for one, as all that may be open are in use.
+    /// Number of clients waiting for a server connection because the pool is full.
     pub waiting: u64,
-    /// Who is held, as nobody takes their work now: during a failover or a switchover.
+    /// Number of clients held because no server is available, as during a failover or switchover.
     pub held: u64,
-    /// How long the first of those who are held or wait does so, in milliseconds.
+    /// Longest current wait of a held or waiting client, in milliseconds.
     pub wait_ms: u64,
-    /// Its connections to servers.
+    /// Number of server connections.
     pub servers: u64,
     /// Why the proxy cannot connect to the primary; absent while it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// It is a member's proxy, of a version that applies the cluster's proxy settings.
+    /// Whether this is a member's proxy, of a version that applies the cluster's proxy settings.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub follows_settings: bool,
-    /// It applies the cluster's `pg_hba.conf` rules to its clients.
+    /// Whether the proxy applies the cluster's `pg_hba.conf` rules to its clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub enforces_hba: bool,
     /// Why a member's proxy has not applied all of the cluster's proxy settings; absent if it has.
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn its_certificate_names_it_and_other_versions_are_understood() {
-        let said = br#"{"name":"somebody else","clients":3,"of a later version":[1]}"#;
+        let said = br#"{"name":"app2","clients":3,"of a later version":[1]}"#;
         let heard = ProxyStatus::from_bytes("app1", said).expect("it is understood");
         assert_eq!(heard, ProxyStatus { name: "app1".to_string(), clients: 3, ..Default::default() });
         assert_eq!(ProxyStatus::from_bytes("app1", b"4"), None);

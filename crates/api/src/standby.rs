@@ -13,16 +13,17 @@ pub const LOSS_NOT_ACCEPTED: &str = "TAN0697";
 /// Most addresses in a link: each is asked by a process of its own.
 const ADDRESSES_MAX: usize = 64;
 
-/// All that one cluster needs to follow another. Holds a password, so it has no `Debug`.
+/// The information that a standby cluster needs to follow its source cluster. It contains a password.
+// Because of the password, it does not derive `Debug`.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyLink {
-    /// Where it leads.
+    /// The source cluster.
     pub source: Source,
-    /// Of the source's role.
+    /// Password of the replication role in the source cluster.
     pub password: String,
-    /// The major version of its PostgreSQL.
+    /// PostgreSQL major version of the source cluster.
     pub major: u32,
-    /// What a cluster that is made from this link begins with.
+    /// Initial settings of a cluster created from this link.
     pub settings: Settings,
 }
 
@@ -34,60 +35,60 @@ impl StandbyLink {
     pub fn check(&self) -> Result<(), String> {
         let mut all = self.source.proxies.iter().chain(&self.source.servers);
         if !(1..=ADDRESSES_MAX).contains(&all.clone().count()) {
-            return Err(format!("it must have 1 to {ADDRESSES_MAX} addresses"));
+            return Err(format!("a link must have 1 to {ADDRESSES_MAX} addresses"));
         }
-        all.try_for_each(|a| check_address(a).map_err(|why| format!("'{a}' can't be an address: {why}")))?;
+        all.try_for_each(|a| check_address(a).map_err(|why| format!("invalid address '{a}': {why}")))?;
         self.settings.check().map_err(|why| why.to_string())
     }
 }
 
-/// `POST /v1/site/link`; answered by a `StandbyLink`.
+/// Request body of `POST /v1/site/link`, which returns a `StandbyLink`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkBody {
-    /// Name of the cluster that is to follow.
+    /// Name of the standby cluster.
     pub name: String,
-    /// Where that one reaches our proxies; empty: on the members' hosts.
+    /// Addresses at which the standby cluster reaches this cluster's proxies; the members' hosts if empty.
     pub proxies: Vec<String>,
-    /// Replace the link that was made for it before.
+    /// Replace the existing link for that standby cluster.
     pub renew: bool,
 }
 
-/// `POST /v1/site/follow`.
+/// Request body of `POST /v1/site/follow`.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowBody {
-    /// Whom.
+    /// The link created by the source cluster.
     pub link: StandbyLink,
-    /// Give up what only this cluster has.
+    /// Rewind this cluster, discarding commits that the source cluster does not have.
     pub rewind: bool,
-    /// Also where the source can't be asked or is far behind, or a promotion is under way.
+    /// Proceed even if the source cluster is unreachable or far behind, or a promotion is in progress.
     pub force: bool,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// `POST /v1/site/promote`.
+/// Request body of `POST /v1/site/promote`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PromoteBody {
-    /// Also where it is not known that nothing is lost.
+    /// Promote even if data loss cannot be ruled out.
     pub accept_loss: bool,
-    /// Also while the source takes writes, or has WAL that could still be had.
+    /// Promote even if the source cluster accepts writes or has WAL that could still be fetched.
     pub force: bool,
-    /// Only say what would happen.
+    /// Report what would happen without changing anything.
     pub dry_run: bool,
 }
 
-/// Whom a standby cluster follows.
+/// The status of the source cluster that a standby cluster follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SourceStatus {
-    /// Name of that cluster.
+    /// Name of the source cluster.
     pub cluster: String,
     /// `writable`, `demoted`, `leaderless`, `unreachable` or `not asked yet`.
     pub state: String,
-    /// Where it answered.
+    /// Address at which the source cluster responded.
     pub address: Option<String>,
-    /// An operator has asked for this cluster's promotion.
+    /// Whether promotion of this standby cluster has been requested.
     pub promoting: bool,
 }

@@ -14,126 +14,131 @@ use crate::standby::SourceStatus;
 
 pub use crate::routes::REPORT_AGE_MS_MAX;
 
-/// The document.
+/// The value of [`Status::switchover`] until a target is chosen.
+pub const ANY_STANDBY: &str = "anybody";
+
+/// The status of the cluster, as seen by the responding agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Name of the cluster.
     pub cluster: String,
     /// The current term.
     pub term: u64,
-    /// Counts the changes of what is agreed: of two documents the higher is newer.
+    /// Revision of the cluster state; it increases with every change.
     pub revision: u64,
-    /// `open`, `elected` or `revoking`; in a standby cluster `following`.
+    /// `revoking` (electing a primary), `elected` (promoting it) or `open` (promoted); `following` in a
+    /// standby cluster.
     pub phase: String,
-    /// Who leads (while revoking: nobody).
+    /// Name of the primary; null during an election.
     pub leader: Option<String>,
-    /// Since when the phase lasts, Unix milliseconds.
+    /// When the phase began, in Unix milliseconds.
     pub since_ms: u64,
     /// Why the current term began, in one sentence.
     pub why: String,
-    /// Whether the leader takes writes, and standbys enough reply that commits are
-    /// acknowledged.
+    /// Whether the primary accepts writes and enough synchronous standbys acknowledge its commits.
     pub writable: bool,
-    /// What an acknowledgement promises.
+    /// The durability mode.
     pub durability: String,
-    /// The commit rule in force; while it changes, the weaker of the two.
+    /// The synchronous standbys; during a change, the weaker of the old and the new set.
     pub sync: SyncStatus,
-    /// Commits wait for nobody although the mode says otherwise when it can.
+    /// Whether durability is reduced: commits wait for no standby, only for a WAL witness, or only for the
+    /// primary's zone despite `across_zones`.
     pub degraded: bool,
-    /// Automatic failover is off.
+    /// Whether automatic failover is paused.
     pub paused: bool,
-    /// A planned switchover: to whom, if named.
+    /// Target of a pending switchover; `anybody` until one is chosen.
     pub switchover: Option<String>,
     /// The cluster that this one follows, if it is a standby cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<SourceStatus>,
-    /// What was lost when it last ceased to be one, in words.
+    /// Description of the data loss at the last promotion of this cluster from a standby cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted: Option<String>,
-    /// What the answering agent waits for, in words.
+    /// Description of what the responding agent is waiting for.
     pub waiting: Option<String>,
-    /// Everybody.
+    /// All members.
     pub members: Vec<MemberStatus>,
-    /// What is wrong now, and what to do.
+    /// Current problems, each with advice.
     pub problems: Vec<Problem>,
-    /// What the next failure would cost; empty while no writes are taken.
+    /// Failover readiness; empty while the cluster is not writable.
     #[serde(default)]
     pub outlook: FailoverReadiness,
-    /// Proxies that follow the answering agent, as they last told.
+    /// The latest report of each proxy that is connected to the responding agent.
     #[serde(default)]
     pub proxies: Vec<ProxyStatus>,
-    /// Whose servers are still to be restarted, in this order.
+    /// Members that a rolling restart has yet to restart, in order.
     #[serde(default)]
     pub restarts: Vec<String>,
-    /// What is to be done later, the next first.
+    /// Scheduled operations, earliest first.
     #[serde(default)]
     pub plans: Vec<PlanStatus>,
-    /// The etcd that keeps what is agreed; none where the members do.
+    /// Status of etcd; absent with the embedded state store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdStatus>,
-    /// The policy of a cluster over RDS, whose members without `api` are its instances.
+    /// The failover policy of an RDS cluster. Members with an empty `api` are its RDS instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rds: Option<Policy>,
 }
 
-/// How the answering agent fares with the cluster's etcd.
+/// Status of the responding agent's connection to etcd.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EtcdStatus {
-    /// Why nothing can be agreed now, if so: a code, and what it means.
+    /// Error code and message while etcd is unavailable.
     pub trouble: Option<String>,
     /// The versions that its endpoints report.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<String>,
 }
 
-/// A commit rule, as people say it.
+/// The synchronous standbys, as in `synchronous_standby_names = 'ANY acks (names)'`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SyncStatus {
-    /// Who may acknowledge.
+    /// Names of the synchronous standbys.
     pub names: Vec<String>,
-    /// How many must.
+    /// Number of them that must acknowledge each commit.
     pub acks: u32,
 }
 
-/// One member.
+/// The status of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
-    /// Its name.
+    /// Name of the member.
     pub name: String,
-    /// `leader`, `standby`, `witness`, or `wal-witness` for one that keeps WAL.
+    /// `leader` (the primary), `standby`, `witness` or `wal-witness`.
     pub role: String,
-    /// What it is doing.
+    /// `running`, `streaming`, `catching-up`, `starting`, `cloning`, `rewinding`, `waiting`, `stopped`,
+    /// `quarantined` or `unreachable`.
     pub state: String,
-    /// The timeline its server is on.
+    /// Current timeline; 0 if unknown.
     pub timeline: u32,
-    /// End of its WAL.
+    /// End of the member's WAL; `0/0` if unknown.
     pub lsn: String,
-    /// How much of the leader's WAL it lacks; `None` while that can't be told.
+    /// Bytes of the primary's WAL that the member has not received; null if unknown.
     pub lag_bytes: Option<u64>,
-    /// How old what it shows is; `None` while that can't be told.
+    /// Replay lag in milliseconds; null if unknown.
     pub replay_lag_ms: Option<u64>,
-    /// Whether it may acknowledge commits.
+    /// Whether the member is a synchronous standby.
     pub sync: bool,
-    /// Where it is.
+    /// Address of the agent's HTTP API.
     pub api: String,
-    /// Where its PostgreSQL is.
+    /// Address of PostgreSQL.
     pub postgres: String,
-    /// Long work, in words.
+    /// Progress of a long operation, such as a base backup.
     pub progress: Option<String>,
-    /// Its standing, as agreed; `rebuild` while it is rewound or cloned, which `state` tells apart.
+    /// Membership state: `registered`, `rebuild` (being rewound or cloned), `catch-up`, `voter` (caught up),
+    /// `quarantined` or `written-off` (declared lost). RDS instances may be `wanted`, `deposed` or `orphan`.
     pub standing: String,
-    /// What is wrong with its server, in words.
+    /// The member's current error, if any.
     pub trouble: Option<String>,
-    /// What it may do.
+    /// The member's tags.
     pub tags: BTreeMap<String, String>,
-    /// The version of Tanist that it runs; empty while that can't be told.
+    /// Tanist version; empty if unknown.
     #[serde(default)]
     pub build: String,
-    /// An operator works on it: nobody is alarmed by its absence.
+    /// Whether the member is under maintenance, so that its absence is not reported as a problem.
     #[serde(default)]
     pub maintenance: bool,
-    /// What else is worth knowing, in words: maintenance, what sort of replica it is, what waits
-    /// for a restart. Empty for a member like any other.
+    /// Remarks for display, such as maintenance, tags and settings pending a restart; may be empty.
     #[serde(default)]
     pub note: String,
 }
@@ -143,7 +148,7 @@ impl Status {
     #[must_use]
     pub fn why_unhealthy(&self) -> Option<String> {
         if !self.writable {
-            return Some(format!("no writes are taken (term {}, {})", self.term, self.phase));
+            return Some(format!("the cluster is not writable (term {}, {})", self.term, self.phase));
         }
         let up = |m: &MemberStatus| matches!(m.state.as_str(), "running" | "streaming");
         let m = self.members.iter().find(|m| m.standing != "voter" || !up(m))?;

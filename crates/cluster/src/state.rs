@@ -95,16 +95,16 @@ pub struct ClusterState {
     pub history: VecDeque<HistoryEvent>,
 }
 
-/// Settings that were replaced.
+/// A previous version of the cluster settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OldSettings {
-    /// The revision with which they came.
+    /// The revision at which these settings took effect.
     pub since: u64,
-    /// When they were replaced, Unix milliseconds.
+    /// When they were replaced, in Unix milliseconds.
     pub until_ms: u64,
-    /// By whom.
+    /// The member whose agent submitted the replacement.
     pub by: NodeId,
-    /// They themselves.
+    /// The previous settings.
     pub settings: Settings,
 }
 

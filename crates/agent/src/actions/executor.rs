@@ -64,8 +64,8 @@ impl Executor {
         self.running = Some(self.context.runtime.spawn(async move {
             let outcome = context.perform(&action).await;
             match &outcome {
-                Ok(_) => tracing::info!(?action, "done"),
-                Err(why) => tracing::warn!(?action, %why, "failed"),
+                Ok(_) => tracing::info!(?action, "action done"),
+                Err(why) => tracing::warn!(?action, %why, "action failed"),
             }
             context.local.failures.note_action(outcome.as_ref().err());
             if failover::retry::is_rebuild(&action) {
@@ -121,7 +121,7 @@ impl ActionContext {
             }
             Action::Follow { term, leader, afresh } => {
                 if *afresh {
-                    tracing::warn!("the server gets no WAL of {leader} and is restarted");
+                    tracing::warn!("restarting PostgreSQL because it receives no WAL from {leader}");
                     self.local.lifecycle.stop_and_cut_off().await?;
                 }
                 self.follow(*term, leader).await?;
@@ -157,7 +157,7 @@ impl ActionContext {
             return;
         }
         if let Err(why) = self.local.lifecycle.lower_limits().await {
-            tracing::warn!(%why, "limits stay as high as they were");
+            tracing::warn!(%why, "could not lower limits such as max_connections; the previous values remain");
         }
     }
 
@@ -172,10 +172,10 @@ impl ActionContext {
         let repair = async {
             // The term may not open for long, and this host may lose its power meanwhile.
             if let Err(why) = self.local.lifecycle.start_as_standby_next() {
-                tracing::warn!(%why, "a start by hand would open this server");
+                tracing::warn!(%why, "could not configure PostgreSQL to start as a standby; a manual start would make it a primary");
             }
             if let Err(why) = self.local.roles.ensure_roles().await {
-                tracing::warn!(%why, "our roles could not be put right");
+                tracing::warn!(%why, "could not repair Tanist's database roles");
             }
             std::future::pending().await
         };
@@ -203,7 +203,8 @@ impl ActionContext {
         let promise =
             tokio::task::spawn_blocking(move || durable_state.persist(|v| v.promise = v.promise.max(term)));
         let cut = self.local.follower.cut().await;
-        let promised = promise.await.map_err(|_| cancelled_error("the promise was interrupted"))?;
+        let promised =
+            promise.await.map_err(|_| cancelled_error("writing the election state was interrupted"))?;
         promised.map_err(cancelled_error)?;
         cut?;
         let read = self.local.scanner.wal_end().await;
@@ -211,7 +212,7 @@ impl ActionContext {
             Ok(end) => (self.view.position_of(&end), end.lineage, end.replay),
             Err(why) => {
                 // It blocks, but discovers nothing (C-3).
-                tracing::warn!(%why, "the end of the WAL can't be told");
+                tracing::warn!(%why, "could not determine the end of the local WAL");
                 (None, self.local.pg.lineage(), cluster::Lsn::ZERO)
             }
         };
@@ -223,7 +224,9 @@ impl ActionContext {
     async fn fast_forward(&self, term: Term, range: &WalRange) -> Result<RecruitReply> {
         self.local.follower.cut().await?;
         let state = self.view.state();
-        let holder = state.member(&range.holder).ok_or_else(|| cancelled_error("the holder is no member"))?;
+        let holder = state
+            .member(&range.holder)
+            .ok_or_else(|| cancelled_error("the node that has the missing WAL is not a member"))?;
         let ours = self.local.scanner.wal_end().await?.lineage.timeline;
         let percent = |at: cluster::Lsn| {
             let whole = range.to.bytes_past(range.from).max(1);
@@ -245,7 +248,7 @@ impl ActionContext {
         tokio::select! {
             biased;
             _ = agreed.wait_for(|state| !is_handed_over(state, term)) => {
-                return Err(cancelled_error("the switchover was called off before the shutdown"));
+                return Err(cancelled_error("the switchover was canceled before the shutdown"));
             }
             () = self.routing.drain(term) => {}
         }
@@ -267,7 +270,7 @@ impl ActionContext {
     async fn promote(&self, term: Term, action: &Action) -> Result<()> {
         let Action::Promote { timeline, rule, sub, .. } = action else { return Ok(()) };
         if self.durable_state.current().promoting.is_some_and(|p| p.term >= term) {
-            return Err(cancelled_error("it was asked to promote in this term before"));
+            return Err(cancelled_error("promotion was already attempted in this term"));
         }
         if self.hooks.are_asked() {
             self.may_be_promoted(term).await?;
@@ -301,14 +304,14 @@ impl ActionContext {
         let (state, me) = (self.view.state(), self.view.me());
         let before = state.elections.iter().rev().nth(1);
         let alone = before.is_some_and(|e| e.opened.is_none() && e.leader.node == me);
-        let detail = "the hook pre_promote is asked".to_string();
+        let detail = "running the pre_promote hook".to_string();
         // Others wait longer for who is at work.
         self.report_progress(Progress { what: "pre-promote".to_string(), percent: None, detail });
         while let Err(why) = self.hooks.before_promotion(term, &self.view.state()).await {
-            tracing::error!("TAN0663: the hook pre_promote {why}");
+            tracing::error!("TAN0663: the pre_promote hook {why}");
             if !alone {
                 self.fence(term).await?;
-                return Err(cancelled_error("the hook pre_promote refused it"));
+                return Err(cancelled_error("the pre_promote hook refused the promotion"));
             }
             sleep(HOOK_RETRY_INTERVAL).await;
         }

@@ -36,7 +36,7 @@ pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<SharedSnapshot>
         // In a task of its own: a store without a majority must not delay the next look.
         submitting = Some(tokio::spawn(async move {
             if let Ok(Err(why)) = timeout(SUBMIT_LIMIT, store.submit(command)).await {
-                tracing::debug!(%why, "an incident was not recorded");
+                tracing::debug!(%why, "could not record an incident in the history");
             }
         }));
     }

@@ -32,8 +32,8 @@ pub(crate) fn of_member(state: &ClusterState, m: &MemberStatus, no_wal: Option<&
         let why = no_wal?;
         return Some(match &m.progress {
             Some(work) => {
-                let what = format!("{name} does not stream yet ({work})");
-                problem(MEMBER, what, "no action is needed while this advances")
+                let what = format!("{name} is not streaming yet ({work})");
+                problem(MEMBER, what, "no action is needed while this makes progress")
             }
             None => problem(MEMBER, format!("{name} receives no WAL: {why}"), no_wal_advice(m)),
         });
@@ -41,13 +41,13 @@ pub(crate) fn of_member(state: &ClusterState, m: &MemberStatus, no_wal: Option<&
     Some(match m.standing.as_str() {
         "registered" => problem(
             "TAN0621",
-            format!("{name} may join and has not yet"),
-            "run 'tanist join' on its host with the token of 'tanist member add', then start it",
+            format!("{name} was added but has not joined yet"),
+            "run 'tanist join' on its host with the token from 'tanist member add', then start Tanist there",
         ),
         "written-off" => problem(
             MEMBER,
-            format!("{name} was declared dead"),
-            "if its host comes back it rejoins by itself; else 'tanist member remove NODE'",
+            format!("{name} was declared permanently lost"),
+            "it rejoins automatically if its host returns; otherwise run 'tanist member remove NODE'",
         ),
         _ => {
             let why = m.trouble.as_ref().map_or(String::new(), |t| format!(" ({t})"));
@@ -59,7 +59,7 @@ pub(crate) fn of_member(state: &ClusterState, m: &MemberStatus, no_wal: Option<&
 fn no_wal_advice(m: &MemberStatus) -> &'static str {
     match m.state.as_str() {
         "starting" | "cloning" => {
-            "it streams once its agent has started it; if this lasts, read its agent's log"
+            "streaming begins once its agent has started PostgreSQL; if the problem persists, read the agent's log"
         }
         _ if m.tags.contains_key("delay_s") && m.state == "catching-up" => {
             "a delayed standby streams again once it has replayed the WAL that it has; otherwise read its PostgreSQL log"
@@ -77,12 +77,12 @@ fn advice(state: &ClusterState, m: &MemberStatus) -> String {
         ("unreachable", _) => {
             "check that its host is up, that Tanist runs there, and that other members can reach it".into()
         }
-        (_, None) => "its agent starts it when it can; if it stays down, read that agent's log".into(),
+        (_, None) => "its agent starts PostgreSQL automatically; if PostgreSQL stays down, read the agent's log".into(),
         (_, Some(why)) if why.contains("No space left") => {
             "free disk space on its host; its agent keeps retrying".into()
         }
         (_, Some(why)) if why.contains(DID_NOT_START) && !state.old_settings.is_empty() => {
-            "read its PostgreSQL log; if a setting is to blame, 'tanist settings undo' takes the last change back"
+            "read its PostgreSQL log; if a setting is the cause, revert the last change with 'tanist settings undo'"
                 .into()
         }
         (_, Some(_)) if m.standing == "rebuild" => {
@@ -114,7 +114,9 @@ pub fn of_proxy(proxy: &ProxyStatus) -> Option<Problem> {
         Some(why) => (format!("cannot connect to the primary ({why})"), reach),
         None if *wait_ms < CLIENT_WAIT_MS_MAX => return None,
         None if *held > 0 => (
-            format!("has held {held} of its clients for up to {waited} because it knows no server for them"),
+            format!(
+                "has held {held} of its clients for up to {waited} because it has no server to route them to"
+            ),
             "check that it can reach the agents of all members, and read its log",
         ),
         None if *waiting == 0 => return None,

@@ -12,7 +12,7 @@ pub(crate) fn in_words(member: &Member, server: Option<&ServerReport>, from: Opt
     let on = |set: bool, words: &str| set.then(|| words.to_string());
     let mut all = vec![
         on(member.maintenance, "under maintenance"),
-        on(member.restart.is_some(), "is to be restarted"),
+        on(member.restart.is_some(), "restart queued"),
         server.and_then(new_programs),
         server.and_then(new_settings),
         server.and_then(unsynced_slots),
@@ -26,25 +26,24 @@ fn new_programs(server: &ServerReport) -> Option<String> {
     let (runs, waits) = (server.version, server.installed);
     let name = |version: u32| format!("{}.{}", version / 10_000, version % 10_000);
     let differs = runs != 0 && waits != 0 && runs != waits;
-    differs.then(|| format!("PostgreSQL {} runs, {} is installed", name(runs), name(waits)))
+    differs.then(|| format!("PostgreSQL {} running, {} installed", name(runs), name(waits)))
 }
 
 fn new_settings(server: &ServerReport) -> Option<String> {
     let names = &server.pending_restart;
-    let verb = if names.len() == 1 { "waits" } else { "wait" };
-    (!names.is_empty()).then(|| format!("{} {verb} for a restart", names.join(", ")))
+    (!names.is_empty()).then(|| format!("pending restart for {}", names.join(", ")))
 }
 
 fn unsynced_slots(server: &ServerReport) -> Option<String> {
     let names = &server.unsynced_slots;
-    (!names.is_empty()).then(|| format!("no copy yet of logical slot {}", names.join(", ")))
+    (!names.is_empty()).then(|| format!("logical slot {} not synchronized yet", names.join(", ")))
 }
 
 fn kind(tags: &Tags, from: Option<&NodeId>) -> [Option<String>; 7] {
     let on = |set: bool, words: &str| set.then(|| words.to_string());
     let upstream = match (from, &tags.upstream) {
         (Some(from), _) => Some(format!("streams from {from}")),
-        (None, Some(to)) => Some(format!("is to stream from {to}")),
+        (None, Some(to)) => Some(format!("configured to stream from {to}")),
         (None, None) => None,
     };
     [
@@ -52,8 +51,8 @@ fn kind(tags: &Tags, from: Option<&NodeId>) -> [Option<String>; 7] {
         on(tags.no_vote, "second site"),
         on(tags.delay_s > 0, &format!("delayed by {}", span(u64::from(tags.delay_s) * 1000))),
         upstream,
-        on(tags.no_failover && !tags.no_vote, "never leads by itself"),
-        on(tags.no_sync && !tags.no_vote, "no commit waits for it"),
+        on(tags.no_failover && !tags.no_vote, "never promoted automatically"),
+        on(tags.no_sync && !tags.no_vote, "never synchronous"),
         on(tags.priority != 0, &format!("priority {}", tags.priority)),
     ]
 }
@@ -70,7 +69,7 @@ mod tests {
         let delayed = Member { tags, ..Member::default() };
         assert_eq!(
             in_words(&delayed, None, Some(&NodeId::new("n2").unwrap())),
-            "zone b, delayed by 60 min, streams from n2, never leads by itself"
+            "zone b, delayed by 60 min, streams from n2, never promoted automatically"
         );
     }
 
@@ -82,7 +81,7 @@ mod tests {
         let member = Member { maintenance: true, ..Member::default() };
         assert_eq!(
             in_words(&member, Some(&old), None),
-            "under maintenance, PostgreSQL 15.17 runs, 15.19 is installed, max_connections waits for a restart"
+            "under maintenance, PostgreSQL 15.17 running, 15.19 installed, pending restart for max_connections"
         );
     }
 }

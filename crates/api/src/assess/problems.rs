@@ -10,7 +10,7 @@ use itertools::Itertools;
 use crate::requests::Problem;
 use crate::status::{MemberStatus, minority};
 
-const BRING_STANDBY_BACK: &str = "bring a standby back; it acknowledges again by itself";
+const BRING_STANDBY_BACK: &str = "bring a standby back online; it becomes synchronous again automatically";
 
 pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
     Problem { code: code.to_string(), what, advice: advice.to_string() }
@@ -18,7 +18,7 @@ pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
 
 /// WAL without a base is no second copy ((g), C-15).
 pub(crate) fn one_copy() -> Problem {
-    let what = "commits wait for a witness alone: its WAL keeps them, and the database has one copy".into();
+    let what = "only a WAL witness acknowledges commits: they are safe in its WAL, but only the primary has an up-to-date database".into();
     problem("TAN0622", what, BRING_STANDBY_BACK)
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn few_acks(state: &ClusterState, acks: u32) -> Option<Problem> {
     let asked = state.settings.acks;
     (0 < acks && acks < asked && state.settings.durability != Durability::Async).then(|| Problem {
         code: "TAN0647".to_string(),
-        what: format!("commits wait for {acks} of the {asked} standbys that the setting acks asks for"),
+        what: format!("commits wait for only {acks} of the {asked} synchronous standbys that the setting 'acks' requires"),
         advice: BRING_STANDBY_BACK.to_string(),
     })
 }
@@ -37,9 +37,8 @@ pub(crate) fn read_only(state: &ClusterState) -> Option<Problem> {
     let set = state.settings.parameters.get("default_transaction_read_only");
     set.filter(|value| is_on(value)).map(|_| Problem {
         code: "TAN0781".to_string(),
-        what: "sessions are read-only unless they ask to write: default_transaction_read_only is on"
-            .to_string(),
-        advice: "'tanist settings set default_transaction_read_only=' takes it back".to_string(),
+        what: "transactions are read-only by default because default_transaction_read_only is on".to_string(),
+        advice: "reset it with 'tanist settings set default_transaction_read_only='".to_string(),
     })
 }
 
@@ -56,24 +55,25 @@ pub(crate) fn old_store<'a>(
     // The timelines of a standby cluster are given out by its source.
     (state.ctl.phase == Phase::Revoking && state.standby().is_none() && !ahead.is_empty()).then(|| Problem {
         code: "TAN0648".to_string(),
-        what: format!("the store is an older copy than the database of {}, so nobody is elected", ahead.join(", ")),
-        advice: "put back the stores that belong to these databases; if there are none, this code's page tells how to go on".to_string(),
+        what: format!("no primary can be elected because the state store is older than the database on {}", ahead.join(", ")),
+        advice: "restore the state stores that match these databases; if they are lost, see this error code in the manual".to_string(),
     })
 }
 
 /// Nothing can be agreed: the leader goes on, and nobody could follow it.
 pub(crate) fn no_etcd(trouble: &str) -> Problem {
     let (code, why) = trouble.split_once(": ").unwrap_or(("TAN0217", trouble));
-    let what = format!("nobody can be elected, and nothing can be changed: {why}");
-    let advice = "a leader that takes writes goes on meanwhile; should it fail, nobody follows it";
+    let what = format!("failover and cluster changes are unavailable: {why}");
+    let advice = "restore access to etcd; until then a running primary keeps accepting writes, but is not replaced if it fails";
     problem(code, what, advice)
 }
 
 /// The same where the members agree among themselves, and only `heard` of `all` who vote are there.
 pub(crate) fn no_majority((heard, all): (usize, usize)) -> Problem {
-    let what =
-        format!("nobody can be elected, and nothing can be changed: only {heard} of {all} voters are heard");
-    let advice = "the leader goes on meanwhile; bring the others back, or, if they are gone for good, see 'tanist force-new-store --dry-run'";
+    let what = format!(
+        "failover and cluster changes are unavailable: only {heard} of {all} voting members are reachable"
+    );
+    let advice = "the primary keeps accepting writes; bring the other members back online or, if they are permanently lost, run 'tanist force-new-store --dry-run'";
     problem("TAN0649", what, advice)
 }
 
@@ -87,18 +87,19 @@ pub(crate) fn is_one_zone(state: &ClusterState, rule: &SyncRule, leader: &Member
 
 pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
     let zone = state.members.get(&leader.node).map_or("", |m| m.tags.zone.as_str());
-    let what = format!("commits are acknowledged within zone '{zone}' alone, and are to reach another");
-    let advice = "bring a standby of another zone back; it acknowledges again by itself";
+    let what = format!("commits are acknowledged within zone '{zone}' only, although 'across_zones' is on");
+    let advice = "bring a standby in another zone back online; it becomes synchronous again automatically";
     problem("TAN0646", what, advice)
 }
 
 /// Commits that nobody acknowledges: too few synchronous standbys reply, or their replies do not advance.
 pub(crate) fn stall(state: &ClusterState, leads: &LeaderReport, stalls: &Stalls) -> Option<Problem> {
     let silent = missing_acknowledgements(state, leads).map(|what| {
-        (what, "bring one of them back, or open the way from it to the leader's PostgreSQL port")
+        (what, "bring one of these standbys back online, or restore its connection to the primary's PostgreSQL port")
     });
     let stuck = || {
-        let what = "commits are waiting, and the synchronous standbys acknowledge nothing new".to_string();
+        let what =
+            "commits are waiting, and the synchronous standbys have stopped acknowledging WAL".to_string();
         let advice = "check the standbys' disks; with synchronous_commit = remote_apply, check that their replay is not paused or blocked by a query";
         stalls.of_commits().map(|_| (what, advice))
     };
@@ -108,21 +109,23 @@ pub(crate) fn stall(state: &ClusterState, leads: &LeaderReport, stalls: &Stalls)
 
 /// What is known of writes where none are seen to be taken.
 fn no_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatus]) -> String {
-    let (term, leader) = (state.ctl.term, state.ctl.leader.as_ref().map_or("nobody", |l| l.node.as_str()));
+    let (term, leader) = (state.ctl.term, state.ctl.leader.as_ref().map_or("(none)", |l| l.node.as_str()));
     match state.ctl.phase {
         Phase::Open if members.iter().any(MemberStatus::is_unobserved_primary) => format!(
-            "whether writes are taken is not known: {leader} leads term {term}, and its agent cannot query PostgreSQL"
+            "write availability is unknown: the agent on primary {leader} (term {term}) cannot query PostgreSQL"
         ),
         Phase::Open if leader_heard => {
-            format!("no writes are taken: {leader} leads term {term} and its server does not take them now")
+            format!(
+                "the cluster is not writable: PostgreSQL on primary {leader} (term {term}) is not accepting writes"
+            )
         }
         Phase::Open => format!(
-            "whether writes are taken is not known here: {leader} leads term {term}, and this agent does not hear it"
+            "write availability is unknown: primary {leader} (term {term}) is unreachable from this agent"
         ),
         Phase::Elected => {
-            format!("no writes are taken: {leader} was elected for term {term} and has not opened yet")
+            format!("the cluster is not writable: {leader} was elected for term {term} and is being promoted")
         }
-        Phase::Revoking => format!("no writes are taken: a leader for term {term} is being chosen"),
+        Phase::Revoking => format!("the cluster is not writable: a primary is being elected for term {term}"),
     }
 }
 
@@ -137,20 +140,22 @@ fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatu
     let names = away.map(|m| &m.name).join(", ");
     let mut advice = "wait a moment".to_string();
     if state.ctl.phase == Phase::Open && !leader_heard {
-        advice += "; ask another agent too, with --api URL, as this one may be cut off";
+        advice += "; query another agent with --api URL, because this one may be isolated";
     }
     if state.ctl.paused {
-        advice += "; automatic failover is paused: 'tanist resume', or 'tanist failover' for this once";
+        advice +=
+            "; automatic failover is paused: run 'tanist resume', or 'tanist failover' for a manual failover";
     }
     if names.is_empty() {
-        return advice + "; if it lasts, look at the leader's server and at the logs of the agents";
+        return advice
+            + "; if the problem persists, check PostgreSQL on the primary and read the agents' logs";
     }
     let if_gone = if minority(members).is_some() {
-        "; if most are gone for good, 'tanist force-new-store --dry-run' says what going on without them could lose"
+        "; if a majority of members is permanently lost, 'tanist force-new-store --dry-run' shows the possible data loss of continuing without them"
     } else {
-        ", as the only other copy of a commit may be there; what is gone for good is given up with 'tanist failover --accept-loss NODE', and --dry-run says what that could lose"
+        ", because the only other copy of a commit may be there; if a member is permanently lost, run 'tanist failover --accept-loss NODE', first with --dry-run to see the possible data loss"
     };
-    format!("{advice}; if it lasts, bring {names} back{if_gone}")
+    format!("{advice}; if the problem persists, bring {names} back online{if_gone}")
 }
 
 /// Of the cluster as a whole and of each member.
@@ -167,17 +172,19 @@ pub(crate) fn problems(
         all.push(problem("TAN0610", what, &until_writes(state, leader_heard, members)));
     }
     if lonely {
-        let what = "commits are on the leader's disk alone, and a failover is refused meanwhile".into();
+        let what =
+            "there is no synchronous standby: commits are stored only on the primary, so failover is refused"
+                .into();
         all.push(problem("TAN0611", what, BRING_STANDBY_BACK));
     }
     all.extend(of_members);
     let mut add = |code: &str, what: String, advice: &str| all.push(problem(code, what, advice));
     if let Some(to) = members.iter().find_map(|m| m.tags.get("moving_to")) {
-        let what = format!("the sites are half way through changing places, to {to}");
-        add("TAN0050", what, "if that was broken off, 'tanist site move' goes on");
+        let what = format!("the site move to {to} has not finished");
+        add("TAN0050", what, "if it was interrupted, run 'tanist site move' again");
     }
     if state.ctl.paused {
-        add("TAN0613", "automatic failover is paused".into(), "'tanist resume' when the work is done");
+        add("TAN0613", "automatic failover is paused".into(), "run 'tanist resume' to enable it again");
     }
     all
 }

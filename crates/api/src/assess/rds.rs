@@ -32,13 +32,17 @@ pub(crate) fn complete(status: &mut Status, observers: &Observers<'_>) {
     if status.writable {
         status.outlook = outlook(observers);
         if status.outlook.successor.is_none() {
-            let advice = "'tanist rds replica list' and 'tanist rds metrics' tell why; 'tanist rds replica create' adds one";
+            let advice = "check 'tanist rds replica list' and 'tanist rds metrics', or add a replica with 'tanist rds replica create'";
             let what = "no read replica is within the loss bound and available".into();
             status.problems.push(problem("TAN0922", what, advice));
         }
     } else {
-        let advice = "see what the observers wait for, and 'tanist rds events'; 'tanist failover --dry-run' says what a promotion would lose";
-        status.problems.push(problem("TAN0610", "no writes are seen to be taken".into(), advice));
+        let advice = "check what the observers are waiting for, and run 'tanist rds events'; 'tanist failover --dry-run' shows the possible data loss of a promotion";
+        status.problems.push(problem(
+            "TAN0610",
+            "the observers cannot confirm that the primary accepts writes".into(),
+            advice,
+        ));
     }
     status.problems.extend(fleet.instances.iter().flat_map(|(name, i)| of_instance(observers, name, i)));
     status.problems.extend(default_parameters(observers));
@@ -62,10 +66,10 @@ fn outlook(observers: &Observers<'_>) -> FailoverReadiness {
         && observers.is_majority(observers.heard.len());
     let ours = match best.filter(|_| acts) {
         Some((s, ..)) => format!(
-            "replica is promoted, and commits of up to {s} s are lost (bound: {} s).",
+            "replica is promoted, losing up to {s} s of commits (loss bound: {} s).",
             policy.loss_bound_ms / 1000
         ),
-        None => "replica is not promoted unless you ask for it.".into(),
+        None => "replica is not promoted automatically.".into(),
     };
     let multi_az = fleet.instances.get(&fleet.primary).is_some_and(|i| i.shape.multi_az);
     FailoverReadiness {
@@ -87,7 +91,7 @@ fn lag_bytes(observers: &Observers<'_>, name: &NodeId) -> Option<u64> {
 fn of_observers(observers: &Observers<'_>) -> Vec<Problem> {
     let voters = || observers.state.members.iter().filter(|(_, m)| m.votes());
     let away = voters().filter(|(name, _)| !observers.heard.contains_key(name));
-    let advice = "look at its host and its agent's log";
+    let advice = "check its host and its agent's log";
     let mut all: Vec<_> =
         away.map(|(name, _)| problem("TAN0612", format!("{name} is unreachable"), advice)).collect();
     let zones = || voters().map(|(_, m)| &m.tags.zone).filter(|zone| !zone.is_empty());
@@ -96,15 +100,17 @@ fn of_observers(observers: &Observers<'_>) -> Vec<Problem> {
     };
     let what = match zones().find(is_needed) {
         _ if observers.member_count() < OBSERVERS_MIN => {
-            format!("nothing is promoted unasked with fewer than {OBSERVERS_MIN} observers")
+            format!("automatic failover requires at least {OBSERVERS_MIN} observers")
         }
         _ if !observers.is_majority(observers.heard.len()) => {
-            "most observers are not heard here, and without a majority proxies hold their clients".into()
+            "this agent cannot reach a majority of observers; without a majority, proxies hold their clients"
+                .into()
         }
-        Some(zone) => format!("without zone {zone} too few observers are left to promote a replica"),
+        Some(zone) => format!("if zone {zone} fails, too few observers remain to promote a replica"),
         None => return all,
     };
-    let advice = "bring them back, or add one in another zone: 'tanist member add NAME'";
+    let advice =
+        "bring unreachable observers back online, or add one in another zone with 'tanist member add NAME'";
     all.push(problem("TAN0921", what, advice));
     all
 }
@@ -134,20 +140,20 @@ fn of_instance(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance)
     let troubles: BTreeSet<&String> = observers.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
     let told = |trouble: &String| {
         let who = observers.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
-        let what = format!("{name} for {}: {trouble}", who.map(|(who, ..)| who).join(", "));
-        problem("TAN0923", what, "it is tried again; if it lasts, mend what is named")
+        let what = format!("{name}, as seen from {}: {trouble}", who.map(|(who, ..)| who).join(", "));
+        problem("TAN0923", what, "the observers keep retrying; if the error persists, fix its cause")
     };
     let id = &instance.id;
     let left = match instance.standing {
         Serving | Wanted => None,
         Orphan => Some((
-            format!("{name} follows a deposed primary, and keeps RDS from stopping that"),
+            format!("{name} replicates from a former primary, which prevents RDS from stopping that instance"),
             format!(
                 "{}'tanist rds replica delete {} --region {}'",
                 if instance.shape.deletion_protection {
                     "turn off its deletion protection, then run "
                 } else {
-                    ""
+                    "run "
                 },
                 id.name,
                 id.region
@@ -155,12 +161,12 @@ fn of_instance(observers: &Observers<'_>, name: &NodeId, instance: &RdsInstance)
         )),
         Deposed(term) => Some((
             match *id == id.deposed(term) {
-                true => format!("{name} was deposed, and is {id} now"),
+                true => format!("{name} is a former primary and was renamed to {id}"),
                 false => format!(
-                    "{name} was deposed and may still have its endpoint: what is written there directly is lost"
+                    "{name} is a former primary and may still have its endpoint: writes sent directly to it are lost"
                 ),
             },
-            "it may hold commits that the failover lost; delete it at RDS when you have what you need".into(),
+            "it may hold commits that the failover lost; recover the data that you need, then delete it in RDS".into(),
         )),
     };
     let left = left.map(|(what, advice)| problem("TAN0924", what, &advice));

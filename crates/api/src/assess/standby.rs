@@ -37,10 +37,12 @@ pub(crate) fn amend(
         if server.streaming.is_none() && report.progress.as_ref().is_none_or(|p| p.what != FROM_ARCHIVE) {
             member.state = "waiting".to_string();
             let why = match remote {
-                Some(s) if !s.primary => "nobody leads there",
+                Some(s) if !s.primary => "the source cluster has no primary",
                 Some(s) if s.has_left(&server.lineage, server.end) => "it has to be rewound",
-                Some(s) if s.shared(&server.lineage, server.end) < server.end => "it is ahead",
-                Some(s) if server.end < s.oldest => "the WAL that it needs is gone there",
+                Some(s) if s.shared(&server.lineage, server.end) < server.end => {
+                    "it is ahead of the source cluster"
+                }
+                Some(s) if server.end < s.oldest => "the source cluster has removed the WAL that it needs",
                 Some(_) | None => "it is connecting",
             };
             status.problems.push(no_wal(report, name, why));
@@ -67,8 +69,8 @@ fn state_of(remote: Option<&SourceServer>, asked: bool) -> &'static str {
 
 fn no_wal(report: &Report, source: &str, why: &str) -> Problem {
     let why = report.source.as_ref().and_then(|look| look.as_ref().err()).map_or(why, String::as_str);
-    let advice = "look at that cluster and at the line to it; 'tanist site promote --dry-run' says what taking over would lose";
-    problem("TAN0690", format!("{} does not stream from '{source}': {why}", report.member.node), advice)
+    let advice = "check the source cluster and the network connection to it; 'tanist site promote --dry-run' shows the possible data loss of a promotion";
+    problem("TAN0690", format!("{} is not streaming from '{source}': {why}", report.member.node), advice)
 }
 
 #[cfg(test)]

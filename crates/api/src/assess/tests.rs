@@ -79,9 +79,9 @@ fn a_leader_without_a_server_is_heard_all_the_same() {
     (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
     let first = |reports| status(&state, &reports, None, None).problems[0].what.clone();
     let heard = first(BTreeMap::from([(id("n1").node, (Report::first(id("n1")), 0))]));
-    assert!(heard.starts_with("no writes are taken: n1 leads"), "{heard}");
+    assert!(heard.starts_with("the cluster is not writable: PostgreSQL on primary n1"), "{heard}");
     let silent = first(BTreeMap::new());
-    assert!(silent.starts_with("whether writes are taken is not known"), "{silent}");
+    assert!(silent.starts_with("write availability is unknown"), "{silent}");
 }
 
 #[test]
@@ -107,6 +107,7 @@ fn a_leader_whose_commits_nobody_acknowledges_is_not_writable() {
     for stalled in [said(&[]), said(&[("n2", 9_000)])] {
         assert!(!stalled.writable, "{stalled:?}");
         assert_eq!(code(&stalled).as_deref(), Some("TAN0626"));
-        assert!(stalled.problems[0].what.contains("1 more of n2, n3"), "{:?}", stalled.problems);
+        let what = &stalled.problems[0].what;
+        assert!(what.contains("1 more") && what.contains("n2, n3"), "{what}");
     }
 }

@@ -52,7 +52,7 @@ pub fn print_done(done: &CommandOutcome, json: bool) -> Result<ExitCode> {
 pub fn flush(written: std::io::Result<()>) -> Result<ExitCode> {
     match written.and_then(|()| std::io::stdout().flush()) {
         Err(why) if why.kind() != ErrorKind::BrokenPipe => {
-            Err(why).context("TAN0049: the text can't be written")
+            Err(why).context("TAN0049: could not write to standard output")
         }
         Ok(()) | Err(_) => Ok(ExitCode::SUCCESS),
     }

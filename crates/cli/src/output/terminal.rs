@@ -19,11 +19,11 @@ pub fn width() -> usize {
 
 /// Asks the person at the terminal; refuses where there is none.
 pub fn confirm(what: &str) -> Result<()> {
-    let refused = "this was not confirmed. Nothing was changed; --yes confirms it";
+    let refused = "the operation was not confirmed, and nothing was changed. Use --yes to confirm it";
     if !std::io::stdin().is_terminal() {
         bail!("TAN0009: {refused}");
     }
-    eprint!("{what}.\nDo it? [y/N] ");
+    eprint!("{what}.\nContinue? [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     if answer.trim().eq_ignore_ascii_case("y") { Ok(()) } else { bail!("TAN0009: {refused}") }
