@@ -1,27 +1,58 @@
-//! `/v1/history`: what happened and why, as every agent tells it.
+//! The entries of `/v1/history`: every event, and the short history that summarizes them.
+
+mod fold;
+
+use std::collections::VecDeque;
 
 use cluster::state::HistoryEvent;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One event.
+/// One event in the cluster's history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HistoryEntry {
-    /// When, Unix milliseconds.
+    /// Time of the event, in Unix milliseconds.
     pub at_ms: u64,
-    /// The term.
+    /// The term in which the event occurred.
     pub term: u64,
-    /// Its number.
+    /// Revision of the cluster state. Several events may share one.
     pub revision: u64,
-    /// Who asked for it.
+    /// The member whose agent recorded the event.
     pub by: String,
-    /// What and why, in one sentence.
+    /// Description of the event.
     pub what: String,
+    /// The line shown in the short history; absent on events that it omits. The start of an operation
+    /// may lose its summary once the completion is recorded. An event never gains one afterward, except
+    /// when the events before it expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
+    /// True if the short history omits the event. Older agents send neither this field nor `summary`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub folded: bool,
 }
 
-impl From<&HistoryEvent> for HistoryEntry {
-    fn from(e: &HistoryEvent) -> Self {
-        let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
-        Self { at_ms: e.at_ms, term, revision: e.revision, by, what }
+impl HistoryEntry {
+    /// The event's line in the short history, if it has one. Every event from an older agent has.
+    #[must_use]
+    pub fn short_line(&self) -> Option<&str> {
+        (!self.folded).then(|| self.summary.as_deref().unwrap_or(&self.what))
     }
 }
+
+/// The events after revision `since`, oldest first, each with its entry.
+pub fn entries(
+    history: &VecDeque<HistoryEvent>,
+    since: u64,
+) -> impl Iterator<Item = (&HistoryEvent, HistoryEntry)> {
+    // Most polls find nothing new, and need not pay for the folding.
+    let has_new = history.iter().any(|e| e.revision > since);
+    let summaries = if has_new { fold::summaries(history) } else { Vec::new() };
+    history.iter().zip(summaries).filter(move |(e, _)| e.revision > since).map(|(e, summary)| {
+        let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
+        let folded = summary.is_none();
+        (e, HistoryEntry { at_ms: e.at_ms, term, revision: e.revision, by, what, summary, folded })
+    })
+}
+
+#[cfg(test)]
+mod tests;

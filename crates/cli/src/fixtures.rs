@@ -10,6 +10,8 @@ use api::status::{MemberStatus, Status, SyncStatus};
 pub const AT: u64 = 1_797_602_602_000;
 
 const BEGAN: u64 = AT - 12_000;
+const SWITCHOVER: &str = "switchover from n1 started: the primary shut down as planned";
+const ELECTED: &str = "n2 elected as the switchover target (0/5000148) on reports from n1, n3; synchronous standbys: ANY 1 (n1, n3)";
 
 fn member(name: &str, role: &str, state: &str, lag: u64) -> MemberStatus {
     MemberStatus {
@@ -32,7 +34,7 @@ pub fn healthy() -> Status {
         phase: "open".into(),
         leader: Some("n2".into()),
         since_ms: BEGAN,
-        why: "n1 is to lead no longer: it handed over as planned; n2 took over as planned (0/5000148), heard from n1, n3; commits wait for any 1 of n1, n3".into(),
+        why: format!("{SWITCHOVER}; {ELECTED}"),
         writable: true,
         durability: "quorum".into(),
         sync: SyncStatus { names: vec!["n1".into(), "n3".into()], acks: 1 },
@@ -46,7 +48,7 @@ pub fn healthy() -> Status {
             successor: Some("n3".into()),
             away_ms: Some(800),
             at_risk_bytes: 0,
-            words: "Any one host may fail: nothing lost, about 0.8 s away.".into(),
+            words: "Tolerates 1 host failure with no data loss; expected failover time 0.8 s.".into(),
         },
         proxies: vec![ProxyStatus {
             name: "app1".into(),
@@ -69,10 +71,10 @@ pub fn one_away() -> Status {
     status.problems = vec![Problem {
         code: "TAN0612".into(),
         what: "n1 is unreachable".into(),
-        advice: "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew".into(),
+        advice: "check that its host is up and that Tanist runs there".into(),
     }];
     status.outlook = FailoverReadiness {
-        words: "No host may fail now: one more, and writes stop until it is back.".into(),
+        words: "Tolerates no host failure: the next one may stop writes until the host returns.".into(),
         ..FailoverReadiness::default()
     };
     status
@@ -80,33 +82,37 @@ pub fn one_away() -> Status {
 
 /// From the making of the cluster two days ago to the switchover just now.
 pub fn events() -> Vec<HistoryEntry> {
-    let event = |(revision, ago_ms, term, by, what): (u64, u64, u64, &str, &str)| HistoryEntry {
+    let event = |revision, ago_ms: u64, term, by: &str, what: &str, summary: Option<&str>| HistoryEntry {
         at_ms: AT - ago_ms,
         term,
         revision,
         by: by.into(),
         what: what.into(),
+        summary: summary.map(Into::into),
+        folded: summary.is_none(),
     };
-    let all = [
-        (1, 172_900_000, 1, "n1", "n1 made the cluster, durability quorum"),
-        (2, 172_899_000, 1, "n1", "n1 takes writes on timeline 1 from 0/1000000"),
-        (
-            30,
-            9_000_000,
-            6,
-            "n2",
-            "n3 is to lead no longer: the leader was silent for 520 ms, missed by n1, n2",
-        ),
-        (37, 12_900, 6, "n1", "a switchover to n2 was asked for"),
-        (38, 12_500, 7, "n1", "n1 is to lead no longer: it handed over as planned"),
-        (
-            39,
-            12_300,
-            7,
-            "n1",
-            "n2 took over as planned (0/5000148), heard from n1, n3; commits wait for any 1 of n1, n3",
-        ),
-        (40, 12_000, 7, "n2", "n2 takes writes on timeline 7 from 0/5000148"),
-    ];
-    all.into_iter().map(event).collect()
+    let created = "cluster created on n1 with durability quorum";
+    let opened = "n1 accepts writes on timeline 1 from 0/1000000";
+    let failover = "failover from n3 to n1 completed in 310 ms: PostgreSQL exited on n3";
+    let switchover = "switchover from n1 to n2 completed in 900 ms";
+    vec![
+        event(1, 172_900_000, 1, "n1", created, Some(created)),
+        event(2, 172_899_000, 1, "n1", opened, Some(opened)),
+        event(30, 9_000_000, 6, "n1", "n1 accepts writes on timeline 6 from 0/4000000", Some(failover)),
+        event(37, 12_900, 6, "n1", "switchover to n2 requested", None),
+        event(38, 12_500, 7, "n1", SWITCHOVER, None),
+        event(39, 12_300, 7, "n1", ELECTED, None),
+        event(40, 12_000, 7, "n2", "n2 accepts writes on timeline 7 from 0/5000148", Some(switchover)),
+    ]
+}
+
+/// Compares output with a file under `src`. With `TANIST_WRITE_FRAMES` set, writes the file first.
+#[track_caller]
+pub fn assert_frame(file: &str, output: &str) {
+    let path = format!("{}/src/{file}", env!("CARGO_MANIFEST_DIR"));
+    if std::env::var_os("TANIST_WRITE_FRAMES").is_some() {
+        std::fs::write(&path, format!("{output}\n")).expect("the file is writable");
+    }
+    let expected = std::fs::read_to_string(&path).expect("the file exists");
+    assert_eq!(output, expected.trim_end_matches('\n'), "TANIST_WRITE_FRAMES=1 updates {file}\n{output}");
 }

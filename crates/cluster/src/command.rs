@@ -11,6 +11,7 @@ use crate::fleet::{self, Fleet};
 use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::plan::Task;
 use crate::policy::Settings;
+use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::sync_rule::SyncRule;
 use crate::standby_cluster::{PromotionOrder, Source};
 use crate::state::FIRST_LEVEL;
@@ -141,6 +142,9 @@ pub enum Change {
         state: MemberState,
         /// The newest term to whose leader it ever attached (O-8).
         attached: Term,
+        /// How its data directory was just rebuilt. It only goes into the history, so it needs no level.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rebuilt: Option<RebuildMethod>,
     },
     /// An operator wants a member's directory made anew.
     Reinit {

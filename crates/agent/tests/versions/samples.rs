@@ -225,7 +225,7 @@ fn changes() -> Vec<Change> {
     all.extend(steps().into_iter().map(Change::Standby));
     all.extend(triggers().into_iter().map(|trigger| Change::BeginTerm { term, trigger }));
     all.extend(tasks().into_iter().map(|task| Change::Plan { at_ms: 5, task }));
-    let standing = |state| Change::SetMemberState { member: id("n2"), state, attached: term };
+    let standing = |state| Change::SetMemberState { member: id("n2"), state, attached: term, rebuilt: None };
     all.extend(member_states().into_iter().map(standing));
     all
 }
@@ -252,7 +252,7 @@ fn reasons() -> Vec<Reason> {
         Reason::MemberLeaving(node("n4")),
         Reason::MemberRemoved(node("n4")),
         Reason::MemberJoined(id("n4")),
-        Reason::MemberNow { member: id("n4"), state: "voter".into() },
+        Reason::MemberNow { member: id("n4"), state: "voter".into(), rebuilt: None },
         Reason::ReinitAsked(node("n2")),
         Reason::SwitchoverAsked { to: Some(to), at_ms: Some(5) },
         Reason::SwitchoverCancelled("asked".into()),

@@ -14,18 +14,21 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Only events after this revision.
-    #[arg(long)]
+    /// Show only events after this revision.
+    #[arg(long, value_name = "REVISION")]
     since: Option<u64>,
-    /// Go on with what happens from now on; with --json one event a line.
+    /// Keep printing new events; with --json, print one event per line.
     #[arg(long, short)]
     follow: bool,
+    /// Show every event and the member that recorded it. --json always includes every event.
+    #[arg(long, short)]
+    verbose: bool,
 }
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let mut since = args.since.unwrap_or(0);
-    let mut printer = Printer { width: terminal::width(), ..Printer::default() };
+    let mut printer = Printer { width: terminal::width(), verbose: args.verbose, ..Printer::default() };
     let mut entries = client.history_since(since).await?;
     if globals.json && !args.follow {
         output::print(&serde_json::to_string(&entries)?);
@@ -54,6 +57,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 #[derive(Default)]
 struct Printer {
     width: usize,
+    verbose: bool,
     term: Option<u64>,
     date: Option<String>,
 }
@@ -61,13 +65,16 @@ struct Printer {
 impl Printer {
     fn lines(&mut self, entries: &[HistoryEntry], clock: &Clock) -> Vec<String> {
         let mut lines = Vec::new();
-        if self.date.is_none() && !entries.is_empty() {
-            lines.push(clock.zone_note());
-        }
         let by = entries.iter().map(|e| e.by.chars().count()).max().unwrap_or(0);
-        for (i, e) in entries.iter().enumerate() {
+        for e in entries {
+            let line = if self.verbose { Some(e.what.as_str()) } else { e.short_line() };
+            let Some(line) = line else { continue };
+            if self.date.is_none() {
+                lines.push(clock.zone_note());
+            }
             if self.term != Some(e.term) {
-                lines.push(heading(&entries[i..], self.term.is_some(), clock));
+                let first = entries.partition_point(|other| other.term < e.term);
+                lines.push(heading(&entries[first..], self.term.is_some(), clock));
                 self.term = Some(e.term);
             }
             let date = clock.date(e.at_ms);
@@ -76,9 +83,10 @@ impl Printer {
                 lines.push(format!("  {date}"));
             }
             self.date = Some(date);
-            let start = format!("  {}  {:<by$}  ", clock.fine(e.at_ms), e.by);
+            let member = if self.verbose { format!("{:<by$}  ", e.by) } else { String::new() };
+            let start = format!("  {}  {member}", clock.fine(e.at_ms));
             let indent = start.chars().count();
-            let text = output::wrap(&e.what, self.width.saturating_sub(indent));
+            let text = output::wrap(line, self.width.saturating_sub(indent));
             let margin = |n: usize| if n == 0 { start.clone() } else { " ".repeat(indent) };
             lines.extend(text.iter().enumerate().map(|(n, l)| format!("{}{l}", margin(n))));
         }
@@ -102,13 +110,33 @@ fn heading(rest: &[HistoryEntry], seen: bool, clock: &Clock) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{AT, events};
+    use crate::fixtures::{AT, assert_frame, events};
 
     #[test]
     fn events_stand_below_their_term_and_their_day() {
-        let mut printer = Printer { width: 60, ..Printer::default() };
+        let mut printer = Printer { width: 60, verbose: true, ..Printer::default() };
         let said = printer.lines(&events(), &Clock::utc(AT)).join("\n");
-        assert_eq!(said, include_str!("testdata/history.txt").trim_end(), "\n{said}");
+        assert_frame("commands/testdata/history.txt", &said);
         assert!(printer.lines(&[], &Clock::utc(AT)).is_empty());
+    }
+
+    #[test]
+    fn the_default_shows_only_summaries() {
+        let mut printer = Printer { width: 80, ..Printer::default() };
+        let (events, clock) = (events(), Clock::utc(AT));
+        assert!(printer.lines(&events[3..6], &clock).is_empty());
+        let lines = printer.lines(&events, &clock);
+        assert_eq!(
+            lines[lines.len() - 2..],
+            ["Term 7, since 14:03:09", "  14:03:10.000  switchover from n1 to n2 completed in 900 ms"]
+        );
+    }
+
+    #[test]
+    fn every_event_from_an_older_agent_is_shown() {
+        let json = r#"[{"at_ms":1,"term":1,"revision":1,"by":"n1","what":"n4 may join"}]"#;
+        let events: Vec<HistoryEntry> = serde_json::from_str(json).unwrap();
+        let lines = Printer { width: 80, ..Printer::default() }.lines(&events, &Clock::utc(1));
+        assert_eq!(lines.last().unwrap(), "  00:00:00.001  n4 may join");
     }
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::Status;
+use api::status::ANY_STANDBY;
 use itertools::Itertools;
 
 use crate::globals::Globals;
@@ -22,21 +23,22 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
     let mut out = vec![format!("{}: {}", s.cluster, summary::headline(s, clock))];
     let mut add = |text: &str| out.extend(indented(text, width));
     if !s.why.is_empty() {
-        add(&format!("Why: {}.", s.why));
+        add(&format!("Reason: {}.", s.why));
     }
     if let Some(waiting) = &s.waiting {
-        add(&format!("This agent waits {waiting}."));
+        add(&format!("This agent is waiting {waiting}."));
     }
     if let Some(to) = s.switchover.as_ref().filter(|_| s.plans.iter().all(|p| p.id.is_some())) {
-        add(&format!("A switchover to {to} is under way."));
+        let to = if to == ANY_STANDBY { "the best standby" } else { to.as_str() };
+        add(&format!("A switchover to {to} is in progress."));
     }
     summary::operations(s, clock).iter().for_each(|line| add(line));
     if let Some(outlook) = summary::outlook(s) {
-        add(&format!("Next failure: {outlook}"));
+        add(&outlook);
     }
     add(&summary::sync_rule(s));
     if s.problems.is_empty() {
-        out.push("Nothing is wrong, nothing to do.".to_string());
+        out.push("No problems found.".to_string());
     }
     for (what, advice) in s.problems.iter().map(|p| summary::problem(s, p)) {
         out.extend(output::wrap(&format!("! {}", what.as_ref().unwrap_or(&advice)), width));
@@ -56,7 +58,7 @@ fn indented(text: &str, width: usize) -> Vec<String> {
 }
 
 fn members(s: &Status) -> String {
-    let head = ["server", "role", "state", "timeline", "WAL end", "lag", "behind", "acks", ""];
+    let head = ["member", "role", "state", "timeline", "WAL end", "lag", "replay lag", "sync", ""];
     let mut rows = vec![head.iter().map(ToString::to_string).collect::<Vec<_>>()];
     // Only of interest in the middle of an upgrade.
     let differ = !s.members.iter().map(|m| &m.build).filter(|b| !b.is_empty()).all_equal();
@@ -70,7 +72,7 @@ fn members(s: &Status) -> String {
         let doing = m.progress.clone().or_else(|| m.trouble.clone()).unwrap_or_else(|| m.note.clone());
         let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).join(", ");
         let acks = if m.sync { "yes" } else { "" };
-        let (role, state) = (m.role.clone(), m.state.clone());
+        let (role, state) = (summary::role(m).to_string(), m.state.clone());
         let or_dash = |text: String, none: &str| if text == none { "-".to_string() } else { text };
         let (timeline, lsn) = (or_dash(m.timeline.to_string(), "0"), or_dash(m.lsn.clone(), "0/0"));
         rows.push(vec![m.name.clone(), role, state, timeline, lsn, lag, behind, acks.into(), doing]);
@@ -84,17 +86,17 @@ mod tests {
     use crate::fixtures::{AT, healthy, one_away};
 
     #[test]
-    fn whoever_is_woken_reads_what_to_do() {
+    fn status_shows_the_primary_problems_and_advice() {
         let well = render(&healthy(), &Clock::utc(AT), 80);
         let lines: Vec<&str> = well.lines().collect();
-        assert_eq!(lines[0], "shop: Writable. n2 leads since 14:03:10 UTC (term 7), for 12 s.");
-        assert!(lines.contains(&"Nothing is wrong, nothing to do."), "{well}");
+        assert_eq!(lines[0], "shop: Writable. Primary n2 since 14:03:10 UTC (term 7), for 12 s.");
+        assert!(lines.contains(&"No problems found."), "{well}");
         assert!(lines.iter().all(|l| l.chars().count() <= 80), "{well}");
         assert!(
             well.ends_with("\nproxy app1 (10.0.0.9:6432): 40 clients, 28 active, 12 held for 300 ms"),
             "{well}"
         );
         let ill = render(&one_away(), &Clock::utc(AT), usize::MAX);
-        assert!(ill.contains("! n1 is unreachable.\n  Look at its host"), "{ill}");
+        assert!(ill.contains("! n1 is unreachable.\n  Check that its host"), "{ill}");
     }
 }

@@ -9,7 +9,7 @@ use crate::top;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Print one frame as text and end.
+    /// Print one frame as text and exit.
     #[arg(long)]
     once: bool,
 }

@@ -22,34 +22,36 @@ pub fn headline(s: &Status, clock: &Clock) -> String {
     let (at, term) = (clock.time(s.since_ms), s.term);
     let zone = clock.zone(s.since_ms);
     let (leader, lasts) = (s.leader.as_deref(), clock.since(s.since_ms));
-    let leads = |who: &str| format!("{who} leads since {at} {zone} (term {term})");
+    let leads = |who: &str| format!("Primary {who} since {at} {zone} (term {term})");
     match (leader, s.phase.as_str()) {
         (Some(who), _) if s.writable => format!("Writable. {}, for {lasts}.", leads(who)),
-        (Some(who), "open") if s.rds.is_some() => format!("Not seen to be writable: {}.", leads(who)),
+        (Some(who), "open") if s.rds.is_some() => {
+            format!("Not confirmed writable by the observers. {}.", leads(who))
+        }
         (Some(who), "open") if s.members.iter().any(|m| m.name == who && m.state == "unreachable") => {
-            format!("Not known whether writes are taken: {}, and its agent is not heard.", leads(who))
+            format!("Not known to be writable: the primary's agent is unreachable. {}.", leads(who))
         }
         (Some(who), "open") if s.problems.iter().any(|p| p.code == UNACKNOWLEDGED) => {
-            format!("Not writable: {}, and too few standbys acknowledge its commits.", leads(who))
+            format!("Not writable: too few synchronous standbys acknowledge commits. {}.", leads(who))
         }
         (Some(who), "open") if s.members.iter().any(MemberStatus::is_unobserved_primary) => {
-            format!("Not known whether writes are taken: {}, and its agent cannot query it.", leads(who))
+            format!("Not known to be writable: the primary's agent cannot query PostgreSQL. {}.", leads(who))
         }
         (Some(who), "open") => {
-            format!("Not writable: {}, and its server takes no writes now{}.", leads(who), minority(s))
+            format!("Not writable: PostgreSQL is not accepting writes{}. {}.", minority(s), leads(who))
         }
         (Some(who), _) => {
-            format!("Not writable: {who} was elected (term {term}) and opens its server, for {lasts}.")
+            format!("Not writable: promoting {who} (term {term}), for {lasts}.")
         }
-        (None, _) if term == 0 => "Not writable: there is no cluster yet.".to_string(),
-        (None, _) => format!("Not writable: choosing a leader (term {term}), for {lasts}{}.", minority(s)),
+        (None, _) if term == 0 => "Not writable: the cluster has not been initialized.".to_string(),
+        (None, _) => format!("Not writable: electing a primary (term {term}), for {lasts}{}.", minority(s)),
     }
 }
 
 /// The likely reason why no writes are taken, where no majority is heard. With an etcd none is needed.
 fn minority(s: &Status) -> String {
     let few = api::status::minority(&s.members).filter(|_| s.rds.is_none() && s.etcd.is_none());
-    few.map_or(String::new(), |(heard, all)| format!("; only {heard} of {all} voters are heard"))
+    few.map_or(String::new(), |(heard, all)| format!("; only {heard} of {all} voting members are reachable"))
 }
 
 /// The first answer of a standby cluster.
@@ -58,7 +60,12 @@ pub fn follows(source: &SourceStatus) -> String {
     if *promoting {
         return format!("Standby cluster of '{cluster}', being promoted.");
     }
-    let at = address.as_ref().map_or(String::new(), |address| format!(" (asked at {address})"));
+    let at = address.as_ref().map_or(String::new(), |address| format!(" (at {address})"));
+    let state = match state.as_str() {
+        "leaderless" => "without a primary",
+        "not asked yet" => "not contacted yet",
+        other => other,
+    };
     format!("Standby cluster, read-only. Follows '{cluster}', which is {state}{at}.")
 }
 
@@ -66,33 +73,39 @@ pub fn follows(source: &SourceStatus) -> String {
 pub fn outlook(s: &Status) -> Option<String> {
     let words = Some(&s.outlook.words).filter(|w| !w.is_empty())?;
     let next = s.outlook.successor.as_ref().filter(|_| s.outlook.may_fail > 0);
-    Some(next.map_or(words.clone(), |next| format!("{words} {next} would lead.")))
+    Some(next.map_or(words.clone(), |next| format!("{words} Failover candidate: {next}.")))
 }
 
 /// Whom commits wait for.
 pub fn sync_rule(s: &Status) -> String {
     if let Some(policy) = &s.rds {
         let bound_s = policy.loss_bound_ms / 1000;
-        return format!("Over RDS: commits wait for no read replica (loss bound {bound_s} s).");
+        return format!("RDS read replicas are asynchronous (loss bound {bound_s} s).");
     }
     if s.source.is_some() {
-        return "No commit waits for this cluster; it takes writes only after 'tanist site promote'.".into();
+        return "This cluster replicates asynchronously and accepts writes only after 'tanist site promote'."
+            .into();
     }
-    let whom = match s.sync.acks {
-        0 => "the leader's disk alone".to_string(),
-        n => format!("any {n} of {}", s.sync.names.join(", ")),
+    let standbys = match s.sync.acks {
+        0 => "none".to_string(),
+        n => format!("ANY {n} ({})", s.sync.names.join(", ")),
     };
-    format!("Commits wait for {whom} (durability {}).", s.durability)
+    format!("Synchronous standbys: {standbys}; durability {}.", s.durability)
 }
 
 /// What is being done and what is to be done later, a line each.
 pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
-    let restarts =
-        (!s.restarts.is_empty()).then(|| format!("Still to be restarted: {}.", s.restarts.join(", ")));
+    let restarts = (!s.restarts.is_empty())
+        .then(|| format!("Restart in progress; remaining: {}.", s.restarts.join(", ")));
     let plan = |p: &PlanStatus| {
-        format!("Planned for {} {}: {}.", clock.moment(p.at_ms), clock.zone(p.at_ms), p.what)
+        format!("Scheduled for {} {}: {}.", clock.moment(p.at_ms), clock.zone(p.at_ms), p.what)
     };
     restarts.into_iter().chain(s.plans.iter().map(plan)).collect()
+}
+
+/// A member's role for display. The API calls the primary `leader`.
+pub fn role(member: &MemberStatus) -> &str {
+    if member.role == "leader" { "primary" } else { &member.role }
 }
 
 /// Who is in front, and how its clients fare.
@@ -138,23 +151,23 @@ mod tests {
         let n2 = Some("n2");
         assert_eq!(
             headline_of(true, "open", n2, plain),
-            "Writable. n2 leads since 14:03:22 UTC (term 7), for 12 s."
+            "Writable. Primary n2 since 14:03:22 UTC (term 7), for 12 s."
         );
-        assert!(headline_of(false, "open", n2, deaf).starts_with("Not known whether writes are taken: n2"));
-        assert!(headline_of(false, "open", n2, alone).ends_with("too few standbys acknowledge its commits."));
-        assert!(headline_of(false, "open", n2, plain).ends_with("its server takes no writes now."));
+        assert!(
+            headline_of(false, "open", n2, deaf)
+                .starts_with("Not known to be writable: the primary's agent is")
+        );
+        assert!(headline_of(false, "open", n2, alone).starts_with("Not writable: too few synchronous"));
+        assert!(headline_of(false, "open", n2, plain).contains("is not accepting writes. Primary n2"));
         let left = |s: &mut Status| {
             let member = |state: &str| MemberStatus { state: state.into(), ..Default::default() };
             s.members = ["running", "unreachable", "unreachable"].map(member).into();
         };
-        assert!(headline_of(false, "open", n2, left).ends_with("now; only 1 of 3 voters are heard."));
-        assert!(
-            headline_of(false, "elected", n2, plain)
-                .ends_with("n2 was elected (term 7) and opens its server, for 12 s.")
-        );
+        assert!(headline_of(false, "open", n2, left).contains("; only 1 of 3 voting members are reachable."));
+        assert!(headline_of(false, "elected", n2, plain).ends_with("promoting n2 (term 7), for 12 s."));
         assert_eq!(
             headline_of(false, "revoking", None, plain),
-            "Not writable: choosing a leader (term 7), for 12 s."
+            "Not writable: electing a primary (term 7), for 12 s."
         );
     }
 }

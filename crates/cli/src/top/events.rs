@@ -12,16 +12,19 @@ const WITH_TERM: usize = 76;
 /// A heading, and events in as many lines as there are.
 pub fn rows(state: &TopState, width: usize, tall: usize) -> Vec<Line<'static>> {
     let Some(room) = tall.checked_sub(1).filter(|r| *r > 0) else { return Vec::new() };
-    let all = state.events.len();
+    let all = state.history().count();
     let scroll = state.scroll.min(all.saturating_sub(1));
-    let newest_first = || state.events.iter().rev().skip(scroll).take(room);
-    let wide = newest_first().map(|e| state.clock.brief(e.at_ms).len()).max().unwrap_or(0);
-    let term =
-        if width >= WITH_TERM { newest_first().map(|e| digits(e.term) + 7).max().unwrap_or(0) } else { 0 };
+    let newest_first = || state.history().rev().skip(scroll).take(room);
+    let wide = newest_first().map(|(e, _)| state.clock.brief(e.at_ms).len()).max().unwrap_or(0);
+    let term = if width >= WITH_TERM {
+        newest_first().map(|(e, _)| digits(e.term) + 7).max().unwrap_or(0)
+    } else {
+        0
+    };
     let indent = 1 + wide + 2 + term;
     let (mut lines, mut shown, mut before) = (Vec::new(), 0, None);
-    for event in newest_first() {
-        let mut text = output::wrap(&event.what, width.saturating_sub(indent + 1)).into_iter();
+    for (event, summary) in newest_first() {
+        let mut text = output::wrap(summary, width.saturating_sub(indent + 1)).into_iter();
         let at = format!(" {:<wide$}  ", state.clock.brief(event.at_ms));
         let began = term > 0 && before != Some(event.term);
         let began = if began { format!("term {}", event.term) } else { String::new() };
@@ -35,10 +38,10 @@ pub fn rows(state: &TopState, width: usize, tall: usize) -> Vec<Line<'static>> {
     }
     lines.truncate(room);
     let place = match all {
-        0 => "nothing yet ".to_string(),
+        0 => "no events ".to_string(),
         _ => format!("{}-{} of {all} ", scroll + 1, scroll + shown),
     };
-    let heading = styled(" What happened, the newest first", ACCENT);
+    let heading = styled(" History, newest first", ACCENT);
     lines.insert(0, heading.align_right(&place, width, FAINT));
     lines
 }

@@ -47,7 +47,7 @@ pub fn text(frame: &Buffer) -> Vec<String> {
 
 fn layout(state: &TopState, width: usize, height: usize) -> Vec<Line<'static>> {
     if width < WIDTH_MIN || height < HEIGHT_MIN {
-        return vec![styled("too small: 40x8 at least", PLAIN)];
+        return vec![styled("window smaller than 40x8", PLAIN)];
     }
     let footer = footer(state, width);
     let room = height.saturating_sub(footer.len());
@@ -109,21 +109,21 @@ fn answers(state: &TopState, status: &Status, width: usize, compaction: u8) -> V
     }
     if state.is_stale() {
         let (at, lasts) = (clock.time(state.updated_ms), clock.since(state.updated_ms));
-        let words = format!("No agent answers since {at}, for {lasts}. What stands below was known then.");
+        let words = format!("No agent has responded since {at} ({lasts}). The data below is stale.");
         lines.extend(paragraph(&words, width, 2, ALARM));
     }
     let style = if status.writable { STRONG } else { ALARM };
     lines.extend(paragraph(&summary::headline(status, clock), width, 2, style));
     if compaction < 3 && !status.why.is_empty() {
         let tall = if compaction == 0 { 2 } else { 1 };
-        lines.extend(paragraph(&format!("Why: {}.", status.why), width, tall, FAINT));
+        lines.extend(paragraph(&format!("Reason: {}.", status.why), width, tall, FAINT));
     }
     let at_risk = status.outlook.at_risk_bytes > 0;
     if let Some(words) = summary::outlook(status) {
         lines.extend(paragraph(&words, width, 2, if at_risk { ALARM } else { PLAIN }));
     }
     if let Some(d) = state.drill.as_ref().filter(|d| d.verdict.is_none()) {
-        let words = format!("Drill {} runs, step {} of {}: {}.", d.plan, d.at, d.of, d.step);
+        let words = format!("Drill {} is running, step {} of {}: {}.", d.plan, d.at, d.of, d.step);
         lines.extend(paragraph(&words, width, 1, ACCENT));
     }
     let operations = summary::operations(status, clock);
@@ -144,7 +144,7 @@ fn problems(status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>>
     };
     let mut lines: Vec<Line<'static>> = status.problems.iter().take(shown).flat_map(one).collect();
     if let Some(more @ 1..) = status.problems.len().checked_sub(shown) {
-        lines.extend(paragraph(&format!("! {more} more: 'tanist status' has them all."), width, 1, PLAIN));
+        lines.extend(paragraph(&format!("! {more} more; run 'tanist status' to list all."), width, 1, PLAIN));
     }
     lines
 }
@@ -163,7 +163,7 @@ fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
     let paused = state.status.as_ref().is_some_and(|s| s.paused);
     let pause = if paused { "resume" } else { "pause" };
     let keys: &[(&str, &str)] = match (&state.prompt, state.help) {
-        (Some(_), _) => &[("y", "do it"), ("any other key", "leave it")],
+        (Some(_), _) => &[("y", "confirm"), ("any other key", "cancel")],
         (None, true) => &[("?", "back"), ("q", "quit")],
         (None, false) => {
             &[("q", "quit"), ("up/down", "history"), ("s", "switch over"), ("p", pause), ("?", "help")]
@@ -178,16 +178,16 @@ fn footer(state: &TopState, width: usize) -> Vec<Line<'static>> {
 
 fn help() -> Vec<Line<'static>> {
     const ROWS: [(&str, &str); 10] = [
-        ("up, down, PgUp, PgDn", "older and newer events; Home: the newest"),
-        ("s", "a planned switchover: says what it would do, then asks"),
-        ("p", "automatic failover off, or on again; asks first"),
-        ("q, Esc, Ctrl-C", "quit; the cluster does not notice"),
-        ("lag", "WAL that a standby lacks; each block is ten times more"),
-        ("behind", "how old what it shows is"),
-        ("acks", "commits may wait for its acknowledgement"),
-        ("commits, WAL", "of the leader, a second; rows read: of all servers"),
-        ("-", "not known now"),
-        ("status, history", "verbs that print the same, to keep or to send"),
+        ("up, down, PgUp, PgDn", "scroll the history; Home returns to the newest"),
+        ("s", "preview a switchover, then confirm it"),
+        ("p", "pause or resume automatic failover, after confirmation"),
+        ("q, Esc, Ctrl-C", "quit without affecting the cluster"),
+        ("lag", "WAL not yet received; each block is a factor of 10"),
+        ("replay", "replay lag"),
+        ("sync", "the member is a synchronous standby"),
+        ("commits, WAL", "per second on the primary; rows read: on all members"),
+        ("-", "unknown"),
+        ("status, history", "commands that print this information as text"),
     ];
     let row = |(what, means): &(&str, &str)| styled(" ", PLAIN).cell(what, 21, ACCENT).append(means, PLAIN);
     ROWS.iter().map(row).collect()

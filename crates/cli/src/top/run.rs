@@ -46,7 +46,7 @@ enum ActionReply {
 pub async fn run(client: Client) -> Result<ExitCode> {
     if !screen::is_there() {
         bail!(
-            "TAN0020: there is no terminal here that 'tanist top' could draw on. 'tanist top --once' prints one frame as text"
+            "TAN0020: 'tanist top' requires an interactive terminal. Use 'tanist top --once' to print one frame as text"
         );
     }
     let state = TopState::new(Clock::local(), screen::is_plain());
@@ -96,7 +96,7 @@ fn take(state: &mut TopState, round: PollResult) {
     }
     // Who reads old events goes on reading them.
     if state.scroll > 0 {
-        state.scroll += round.events.len();
+        state.scroll += round.events.iter().filter(|e| e.short_line().is_some()).count();
     }
     state.events.extend(round.events);
     let many = state.events.len().saturating_sub(cluster::state::HISTORY_MAX);
@@ -119,7 +119,9 @@ impl Top {
         let mut keys = screen::keys();
         let mut rounds = Poller::new(self.client.clone()).start();
         let mut ends = [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()].map(signal);
-        let [Ok(terminate), Ok(hangup), Ok(interrupt)] = &mut ends else { bail!("signals can't be had") };
+        let [Ok(terminate), Ok(hangup), Ok(interrupt)] = &mut ends else {
+            bail!("could not install signal handlers")
+        };
         let mut second = tokio::time::interval(ROUND);
         second.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
@@ -131,7 +133,7 @@ impl Top {
             screen.show(frame(&self.state, width, height))?;
             tokio::select! {
                 key = keys.recv() => match key {
-                    None => bail!("TAN0020: the terminal gives no keys any more. 'tanist top --once' prints one frame as text"),
+                    None => bail!("TAN0020: could not read from the terminal. Use 'tanist top --once' to print one frame as text"),
                     Some(Key::Resized) => screen.invalidate(),
                     Some(key) if !self.press(key) => return Ok(()),
                     Some(_) => {}
@@ -160,12 +162,12 @@ impl Top {
             (Key::Letter('?' | 'h'), None) => self.state.help = !self.state.help,
             (Key::Letter('s'), None) => self.begin(KeyAction::Switchover, true),
             (Key::Letter('p'), None) if paused => {
-                self.ask(KeyAction::Resume, "Automatic failover goes on again.")
+                self.ask(KeyAction::Resume, "Automatic failover will be resumed.")
             }
             (Key::Letter('p'), None) => {
                 self.ask(
                     KeyAction::Pause,
-                    "Automatic failover stops: if the leader fails, writes stay away until somebody acts.",
+                    "Automatic failover will be paused: if the primary fails, no standby is promoted.",
                 );
             }
             (Key::Up | Key::Letter('k'), None) => self.state.scroll = before.saturating_sub(STEP),
@@ -175,7 +177,7 @@ impl Top {
             (Key::Home, None) => self.state.scroll = 0,
             (Key::Letter(_) | Key::Resized, None) => {}
         }
-        self.state.scroll = self.state.scroll.min(self.state.events.len().saturating_sub(1));
+        self.state.scroll = self.state.scroll.min(self.state.history().count().saturating_sub(1));
         true
     }
 
@@ -185,12 +187,12 @@ impl Top {
 
     fn ask(&mut self, action: KeyAction, what: &str) {
         self.pending = Some(action);
-        self.state.prompt = Some(format!("{what} Do it?"));
+        self.state.prompt = Some(format!("{what} Continue?"));
     }
 
     /// Sends it on its way, as a rehearsal or for real; the answer comes to `on_reply`.
     fn begin(&mut self, action: KeyAction, dry_run: bool) {
-        self.show_message("Asking the agent.");
+        self.show_message("Sending the request.");
         let (client, to) = (self.client.clone(), self.replies.0.clone());
         tokio::spawn(async move {
             let done = match action {

@@ -30,11 +30,14 @@ struct Columns {
 
 /// A heading and a row for each member.
 pub fn table(state: &TopState, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
-    let widest = |word: fn(&MemberStatus) -> &String| {
+    let widest = |word: fn(&MemberStatus) -> &str| {
         status.members.iter().map(|m| word(m).chars().count()).max().unwrap_or(0)
     };
-    let columns =
-        Columns { name: widest(|m| &m.name).clamp(6, NAME_MAX), role: widest(|m| &m.role).max(7), width };
+    let columns = Columns {
+        name: widest(|m| m.name.as_str()).clamp(6, NAME_MAX),
+        role: widest(summary::role).max(7),
+        width,
+    };
     let mut lines = Vec::new();
     if compaction < 4 {
         lines.push(heading(&columns));
@@ -68,16 +71,16 @@ fn proxies(status: &Status, width: usize) -> Vec<Line<'static>> {
 fn heading(c: &Columns) -> Line<'static> {
     let style = ACCENT;
     let mut line = styled("   ", style)
-        .cell("server", c.name, style)
+        .cell("member", c.name, style)
         .cell("role", c.role, style)
         .cell("state", 11, style);
     line = line.number("lag", 8, style);
     if c.width >= WITH_BAR {
         line = line.cell("", BAR, style);
     }
-    line = line.number("behind", 8, style);
+    line = line.number("replay", 8, style);
     if c.width >= WITH_BAR {
-        line = line.cell("acks", 4, style);
+        line = line.cell("sync", 4, style);
     }
     if c.width >= WITH_VITALS {
         line = line.number("sessions", 9, style).number("disk free", 10, style);
@@ -89,7 +92,7 @@ fn row(state: &TopState, c: &Columns, m: &MemberStatus) -> Line<'static> {
     let leads = m.role == "leader";
     let style = if leads { STRONG } else { PLAIN };
     let mark = if leads { " > " } else { "   " };
-    let line = styled(mark, ACCENT).cell(&m.name, c.name, style).cell(&m.role, c.role, style);
+    let line = styled(mark, ACCENT).cell(&m.name, c.name, style).cell(summary::role(m), c.role, style);
     let line = line.cell(&m.state, 11, style);
     // What it is busy with matters more than figures that mean little meanwhile.
     if let Some(busy) = m.progress.as_ref().or(m.trouble.as_ref()) {

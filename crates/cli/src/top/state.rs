@@ -44,7 +44,7 @@ impl TopState {
             updated_ms: clock.now_ms,
             clock,
             status: None,
-            error: "Asking the agents.".to_string(),
+            error: "Connecting to the agents.".to_string(),
             events: Vec::new(),
             rates: Rates::default(),
             drill: None,
@@ -55,6 +55,11 @@ impl TopState {
             plain,
             keys: true,
         }
+    }
+
+    /// The events of the short history with their lines, oldest first.
+    pub fn history(&self) -> impl DoubleEndedIterator<Item = (&HistoryEntry, &str)> {
+        self.events.iter().filter_map(|e| Some((e, e.short_line()?)))
     }
 
     pub fn is_stale(&self) -> bool {

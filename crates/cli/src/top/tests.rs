@@ -10,7 +10,7 @@ use super::frame::{frame, text};
 use super::line::{ACCENT, ALARM, FAINT, PLAIN, STRONG, styled};
 use super::screen::{changes, remove_colour};
 use super::state::{STALE_MS, TopState};
-use crate::fixtures::{AT, events, healthy, one_away};
+use crate::fixtures::{AT, assert_frame, events, healthy, one_away};
 use crate::output::Clock;
 
 fn state(status: Status) -> TopState {
@@ -47,19 +47,19 @@ fn drawn(state: &TopState, width: usize, height: usize) -> String {
 #[test]
 fn five_answers_in_a_classic_terminal() {
     let said = drawn(&state(healthy()), 80, 24);
-    assert_eq!(said, include_str!("frames/80x24.txt").trim_end_matches('\n'), "\n{said}");
+    assert_frame("top/frames/80x24.txt", &said);
 }
 
 #[test]
 fn a_small_window_keeps_the_first_answers() {
     let said = drawn(&state(one_away()), 60, 15);
-    assert_eq!(said, include_str!("frames/60x15.txt").trim_end_matches('\n'), "\n{said}");
+    assert_frame("top/frames/60x15.txt", &said);
 }
 
 #[test]
 fn a_large_window_shows_what_members_measure() {
     let said = drawn(&state(one_away()), 120, 40);
-    assert_eq!(said, include_str!("frames/120x40.txt").trim_end_matches('\n'), "\n{said}");
+    assert_frame("top/frames/120x40.txt", &said);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn every_size_has_its_keys_and_its_first_answer() {
         for status in [healthy(), one_away()] {
             let said = drawn(&state(status), width, height);
             assert!(
-                said.contains("Writable. n2 leads") && said.contains("q quit"),
+                said.contains("Writable. Primary n2") && said.contains("q quit"),
                 "{width}x{height}\n{said}"
             );
         }
@@ -81,9 +81,9 @@ fn blind_it_says_since_when() {
     let mut state = state(healthy());
     state.updated_ms = AT - STALE_MS - 1_000;
     let said = drawn(&state, 80, 24);
-    assert!(said.contains("No agent answers since 14:03:17, for 5 s."), "{said}");
+    assert!(said.contains("No agent has responded since 14:03:17 (5 s)."), "{said}");
     let quiet = drawn(&TopState::new(Clock::utc(AT), false), 80, 24);
-    assert!(quiet.starts_with(" Asking the agents."), "{quiet}");
+    assert!(quiet.starts_with(" Connecting to the agents."), "{quiet}");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn columns_stand_still_while_figures_move() {
     busy.members[2].state = "unreachable".into();
     let column = |status| {
         let said = drawn(&state(status), 80, 24);
-        let row = said.lines().find(|l| l.contains(" n1 ")).unwrap().to_string();
+        let row = said.lines().find(|l| l.contains(" n1 ") && l.contains("streaming")).unwrap().to_string();
         row.split("yes").next().unwrap().chars().count()
     };
     assert_eq!(column(before), column(busy));

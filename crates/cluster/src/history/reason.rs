@@ -15,10 +15,18 @@ use crate::history::incident::Incident;
 use crate::member::Tags;
 use crate::plan::ScheduledTask;
 use crate::policy::{Durability, redact};
-use crate::protocol::election::Trigger;
+use crate::protocol::election::{Phase, Trigger};
+use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::sync_rule::SyncRule;
 use crate::standby_cluster::StandbyEvent;
 use crate::types::{Lsn, MemberId, NodeId, Position, StoreId, Term, Timeline};
+
+/// The stored text of `MemberState::Clone` in [`Reason::MemberNow`].
+pub const REBUILDING: &str = "being rebuilt";
+/// The stored text of `MemberState::Catchup`.
+pub const CATCHING_UP: &str = "catching up";
+/// The stored text of `MemberState::Voter`.
+pub const CAUGHT_UP: &str = "a voter";
 
 /// What happened to the cluster, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +99,9 @@ pub enum Reason {
         member: MemberId,
         /// In one word.
         state: String,
+        /// How its data directory was just rebuilt; `None` if it was not, or if that is unknown.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rebuilt: Option<RebuildMethod>,
     },
     /// An operator wants a directory made anew.
     ReinitAsked(NodeId),
@@ -195,34 +206,42 @@ pub enum Reason {
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     let list: Vec<String> = nodes.into_iter().map(ToString::to_string).collect();
-    if list.is_empty() { "nobody".to_string() } else { list.join(", ") }
+    if list.is_empty() { "none".to_string() } else { list.join(", ") }
+}
+
+/// The synchronous standbys in PostgreSQL's notation, `ANY 1 (n2, n3)`, or `none`.
+#[must_use]
+pub fn sync_standbys(rule: &SyncRule) -> String {
+    let list = names(rule.standbys().iter().map(|m| &m.node));
+    if rule.is_leader_only() { list } else { alloc::format!("ANY {} ({list})", rule.acks()) }
 }
 
 impl fmt::Display for Trigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Resigned { leader, killed_because: Some(why), .. } => {
-                write!(f, "the agent of {} killed its server because {why}", leader.node)
+                write!(f, "the agent on {} killed PostgreSQL because {why}", leader.node)
             }
             Self::Resigned { leader, .. } => {
-                write!(f, "the server of {} has ended and its agent resigned", leader.node)
+                write!(f, "PostgreSQL exited on {}", leader.node)
             }
-            Self::HandedOver { .. } => f.write_str("it handed over as planned"),
+            Self::HandedOver { .. } => f.write_str("the primary shut down as planned"),
             Self::Missed { by, silent_ms } => {
-                write!(f, "the leader was silent for {silent_ms} ms, missed by {}", names(by))
+                write!(f, "the primary was unreachable from {} for {silent_ms} ms", names(by))
             }
             Self::Operator { to, accept_loss } => {
-                f.write_str("an operator asked for it")?;
+                f.write_str("requested by an operator")?;
                 if let Some(to) = to {
-                    write!(f, ", to {to}")?;
+                    write!(f, ", with target {to}")?;
                 }
                 if !accept_loss.is_empty() {
-                    write!(f, ", declaring {} dead with what only they had", names(accept_loss))?;
+                    write!(f, ", accepting the loss of commits stored only on {}", names(accept_loss))?;
                 }
                 Ok(())
             }
             Self::Stuck { phase, waited_ms } => {
-                write!(f, "the term stayed {phase:?} for {waited_ms} ms and could not open")
+                let step = if *phase == Phase::Revoking { "election" } else { "promotion" };
+                write!(f, "the previous {step} did not complete within {waited_ms} ms")
             }
         }
     }
@@ -232,89 +251,125 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Claimed { leader, durability } => {
-                write!(f, "{leader} made the cluster, durability {durability}")
+                write!(f, "cluster created on {leader} with durability {durability}")
             }
-            Self::TermBegan { trigger, old_leader: Some(old) } => {
-                write!(f, "{old} is to lead no longer: {trigger}")
-            }
-            Self::TermBegan { trigger, old_leader: None } => write!(f, "a leader is wanted: {trigger}"),
+            Self::TermBegan { trigger, old_leader: Some(old) } => term_began(f, trigger, old),
+            Self::TermBegan { trigger, old_leader: None } => write!(f, "election started: {trigger}"),
             Self::Elected { leader, position, evidence, rule, planned } => {
-                let how = if *planned { "took over as planned" } else { "elected: most WAL" };
-                let (lsn, heard) = (position.lsn, names(evidence));
-                write!(f, "{leader} {how} ({lsn}), heard from {heard}; commits wait for {rule}")
+                let how = if *planned { "as the switchover target" } else { "with the most advanced WAL" };
+                let (lsn, from, sync) = (position.lsn, names(evidence), sync_standbys(rule));
+                write!(f, "{leader} elected {how} ({lsn}) on reports from {from}")?;
+                write!(f, "; synchronous standbys: {sync}")
             }
             Self::Opened { leader, timeline, switch_lsn } => {
-                write!(f, "{leader} takes writes on timeline {timeline} from {switch_lsn}")
+                write!(f, "{leader} accepts writes on timeline {timeline} from {switch_lsn}")
             }
             Self::RuleBegan { from, to, agreed_by } => {
-                write!(f, "commit rule changing from '{from}' to '{to}'")?;
+                let (from, to) = (sync_standbys(from), sync_standbys(to));
+                write!(f, "changing synchronous standbys from {from} to {to}")?;
                 if agreed_by.is_empty() { Ok(()) } else { write!(f, ", agreed by {}", names(agreed_by)) }
             }
-            Self::RuleInForce { rule, lsn } => write!(f, "commits wait for {rule} (proven at {lsn})"),
-            Self::MemberAdded(n) => write!(f, "{n} may join"),
-            Self::MemberLeaving(n) => write!(f, "{n} is being taken out"),
-            Self::MemberRemoved(n) => write!(f, "{n} was taken out"),
-            Self::MemberJoined(m) => {
-                write!(f, "{} joined with an empty disk (life {})", m.node, m.incarnation)
+            Self::RuleInForce { rule, lsn } => {
+                write!(f, "synchronous standbys: {}, confirmed at {lsn}", sync_standbys(rule))
             }
-            Self::MemberNow { member, state } => write!(f, "{} is now {state}", member.node),
-            Self::ReinitAsked(n) => write!(f, "an operator wants {n} made anew"),
-            Self::SwitchoverAsked { to: Some(to), .. } => write!(f, "a switchover to {to} was asked for"),
-            Self::SwitchoverAsked { to: None, .. } => f.write_str("a switchover was asked for"),
-            Self::SwitchoverCancelled(why) => write!(f, "the switchover was called off: {why}"),
-            Self::Paused => f.write_str("automatic failover was paused"),
+            Self::MemberAdded(n) => write!(f, "member {n} added"),
+            Self::MemberLeaving(n) => write!(f, "removal of member {n} started"),
+            Self::MemberRemoved(n) => write!(f, "member {n} removed"),
+            Self::MemberJoined(m) => {
+                write!(f, "{} joined as a new member (incarnation {})", m.node, m.incarnation)
+            }
+            Self::MemberNow { member, state, rebuilt } => member_now(f, &member.node, state, *rebuilt),
+            Self::ReinitAsked(n) => write!(f, "re-clone of {n} requested"),
+            Self::SwitchoverAsked { to: Some(to), .. } => write!(f, "switchover to {to} requested"),
+            Self::SwitchoverAsked { to: None, .. } => f.write_str("switchover requested"),
+            Self::SwitchoverCancelled(why) => write!(f, "switchover canceled: {why}"),
+            Self::Paused => f.write_str("automatic failover paused"),
             Self::Rds(step) => step.fmt(f),
-            Self::Resumed => f.write_str("automatic failover was resumed"),
+            Self::Resumed => f.write_str("automatic failover resumed"),
             Self::SettingsChanged { what } => write!(f, "settings changed: {}", redact::differences(what)),
-            Self::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),
+            Self::TagsChanged { node, tags } => write!(f, "tags of {node} changed: {tags}"),
             Self::Maintenance { node, on: true } => write!(f, "maintenance of {node} began"),
             Self::Maintenance { node, on: false } => write!(f, "maintenance of {node} ended"),
             Self::RestartAsked { nodes, leader_first } => {
-                let order = if *leader_first { ", the leader's first" } else { "" };
-                write!(f, "the servers of {} are to be restarted{order}", names(nodes))
+                let order = if *leader_first { ", primary first" } else { "" };
+                write!(f, "restart of {} requested{order}", names(nodes))
             }
+            // The released `tanist restart` parses this text.
             Self::Restarted(n) => write!(f, "the server of {n} was restarted"),
             Self::RestartCancelled { nodes, why } => restart_cancelled(f, nodes, why.as_deref()),
-            Self::ReloadAsked => f.write_str("every server reads its configuration again"),
-            Self::Planned(plan) => write!(f, "planned as number {}: {}", plan.id, plan.task),
-            Self::Unplanned { plan, outcome: Some(how) } => write!(f, "due: {}: {how}", plan.task),
-            Self::Unplanned { plan, outcome: None } => write!(f, "called off: {}", plan.task),
+            Self::ReloadAsked => f.write_str("configuration reload requested on all members"),
+            Self::Planned(plan) => write!(f, "operation {} scheduled: {}", plan.id, plan.task),
+            Self::Unplanned { plan, outcome: Some(how) } => {
+                write!(f, "scheduled operation: {}: {how}", plan.task)
+            }
+            Self::Unplanned { plan, outcome: None } => {
+                write!(f, "scheduled operation canceled: {}", plan.task)
+            }
             Self::Incident(incident) => incident.fmt(f),
             Self::Standby(event) => event.fmt(f),
-            Self::Invited(n) => write!(f, "{n} was given a one-time token"),
-            Self::Redeemed(n) => write!(f, "{n} has shown its one-time token"),
-            Self::Raised { level } => write!(f, "every member understands level {level} now"),
-            Self::Refounded { generation, dead } => write!(
-                f,
-                "the store was founded anew (generation {generation}); declared dead, with what only they had: {}",
-                names(dead)
-            ),
+            Self::Invited(n) => write!(f, "one-time join token issued for {n}"),
+            Self::Redeemed(n) => write!(f, "{n} used its one-time join token"),
+            Self::Raised { level } => write!(f, "cluster upgraded to compatibility level {level}"),
+            Self::Refounded { generation, dead } => new_store(f, *generation, dead),
             Self::Contested { own, rival } => {
-                write!(f, "stores {own} and {rival} were founded apart: an operator has to decide")
+                write!(f, "state stores {own} and {rival} were forced separately; an operator must keep one")
             }
             Self::MayBeLost { leader, beyond, time_ms } => may_be_lost(f, leader, *beyond, *time_ms),
         }
     }
 }
 
+fn term_began(f: &mut fmt::Formatter<'_>, trigger: &Trigger, old: &NodeId) -> fmt::Result {
+    let kind = if matches!(trigger, Trigger::HandedOver { .. }) { "switchover" } else { "failover" };
+    write!(f, "{kind} from {old} started: {trigger}")
+}
+
+fn member_now(
+    f: &mut fmt::Formatter<'_>,
+    node: &NodeId,
+    state: &str,
+    rebuilt: Option<RebuildMethod>,
+) -> fmt::Result {
+    write!(f, "{node} is now {}", if state == CAUGHT_UP { "caught up" } else { state })?;
+    f.write_str(after_rebuild(rebuilt))
+}
+
+/// The end of a sentence that names the rebuild method, with a leading space; empty without a method.
+#[must_use]
+pub fn after_rebuild(method: Option<RebuildMethod>) -> &'static str {
+    match method {
+        Some(RebuildMethod::Rewind) => " after a rewind (pg_rewind)",
+        Some(RebuildMethod::Clone) => " after a full copy (base backup)",
+        None => "",
+    }
+}
+
+fn new_store(f: &mut fmt::Formatter<'_>, generation: u64, dead: &BTreeSet<NodeId>) -> fmt::Result {
+    write!(f, "new state store forced (generation {generation})")?;
+    if dead.is_empty() {
+        return Ok(());
+    }
+    write!(f, ", accepting the loss of commits stored only on {}", names(dead))
+}
+
 fn restart_cancelled(f: &mut fmt::Formatter<'_>, nodes: &[NodeId], why: Option<&str>) -> fmt::Result {
-    write!(f, "the restart of {} was ", names(nodes))?;
+    write!(f, "restart of {} ", names(nodes))?;
     match why {
-        Some(why) => write!(f, "given up: {why}"),
-        None => f.write_str("called off"),
+        Some(why) => write!(f, "aborted: {why}"),
+        None => f.write_str("canceled"),
     }
 }
 
 fn may_be_lost(f: &mut fmt::Formatter<'_>, leader: &NodeId, beyond: Lsn, time_ms: u64) -> fmt::Result {
     write!(
         f,
-        "what {leader} acknowledged beyond {beyond} may be lost (async: up to {time_ms} ms of writes, or more if its host stood still)"
+        "commits on {leader} after {beyond} may be lost (async durability: up to {time_ms} ms of writes, or more if its host was frozen)"
     )
 }
 
 /// What is still missing before an election is safe (C-3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[display("term {term} (leader {leader}, {rule}) {what}")]
+#[display("primary {leader} of term {term} (synchronous standbys: {}) {what}", sync_standbys(rule))]
 pub struct MissingEvidence {
     /// The term whose rule is not covered.
     pub term: Term,
@@ -330,12 +385,12 @@ pub struct MissingEvidence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum UnprovenCondition {
     /// That nothing more can be acknowledged.
-    #[display("could still acknowledge")]
+    #[display("could still acknowledge commits")]
     Blocked,
     /// What has been acknowledged.
-    #[display("may have acknowledged more than is known")]
+    #[display("may have acknowledged commits beyond the known WAL positions")]
     Discovered,
     /// That the candidate has it all.
-    #[display("acknowledged more than the candidate has")]
+    #[display("acknowledged commits that the candidate does not have")]
     Reached,
 }

@@ -30,9 +30,9 @@ struct HistoryQuery {
 
 pub(crate) async fn history(api: ApiState, request: Request) -> HttpResult<Vec<HistoryEntry>> {
     let Query(HistoryQuery { since }) = Query::try_from_uri(&request.head.uri)
-        .map_err(|_| bad_request("'since' is not a number", "Give a revision"))?;
+        .map_err(|_| bad_request("invalid value for parameter 'since'", "Specify a revision number"))?;
     let snapshot = api.shared.snapshot();
     let since = since.unwrap_or(0);
-    let entries = snapshot.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
-    Ok(entries.map(HistoryEntry::from).collect())
+    let entries = api::history::entries(&snapshot.state.history, since).take(HISTORY_MAX);
+    Ok(entries.map(|(_, entry)| entry).collect())
 }

@@ -37,11 +37,10 @@ pub(crate) fn entries(
     history: &VecDeque<HistoryEvent>,
     revision: u64,
 ) -> impl Iterator<Item = TimelineEntry> {
-    let new = history.iter().filter(move |e| e.revision > revision);
-    let left_out = new.clone().count().saturating_sub(ENTRIES_MAX);
-    new.skip(left_out).map(|e| {
+    let new = history.iter().filter(|e| e.revision > revision).count();
+    api::history::entries(history, revision).skip(new.saturating_sub(ENTRIES_MAX)).map(|(e, entry)| {
         let (mark, node) = mark(&e.reason);
-        TimelineEntry { entry: HistoryEntry::from(e), mark, node, silent_ms: silent_ms(&e.reason) }
+        TimelineEntry { entry, mark, node, silent_ms: silent_ms(&e.reason) }
     })
 }
 
