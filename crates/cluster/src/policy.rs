@@ -1,5 +1,6 @@
 //! What the operator decides for the whole cluster, and what may be decided.
 
+mod detection;
 mod diff;
 pub mod redact;
 
@@ -12,65 +13,74 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, VariantNames};
 
+pub use self::detection::DetectionOutOfRange;
 use crate::mutant::{Mutant, on};
 
-/// What an acknowledged commit promises (protocol 1.5).
+/// Where a commit must be flushed before it is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Durability {
-    /// Flushed on the leader and on k standbys, always.
+    /// On the primary and on `acks` synchronous standbys.
     #[default]
     Quorum,
-    /// The same, but the set may shrink to the leader alone when its standbys
-    /// are gone: by a stored command first, shown as degraded.
+    /// Like `quorum`, but on the primary alone while no standby is available. The cluster is then reported as
+    /// degraded.
     QuorumRelaxed,
-    /// Flushed on the leader. The last moments may be lost in a failover.
+    /// On the primary. A failover can lose the most recent commits.
     Async,
 }
 
-/// How an elected standby is told to leave recovery. The outcome is the same with each.
+/// The method used to promote a standby. All methods have the same result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Promotion {
-    /// The first of the following that the host has.
+    /// The first of the other methods that the host supports.
     #[default]
     Auto,
     /// `SELECT pg_promote()`: PostgreSQL 12 and newer.
     PgPromote,
     /// `pg_ctl promote`.
     PgCtl,
-    /// A file that the server watches for: PostgreSQL 11 to 15.
+    /// A trigger file: PostgreSQL 11 to 15.
     TriggerFile,
 }
 
-/// Cluster-wide settings; part of the agreed state.
+/// Cluster-wide settings, stored in the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Settings {
-    /// What an acknowledgement promises.
+    /// Where a commit must be flushed before it is acknowledged.
+    /// Limits: `quorum`, `quorum-relaxed` or `async`.
     pub durability: Durability,
-    /// k: how many standbys must acknowledge a commit. At least 1.
+    /// Number of synchronous standbys that must acknowledge a commit.
+    /// Limits: 1 to 8; cannot be raised above the number of eligible standbys.
     pub acks: u32,
-    /// How a server is promoted.
+    /// The method used to promote a standby.
+    /// Limits: `auto`, `pg_promote` (PostgreSQL 12 and newer), `pg_ctl` or `trigger_file` (11 to 15).
     pub promotion: Promotion,
-    /// Patience and deadlines.
+    /// Intervals and timeouts, in milliseconds.
     pub timing: Timing,
-    /// PostgreSQL settings for every member, below the ones Tanist owns.
+    /// PostgreSQL parameters for every member.
+    /// Limits: each member's PostgreSQL must accept them; parameters that Tanist manages cannot be
+    /// overridden.
     pub parameters: BTreeMap<String, String>,
-    /// Lines of `pg_hba.conf` for every member. Those that replication rests on come before.
+    /// Lines of `pg_hba.conf` for every member. The built-in rules for replication precede them.
     pub hba: Vec<String>,
     /// Lines of `pg_ident.conf` for every member.
     pub ident: Vec<String>,
-    /// A commit waits for standbys of other zones than the leader's only.
+    /// Whether only standbys outside the primary's zone are synchronous.
+    /// Limits: requires a standby in another zone.
     pub across_zones: bool,
-    /// How fast a new copy of the database may be fetched, in MB/s: what is left of the
-    /// leader's disk and network is its users'. 0: as fast as it goes.
+    /// Maximum transfer rate of a base backup from the primary, in MB/s.
+    /// Limits: 1 to 1024, or 0 for no limit.
     pub clone_rate_mb: u32,
-    /// Settings of the members' proxies: dotted TOML keys, and values in TOML syntax. Always
-    /// serialized, so that a request from an older client can be told from one that clears them.
+    /// Settings of the members' proxies: dotted TOML keys, and values in TOML syntax. A request that omits
+    /// this key leaves them unchanged.
+    /// Limits: 32 kB; no passwords.
+    // Always serialized, so that a request from an older client can be told from one that clears them.
     pub proxy: BTreeMap<String, String>,
 }
 
@@ -180,7 +190,7 @@ impl Settings {
             return Ok(());
         }
         if self.acks == 0 || self.acks > ACKS_MAX {
-            return Err("acks must be between 1 and 8; durability 'async' is the way to wait for nobody");
+            return Err("acks must be between 1 and 8; to commit without a standby, set durability=async");
         }
         if self.clone_rate_mb > CLONE_RATE_MAX_MB {
             return Err("clone_rate_mb must be between 1 and 1024, or 0 for no limit");
@@ -189,44 +199,64 @@ impl Settings {
     }
 }
 
-/// The constants of C-28, in milliseconds.
+// The constants of C-28. The protocol's letters for the first thirteen fields are, in order:
+// H, S, N, G, W, V, R, A, D, P, T, Wa, K.
+/// Intervals and timeouts, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Timing {
-    /// H: between two heartbeats.
+    /// Interval between an agent's heartbeats.
+    /// Limits: at least 1.
     pub heartbeat_ms: u64,
-    /// S: silence after which a leader is suspected.
+    /// Time without a response from both the primary's agent and its PostgreSQL after which a member
+    /// considers the primary failed.
+    /// Limits: greater than each of `grant_wait_ms`, `agent_restart_ms` + `heartbeat_ms`, and 2 ×
+    /// `heartbeat_ms` + 120.
     pub suspicion_ms: u64,
-    /// N: renewal round of read grants, for proxies.
+    /// Minimum interval at which the primary asks its standbys to renew the proxies' read leases.
     pub renewal_ms: u64,
-    /// G: life of a read grant.
+    /// Duration of a proxy's read lease in the quorum modes.
+    /// Limits: greater than `agent_restart_ms` + `renewal_ms`; can never be reduced.
     pub grant_ms: u64,
-    /// W: how long a member honours a grant it gave.
+    /// Time for which a standby that granted a read lease stays out of an election.
+    /// Limits: greater than `grant_ms` + 0.4%; can never be reduced.
     pub grant_wait_ms: u64,
-    /// V: wait for answers to a pre-vote.
+    /// Maximum time to wait for the other members to confirm or deny that the primary has failed.
+    /// Limits: at most one day.
     pub prevote_ms: u64,
-    /// R: restart of an agent until its first heartbeat.
+    /// Assumed time from an agent's restart to its first heartbeat. Only used to validate other keys.
     pub agent_restart_ms: u64,
-    /// A: silence after which the guard kills the agent.
+    /// Assumed time until the guard restarts an unresponsive agent. Only used to validate other keys: the
+    /// guard always waits 1 s.
+    /// Limits: greater than `suspicion_ms`.
     pub agent_silence_ms: u64,
-    /// D: silence after which the guard kills PostgreSQL.
+    /// Time after which the guard kills a primary that has lost its agent, or both its synchronous standbys
+    /// and the state store.
+    /// Limits: at least `agent_silence_ms` + `agent_restart_ms` + 2 × `heartbeat_ms`.
     pub guard_deadline_ms: u64,
-    /// P: patience with a silent leader whose PostgreSQL still answers.
+    /// Time without a heartbeat after which the primary is considered failed even though its PostgreSQL
+    /// responds.
+    /// Limits: from `guard_deadline_ms` + `kill_ms` + `heartbeat_ms` to one day.
     pub patience_ms: u64,
-    /// T: async lease.
+    /// In `async` mode, time for which the primary may run after its last read of the state store.
+    /// Limits: at least `guard_deadline_ms`, and at least `agent_silence_ms` + `agent_restart_ms` +
+    /// `heartbeat_ms` + 1000.
     pub async_lease_ms: u64,
-    /// Wa: async wait before another may be elected.
+    /// In `async` mode, time for which a failover waits for the lease of an unreachable primary to expire.
+    /// Limits: from (`async_lease_ms` + `kill_ms`) + 0.4% + 10 to one day; cannot be reduced in `async` mode.
     pub async_wait_ms: u64,
-    /// K: from a deadline to the last possible acknowledgement.
+    /// Assumed time from the guard's deadline until PostgreSQL can no longer acknowledge a commit.
     pub kill_ms: u64,
-    /// Limit of C-14 for a term that does not open (C-14, O-3).
+    /// Time without progress after which a promotion, or a change of the synchronous standbys, is abandoned
+    /// for a new election.
+    /// Limits: from `suspicion_ms` to one day.
     pub term_limit_ms: u64,
-    /// A standby of the rule that is silent for so long is dropped from it.
+    /// Time after which an unresponsive standby is removed from the synchronous standbys.
+    /// Limits: from `suspicion_ms` to one day.
     pub shrink_ms: u64,
-    /// For so long a leader that came by a failover can't be missed out of office
-    /// again, counted by each agent from when it saw the term reach its present
-    /// phase: once from the election, and anew from the opening. One that resigned
-    /// or got stuck is replaced at once.
+    /// Time after a failover during which missing heartbeats do not start another one. It starts at the
+    /// election, and again when the new primary becomes writable.
+    /// Limits: at most one day.
     pub failover_pause_ms: u64,
 }
 
@@ -298,56 +328,112 @@ impl Timing {
     /// # Errors
     /// The first one that does not hold, in one sentence.
     pub fn check(&self) -> Result<(), &'static str> {
-        // Sums saturate: a hostile value is refused, and never takes a voter down.
-        let sum = |all: &[u64]| all.iter().fold(0, |sum: u64, ms| sum.saturating_add(*ms));
-        let stretched = |ms: u64| sum(&[ms, ms.saturating_mul(2 * Self::DRIFT_PER_MILLE) / 1000]);
+        self.check_detection()?;
+        self.check_fencing()
+    }
+
+    fn check_detection(&self) -> Result<(), &'static str> {
         let free = [self.patience_ms, self.async_wait_ms, self.term_limit_ms, self.shrink_ms];
-        if free.iter().chain([&self.failover_pause_ms, &self.prevote_ms]).any(|ms| *ms > Self::LONGEST_MS)
-            || self.heartbeat_ms == 0
-        {
-            return Err("timing: a heartbeat takes at least 1 ms, and no patience is longer than a day");
+        if free.iter().chain([&self.failover_pause_ms, &self.prevote_ms]).any(|ms| *ms > Self::LONGEST_MS) {
+            return Err("timing.patience_ms, timing.async_wait_ms, timing.term_limit_ms, timing.shrink_ms, \
+                 timing.failover_pause_ms and timing.prevote_ms must not exceed one day");
+        }
+        if self.heartbeat_ms == 0 {
+            return Err("timing.heartbeat_ms must be at least 1");
         }
         if self.shrink_ms < self.suspicion_ms || self.term_limit_ms < self.suspicion_ms {
-            return Err("timing: shrink and term_limit must not be shorter than suspicion");
-        }
-        if stretched(self.grant_ms) >= self.grant_wait_ms || self.grant_wait_ms >= self.suspicion_ms {
             return Err(
-                "timing: a grant must end before its giver's wait, and that before suspicion (G < W < S)",
+                "timing.shrink_ms and timing.term_limit_ms must be at least timing.suspicion_ms; set \
+                 failure_detection_ms to change them together",
             );
         }
-        if sum(&[self.agent_restart_ms, self.heartbeat_ms]) >= self.suspicion_ms
-            || self.suspicion_ms >= self.agent_silence_ms
-        {
-            return Err("timing: restart + heartbeat < suspicion < agent_silence (R + H < S < A)");
-        }
-        if sum(&[self.heartbeat_ms, self.heartbeat_ms, Self::LATE_MS]) >= self.suspicion_ms {
-            return Err("timing: one lost heartbeat and a late loop: 2 heartbeats + 120 ms < suspicion");
-        }
-        if sum(&[self.agent_silence_ms, self.agent_restart_ms, self.heartbeat_ms, self.heartbeat_ms])
-            > self.guard_deadline_ms
-        {
-            return Err("timing: agent_silence + restart + 2 heartbeats <= guard_deadline (A + R + 2H <= D)");
-        }
-        if sum(&[self.guard_deadline_ms, self.kill_ms, self.heartbeat_ms]) > self.patience_ms {
-            return Err("timing: guard_deadline + kill + heartbeat <= patience (D + K + H <= P)");
-        }
-        let restarted = sum(&[self.agent_silence_ms, self.agent_restart_ms, self.heartbeat_ms]);
-        if self.async_lease_ms < sum(&[restarted, Self::READ_MS, Self::ARM_MS, 3 * Self::DELAY_MS]) {
+        if with_drift(self.grant_ms) >= self.grant_wait_ms {
             return Err(
-                "timing: async_lease >= agent_silence + restart + heartbeat + 700 ms + 3 delays (C-26)",
+                "timing.grant_wait_ms must be greater than timing.grant_ms plus 0.4% for clock drift",
             );
         }
-        if self.guard_deadline_ms > self.async_lease_ms {
-            return Err("timing: guard_deadline <= async_lease (D <= T), for the first lease begins under D");
+        if self.grant_wait_ms >= self.suspicion_ms {
+            return Err("timing.suspicion_ms must be greater than timing.grant_wait_ms");
         }
-        if self.async_wait_ms < sum(&[stretched(sum(&[self.async_lease_ms, self.kill_ms])), 10]) {
-            return Err("timing: async_wait >= (async_lease + kill), stretched by drift, + 10 ms (C-26)");
+        if sum(&[self.agent_restart_ms, self.heartbeat_ms]) >= self.suspicion_ms {
+            return Err(
+                "timing.suspicion_ms must be greater than timing.agent_restart_ms + timing.heartbeat_ms",
+            );
         }
-        if sum(&[self.agent_restart_ms, self.renewal_ms]) >= self.grant_ms {
-            return Err("timing: a renewal round must fit into a grant (R + N < G)");
+        if self.suspicion_ms >= self.agent_silence_ms {
+            return Err("timing.agent_silence_ms must be greater than timing.suspicion_ms; set \
+                 failure_detection_ms to change them together");
+        }
+        if self.lost_heartbeat_ms() >= self.suspicion_ms {
+            return Err("timing.suspicion_ms must be greater than 2 * timing.heartbeat_ms + 120");
         }
         Ok(())
     }
+
+    fn check_fencing(&self) -> Result<(), &'static str> {
+        if self.guard_deadline_ms < self.guard_deadline_min() {
+            return Err("timing.guard_deadline_ms must be at least timing.agent_silence_ms + \
+                 timing.agent_restart_ms + 2 * timing.heartbeat_ms");
+        }
+        if self.patience_ms < self.patience_min() {
+            return Err("timing.patience_ms must be at least timing.guard_deadline_ms + timing.kill_ms + \
+                 timing.heartbeat_ms");
+        }
+        if self.async_lease_ms < self.async_lease_min() {
+            return Err(
+                "timing.async_lease_ms must be at least timing.agent_silence_ms + timing.agent_restart_ms \
+                 + timing.heartbeat_ms + 1000",
+            );
+        }
+        // The first lease begins under the guard's previous deadline.
+        if self.async_lease_ms < self.guard_deadline_ms {
+            return Err("timing.async_lease_ms must be at least timing.guard_deadline_ms");
+        }
+        if self.async_wait_ms < self.async_wait_min() {
+            return Err(
+                "timing.async_wait_ms must be at least timing.async_lease_ms + timing.kill_ms, plus 0.4% \
+                 for clock drift, plus 10",
+            );
+        }
+        if sum(&[self.agent_restart_ms, self.renewal_ms]) >= self.grant_ms {
+            return Err("timing.grant_ms must be greater than timing.agent_restart_ms + timing.renewal_ms");
+        }
+        Ok(())
+    }
+
+    /// The silence that one lost heartbeat and a late loop cause.
+    fn lost_heartbeat_ms(&self) -> u64 {
+        sum(&[self.heartbeat_ms, self.heartbeat_ms, Self::LATE_MS])
+    }
+
+    fn guard_deadline_min(&self) -> u64 {
+        sum(&[self.agent_silence_ms, self.agent_restart_ms, self.heartbeat_ms, self.heartbeat_ms])
+    }
+
+    fn patience_min(&self) -> u64 {
+        sum(&[self.guard_deadline_ms, self.kill_ms, self.heartbeat_ms])
+    }
+
+    /// C-26: a lease outlasts the restart of an agent.
+    fn async_lease_min(&self) -> u64 {
+        let restarted = sum(&[self.agent_silence_ms, self.agent_restart_ms, self.heartbeat_ms]);
+        sum(&[restarted, Self::READ_MS, Self::ARM_MS, 3 * Self::DELAY_MS])
+    }
+
+    /// C-26: an election outwaits the lease.
+    fn async_wait_min(&self) -> u64 {
+        sum(&[with_drift(sum(&[self.async_lease_ms, self.kill_ms])), 10])
+    }
+}
+
+/// Saturates, so that a hostile value is refused and never takes a voter down.
+fn sum(all: &[u64]) -> u64 {
+    all.iter().fold(0, |sum: u64, ms| sum.saturating_add(*ms))
+}
+
+/// The longest that another host's clock may measure for `ms`.
+fn with_drift(ms: u64) -> u64 {
+    sum(&[ms, ms.saturating_mul(2 * Timing::DRIFT_PER_MILLE) / 1000])
 }
 
 #[cfg(test)]
@@ -378,7 +464,9 @@ mod tests {
         for (i, spoil) in spoil.iter().enumerate() {
             let mut t = Timing::default();
             spoil(&mut t);
-            assert!(t.check().is_err(), "inequality {i}");
+            let mut keys = t.named().into_iter().zip(Timing::default().named());
+            let why = t.check().unwrap_err();
+            assert!(keys.any(|(new, old)| new != old && why.contains(new.0)), "inequality {i}: {why}");
         }
         // The shortest lease and the longest heartbeat there may be.
         let short = Timing { guard_deadline_ms: 1500, async_lease_ms: 2350, ..Timing::default() };

@@ -48,7 +48,7 @@ pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot
     }
     let resigned = |e: &&Evidence| s.ctl.leader.as_ref() == Some(&e.member);
     let Some(old) = ballot.evidence.iter().find(resigned) else {
-        return Err(CommandRefusal::NoTrigger("the leader has not handed over".into()));
+        return Err(CommandRefusal::NoTrigger("the primary has not shut down for the switchover".into()));
     };
     let trigger = Trigger::HandedOver { leader: old.member.clone(), term: old.resigned };
     let named = s.ctl.target.as_ref().and_then(|t| t.to.clone());
@@ -107,7 +107,7 @@ pub(super) fn elect(s: &mut ClusterState, c: &Command, b: &Ballot, planned: bool
 fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<()> {
     let again = s.ctl.leader.as_ref().is_none_or(|l| l == candidate);
     if s.ctl.paused && !s.ctl.asked && !again {
-        let why = "automatic failover is paused, and only the leader that was may lead again";
+        let why = "automatic failover is paused, so only the previous primary can be elected";
         return Err(CommandRefusal::unfit(&candidate.node, why));
     }
     Ok(())
@@ -123,7 +123,7 @@ fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Positio
     let needed = recruited(s, b.term, &b.evidence).map_err(CommandRefusal::NotRecruited)?;
     let own = b.evidence.iter().find(|e| e.member == b.leader && is_valid(s, b.term, e));
     let Some(Evidence { position: Some(base), lineage, .. }) = own else {
-        return Err(CommandRefusal::unfit(node, "its own position is not known for this term"));
+        return Err(CommandRefusal::unfit(node, "it has not reported its WAL position in this term"));
     };
     if lineage.timeline != b.parent_tli {
         return Err(CommandRefusal::unfit(node, "it is on another timeline"));
@@ -141,23 +141,23 @@ fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Positio
 pub(super) fn check_opening_rule(s: &ClusterState, leader: &MemberId, rule: &SyncRule) -> Result<()> {
     let bad = |why: &'static str| Err(CommandRefusal::BadRule { rule: rule.clone(), why: why.into() });
     if rule.names(leader) {
-        return bad("a leader does not acknowledge its own commits");
+        return bad("the primary cannot be its own synchronous standby");
     }
     if rule.is_leader_only() {
         return if may_be_leader_only(s, leader) || on(Mutant::QuorumAlone) {
             Ok(())
         } else {
-            bad("durability 'quorum' never waits for nobody")
+            bad("durability 'quorum' requires a synchronous standby")
         };
     }
     if s.settings.durability == Durability::Async {
-        return bad("durability 'async' waits for nobody");
+        return bad("durability 'async' does not use synchronous standbys");
     }
     let usable = |m: &MemberId| s.member(m).is_some_and(|m| m.kind.keeps_wal() && m.state.may_acknowledge());
     if rule.standbys().iter().all(usable) {
         Ok(())
     } else {
-        bad("it names somebody who keeps no WAL, or whose word is not to be believed")
+        bad("a listed member stores no WAL or is not eligible to acknowledge commits")
     }
 }
 
@@ -175,7 +175,7 @@ pub(super) fn push_rule(s: &mut ClusterState, leader: &MemberId, rule: SyncRule)
 
 pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<()> {
     let Change::Opened { term, sysid, timeline, switch_lsn, next_xid, sub } = &c.change else {
-        return Err(CommandRefusal::NothingToDo("not an opening".into()));
+        return Err(CommandRefusal::NothingToDo("the command does not open a term".into()));
     };
     check_term(s, *term)?;
     if s.ctl.phase != Phase::Elected {
@@ -189,7 +189,7 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<()> {
         return Err(CommandRefusal::WrongRule(*sub));
     }
     if s.sysid != 0 && s.sysid != *sysid {
-        return Err(CommandRefusal::unfit(&c.by, "its database has another system identifier"));
+        return Err(CommandRefusal::unfit(&c.by, "its database has a different system identifier"));
     }
     let Some(e) = s.elections.last_mut().filter(|e| e.term == *term) else {
         return Err(CommandRefusal::NotLeader(*term));
@@ -198,7 +198,7 @@ pub(super) fn opened(s: &mut ClusterState, c: &Command) -> Result<()> {
         return Err(CommandRefusal::WrongTimeline { asked: timeline.0, next: e.tli.0 });
     }
     if !e.admits_switch(*switch_lsn) {
-        let why = "its timeline begins before the position that it was elected on";
+        let why = "its timeline begins before the WAL position at which it was elected";
         return Err(CommandRefusal::unfit(&c.by, why));
     }
     e.opened = Some(Opening { switch_lsn: *switch_lsn, next_xid: *next_xid });

@@ -13,15 +13,16 @@ pub(super) fn check_eligible(s: &ClusterState, node: &NodeId, named: bool) -> Re
         return unfit("it is a witness and has no database");
     }
     if !m.leads() && !named {
-        let tagged = if m.maintenance { "it is under maintenance" } else { "its tags forbid it" };
+        let tagged =
+            if m.maintenance { "it is under maintenance" } else { "it is a delayed or non-voting standby" };
         return unfit(if m.tags.no_failover { "it is tagged no_failover" } else { tagged });
     }
     match &m.state {
-        MemberState::Voter if m.leaving => unfit("it is being taken out"),
+        MemberState::Voter if m.leaving => unfit("it is being removed"),
         MemberState::Voter => Ok(()),
         MemberState::Registered => unfit("it has not joined yet"),
-        MemberState::Clone | MemberState::Catchup => unfit("it is not caught up with the leader"),
-        MemberState::Removed => unfit("it was taken out of the cluster"),
+        MemberState::Clone | MemberState::Catchup => unfit("it has not caught up with the primary"),
+        MemberState::Removed => unfit("it was removed from the cluster"),
         MemberState::Quarantined { .. } => unfit("it is quarantined"),
         MemberState::WrittenOff => unfit("it was declared dead"),
     }

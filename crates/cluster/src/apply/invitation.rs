@@ -26,8 +26,8 @@ pub(super) fn redeem(
     let bad = |why: &'static str| Err(CommandRefusal::BadTicket { node: node.clone(), why: why.into() });
     let m = current_member(s, node)?;
     match &m.ticket {
-        None => return bad("no token of its name is open: each is good once"),
-        Some(t) if t.sha256 != sha256 => return bad("another one was given since"),
+        None => return bad("it was already used, or was never issued for this member"),
+        Some(t) if t.sha256 != sha256 => return bad("a newer token has replaced it"),
         Some(t) if c.at_ms > t.until_ms => return bad("it has expired"),
         Some(_) => (m.ticket, m.redeemed_at) = (None, addresses.peers.clone()),
     }

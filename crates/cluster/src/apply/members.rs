@@ -47,7 +47,7 @@ pub(super) fn claim(
         return Err(CommandRefusal::NoSuchNode(c.by.clone()));
     }
     if members.len() > MEMBERS_MAX {
-        return Err(CommandRefusal::BadSettings("too many members".to_string()));
+        return Err(CommandRefusal::BadSettings("a cluster can have at most 64 members".to_string()));
     }
     s.cluster = cluster.to_string();
     (s.settings, s.settings_since) = (settings.clone(), s.revision);
@@ -88,7 +88,7 @@ pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<()> {
 /// Term 1 grows from `initdb`'s timeline, or from that of a database which was there before. Of such a one
 /// others may be left that somebody promotes by hand: the next number is theirs.
 pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Result<()> {
-    let beyond = || CommandRefusal::BadSettings("its database has run out of timelines".to_string());
+    let beyond = || CommandRefusal::BadSettings("the database has run out of timeline IDs".to_string());
     let (parent, step) = adopted.map_or((INITDB_TIMELINE, 1), |parent| (parent, TIMELINE_STRIDE));
     let tli = parent.0.checked_add(step).filter(|_| parent.0 > 0).ok_or_else(beyond)?;
     s.tli_next = tli.checked_add(TIMELINE_STRIDE).ok_or_else(beyond)?;
@@ -104,7 +104,7 @@ pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registra
         return Err(CommandRefusal::MemberExists(node.clone()));
     }
     if old.is_none() && s.members.len() >= MEMBERS_MAX {
-        return Err(CommandRefusal::BadSettings("too many members".to_string()));
+        return Err(CommandRefusal::BadSettings("a cluster can have at most 64 members".to_string()));
     }
     let mut member = registered(r);
     if let Some(fleet) = &s.rds {
@@ -125,18 +125,20 @@ pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result
     }
     let id = s.member_id(node).ok_or_else(|| CommandRefusal::NoSuchNode(node.clone()))?;
     if s.rds.is_some() && !s.members.iter().any(|(other, m)| other != node && m.votes()) {
-        return Err(CommandRefusal::NothingToDo("the last observer is stopped, not taken out".into()));
+        return Err(CommandRefusal::NothingToDo(
+            "the last observer cannot be removed; stop it instead".into(),
+        ));
     }
     // The leader of a rule that no later term has overcome may be needed too:
     // its log can be the only other proof of what was acknowledged.
     let in_rules = s.is_needed(&id);
     if s.members.get(node).is_some_and(|m| m.kind == Kind::Data) && s.is_alone(node) {
-        let why = "it is the last data node, and nobody could lead without it";
+        let why = "the last data member cannot be removed";
         return Err(CommandRefusal::NoCandidate(why.into()));
     }
     let m = member_mut(s, node)?;
     if m.state == MemberState::Removed {
-        return Err(CommandRefusal::NothingToDo("it was taken out before".into()));
+        return Err(CommandRefusal::NothingToDo("the member was already removed".into()));
     }
     if in_rules && m.leaving {
         return Err(CommandRefusal::StillInRule(id));
@@ -163,7 +165,7 @@ pub(super) fn join(
     let raft_id = s.raft_id_next;
     let m = current_member(s, node)?;
     if m.raft_id != 0 && m.nonce == nonce {
-        return Err(CommandRefusal::NothingToDo("it has joined by that request".into()));
+        return Err(CommandRefusal::NothingToDo("the join request was already applied".into()));
     }
     renew(m);
     (m.raft_id, m.nonce) = (raft_id, nonce);
@@ -192,7 +194,10 @@ pub(super) fn reincarnate(s: &mut ClusterState, c: &Command, member: &MemberId) 
         return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
     if m.state != MemberState::WrittenOff {
-        return Err(CommandRefusal::BadMemberState { member: member.clone(), to: "somebody new".into() });
+        return Err(CommandRefusal::BadMemberState {
+            member: member.clone(),
+            to: "a new incarnation".into(),
+        });
     }
     renew(m);
     let incarnation = m.incarnation;

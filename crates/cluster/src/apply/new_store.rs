@@ -51,10 +51,10 @@ impl ClusterState {
             return Err(CommandRefusal::NoSuchNode(unknown.clone()));
         }
         if dead.contains(by) {
-            return Err(CommandRefusal::unfit(by, "it can't declare itself dead"));
+            return Err(CommandRefusal::unfit(by, "it cannot declare itself dead"));
         }
         if !self.members.iter().any(|(n, m)| m.is_data_voter() && !dead.contains(n)) {
-            let why = "no data node would be left whose copy can be believed";
+            let why = "no remaining data member would be eligible for promotion";
             return Err(CommandRefusal::NoCandidate(why.into()));
         }
         let mut next = self.clone();

@@ -41,7 +41,7 @@ pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &
     check_tags(s, node, tags)?;
     let old = current_member(s, node)?.tags.clone();
     if old == *tags {
-        return Err(CommandRefusal::NothingToDo("it is tagged so already".into()));
+        return Err(CommandRefusal::NothingToDo("the member already has these tags".into()));
     }
     if s.is_led_by(node) && (tags.no_vote || tags.delay_s > 0 || tags.upstream.is_some()) {
         return Err(CommandRefusal::LeaderStays(node.clone()));
@@ -53,11 +53,11 @@ pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &
     current_member(s, node)?.tags = tags.clone();
     let leads = |m: &Member| m.kind == Kind::Data && m.has_membership() && m.tags.leads();
     if old.leads() && !tags.leads() && s.rds.is_none() && !s.members.values().any(leads) {
-        let why = "nobody would be left who may lead".into();
+        let why = "no member would remain eligible for promotion".into();
         return Err(CommandRefusal::BadTags { node: node.clone(), why });
     }
     if zoned && !has_zones(s) {
-        let why = "commits wait for another zone, and there would be none".into();
+        let why = "across_zones is set, and no standby would remain outside the primary's zone".into();
         return Err(CommandRefusal::BadTags { node: node.clone(), why });
     }
     s.note(c, Reason::TagsChanged { node: node.clone(), tags: tags.clone() });
@@ -74,27 +74,27 @@ fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<()> {
     let bad = |why: &'static str| Err(CommandRefusal::BadTags { node: node.clone(), why: why.into() });
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if tags.zone.len() > ZONE_BYTES_MAX || !tags.zone.chars().all(plain) {
-        return bad("a zone is named with up to 40 letters, digits, dashes, dots and underscores");
+        return bad("a zone name must consist of at most 40 letters, digits, dashes, dots and underscores");
     }
     if tags.delay_s > DELAY_MAX_S {
-        return bad("a replica is delayed by 24 days at most");
+        return bad("the replay delay must not exceed 24 days");
     }
     if tags.moving_to.len() > s.members.len() {
-        return bad("no site has so many members");
+        return bad("the target site lists more members than the cluster has");
     }
     // Each upstream has one of its own or the leader: whoever comes by itself again is in a circle.
     let mut next = tags.upstream.as_ref();
     for _ in 0..=s.members.len() {
         let Some(up) = next else { return Ok(()) };
         let Some(m) = s.members.get(up).filter(|m| m.kind == Kind::Data) else {
-            return bad("its upstream is no member with a database");
+            return bad("its upstream is not a data member");
         };
         if up == node {
             return bad("it would stream from itself");
         }
         next = m.tags.upstream.as_ref();
     }
-    bad("its upstreams form a circle")
+    bad("its upstreams form a cycle")
 }
 
 pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: bool) -> Result<()> {
@@ -104,7 +104,11 @@ pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: boo
         if let Some(id) = s.plans.iter().find(|p| !on && p.task == begins).map(|p| p.id) {
             return plans::unplan(s, c, id, None);
         }
-        let why = if on { "it is under maintenance already" } else { "it is not under maintenance" };
+        let why = if on {
+            "the member is already under maintenance"
+        } else {
+            "the member is not under maintenance"
+        };
         return Err(CommandRefusal::NothingToDo(why.into()));
     }
     if on && s.is_led_by(node) {
@@ -130,16 +134,16 @@ pub(super) fn restart(
     anyway: bool,
 ) -> Result<()> {
     if s.members.values().any(|m| m.restart.is_some()) {
-        let why = "a restart is under way already; 'restart --cancel' ends it";
+        let why = "a restart is already in progress; cancel it with 'tanist restart --cancel'";
         return Err(CommandRefusal::NothingToDo(why.into()));
     }
     if servers.is_empty() {
-        return Err(CommandRefusal::NothingToDo("no server was named".into()));
+        return Err(CommandRefusal::NothingToDo("no member was specified".into()));
     }
     for (node, pid) in servers {
         let m = current_member(s, node)?;
         if m.kind != Kind::Data {
-            return Err(CommandRefusal::NothingToDo("a witness has no server".into()));
+            return Err(CommandRefusal::NothingToDo("a witness does not run PostgreSQL".into()));
         }
         m.restart = Some(*pid);
     }
@@ -153,7 +157,7 @@ pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) ->
         return Err(CommandRefusal::StaleIncarnation(member.clone()));
     }
     if current_member(s, &member.node)?.restart.take().is_none() {
-        return Err(CommandRefusal::NothingToDo("nobody asked for its restart".into()));
+        return Err(CommandRefusal::NothingToDo("no restart of this member was requested".into()));
     }
     s.note(c, Reason::Restarted(member.node.clone()));
     Ok(())
@@ -167,7 +171,7 @@ pub(super) fn cancel_restart(s: &mut ClusterState, c: &Command, why: Option<&str
         let restart = |p: &&ScheduledTask| matches!(p.task, Task::Restart { .. });
         let planned: Vec<u64> = s.plans.iter().filter(restart).map(|p| p.id).collect();
         if planned.is_empty() {
-            return Err(CommandRefusal::NothingToDo("no restart is under way or planned".into()));
+            return Err(CommandRefusal::NothingToDo("no restart is in progress or scheduled".into()));
         }
         return planned.into_iter().try_for_each(|id| plans::unplan(s, c, id, None));
     }
@@ -184,7 +188,7 @@ pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<()> {
 /// Nothing is agreed on any more from here on, but for a new founding by an operator.
 pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<()> {
     if s.store.relation_to(rival) != StoreRelation::Rival {
-        return Err(CommandRefusal::NothingToDo("that store is no rival of this one".into()));
+        return Err(CommandRefusal::NothingToDo("the two state stores do not conflict".into()));
     }
     s.contested = Some(rival);
     s.note(c, Reason::Contested { own: s.store, rival });
@@ -195,7 +199,9 @@ pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Resu
 /// level agrees to it, as everybody must judge alike; it takes no part from then on.
 pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<()> {
     if level <= s.level {
-        return Err(CommandRefusal::NothingToDo("the cluster is on that level".into()));
+        return Err(CommandRefusal::NothingToDo(
+            "the cluster has already reached that protocol level".into(),
+        ));
     }
     s.level = level;
     s.note(c, Reason::Raised { level });
@@ -205,7 +211,7 @@ pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<()>
 /// Several agents may see the same incident, and a command may be repeated: it is recorded once.
 pub(super) fn record(s: &mut ClusterState, c: &Command, incident: &Incident) -> Result<()> {
     if s.has_recorded(incident) {
-        return Err(CommandRefusal::NothingToDo("the history has that entry already".into()));
+        return Err(CommandRefusal::NothingToDo("the event is already in the history".into()));
     }
     s.note(c, Reason::Incident(incident.clone()));
     Ok(())

@@ -46,12 +46,12 @@ fn check_successor(s: &ClusterState, node: &NodeId) -> Result<()> {
         if s.next_restart() == Some(node) {
             return Ok(());
         }
-        return Err(CommandRefusal::unfit(node, "it leads already"));
+        return Err(CommandRefusal::unfit(node, "it is already the primary"));
     }
     let named = |m: &MemberId| s.newest_rule().is_none_or(|r| r.rule.is_leader_only() || r.rule.names(m));
     match s.member_id(node) {
         Some(id) if named(&id) => Ok(()),
-        Some(_) | None => Err(CommandRefusal::unfit(node, "it is not in the commit rule now")),
+        Some(_) | None => Err(CommandRefusal::unfit(node, "it is not currently a synchronous standby")),
     }
 }
 
@@ -62,7 +62,11 @@ fn check_any_successor(s: &ClusterState) -> Result<()> {
     }
     let behind = |m: &Member| m.kind == Kind::Data && m.has_membership() && m.state != MemberState::Voter;
     let lone = !s.members.values().any(behind);
-    let why = if lone { "no other data node may lead" } else { "no other data node is caught up" };
+    let why = if lone {
+        "no other data member is eligible for promotion"
+    } else {
+        "no other data member has caught up"
+    };
     Err(CommandRefusal::NoCandidate(why.into()))
 }
 
@@ -91,7 +95,8 @@ pub(super) fn cancel(s: &mut ClusterState, c: &Command, why: &str) -> Result<()>
 
 pub(super) fn pause(s: &mut ClusterState, c: &Command, paused: bool) -> Result<()> {
     if s.ctl.paused == paused {
-        let why = if paused { "it is paused already" } else { "it is not paused" };
+        let why =
+            if paused { "automatic failover is already paused" } else { "automatic failover is not paused" };
         return Err(CommandRefusal::NothingToDo(why.into()));
     }
     s.ctl.paused = paused;
@@ -115,25 +120,28 @@ pub(super) fn settings(
     // A leader that is cut off holds its lease by the timing that it last saw.
     let leased = s.rules.iter().any(|r| r.mode == Durability::Async);
     if leased && settings.timing.async_wait_ms < s.settings.timing.async_wait_ms {
-        let why = "async_wait can't be shortened while commits are acknowledged by lease; \
-                   choose another durability first";
+        let why = "timing.async_wait_ms cannot be reduced in async mode, because the primary may hold a \
+                   longer lease; set durability=quorum first and wait for it to take effect, or set \
+                   failure_detection_ms alone";
         return Err(CommandRefusal::BadSettings(why.to_string()));
     }
     // Nor does anybody know what was granted by the times before.
     let (new, old) = (&settings.timing, &s.settings.timing);
     if new.grant_ms < old.grant_ms || new.grant_wait_ms < old.grant_wait_ms {
-        return Err(CommandRefusal::BadSettings("grant and grant_wait can't be shortened".to_string()));
+        let why = "timing.grant_ms and timing.grant_wait_ms cannot be reduced, because read leases \
+                   issued under the longer values may still be valid";
+        return Err(CommandRefusal::BadSettings(why.to_string()));
     }
     // More than there are would be as good as all of them, and let nobody go any more.
     let acknowledge =
         |m: &&Member| m.kind.keeps_wal() && m.has_membership() && !m.leaving && m.tags.acknowledges();
     let most = s.members.values().filter(acknowledge).count().saturating_sub(1);
     if settings.acks > s.settings.acks && settings.acks as usize > most {
-        let why = format!("acks is {}, and only {most} standbys could acknowledge", settings.acks);
+        let why = format!("acks ({}) exceeds the number of eligible standbys ({most})", settings.acks);
         return Err(CommandRefusal::BadSettings(why));
     }
     if s.settings == *settings {
-        return Err(CommandRefusal::NothingToDo("these settings are in force".into()));
+        return Err(CommandRefusal::NothingToDo("these settings are already in force".into()));
     }
     let what = s.settings.differences(settings);
     while s.old_settings.len() >= OLD_SETTINGS_MAX {
@@ -145,8 +153,8 @@ pub(super) fn settings(
     s.settings_since = s.revision;
     let before = s.old_settings.back().is_some_and(|o| o.settings.across_zones);
     if !before && !has_zones(s) {
-        let why = "across_zones needs a standby in another zone than the leader's; \
-                   'tanist member set NODE --zone ZONE' says where one stands";
+        let why = "across_zones requires a standby outside the primary's zone; \
+                   assign zones with 'tanist member set NODE --zone ZONE'";
         return Err(CommandRefusal::BadSettings(why.to_string()));
     }
     s.note(c, Reason::SettingsChanged { what });

@@ -12,7 +12,9 @@ use crate::types::NodeId;
 
 pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<()> {
     if s.plans.len() >= PLANS_MAX {
-        return Err(CommandRefusal::NothingToDo("there are 32 plans already; cancel one first".into()));
+        return Err(CommandRefusal::NothingToDo(
+            "32 operations are already scheduled; cancel one first".into(),
+        ));
     }
     let known = |n: &NodeId| s.members.get(n).is_some_and(|m| m.state != MemberState::Removed);
     let unknown = match task {

@@ -32,10 +32,12 @@ pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<
 }
 
 pub(super) fn step(s: &mut ClusterState, c: &Command, revision: u64, step: &FleetChange) -> Result<()> {
-    let mut fleet =
-        s.rds.take().ok_or_else(|| CommandRefusal::NothingToDo("this cluster is not over RDS".into()))?;
+    let mut fleet = s
+        .rds
+        .take()
+        .ok_or_else(|| CommandRefusal::NothingToDo("this cluster does not manage RDS instances".into()))?;
     if revision.saturating_add(1) != s.revision {
-        return Err(CommandRefusal::NothingToDo("the cluster has changed meanwhile, so look again".into()));
+        return Err(CommandRefusal::NothingToDo("the cluster state changed concurrently; try again".into()));
     }
     match (step, s.ctl.phase) {
         (FleetChange::Revoke { missed_by, .. }, Phase::Open) => {
@@ -43,7 +45,7 @@ pub(super) fn step(s: &mut ClusterState, c: &Command, revision: u64, step: &Flee
             let (voter_count, votes) =
                 (voters().count(), voters().filter(|(n, _)| missed_by.contains(n)).count());
             if s.ctl.paused || voter_count < OBSERVERS_MIN || votes * 2 <= voter_count {
-                let why = "it is paused, or too few observers miss the primary";
+                let why = "automatic failover is paused, or too few observers find the primary unreachable";
                 return Err(CommandRefusal::NoTrigger(why.into()));
             }
             enter(s, c, Phase::Revoking);
@@ -104,9 +106,9 @@ fn enter(s: &mut ClusterState, c: &Command, phase: Phase) {
 
 fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u64>) -> Result<()> {
     let why = if !fleet.replicas().any(|(replica, _)| replica == name) {
-        "it is no replica of the primary"
+        "it is not a read replica of the primary"
     } else if !fleet.any_loss && loss_ms.is_none_or(|ms| ms > fleet.policy.loss_bound_ms) {
-        "it is beyond the loss bound"
+        "its replication lag is unknown or exceeds the loss bound"
     } else if s.ctl.paused && !s.ctl.asked {
         "automatic failover is paused"
     } else {

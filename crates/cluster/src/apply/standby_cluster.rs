@@ -59,7 +59,7 @@ fn next_term(s: &mut ClusterState, c: &Command) {
 
 fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<()> {
     if !matches!(claim, Change::Claim { .. }) {
-        return Err(CommandRefusal::NothingToDo("not a claim".into()));
+        return Err(CommandRefusal::NothingToDo("the command does not create a cluster".into()));
     }
     s.change(&Command { at_ms: c.at_ms, by: c.by.clone(), change: claim.clone() })?;
     s.elections.clear();
@@ -114,7 +114,7 @@ fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<()> {
 
 fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<()> {
     let follows = s.follows.as_mut().filter(|f| f.stage != StandbyPhase::Demoting);
-    follows.ok_or(CommandRefusal::NothingToDo("this is no standby cluster".into()))?.stage =
+    follows.ok_or(CommandRefusal::NothingToDo("this cluster is not a standby cluster".into()))?.stage =
         StandbyPhase::Promoting(order);
     next_term(s, c);
     s.note(c, Reason::Standby(StandbyEvent::Asked));
@@ -126,7 +126,7 @@ fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule
     let reopens = s.standby().is_some_and(|f| f.reopens(parent_tli));
     let Some(Follows { source, stage: StandbyPhase::Promoting(order), .. }) = s.follows.take().map(|f| *f)
     else {
-        return Err(CommandRefusal::NoTrigger("nobody has asked for a promotion".into()));
+        return Err(CommandRefusal::NoTrigger("no promotion was requested".into()));
     };
     check_term(s, said.promise)?;
     s.member(leader).ok_or_else(|| CommandRefusal::StaleIncarnation(leader.clone()))?;
@@ -134,7 +134,7 @@ fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule
     check_opening_rule(s, leader, rule)?;
     let enough = |lsn: &_| order.least <= WalPoint { timeline: parent_tli, lsn: *lsn };
     let Some(lsn) = said.position.map(|p| p.lsn).filter(enough) else {
-        let why = "it has less WAL than the operator was told would be kept";
+        let why = "its WAL ends before the position that was confirmed for the promotion";
         return Err(CommandRefusal::unfit(&leader.node, why));
     };
     // The odd distance from our own timeline is the other cluster's to take.

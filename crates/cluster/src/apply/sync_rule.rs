@@ -24,7 +24,7 @@ pub(super) fn begin(
 ) -> Result<()> {
     let leader = check_leads(s, c, term)?;
     if s.own_rules().count() != 1 {
-        return Err(bad(rule, "another change of the commit rule is under way"));
+        return Err(bad(rule, "another change of the synchronous standbys is in progress"));
     }
     let Some((from, mode)) = s.own_rules().find(|r| r.sub == from_sub).map(|r| (r.rule.clone(), r.mode))
     else {
@@ -32,12 +32,12 @@ pub(super) fn begin(
     };
     // A leader alone also goes from one promise to another: C-3 blocks it by its mode.
     if from == *rule && (mode == s.settings.durability || !rule.is_leader_only()) {
-        return Err(CommandRefusal::NothingToDo("that rule is in force".into()));
+        return Err(CommandRefusal::NothingToDo("these standbys are already synchronous".into()));
     }
     if !from.is_elementary_to(rule) {
         return Err(bad(
             rule,
-            "PostgreSQL can't go there in one step: add or drop at equal k, or change k alone",
+            "one step can only add standbys, remove standbys, or change the number required",
         ));
     }
     check_members(s, &leader, &from, rule)?;
@@ -65,16 +65,16 @@ fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId> {
 /// Those added are voters; nobody is left alone where the mode forbids it.
 fn check_members(s: &ClusterState, leader: &MemberId, from: &SyncRule, rule: &SyncRule) -> Result<()> {
     if rule.names(leader) {
-        return Err(bad(rule, "a leader does not acknowledge its own commits"));
+        return Err(bad(rule, "the primary cannot be its own synchronous standby"));
     }
     if rule.is_leader_only() && from != rule && !may_be_leader_only(s, leader) {
-        return Err(bad(rule, "durability 'quorum' never waits for nobody"));
+        return Err(bad(rule, "durability 'quorum' requires a synchronous standby"));
     }
     let voter = |m: &MemberId| s.member(m).is_some_and(|m| m.is_wal_voter() || m.may_stand_in());
     if rule.standbys().difference(from.standbys()).all(voter) {
         Ok(())
     } else {
-        Err(bad(rule, "it adds somebody who keeps no WAL or has not caught up"))
+        Err(bad(rule, "an added member stores no WAL or has not caught up"))
     }
 }
 
@@ -104,7 +104,7 @@ fn check_agreed(
     if another || s.settings.durability == Durability::Async || (enough && dropped.all(over)) {
         Ok(())
     } else {
-        Err(bad(rule, "no other agent agrees that anybody is gone"))
+        Err(bad(rule, "no other agent confirms that a standby is unreachable"))
     }
 }
 
@@ -125,7 +125,7 @@ pub(super) fn end(
         return Err(CommandRefusal::WrongRule(keep));
     };
     if keep < drop && !on(Mutant::EndBackwards) {
-        return Err(bad(&kept, "a change goes only forward: the newer may be in force already"));
+        return Err(bad(&kept, "the change cannot be rolled back, because PostgreSQL may have applied it"));
     }
     s.rules.retain(|r| r.sub != drop);
     s.note(c, Reason::RuleInForce { rule: kept, lsn });

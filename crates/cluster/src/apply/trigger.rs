@@ -18,7 +18,7 @@ pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<()> {
     match trigger {
         Trigger::HandedOver { .. } if s.ctl.target.is_none() => Err(CommandRefusal::NoSwitchover),
         Trigger::Resigned { .. } | Trigger::HandedOver { .. } if recruits => {
-            Err(no_trigger("nobody leads who could resign"))
+            Err(no_trigger("there is no primary that could step down"))
         }
         Trigger::Resigned { leader, term, .. } | Trigger::HandedOver { leader, term }
             if s.ctl.leader.as_ref() == Some(leader) && *term >= s.ctl.term =>
@@ -26,15 +26,17 @@ pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<()> {
             Ok(())
         }
         Trigger::Resigned { .. } | Trigger::HandedOver { .. } => {
-            Err(no_trigger("whoever resigned does not lead this term"))
+            Err(no_trigger("the member that stepped down is not the primary of this term"))
         }
-        Trigger::Missed { .. } if recruits => Err(no_trigger("nobody leads who could be missed")),
+        Trigger::Missed { .. } if recruits => Err(no_trigger("there is no primary that could have failed")),
         Trigger::Missed { .. } if s.ctl.paused && !on(Mutant::PauseIgnored) => {
             Err(no_trigger("automatic failover is paused"))
         }
         Trigger::Missed { by, .. } => check_missed(s, by),
         Trigger::Operator { to, accept_loss } => check_operator(s, to.as_ref(), accept_loss),
-        Trigger::Stuck { .. } if s.ctl.phase == Phase::Open => Err(no_trigger("the term is open, not stuck")),
+        Trigger::Stuck { .. } if s.ctl.phase == Phase::Open => {
+            Err(no_trigger("the promotion has already completed"))
+        }
         Trigger::Stuck { .. } => Ok(()),
     }
 }
@@ -49,10 +51,10 @@ fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<()> {
     let speaks = |n: &&NodeId| s.members.get(*n).is_some_and(Member::votes) && !s.is_led_by(n);
     let ids: BTreeSet<MemberId> = by.iter().filter(speaks).filter_map(|n| s.member_id(n)).collect();
     if !ids.iter().any(|m| s.member(m).is_some_and(|m| m.kind == Kind::Data)) {
-        return Err(no_trigger("no data node misses the leader"));
+        return Err(no_trigger("no data member finds the primary unreachable"));
     }
     if s.elections.iter().all(|e| e.opened.is_none()) {
-        return Err(no_trigger("nobody else has a copy of the database yet"));
+        return Err(no_trigger("no other member has a copy of the database yet"));
     }
     let could_block = |r: &ActiveRule| {
         if r.mode == Durability::Async && r.rule.is_leader_only() {
@@ -63,7 +65,7 @@ fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<()> {
     if s.rules.iter().all(could_block) {
         Ok(())
     } else {
-        Err(no_trigger("those who miss the leader are too few to elect another"))
+        Err(no_trigger("the members that find the primary unreachable are too few to elect a new one"))
     }
 }
 
@@ -71,7 +73,7 @@ fn check_operator(s: &ClusterState, to: Option<&NodeId>, accept_loss: &BTreeSet<
     if let Some(node) = to {
         check_eligible(s, node, true)?;
         if accept_loss.contains(node) {
-            return Err(CommandRefusal::unfit(node, "it is declared dead in the same breath"));
+            return Err(CommandRefusal::unfit(node, "the same request declares it dead"));
         }
     }
     let known = |n: &&NodeId| s.members.get(*n).is_some_and(Member::has_membership);
@@ -85,7 +87,7 @@ fn check_operator(s: &ClusterState, to: Option<&NodeId>, accept_loss: &BTreeSet<
         Ok(())
     } else {
         Err(CommandRefusal::NoCandidate(
-            "all who could lead are declared dead, so everything would be lost".into(),
+            "every eligible member is declared dead, so all data would be lost".into(),
         ))
     }
 }

@@ -1,0 +1,125 @@
+//! Derives the timeouts that depend on `failure_detection_ms`.
+//!
+//! That setting is not stored. It is expanded into [`Timing`] before a change is proposed, and reads
+//! back as `suspicion_ms`, so older members apply it like any other change of timing.
+
+use super::{Durability, Settings, Timing, sum};
+
+/// The largest `failure_detection_ms`. Longer timeouts can be set key by key.
+const DETECTION_MAX_MS: u64 = 60_000;
+
+/// A `failure_detection_ms` from which no timing is derived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("failure_detection_ms must be between {min} and {max}{cause}")]
+pub struct DetectionOutOfRange {
+    /// The smallest valid value.
+    pub min: u64,
+    /// The largest valid value.
+    pub max: u64,
+    cause: &'static str,
+}
+
+impl Timing {
+    /// This timing with `suspicion_ms` set to `ms`. Each timeout that must outlast it keeps its default
+    /// margin, or gets a larger one if the remaining keys require that. Those keys do not change: read
+    /// leases in particular could never be shortened again (C-12).
+    ///
+    /// # Errors
+    /// `ms` is out of range.
+    pub fn with_failure_detection(&self, ms: u64) -> Result<Self, DetectionOutOfRange> {
+        self.check_detection_range(ms)?;
+        let default = Self::default();
+        let added = ms - default.suspicion_ms;
+        let mut new = Self {
+            suspicion_ms: ms,
+            agent_silence_ms: default.agent_silence_ms + added,
+            term_limit_ms: default.term_limit_ms + added,
+            shrink_ms: default.shrink_ms + added,
+            ..*self
+        };
+        new.guard_deadline_ms = new.guard_deadline_min().max(default.guard_deadline_ms + added);
+        new.patience_ms = new.patience_min().max(default.patience_ms + added);
+        new.async_lease_ms = new.async_lease_min().max(new.guard_deadline_ms);
+        new.async_wait_ms = new.async_wait_min().max(default.async_wait_ms + added);
+        Ok(new)
+    }
+
+    fn check_detection_range(&self, ms: u64) -> Result<(), DetectionOutOfRange> {
+        const RAISED: &str = " with these values of timing.grant_wait_ms, timing.heartbeat_ms and \
+                              timing.agent_restart_ms";
+        let default = Self::default().suspicion_ms;
+        let restart = sum(&[self.agent_restart_ms, self.heartbeat_ms]);
+        let too_short = self.grant_wait_ms.max(restart).max(self.lost_heartbeat_ms());
+        let (min, max) = (too_short.saturating_add(1).max(default), DETECTION_MAX_MS);
+        if (min..=max).contains(&ms) {
+            return Ok(());
+        }
+        Err(DetectionOutOfRange { min, max, cause: if min > default { RAISED } else { "" } })
+    }
+}
+
+impl Settings {
+    /// Applies [`Timing::with_failure_detection`]. With durability `async`, `async_wait_ms` does not fall
+    /// below `current_wait_ms`, the value in force: an unreachable primary may still run under the longer
+    /// lease, or under the longer guard deadline if this change also turns `async` on (C-26).
+    ///
+    /// # Errors
+    /// `ms` is out of range. The settings are then unchanged.
+    pub fn set_failure_detection(
+        &mut self,
+        ms: u64,
+        current_wait_ms: u64,
+    ) -> Result<(), DetectionOutOfRange> {
+        self.timing = self.timing.with_failure_detection(ms)?;
+        if self.durability == Durability::Async {
+            self.timing.async_wait_ms = self.timing.async_wait_ms.max(current_wait_ms);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_value_in_range_is_valid_and_reversible() {
+        let slow = Timing { heartbeat_ms: 2000, agent_restart_ms: 900, kill_ms: 700, ..Timing::default() };
+        let slow = Timing { grant_ms: 1000, grant_wait_ms: 1100, ..slow };
+        for (base, min) in [(Timing::default(), 500), (Timing::wide_area(), 1001), (slow, 4121)] {
+            let shortest = base.with_failure_detection(min).unwrap();
+            for ms in min..=DETECTION_MAX_MS {
+                let new = base.with_failure_detection(ms).unwrap();
+                assert_eq!((new.check(), new.suspicion_ms), (Ok(()), ms));
+                assert_eq!((new.grant_ms, new.grant_wait_ms), (base.grant_ms, base.grant_wait_ms));
+                assert_eq!(new.with_failure_detection(min).as_ref(), Ok(&shortest));
+            }
+            for ms in [0, min - 1, DETECTION_MAX_MS + 1, u64::MAX] {
+                let error = base.with_failure_detection(ms).unwrap_err();
+                assert_eq!((error.min, error.max), (min, DETECTION_MAX_MS));
+            }
+        }
+        assert_eq!(Timing::default().with_failure_detection(500), Ok(Timing::default()));
+    }
+
+    #[test]
+    fn extreme_keys_do_not_overflow() {
+        assert!(Timing { heartbeat_ms: u64::MAX, ..Timing::default() }.with_failure_detection(500).is_err());
+        let derived = Timing { kill_ms: u64::MAX, ..Timing::default() }.with_failure_detection(500);
+        assert!(derived.unwrap().check().is_err());
+    }
+
+    #[test]
+    fn c26_only_async_keeps_the_longer_wait() {
+        for (durability, async_wait_ms) in
+            [(Durability::Quorum, 3200), (Durability::QuorumRelaxed, 3200), (Durability::Async, 7700)]
+        {
+            let mut settings = Settings { durability, ..Settings::default() };
+            for ms in [5000, 500] {
+                settings.set_failure_detection(ms, settings.timing.async_wait_ms).unwrap();
+                assert_eq!(settings.check(), Ok(()));
+            }
+            assert_eq!(settings.timing, Timing { async_wait_ms, ..Timing::default() });
+        }
+    }
+}
