@@ -1,6 +1,10 @@
 //! Settings for every member at once: judged before they are agreed, and in force afterwards.
 
+use std::time::{Duration, Instant};
+
+use api::settings::SettingsDocument;
 use playground::layout::PlannedNode;
+use serde_json::{Value, json};
 
 use crate::harness::{TestCluster, all_went_well, run_test, sql_beside, tanist, try_tanist, wait_until};
 use crate::operations::release;
@@ -25,8 +29,8 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
         // Up and down: a standby must never have less than its leader.
         for (value, order) in [("260", "n2, n3, n1"), ("120", "")] {
             let said = tanist(&cluster, &["settings", "set", &format!("max_connections={value}")]);
-            assert!(said.contains("'tanist restart' does it."), "{said}");
-            let told = |s: &api::Status| s.members.iter().all(|m| m.note.contains("max_connections waits"));
+            assert!(said.contains("'tanist restart' to apply"), "{said}");
+            let told = |s: &api::Status| s.members.iter().all(|m| m.note.contains("max_connections"));
             // A script waits for nothing, and the order is right all the same.
             if !order.is_empty() {
                 cluster.wait_until("it to be told", told).await;
@@ -80,6 +84,38 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
         tanist(&cluster, &["settings", "undo"]);
         every_server_has(&cluster, "work_mem", "8MB").await;
         all_went_well(cluster).await;
+    });
+}
+
+#[test]
+fn failure_detection_delays_a_failover_and_can_be_reset() {
+    run_test(async {
+        let cluster = TestCluster::begin("detection", 3).await;
+        let show = || -> SettingsDocument {
+            serde_json::from_str(&tanist(&cluster, &["settings", "show", "--json"])).unwrap()
+        };
+        tanist(&cluster, &["settings", "set", "work_mem=8MB"]);
+        let (before, client) = (show().settings, cluster.stage.client());
+        let put = async |body: Value| client.send::<Value>("PUT", "/v1/settings", &body).await;
+        let refused = put(json!({ "failure_detection_ms": 100 })).await.unwrap_err().to_string();
+        assert!(refused.contains("TAN0120") && refused.contains("60000"), "{refused}");
+        for body in [json!({}), json!({ "settings": { "failure_detection_ms": 3000 } })] {
+            assert!(put(body).await.unwrap_err().to_string().contains("failure_detection_ms"));
+        }
+        every_server_has(&cluster, "work_mem", "8MB").await;
+        put(json!({ "failure_detection_ms": 3000 })).await.unwrap();
+        assert_eq!(show().failure_detection_ms, 3000);
+        // A member that has applied a later change also has the new timing.
+        tanist(&cluster, &["settings", "set", "jit_above_cost=7000"]);
+        every_server_has(&cluster, "jit_above_cost", "7000").await;
+        let began = Instant::now();
+        cluster.lose_leader().await;
+        // The time counts from the last heartbeat, which precedes the failure.
+        assert!(began.elapsed() > Duration::from_millis(2500), "{:?}", began.elapsed());
+        cluster.whole().await;
+        tanist(&cluster, &["settings", "set", "failure_detection_ms=", "jit_above_cost="]);
+        assert_eq!(show().settings, before);
+        cluster.end().await;
     });
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use cluster::policy::{compare_limit, is_logical, senders_min};
+use cluster::policy::{DetectionOutOfRange, compare_limit, is_logical, senders_min};
 use cluster::state::OldSettings;
 use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
 use schemars::JsonSchema;
@@ -17,8 +17,12 @@ use toml::{Table, Value};
 pub mod proxy;
 pub mod value;
 
+/// The key from which the failure detection timeouts are derived. It is not stored.
+pub const FAILURE_DETECTION: &str = "failure_detection_ms";
+
 /// The top-level keys of the text, apart from `proxy`.
-pub const KEYS: [&str; 9] = [
+pub const KEYS: [&str; 10] = [
+    FAILURE_DETECTION,
     "durability",
     "acks",
     "promotion",
@@ -30,70 +34,99 @@ pub const KEYS: [&str; 9] = [
     "timing",
 ];
 
-/// `GET /v1/settings`.
+/// The current cluster settings and their previous revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SettingsDocument {
-    /// Those in force.
+    /// The current settings.
     pub settings: Settings,
-    /// The revision with which they came.
+    /// Time after which an unreachable primary is considered failed. Equal to `timing.suspicion_ms`.
+    pub failure_detection_ms: u64,
+    /// The revision of the current settings.
     pub since: u64,
-    /// Those of before, oldest first.
+    /// Previous settings, oldest first.
     pub old: Vec<OldSettings>,
-    /// By member, what waits for a restart of its server.
+    /// By member, the parameters that are pending a restart of PostgreSQL.
     pub waiting: BTreeMap<String, Vec<String>>,
     /// By member, why its proxy has not applied all proxy settings.
     pub proxies_pending: BTreeMap<String, String>,
-    /// The agreed protocol level; 0 from an agent that is too old to report it.
+    /// The cluster's protocol level; 0 from an agent that is too old to report it.
     pub level: u32,
 }
 
-/// `PUT /v1/settings`.
+/// A change of the cluster settings. At least one of `settings` and `failure_detection_ms` is required.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettingsBody {
-    /// All of them.
-    pub settings: Settings,
-    /// The revision that they were edited from: refused if others have come since.
+    /// The complete new settings. An omitted key other than `proxy` is reset to its default.
+    pub settings: Option<Settings>,
+    /// Sets `timing.suspicion_ms` and derives the timeouts that depend on it: 500 (the default) to 60000.
+    /// Ignored if it is unchanged and `settings` has a non-default `timing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_detection_ms: Option<u64>,
+    /// The revision on which the change is based. The request is refused if it is no longer current.
     pub from: Option<u64>,
-    /// Only say what would happen.
+    /// Validate the change without applying it.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// What became of settings that were put.
+impl SettingsBody {
+    /// The settings that this request asks for, given the `current` ones.
+    ///
+    /// # Errors
+    /// `failure_detection_ms` is out of range.
+    pub fn resolve(&self, current: &Settings) -> Result<Settings, DetectionOutOfRange> {
+        let mut settings = self.settings.as_ref().unwrap_or(current).clone();
+        // A client that sends back what it has read must not lose individually set keys.
+        let is_echo = |ms| self.settings.as_ref().is_some_and(|sent| echoes(sent, current, ms));
+        if let Some(ms) = self.failure_detection_ms.filter(|ms| !is_echo(*ms)) {
+            settings.set_failure_detection(ms, current.timing.async_wait_ms)?;
+        }
+        Ok(settings)
+    }
+}
+
+/// Whether `ms` only repeats the current value. With the default timing, which is also what an omitted
+/// `timing` reads as, it does not: sending the same request twice must have the same result.
+fn echoes(sent: &Settings, current: &Settings, ms: u64) -> bool {
+    ms == current.timing.suspicion_ms && sent.timing != Timing::default()
+}
+
+/// The result of a change of the cluster settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SettingsOutcome {
-    /// In one sentence.
+    /// A one-sentence summary.
     pub said: String,
-    /// What differs from before, a line each.
+    /// One line for each changed setting.
     pub changes: Vec<String>,
-    /// What waits for a restart.
+    /// Changed parameters that require a restart of PostgreSQL.
     pub restart: Vec<RestartParameter>,
     /// Changed proxy settings that take effect only when a proxy is restarted.
     pub proxy_restart: Vec<String>,
-    /// What else follows from them that nobody would expect, a sentence each.
+    /// Notes about side effects of the change.
     pub remarks: Vec<String>,
-    /// Members whose PostgreSQL could not be asked, and why.
+    /// By member, why its PostgreSQL could not validate the settings.
     pub unasked: BTreeMap<String, String>,
     /// The revision of the settings in force.
     pub since: u64,
-    /// Nothing was changed.
+    /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
 }
 
-/// A parameter that PostgreSQL takes only when it starts.
+/// A PostgreSQL parameter that can only be set at server start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RestartParameter {
-    /// Its name.
+    /// The name of the parameter.
     pub name: String,
-    /// As servers run with it, in PostgreSQL's own unit.
+    /// The running value, in the parameter's base unit.
     pub from: String,
-    /// As it is to be; empty: as built.
+    /// The new value; empty for PostgreSQL's default.
     pub to: String,
-    /// Where the leader has to be restarted first, and where its standbys; `None`: in any order.
+    /// True if the primary must be restarted first, false if the standbys must, null if the order does not
+    /// matter.
     pub leader_first: Option<bool>,
 }
 
@@ -114,10 +147,11 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
     let there = state.newest_rule().map_or(0, |r| r.rule.standbys().len());
     if new.acks > old.acks && new.acks as usize > there && new.durability != Durability::Async {
         all.push(format!(
-            "Commits wait for {} standbys only once so many stream; now {there} can.",
+            "acks = {} takes effect when that many standbys are streaming (currently {there}).",
             new.acks
         ));
     }
+    all.extend(async_wait_remark(old, new));
     if is_logical(&old.parameters) && !is_logical(&new.parameters) {
         all.push("Each server drops its logical slots at its next start.".to_string());
     }
@@ -125,7 +159,7 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
         let asked = new.parameters.get(name).filter(|value| old.parameters.get(name) != Some(value));
         let least = senders_min(state.members.len());
         if asked.and_then(|value| value.trim().parse().ok()).is_some_and(|asked: usize| asked < least) {
-            all.push(format!("Servers run with {name} = {least} all the same: the members need so many."));
+            all.push(format!("PostgreSQL runs with {name} = {least}, the minimum for this cluster."));
         }
     }
     if proxy::restricts_databases(&new.proxy) && !proxy::restricts_databases(&old.proxy) {
@@ -133,6 +167,19 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
         all.push(format!("The members' proxies refuse every database that has no entry; {hint}"));
     }
     all
+}
+
+/// Explains why faster detection does not shorten an `async` failover as much as expected.
+fn async_wait_remark(old: &Settings, new: &Settings) -> Option<String> {
+    let (ms, wait) = (new.timing.suspicion_ms, new.timing.async_wait_ms);
+    let needed = new.timing.with_failure_detection(ms).ok()?.async_wait_ms;
+    (new.durability == Durability::Async && ms < old.timing.suspicion_ms && needed < wait).then(|| {
+        format!(
+            "A failover still waits {wait} ms for an unreachable primary, because timing.async_wait_ms \
+             cannot be reduced in async mode. To reduce it to {needed} ms, set durability=quorum and \
+             then {FAILURE_DETECTION}={ms} again."
+        )
+    })
 }
 
 /// Whoever has no token is shown this where a value may hold a password.
@@ -145,38 +192,40 @@ const REVISION: &str = "# Settings of the cluster, revision ";
 #[must_use]
 pub fn to_text(settings: &Settings, since: u64) -> String {
     let quoted = |text: &str| Value::String(text.to_string()).to_string();
-    let mut text = format!("{REVISION}{since}. What is not named has its default.\n\n");
+    let mut text = format!("{REVISION}{since}. Omitted keys have their defaults.\n\n");
     let mut add = |line: String| text.push_str(&(line + "\n"));
     add(format!("durability = \"{}\" # quorum, quorum-relaxed or async", settings.durability));
     add(format!("acks = {} # standbys that acknowledge each commit", settings.acks));
     add(format!("promotion = \"{}\" # auto, pg_promote, pg_ctl or trigger_file", settings.promotion));
     add(format!(
-        "across_zones = {} # commits wait for another zone than the leader's",
+        "across_zones = {} # synchronous standbys must be outside the primary's zone",
         settings.across_zones
     ));
-    add(format!(
-        "clone_rate_mb = {} # MB/s for a new copy of the database; 0: no limit",
-        settings.clone_rate_mb
-    ));
+    add(format!("clone_rate_mb = {} # MB/s for a base backup; 0: no limit", settings.clone_rate_mb));
+    // Individually set keys can put the value out of range. It is then only a comment.
+    let detection = settings.timing.suspicion_ms;
+    let derived = Timing::default().with_failure_detection(detection).ok();
+    let mark = if derived.is_some() { "" } else { "# " };
+    add(format!("{mark}{FAILURE_DETECTION} = {detection} # time to detect an unreachable primary"));
     for (name, lines) in [("hba", &settings.hba), ("ident", &settings.ident)] {
         add(format!("\n# Lines of pg_{name}.conf for every member."));
         add(format!("{name} = ["));
         lines.iter().for_each(|line| add(format!("  {},", quoted(line))));
         add("]".to_string());
     }
-    add("\n# Parameters of PostgreSQL for every member.\n[parameters]".to_string());
+    add("\n# PostgreSQL parameters for every member.\n[parameters]".to_string());
     for (name, value) in &settings.parameters {
         let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         add(format!("{} = {}", if plain { name.clone() } else { quoted(name) }, quoted(value)));
     }
-    let usual = Settings::default().timing.named();
-    add("\n# Patience and deadlines, in milliseconds.\n[timing]".to_string());
+    let usual = derived.unwrap_or_default().named();
+    add(format!("\n# Timeouts in milliseconds. A key set here overrides {FAILURE_DETECTION}.\n[timing]"));
     for ((name, value), (_, usual)) in settings.timing.named().into_iter().zip(usual) {
         let name = name.trim_start_matches("timing.");
         let mark = if value == usual { "# " } else { "" };
         add(format!("{mark}{name} = {value}"));
     }
-    add("\n# Settings of the members' own proxies. A text without this section leaves them unchanged.".into());
+    add("\n# Settings of the members' own proxies. A file without this section leaves them unchanged.".into());
     add(if settings.proxy.is_empty() { "# [proxy]" } else { "[proxy]" }.to_string());
     text + &proxy::to_text(&settings.proxy)
 }
@@ -210,11 +259,11 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
         Some(_) => return Err("'proxy' must be a section: [proxy]".to_string()),
     };
     if let Some(other) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
-        return Err(format!("there is no setting '{other}'; PostgreSQL's own stand under [parameters]"));
+        return Err(format!("unrecognized setting '{other}'; put PostgreSQL parameters under [parameters]"));
     }
     let timing = table.get("timing").and_then(Value::as_table).cloned().unwrap_or_default();
     if let Some(other) = timing.keys().find(|key| !is_timing(key)) {
-        return Err(format!("there is no setting 'timing.{other}'"));
+        return Err(format!("unrecognized setting 'timing.{other}'"));
     }
     if let Some(Value::Table(parameters)) = table.get_mut("parameters") {
         for (name, value) in parameters.iter_mut() {
@@ -224,12 +273,14 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
                 Value::Float(number) => number.to_string(),
                 Value::Boolean(on) => if *on { "on" } else { "off" }.to_string(),
                 Value::Datetime(_) | Value::Array(_) | Value::Table(_) => {
-                    return Err(format!("the value of '{name}' must be text in quotes"));
+                    return Err(format!("the value of '{name}' must be a quoted string"));
                 }
             };
             *value = Value::String(said);
         }
     }
+    let detection = table.remove(FAILURE_DETECTION);
+    let has_preset = table.get("timing").is_some_and(Value::is_str);
     // Strings are read as on the command line: in any case, and with units.
     let mut typed = take_strings(&mut table, "");
     if let Some(Value::Table(timing)) = table.get_mut("timing") {
@@ -240,6 +291,17 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
         .map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
     let mut settings = Settings { proxy, ..rest };
     typed.iter().try_for_each(|(name, value)| set(&mut settings, name, value))?;
+    if let Some(value) = detection {
+        // The keys under `[timing]` are exceptions to the derived values, so they are applied last.
+        if !has_preset {
+            settings.timing = Timing::default();
+        }
+        let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
+        set_detection(&mut settings, &plain(&value), now.timing.async_wait_ms)?;
+        for (key, value) in &timing {
+            set_timing(&mut settings.timing, &format!("timing.{key}"), &plain(value))?;
+        }
+    }
     Ok(settings)
 }
 
@@ -293,7 +355,7 @@ pub fn set(settings: &mut Settings, name: &str, text: &str) -> Result<(), String
 /// Changes a setting of Tanist's own.
 fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
     let usual = Settings::default();
-    let wrong = |wanted: &str| format!("invalid value '{value}' for {name}: it takes {wanted}");
+    let wrong = |wanted: &str| format!("invalid value '{value}' for {name}: expected {wanted}");
     let is = |word: &str| word.replace('_', "-").eq_ignore_ascii_case(&value.replace('_', "-"));
     match name {
         "durability" => {
@@ -308,13 +370,18 @@ fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
         }
         "acks" if value.is_empty() => settings.acks = usual.acks,
         "acks" => settings.acks = value.parse().map_err(|_| wrong("a whole number"))?,
+        FAILURE_DETECTION => {
+            let current_wait_ms = settings.timing.async_wait_ms;
+            return set_detection(settings, value, current_wait_ms);
+        }
         "timing" if is("default") || value.is_empty() => settings.timing = usual.timing,
         "timing" if is("wide-area") => settings.timing = Timing::wide_area(),
-        "timing" => return Err(wrong("default or wide-area; single constants are set as timing.NAME")),
+        "timing" => return Err(wrong("default or wide-area; set individual keys as timing.NAME")),
         "clone_rate_mb" if value.is_empty() => settings.clone_rate_mb = usual.clone_rate_mb,
         "clone_rate_mb" => {
             let number = value.strip_suffix("MB/s").or(value.strip_suffix("MB")).unwrap_or(value);
-            settings.clone_rate_mb = number.trim_end().parse().map_err(|_| wrong("whole MB/s"))?;
+            settings.clone_rate_mb =
+                number.trim_end().parse().map_err(|_| wrong("a whole number of MB/s"))?;
         }
         "across_zones" if value.is_empty() => settings.across_zones = usual.across_zones,
         "across_zones" => {
@@ -322,13 +389,25 @@ fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
         }
         "proxy" if value.is_empty() => settings.proxy.clear(),
         "proxy" if is("recommended") => settings.proxy = proxy::recommended(),
-        "proxy" => return Err("proxy takes 'recommended' or nothing; set single keys as proxy.KEY".into()),
+        "proxy" => {
+            return Err("proxy must be 'recommended' or empty; set individual keys as proxy.KEY".into());
+        }
         "hba" | "ident" => {
-            return Err(format!("lines of pg_{name}.conf are changed by 'settings {name} add' and 'remove'"));
+            return Err(format!("to change pg_{name}.conf, use 'tanist settings {name} add' or 'remove'"));
         }
         _ => return set_timing(&mut settings.timing, name, value),
     }
     Ok(())
+}
+
+fn set_detection(settings: &mut Settings, value: &str, current_wait_ms: u64) -> Result<(), String> {
+    let ms = if value.is_empty() {
+        Timing::default().suspicion_ms
+    } else {
+        crate::times::count_of(value, Duration::from_millis(1))
+            .map_err(|why| format!("invalid value '{value}' for {FAILURE_DETECTION}: {why}"))?
+    };
+    settings.set_failure_detection(ms, current_wait_ms).map_err(|why| why.to_string())
 }
 
 fn set_timing(timing: &mut Timing, name: &str, value: &str) -> Result<(), String> {
@@ -336,10 +415,12 @@ fn set_timing(timing: &mut Timing, name: &str, value: &str) -> Result<(), String
     if !is_timing(constant) {
         let hint = if is_timing(&format!("{constant}_ms")) {
             format!("; did you mean '{name}_ms'?")
+        } else if constant == FAILURE_DETECTION {
+            format!("; did you mean '{FAILURE_DETECTION}'?")
         } else {
             String::new()
         };
-        return Err(format!("there is no setting '{name}'{hint}"));
+        return Err(format!("unrecognized setting '{name}'{hint}"));
     }
     let mut all = Table::try_from(&*timing).map_err(|e| e.to_string())?;
     all.remove(constant);
@@ -360,8 +441,8 @@ pub fn describe_restart(restart: &[RestartParameter]) -> String {
     for r in restart {
         let to = if r.to.is_empty() { "its default" } else { &r.to };
         let order = match r.leader_first {
-            Some(true) => "; leader first, as no standby may have less than it",
-            Some(false) => "; standbys first, as none may have less than the leader",
+            Some(true) => "; primary first, because a standby cannot have a lower value",
+            Some(false) => "; standbys first, because a standby cannot have a lower value",
             None => "",
         };
         let _ = writeln!(text, "  {}: {} to {to}{order}", r.name, r.from);
@@ -369,5 +450,7 @@ pub fn describe_restart(restart: &[RestartParameter]) -> String {
     text
 }
 
+#[cfg(test)]
+mod reference;
 #[cfg(test)]
 mod tests;

@@ -82,9 +82,9 @@ fn what_nobody_would_expect_is_remarked_on() {
         set(&mut new, name, value).unwrap();
         remarks(&state, &new).join(" ")
     };
-    assert!(said("acks", "2").contains("only once so many stream"));
+    assert!(said("acks", "2").contains("acks = 2"));
     assert!(said("wal_level", "").contains("drops its logical slots"));
-    assert!(said("max_wal_senders", "0").contains("max_wal_senders = 24 all the same"));
+    assert!(said("max_wal_senders", "0").contains("max_wal_senders = 24"));
     assert_eq!(said("max_wal_senders", "50") + &said("work_mem", "8MB"), "");
 }
 
@@ -93,4 +93,66 @@ fn the_order_follows_from_the_limits() {
     assert_eq!(RestartParameter::new("max_connections", "200", "300").leader_first, Some(false));
     assert_eq!(RestartParameter::new("max_connections", "200", "100").leader_first, Some(true));
     assert_eq!(RestartParameter::new("shared_buffers", "200", "100").leader_first, None);
+}
+
+fn after(pairs: &[(&str, &str)]) -> Settings {
+    let mut settings = Settings::default();
+    for (name, value) in pairs {
+        set(&mut settings, name, value).unwrap();
+    }
+    settings
+}
+
+const SLOW: (&str, &str) = (FAILURE_DETECTION, "5s");
+
+#[test]
+fn failure_detection_is_set_and_reset() {
+    assert_eq!(Ok(after(&[SLOW]).timing), Timing::default().with_failure_detection(5000));
+    assert_eq!(after(&[SLOW, (FAILURE_DETECTION, "")]), Settings::default());
+    for value in ["499", "61s"] {
+        let why = set(&mut Settings::default(), FAILURE_DETECTION, value).unwrap_err();
+        assert!([FAILURE_DETECTION, "500", "60000"].iter().all(|part| why.contains(part)), "{why}");
+    }
+    let steps = [("durability", "async"), SLOW, (FAILURE_DETECTION, "")];
+    let (slow, reset) = (after(&steps[..2]), after(&steps));
+    assert!(async_wait_remark(&slow, &reset).unwrap().contains("7700"));
+    assert_eq!(async_wait_remark(&reset, &slow), None);
+    let edited = to_text(&slow, 1).replace("detection_ms = 5000", "detection_ms = 500");
+    assert_eq!(from_text_over(&edited, &slow), Ok(reset));
+}
+
+#[test]
+fn a_round_trip_keeps_individual_timing_keys() {
+    for current in [
+        after(&[SLOW]),
+        after(&[SLOW, ("timing.shrink_ms", "9s"), ("timing.term_limit_ms", "")]),
+        after(&[("timing", "wide-area")]),
+        after(&[("timing", "wide-area"), SLOW]),
+        after(&[("timing.suspicion_ms", "450")]),
+        after(&[("timing.suspicion_ms", "600")]),
+        after(&[("durability", "async"), SLOW, (FAILURE_DETECTION, "")]),
+    ] {
+        let text = to_text(&current, 1);
+        assert_eq!(from_text_over(&text, &current).as_ref(), Ok(&current), "{text}");
+        assert_eq!(from_text(&text).as_ref(), Ok(&current), "{text}");
+        for failure_detection_ms in [None, Some(current.timing.suspicion_ms)] {
+            let settings = Some(current.clone());
+            let body = SettingsBody { settings, failure_detection_ms, from: None, dry_run: false };
+            assert_eq!(body.resolve(&current).as_ref(), Ok(&current));
+        }
+    }
+}
+
+#[test]
+fn failure_detection_in_a_file_or_request_is_idempotent() {
+    let wanted = after(&[("acks", "2"), SLOW]);
+    for current in [&after(&[("acks", "2")]), &wanted] {
+        assert_eq!(from_text_over("acks = 2\nfailure_detection_ms = '5s'", current).as_ref(), Ok(&wanted));
+        for json in
+            [r#"{"failure_detection_ms":5000}"#, r#"{"failure_detection_ms":5000,"settings":{"acks":2}}"#]
+        {
+            let body: SettingsBody = serde_json::from_str(json).unwrap();
+            assert_eq!(body.resolve(current).as_ref(), Ok(&wanted), "{json}");
+        }
+    }
 }

@@ -14,47 +14,53 @@ use cluster::Settings;
 use cluster::policy::CATCH_ALL_OFF;
 use postgres::config::hba::AuthFileKind;
 
-use self::assign::assign;
+use self::assign::assign_all;
 use self::editor::edited;
 use crate::globals::Globals;
 use crate::output::{self, Clock};
 
+const SET_EXAMPLES: &str = "Examples:
+  tanist settings set work_mem=8MB acks=2 proxy.pool.size=40
+  tanist settings set failure_detection_ms=5000
+  tanist settings set work_mem=";
+
 #[derive(clap::Subcommand)]
 pub enum Args {
-    /// All of them, as text that 'edit' and 'diff' take.
+    /// Show all cluster settings, in the TOML format that 'edit' and 'diff' read.
     Show,
-    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3s proxy.pool.size=40. An empty value undoes one.
+    /// Change cluster settings, PostgreSQL parameters or proxy settings.
+    #[command(after_help = SET_EXAMPLES)]
     Set {
-        /// NAME=VALUE, or a line of postgresql.conf.
+        /// An assignment or a line of postgresql.conf. An empty value resets the setting.
         #[arg(required = true, value_name = "NAME=VALUE")]
         pairs: Vec<String>,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Change them in $EDITOR.
+    /// Edit the settings in $EDITOR, or replace them from a file.
     Edit {
-        /// Take the text of this file instead.
+        /// Apply this file instead of opening an editor.
         file: Option<String>,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// What the last change did, a revision's settings differ in, or a file would change.
+    /// Compare the current settings with an earlier revision or a file.
     Diff {
-        /// A revision of 'settings history', or a file.
+        /// A revision from 'settings history', or a file [default: the previous revision].
         with: Option<String>,
     },
-    /// Which there were, since when, and by which agent they were replaced.
+    /// List recent revisions of the settings and what each changed.
     History,
-    /// Go back to those of before, or of a revision.
+    /// Restore an earlier revision of the settings.
     Undo {
-        /// As 'settings history' lists it.
+        /// A revision from 'settings history' [default: the previous revision].
         revision: Option<u64>,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Who may connect: the rules of pg_hba.conf, for every member and proxy.
+    /// List or change who may connect: the pg_hba.conf rules of every member and proxy.
     Hba(HbaArgs),
-    /// Which system's user is which role: lines of pg_ident.conf for every member.
+    /// List or change the user name maps (pg_ident.conf) of every member.
     Ident {
         #[command(subcommand)]
         command: Option<LineCommand>,
@@ -63,7 +69,7 @@ pub enum Args {
 
 #[derive(Clone, Copy, clap::Args)]
 pub struct ChangeArgs {
-    /// Only say what would happen.
+    /// Validate the change without applying it.
     #[arg(long)]
     dry_run: bool,
 }
@@ -81,9 +87,9 @@ pub struct HbaArgs {
 enum HbaCommand {
     #[command(flatten)]
     Line(LineCommand),
-    /// Whether a client that matches no rule may log in with its password.
+    /// Allow or refuse password logins by clients that match no rule.
     CatchAll {
-        /// on or off.
+        /// Use 'on' to allow these logins, or 'off' to refuse them.
         #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
         #[arg(value_name = "on|off", hide_possible_values = true)]
         on: bool,
@@ -94,19 +100,19 @@ enum HbaCommand {
 
 #[derive(clap::Subcommand)]
 pub enum LineCommand {
-    /// Add a line after the others.
+    /// Add a line after the existing lines.
     Add {
-        /// As it stands in the file.
+        /// The complete line, quoted as one argument.
         line: String,
-        /// Before the others: the first that matches counts.
+        /// Insert the line before the existing lines; the first match is used.
         #[arg(long)]
         first: bool,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Take a line out.
+    /// Remove a line.
     Remove {
-        /// As it stands in the file.
+        /// The complete line, quoted as one argument.
         line: String,
         #[command(flatten)]
         change: ChangeArgs,
@@ -116,7 +122,9 @@ pub enum LineCommand {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     // Who is cut off answers with what it knew.
-    let now = client.best(endpoints::show_settings(), |d| d.since).await?;
+    let mut now = client.best(endpoints::show_settings(), |d| d.since).await?;
+    // An older agent does not report it.
+    now.failure_detection_ms = now.settings.timing.suspicion_ms;
     match args {
         Args::Show if globals.json => output::print(&serde_json::to_string(&now)?),
         Args::Show => show(&now),
@@ -125,11 +133,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Args::History => history(&now),
         Args::Set { pairs, change } => {
             let mut wanted = now.settings.clone();
-            let mut remarks = Vec::new();
-            for pair in pairs {
-                let remark = assign(&mut wanted, pair);
-                remarks.extend(remark.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?);
-            }
+            let remarks = assign_all(&mut wanted, pairs)
+                .map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?;
             check_level(&now, &wanted)?;
             let mut outcome = put(client, wanted, now.since, *change).await?;
             outcome.remarks.extend(remarks);
@@ -142,7 +147,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             };
             if let Some(file) = file.as_ref().filter(|_| text.from != now.since && !globals.yes) {
                 bail!(
-                    "TAN0129: the first line of '{file}' says that it was made from revision {}, and {} is in force. Nothing was changed; 'tanist settings diff {file}' shows what it would change, and --yes takes it",
+                    "TAN0129: file '{file}' is based on revision {} according to its first line, but the current revision is {}. Nothing was changed; review it with 'tanist settings diff {file}', and pass --yes to apply it",
                     text.from,
                     now.since
                 );
@@ -153,7 +158,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             text.forget();
         }
         Args::Undo { revision, change } => {
-            let none = "TAN0032: there are no settings to go back to. Nothing was changed";
+            let none = "TAN0032: the settings have no earlier revision. Nothing was changed";
             let wanted = match revision {
                 Some(revision) => of_revision(&now, *revision)?.clone(),
                 None => now.old.last().context(none)?.settings.clone(),
@@ -191,7 +196,13 @@ async fn put(
     from: u64,
     change: ChangeArgs,
 ) -> Result<SettingsOutcome, api::ClientError> {
-    let body = SettingsBody { settings, from: Some(from), dry_run: change.dry_run };
+    // `failure_detection_ms` is already expanded, so an older agent accepts the request too.
+    let body = SettingsBody {
+        settings: Some(settings),
+        failure_detection_ms: None,
+        from: Some(from),
+        dry_run: change.dry_run,
+    };
     client.call(endpoints::set_settings(&body)).await
 }
 
@@ -241,7 +252,7 @@ async fn lines(
         Some(LineCommand::Add { line, first, change }) => {
             let line = line.trim().to_string();
             if lines.contains(&line) {
-                bail!("TAN0033: that line is there already. Nothing was changed");
+                bail!("TAN0033: the line already exists. Nothing was changed");
             }
             let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
             let at = if *first { 0 } else { end };
@@ -256,7 +267,7 @@ async fn lines(
             lines.retain(|l| words(l) != words(line));
             if lines.len() == before {
                 bail!(
-                    "TAN0033: the cluster has no such line. 'tanist settings hba' and 'tanist settings ident' list them. Nothing was changed"
+                    "TAN0033: the line does not exist. List the lines with 'tanist settings hba' or 'tanist settings ident'. Nothing was changed"
                 );
             }
             *change
@@ -272,7 +283,7 @@ fn of_revision(now: &SettingsDocument, revision: u64) -> Result<&Settings> {
     match known.chain([(now.since, &now.settings)]).find(|(since, _)| *since == revision) {
         Some((_, settings)) => Ok(settings),
         None => bail!(
-            "TAN0032: no settings of revision {revision} are kept. 'tanist settings history' lists them"
+            "TAN0032: settings revision {revision} does not exist or is no longer retained. List the revisions with 'tanist settings history'"
         ),
     }
 }
@@ -288,7 +299,7 @@ fn diff(now: &SettingsDocument, with: Option<&str>, json: bool) -> Result<ExitCo
             "note: one side was read without the cluster's token, so its hidden values appear as changes"
         );
     }
-    let text = if changes.is_empty() { "Nothing differs.".to_string() } else { changes.join("\n") };
+    let text = if changes.is_empty() { "No differences.".to_string() } else { changes.join("\n") };
     output::finish(json, &changes, &text)
 }
 
@@ -305,7 +316,7 @@ fn history(now: &SettingsDocument) {
     });
     let first = now.old.first().map_or(now.since, |old| old.since);
     rows.extend(all.collect::<Vec<_>>().into_iter().rev());
-    rows.push(vec![first.to_string(), String::new(), String::new(), "the oldest that is kept".to_string()]);
+    rows.push(vec![first.to_string(), String::new(), String::new(), "oldest retained revision".to_string()]);
     output::print(&output::table(&rows));
 }
 
@@ -318,17 +329,19 @@ fn print_result(outcome: &SettingsOutcome, json: bool) -> Result<()> {
     outcome.changes.iter().for_each(|line| output::print(&format!("  {line}")));
     outcome.remarks.iter().for_each(|line| output::print(line));
     for (node, why) in &outcome.unasked {
-        output::print(&format!("{node} could not be asked ({why}). It gets them when it is back."));
+        output::print(&format!(
+            "{node} could not validate the settings ({why}). It applies changes when it returns."
+        ));
     }
     if !outcome.restart.is_empty() {
-        output::print("PostgreSQL takes these only when it starts, so they wait for a restart:");
+        output::print("These parameters require a restart of PostgreSQL:");
         output::print(settings::describe_restart(&outcome.restart).trim_end());
         output::print(advice(&outcome.restart));
     }
     if !outcome.proxy_restart.is_empty() {
         let names = outcome.proxy_restart.join(", ");
-        output::print(&format!("These take effect when a proxy is restarted: {names}"));
-        output::print("Run 'systemctl restart tanist' on one host after the other.");
+        output::print(&format!("These settings take effect when a proxy is restarted: {names}"));
+        output::print("Run 'systemctl restart tanist' on one host at a time.");
     }
     Ok(())
 }
@@ -336,5 +349,9 @@ fn print_result(outcome: &SettingsOutcome, json: bool) -> Result<()> {
 /// How to restart for them: limits that rise and limits that fall take opposite orders.
 fn advice(restart: &[RestartParameter]) -> &'static str {
     let has = |order| restart.iter().any(|r| r.leader_first == Some(order));
-    if has(true) && has(false) { "'tanist restart', twice, does it." } else { "'tanist restart' does it." }
+    if has(true) && has(false) {
+        "Run 'tanist restart' twice to apply them."
+    } else {
+        "Run 'tanist restart' to apply them."
+    }
 }

@@ -6,19 +6,20 @@ use std::collections::BTreeMap;
 use api::endpoints::AccessRole;
 use api::proxies::ProxyStatus;
 use api::settings::{
-    HIDDEN, RestartParameter, SettingsBody, SettingsDocument, SettingsOutcome, proxy, remarks,
+    FAILURE_DETECTION, HIDDEN, RestartParameter, SettingsBody, SettingsDocument, SettingsOutcome, proxy,
+    remarks,
 };
 use axum::http::StatusCode;
 use cluster::command::{Change, Command};
 use cluster::policy::is_proxy_sql;
-use cluster::{ClusterState, NodeId, Settings, redact};
+use cluster::{ClusterState, CommandRefusal, NodeId, Settings, redact};
 use itertools::Itertools;
 use peers::Principal;
 
 use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsValidation, validate_on_members};
 use crate::http::ApiState;
-use crate::http::reply::{HttpResult, Request, conflict, problem, submit};
+use crate::http::reply::{HttpResult, Request, bad_request, conflict, problem, submit};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
@@ -33,6 +34,7 @@ pub(crate) async fn show_settings(api: ApiState, request: Request) -> HttpResult
     });
     let mut document = SettingsDocument {
         settings: state.settings.clone(),
+        failure_detection_ms: state.settings.timing.suspicion_ms,
         since: state.settings_since,
         old: state.old_settings.iter().cloned().collect(),
         waiting: waiting.collect(),
@@ -77,15 +79,28 @@ pub(crate) async fn set_settings(
     request: Request<SettingsBody>,
 ) -> HttpResult<SettingsOutcome> {
     let asked = request.required_body(UNCHANGED)?;
-    let mut settings = asked.settings;
+    let sent: serde_json::Value = serde_json::from_slice(&request.bytes).unwrap_or_default();
+    if asked.settings.is_none() && asked.failure_detection_ms.is_none() {
+        return Err(bad_request("the request must contain settings or failure_detection_ms", UNCHANGED));
+    }
+    // Unknown keys within `settings` are ignored, so this mistake would otherwise go unnoticed.
+    if sent["settings"].get(FAILURE_DETECTION).is_some() {
+        return Err(bad_request("failure_detection_ms must be at the top level of the request", UNCHANGED));
+    }
+    let state = api.store.state();
+    let mut settings = asked.resolve(&state.settings).map_err(|why| {
+        let refusal = CommandRefusal::BadSettings(why.to_string());
+        conflict(refusal.code(), &refusal.to_string(), UNCHANGED)
+    })?;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
     // A client that does not know the proxy settings must not clear them.
-    let sent: serde_json::Value = serde_json::from_slice(&request.bytes).unwrap_or_default();
     if sent["settings"].get("proxy").is_none() {
-        settings.proxy = api.store.state().settings.proxy.clone();
+        settings.proxy = state.settings.proxy.clone();
     }
-    change(&api, settings, asked.from, asked.dry_run).await
+    // Settings that were filled in from this agent's state must not overwrite a concurrent change.
+    let from = asked.from.or(asked.settings.is_none().then_some(state.settings_since));
+    change(&api, settings, from, asked.dry_run).await
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
@@ -121,7 +136,7 @@ pub(crate) async fn change(
         if api.shared.proxy_statuses_of(|who| matches!(who, Principal::Node(_))).is_empty() {
             taken
                 .remarks
-                .push("No member runs a proxy now. A standalone proxy reads only its own file.".into());
+                .push("No member is running a proxy. A standalone proxy reads only its own file.".into());
         }
     }
     Ok(taken)
@@ -143,14 +158,14 @@ fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec
 fn accepted(validation: &SettingsValidation, settings: &Settings, were_in_force: bool) -> HttpResult<()> {
     if validation.answered == 0 && !were_in_force {
         let why = validation.unasked.iter().map(|(node, why)| format!("{node}: {why}")).join("; ");
-        let what = scrubbed(format!("no PostgreSQL could be asked whether it takes them ({why})"), settings);
+        let what = scrubbed(format!("no PostgreSQL server could validate the settings ({why})"), settings);
         return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0629", &what, UNCHANGED));
     }
     let Some((first, _)) = validation.refused.first_key_value() else { return Ok(()) };
     let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
     let plain = |why: &str| why.strip_prefix(code).map_or(why, |w| w.trim_start_matches(": ")).to_string();
     let mut all = validation.refused.iter().map(|(why, nodes)| {
-        format!("{} (says {})", plain(why), nodes.iter().map(NodeId::as_str).sorted().join(", "))
+        format!("{} (reported by {})", plain(why), nodes.iter().map(NodeId::as_str).sorted().join(", "))
     });
     Err(conflict(code, &scrubbed(all.join("; "), settings), UNCHANGED))
 }
@@ -182,7 +197,7 @@ fn taken(
         })
         .collect();
     let said = if dry_run {
-        "every member that could be asked would take them".to_string()
+        "dry run: the settings are valid on every reachable member".to_string()
     } else {
         format!("the settings of revision {} are in force", after.settings_since)
     };

@@ -10,8 +10,18 @@ use api::settings::{self, proxy, value};
 use api::times;
 use cluster::Settings;
 
+/// Applies the assignments from left to right and returns their remarks. `durability` goes first, because
+/// it decides whether `failure_detection_ms` may reduce `timing.async_wait_ms`.
+pub fn assign_all(wanted: &mut Settings, assignments: &[String]) -> Result<Vec<String>, String> {
+    let mut ordered: Vec<&String> = assignments.iter().collect();
+    ordered.sort_by_key(|text| {
+        value::split(text).is_none_or(|(name, _)| !name.eq_ignore_ascii_case("durability"))
+    });
+    ordered.into_iter().filter_map(|text| assign(wanted, text).transpose()).collect()
+}
+
 /// Applies `assignment`. Returns a remark if it creates a custom parameter.
-pub fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, String> {
+fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, String> {
     let (written, text) =
         value::split(assignment).ok_or_else(|| format!("'{assignment}' has no value: write NAME=VALUE"))?;
     let name = written.to_ascii_lowercase();
@@ -23,13 +33,13 @@ pub fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>,
         name.split_once('.').filter(|(prefix, _)| is_new && !["timing", "parameters"].contains(prefix));
     if let Some(meant) = custom.and_then(|(prefix, rest)| near_miss(prefix, rest)) {
         return Err(format!(
-            "there is no setting '{name}'; did you mean '{meant}'? To set a custom parameter of PostgreSQL \
+            "unrecognized setting '{name}'; did you mean '{meant}'? To set a custom PostgreSQL parameter \
              with this name, write 'parameters.{name}'"
         ));
     }
     settings::set(wanted, written, text)?;
     Ok(custom.map(|_| {
-        format!("{name} is not a setting of Tanist. It is passed to PostgreSQL as a parameter of an extension or application.")
+        format!("{name} is not a Tanist setting. It is passed to PostgreSQL as a parameter of an extension or application.")
     }))
 }
 
@@ -115,6 +125,18 @@ mod tests {
             assert_eq!(assign(&mut settings, typed), Ok(None));
         }
         assert_eq!(settings.parameters["pool.size"], "2");
+    }
+
+    #[test]
+    fn turning_async_on_keeps_the_longer_wait_in_any_order() {
+        for pairs in
+            [["failure_detection_ms=", "durability=async"], ["durability=async", "failure_detection_ms="]]
+        {
+            let mut settings = Settings::default();
+            assign(&mut settings, "failure_detection_ms=5000").unwrap();
+            assign_all(&mut settings, &pairs.map(String::from)).unwrap();
+            assert_eq!((settings.timing.suspicion_ms, settings.timing.async_wait_ms), (500, 7700));
+        }
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub fn edited(now: &SettingsDocument, file: Option<&str>, yes: bool) -> Result<O
     // It may hold passwords.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
     let written = file.and_then(|mut file| file.write_all(before.as_bytes()));
-    written.with_context(|| format!("TAN0030: '{}' can't be written", path.display()))?;
+    written.with_context(|| format!("TAN0030: could not write file '{}'", path.display()))?;
     let editor = ["VISUAL", "EDITOR"].iter().find_map(std::env::var_os).unwrap_or_else(|| "vi".into());
     // An editor's variable may hold words of its own.
     let shell = "exec $TANIST_EDITOR \"$1\"";
@@ -45,7 +45,7 @@ pub fn edited(now: &SettingsDocument, file: Option<&str>, yes: bool) -> Result<O
         Command::new("sh").args(["-c", shell, "sh"]).arg(&path).env("TANIST_EDITOR", &editor).status();
     if !ended.is_ok_and(|status| status.success()) {
         let _ = std::fs::remove_file(&path);
-        bail!("TAN0034: the editor {} failed. Nothing was changed; $EDITOR names another", editor.display());
+        bail!("TAN0034: editor {} failed. Nothing was changed; check $VISUAL and $EDITOR", editor.display());
     }
     let name = path.display().to_string();
     let text = load(&name)?;
@@ -73,17 +73,17 @@ fn refuse_blank(text: &str, yes: bool) -> Result<()> {
 }
 
 fn load(file: &str) -> Result<String> {
-    text_file::read(file.as_ref()).with_context(|| format!("TAN0030: '{file}' can't be read"))
+    text_file::read(file.as_ref()).with_context(|| format!("TAN0030: could not read file '{file}'"))
 }
 
 fn parsed(text: &str, file: &str, now: &SettingsDocument) -> Result<Settings> {
     from_text_over(text, &now.settings).map_err(|why| {
-        anyhow!("TAN0030: '{file}' is not a settings file: {why}. 'tanist settings show' prints the format")
+        anyhow!("TAN0030: invalid settings file '{file}': {why}. 'tanist settings show' prints the format")
     })
 }
 
 fn again(file: &str) -> String {
-    format!("Your text is kept; 'tanist settings edit {file}' takes it when it is mended")
+    format!("The file was kept; correct it and run 'tanist settings edit {file}'")
 }
 
 impl EditedSettings {
