@@ -2,19 +2,23 @@
 
 use std::path::PathBuf;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Access to one agent's API.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApiAccess {
     /// Refuse tokens that arrive from other hosts without TLS.
     pub require_tls: bool,
-    /// A file with a read-only token. If set, everything but the health checks needs a token.
+    /// File with a read-only token. If set, every request except a health check requires a token.
+    /// Limits: absolute path; a token of at least 16 characters.
     pub read_token_file: Option<PathBuf>,
-    /// The operator's certificate chain for HTTPS, PEM; by default the member's own certificate is used.
+    /// File with your own certificate chain for HTTPS. If unset, the member's certificate is used.
+    /// Limits: absolute path, PEM; requires `key`.
     pub cert: Option<PathBuf>,
-    /// Its key, PEM.
+    /// File with the private key for `cert`.
+    /// Limits: absolute path, PEM.
     pub key: Option<PathBuf>,
 }
 
@@ -31,14 +35,17 @@ impl ApiAccess {
 }
 
 /// The operator's own certificate on PostgreSQL's port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PostgresTls {
-    /// The CA that signs the certificates of all members' servers, PEM.
+    /// File with the CA that signs the server certificates of all members.
+    /// Limits: absolute path, PEM.
     pub ca: PathBuf,
-    /// The certificate chain of this host's server, PEM; by default the member's own certificate is used.
+    /// File with this server's certificate chain. If unset, the member's certificate is used.
+    /// Limits: absolute path, PEM; requires `key`.
     pub cert: Option<PathBuf>,
-    /// Its key, PEM.
+    /// File with the private key for `cert`.
+    /// Limits: absolute path, PEM.
     pub key: Option<PathBuf>,
 }
 

@@ -5,15 +5,15 @@
 /// # Errors
 /// What is wrong with it, in words.
 pub fn check_address(address: &str) -> Result<(), &'static str> {
-    let (host, port) = address.rsplit_once(':').ok_or("it is no host:port")?;
+    let (host, port) = address.rsplit_once(':').ok_or("expected host:port")?;
     let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     match bracketed {
         Some(v6) if v6.parse::<std::net::Ipv6Addr>().is_err() => {
-            return Err("no IPv6 address is in the brackets");
+            return Err("invalid IPv6 address in brackets");
         }
-        None if host.is_empty() || !host.chars().all(plain) => return Err("it is no host:port"),
+        None if host.is_empty() || !host.chars().all(plain) => return Err("expected host:port"),
         Some(_) | None => {}
     }
-    port.parse::<u16>().map(|_| ()).map_err(|_| "its port is no number from 0 to 65535")
+    port.parse::<u16>().map(|_| ()).map_err(|_| "the port must be a number from 0 to 65535")
 }

@@ -18,8 +18,8 @@ fn value(of: impl serde::Serialize) -> String {
 pub fn text(config: &HostConfig) -> String {
     let mut out = String::new();
     let mut say = |line: &str| out.push_str(line);
-    say("# This host's part of the cluster. What concerns every member (durability, timing, PostgreSQL's\n");
-    say("# settings) is agreed between them, and not in this file.\n");
+    say("# Tanist configuration for this host. Change cluster-wide settings (durability, timing,\n");
+    say("# PostgreSQL parameters) with `tanist settings`, not in this file.\n");
     let mut set = |comment: &str, key: &str, value: String| {
         if !comment.is_empty() {
             let _ = writeln!(out, "# {comment}");
@@ -29,28 +29,24 @@ pub fn text(config: &HostConfig) -> String {
     set("", "cluster", value(&config.cluster));
     set("", "name", value(&config.name));
     if config.kind != Kind::Data {
-        set("It votes, and has no PostgreSQL.", "kind", value(config.kind));
+        set("A witness votes but does not run PostgreSQL.", "kind", value(config.kind));
     }
-    set(
-        "Under this the others reach it: a name, or an address of either version.",
-        "address",
-        value(&config.address),
-    );
-    set("Database, passwords, and what this member has promised.", "data_dir", value(&config.data_dir));
-    set("Agents to ask for a seat, should that folder be lost.", "join", value(&config.join));
+    set("Host name or IP address that other members connect to.", "address", value(&config.address));
+    set("Directory for the database, passwords and election state.", "data_dir", value(&config.data_dir));
+    set("Agents to contact in order to rejoin if that directory is lost.", "join", value(&config.join));
     if let Some(file) = &config.bootstrap {
         set(
-            "While this file is there, the host may make the cluster. It is removed then.",
+            "This host may create the cluster while this file exists. It is removed afterward.",
             "bootstrap",
             value(file),
         );
     }
     if config.durability != Durability::default() {
-        set("Of the cluster that is made here; agreed from then on.", "durability", value(config.durability));
+        set("Used only when this host creates the cluster.", "durability", value(config.durability));
     }
-    set("Whoever has this may change the cluster.", "token_file", value(&config.token_file));
+    set("File with the API token that authorizes changes.", "token_file", value(&config.token_file));
     if !config.zone.is_empty() {
-        set("Where it stands.", "zone", value(&config.zone));
+        set("Availability zone or site of this host.", "zone", value(&config.zone));
     }
     let mut section = |comment: &str, name: &str, keys: &[(&str, String)]| {
         let _ = writeln!(out, "\n# {comment}\n[{name}]");
@@ -61,29 +57,33 @@ pub fn text(config: &HostConfig) -> String {
     let (listen, tls) = (&config.listen, &config.tls);
     let keys = [("api", value(&listen.api)), ("peers", value(&listen.peers))];
     section(
-        "For people and scripts (HTTP and HTTPS), and for the other agents (TLS). Several: with commas between.",
+        "Comma-separated addresses for the API (HTTP and HTTPS) and for other agents (TLS).",
         "listen",
         &keys,
     );
     let keys = [("ca", value(&tls.ca)), ("cert", value(&tls.cert)), ("key", value(&tls.key))];
-    section("Renewed by the agent itself; `tanist certs show` tells until when they are good.", "tls", &keys);
+    section("The agent renews the certificate; `tanist certs show` shows when it expires.", "tls", &keys);
     if let Some(s) = config.etcd() {
-        section("What the members agree on is kept in this etcd, for all hosts alike.", "store", &of_etcd(s));
+        section("The etcd that stores the cluster state; the same on all hosts.", "store", &of_etcd(s));
     }
     if let Some(p) = &config.postgres {
-        section("The server, which is run and configured by the agent.", "postgres", &of_postgres(p));
+        section("The PostgreSQL server that the agent runs and configures.", "postgres", &of_postgres(p));
     }
     if let Some(p) = &config.proxy {
-        section("Clients come here, on any host: the proxy knows who leads.", "proxy", &of_proxy(p));
+        section(
+            "Clients can connect to the proxy on any host; it routes writes to the primary.",
+            "proxy",
+            &of_proxy(p),
+        );
     }
     if let Some(v) = &config.virtual_ip {
         let keys = [("interface", value(&v.interface)), ("addresses", value(&v.addresses))];
-        section("This host has these addresses while its server leads.", "virtual_ip", &keys);
+        section("Virtual IPs that this host holds while it is the primary.", "virtual_ip", &keys);
     }
-    out + &unusual("Who may use the API, and how.", "api", &config.api)
+    out + &unusual("Access control and TLS for the API.", "api", &config.api)
         + &unusual("Your own certificate on PostgreSQL's port.", "postgres_tls", &config.postgres_tls)
-        + &unusual("Commands of yours when the role changes.", "hooks", &config.hooks)
-        + &unusual("How its database is copied, and how the WAL archive is read.", "replica", &config.replica)
+        + &unusual("Commands that run when the member's role changes.", "hooks", &config.hooks)
+        + &unusual("How this member is cloned, and how it reads the WAL archive.", "replica", &config.replica)
 }
 
 /// A section with those keys that do not have their default; nothing where all have.

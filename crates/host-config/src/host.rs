@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{ApiAccess, PostgresTls};
@@ -16,130 +17,149 @@ use crate::replica::ReplicaSection;
 use crate::store::{self, StoreSection};
 use crate::virtual_ip::VirtualIp;
 
-/// One host.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The configuration file of one host. The doc comments of its keys are published in the reference.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HostConfig {
     /// Name of the cluster.
     pub cluster: String,
-    /// Our name in it.
+    /// Name of this member.
+    /// Limits: up to 40 lowercase letters, digits and inner dashes, starting with a letter.
     pub name: NodeId,
-    /// What we are.
+    /// Whether the member runs PostgreSQL, only votes, or votes and stores WAL.
+    /// Limits: `data`, `witness` or `wal-witness`.
     #[serde(default)]
     pub kind: Kind,
-    /// The folder that holds everything of this node.
+    /// Directory for the member's state. PostgreSQL's data directory is its subdirectory `pgdata`.
+    /// Limits: absolute path.
     pub data_dir: PathBuf,
-    /// The host under which others reach us.
+    /// Host name or IP address that other members connect to.
     pub address: String,
-    /// Agents to ask for a seat, `host:port`.
+    /// Peer addresses of agents to contact when this member has to join the cluster.
+    /// Limits: list of `host:port`.
     #[serde(default)]
     pub join: Vec<String>,
-    /// File whose existence lets this node make the cluster, once.
+    /// File whose existence allows this host to create the cluster. It is removed afterward.
     pub bootstrap: Option<PathBuf>,
-    /// Durability of a cluster made here.
+    /// Initial durability mode of a cluster that this host creates.
+    /// Limits: `quorum`, `quorum-relaxed` or `async`.
     #[serde(default)]
     pub durability: Durability,
-    /// File that holds the token for changing verbs.
+    /// File with the API token that authorizes changes.
     pub token_file: PathBuf,
-    /// Whether faults may be made here on request.
+    /// Whether `tanist drill` may inject faults on this host.
     #[serde(default)]
     pub allow_drills: bool,
-    /// An OpenTelemetry collector, `http://host:4318`: it gets a trace of each change of leaders.
+    /// OpenTelemetry collector that receives a trace of each failover and switchover.
+    /// Limits: `http://host:port`.
     pub traces: Option<String>,
-    /// Where this node stands.
+    /// Initial zone of this member. Also the zone of this host's proxy, which reads it at startup.
     #[serde(default)]
     pub zone: String,
-    /// Among equals the highest leads.
+    /// Initial failover priority of the member that creates the cluster. Among equal candidates, the highest
+    /// is promoted.
     #[serde(default)]
     pub priority: i32,
-    /// A witness that keeps WAL wants out of the commit rule when it keeps more than so many megabytes.
+    /// Megabytes of retained WAL above which a WAL witness asks to leave the synchronous standbys.
     #[serde(default = "wal_max_mb")]
     pub wal_max_mb: u64,
-    /// Where we listen.
+    /// Addresses on which the agent listens. Required.
     pub listen: ListenAddresses,
-    /// Who may use the API, and how.
+    /// Access control and TLS for the HTTP API.
     #[serde(default, skip_serializing_if = "ApiAccess::is_default")]
     pub api: ApiAccess,
-    /// Our certificates.
+    /// The member's certificate, which the agent renews automatically. Required.
     pub tls: TlsFiles,
-    /// Where the cluster state is kept; without it in the agents themselves.
+    /// The state store, which must be the same on all hosts. Without this section, the embedded store is
+    /// used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreSection>,
-    /// Our server; not on a witness.
+    /// The local PostgreSQL server. Required on a data member.
     pub postgres: Option<PostgresSection>,
-    /// The operator's certificates for the servers.
+    /// Your own certificate for PostgreSQL's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postgres_tls: Option<PostgresTls>,
-    /// A proxy on this host; none without it.
+    /// The proxy on this host. Without this section, no proxy runs.
     pub proxy: Option<ProxyPorts>,
-    /// Commands that run when our role changes.
+    /// Commands that run when the member's role changes.
     #[serde(default)]
     pub hooks: Hooks,
-    /// How our copy of the database is made, and how the WAL archive is read.
+    /// How this member is cloned, and how it reads the WAL archive.
     #[serde(default, skip_serializing_if = "ReplicaSection::is_default")]
     pub replica: ReplicaSection,
-    /// Addresses that this host has while its server leads; none without it.
+    /// Virtual IPs that this host holds while it is the primary. PostgreSQL or the proxy must listen on all
+    /// addresses.
     pub virtual_ip: Option<VirtualIp>,
-    /// Everybody else, for a cluster made here.
+    /// The other initial members of a cluster that this host creates, one section for each.
     #[serde(default, rename = "member")]
     pub members: Vec<InitialMember>,
 }
 
-/// Where an agent listens: `host:port`, or several of them with commas between.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Addresses on which the agent listens.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListenAddresses {
-    /// HTTP API and dashboard.
+    /// Addresses of the HTTP API and the dashboard.
+    /// Limits: comma-separated `host:port`.
     pub api: String,
-    /// Other agents.
+    /// Addresses for connections from other agents and from proxies.
+    /// Limits: comma-separated `host:port`.
     pub peers: String,
 }
 
-/// Certificate files, PEM.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The member's certificate files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The cluster's CA.
+    /// File with the cluster's CA certificate.
+    /// Limits: PEM.
     pub ca: PathBuf,
-    /// Our certificate.
+    /// File with the member's certificate.
+    /// Limits: PEM.
     pub cert: PathBuf,
-    /// Its key, mode 0600.
+    /// File with the member's private key.
+    /// Limits: PEM, mode 0600.
     pub key: PathBuf,
 }
 
-/// Our PostgreSQL.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The local PostgreSQL server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PostgresSection {
-    /// Where its programs are.
+    /// Directory of the PostgreSQL executables.
     pub bin_dir: PathBuf,
-    /// Its port.
+    /// TCP port of PostgreSQL.
     pub port: u16,
-    /// Addresses it listens on.
+    /// Addresses on which PostgreSQL listens.
     #[serde(default = "loopback")]
     pub listen: Vec<String>,
-    /// Folder for its unix socket, where the data folder's path is too long.
+    /// Directory for the Unix sockets of PostgreSQL and the guard. Set it if `data_dir` is too long for a
+    /// socket path.
     pub socket_dir: Option<PathBuf>,
-    /// The unit of systemd's in which it runs, such as `postgresql@15-main`; without one it is the guard's child.
+    /// The systemd unit that runs PostgreSQL, such as `postgresql@15-main`. If unset, PostgreSQL is a child
+    /// process of the guard.
+    /// Limits: without `.service`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
 }
 
-/// A proxy beside the server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The proxy on a member's host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProxyPorts {
-    /// Whether it runs.
+    /// Whether the proxy runs.
     pub enabled: bool,
-    /// Port for those who write.
+    /// Port for read-write clients.
     pub write_port: u16,
-    /// Port for those who read.
+    /// Port for read-only clients.
     pub read_port: u16,
-    /// Addresses it listens on.
+    /// Addresses on which the proxy listens.
     pub listen: Vec<String>,
-    /// Certificate and key for its clients, PEM; without them TLS is not offered.
+    /// File with the certificate presented to clients. If unset, the proxy does not offer TLS.
+    /// Limits: PEM.
     pub cert: Option<PathBuf>,
-    /// The key, mode 0600.
+    /// File with the private key for `cert`.
+    /// Limits: PEM, mode 0600.
     pub key: Option<PathBuf>,
 }
 
@@ -149,15 +169,18 @@ impl Default for ProxyPorts {
     }
 }
 
-/// Commands of the operator's: a program with its path, and arguments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Commands that run when the member's role changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Hooks {
-    /// Told that this host is `primary` or `replica` now.
+    /// Command that runs after this host becomes `primary` or `replica`.
+    /// Limits: list of an absolute path and arguments.
     pub on_role_change: Vec<String>,
-    /// Asked before this host is promoted; when it fails, another host leads.
+    /// Command that runs before this host is promoted. If it fails, the host is not promoted.
+    /// Limits: list of an absolute path and arguments.
     pub pre_promote: Vec<String>,
-    /// Each is killed after so many seconds, 1 to 3600.
+    /// Seconds after which a hook is killed.
+    /// Limits: 1 to 3600.
     pub limit_s: u64,
 }
 
@@ -172,7 +195,7 @@ impl Hooks {
         for (key, command) in [("on_role_change", &self.on_role_change), ("pre_promote", &self.pre_promote)] {
             if command.first().is_some_and(|program| !program.starts_with('/')) {
                 return Err(format!(
-                    "hooks.{key} must begin with the path of a program, as [\"/usr/local/bin/tell\"]"
+                    "hooks.{key} must begin with an absolute path, such as [\"/usr/local/bin/notify\"]"
                 ));
             }
         }
@@ -189,7 +212,8 @@ pub fn check_unit(name: &str) -> Result<(), &'static str> {
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "@-_.".contains(c));
     let fits =
         plain && name.starts_with(char::is_alphanumeric) && !name.ends_with(".service") && name != "tanist";
-    fits.then_some(()).ok_or("name a service of PostgreSQL's, without '.service', such as postgresql@15-main")
+    fits.then_some(())
+        .ok_or("expected a PostgreSQL service name without '.service', such as postgresql@15-main")
 }
 
 /// What a witness that keeps WAL may keep unless its host says otherwise: 16 GB.
@@ -202,20 +226,24 @@ fn loopback() -> Vec<String> {
     vec!["127.0.0.1".to_string()]
 }
 
-/// Another node, as known beforehand.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Another member that is registered when the cluster is created.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InitialMember {
-    /// Its name.
+    /// Name of the member.
     pub name: NodeId,
-    /// What it is.
+    /// Kind of the member.
+    /// Limits: `data`, `witness` or `wal-witness`.
     #[serde(default)]
     pub kind: Kind,
-    /// Where its agent listens for others.
+    /// Peer address of the member's agent.
+    /// Limits: `host:port`.
     pub peers: String,
-    /// Where its API is.
+    /// Address of the member's HTTP API.
+    /// Limits: `host:port`.
     pub api: String,
-    /// Where its PostgreSQL is; empty on a witness.
+    /// Address of the member's PostgreSQL; empty for a witness.
+    /// Limits: `host:port`.
     #[serde(default)]
     pub postgres: String,
 }
@@ -224,7 +252,7 @@ pub struct InitialMember {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// It can't be read.
-    #[error("TAN0001: the configuration '{path}' can't be read: {why}. Give an existing file with --config")]
+    #[error("TAN0001: could not read configuration file '{path}': {why}. Specify the file with --config")]
     Unreadable {
         /// Which.
         path: PathBuf,
@@ -232,7 +260,7 @@ pub enum ConfigError {
         why: String,
     },
     /// It says something that is not understood.
-    #[error("TAN0002: the configuration '{path}' is not right: {why}. Nothing was started or changed")]
+    #[error("TAN0002: invalid configuration file '{path}': {why}. Nothing was started or changed")]
     Wrong {
         /// Which.
         path: PathBuf,
@@ -278,7 +306,7 @@ impl HostConfig {
         }
         if self.kind == Kind::Data && self.postgres.is_none() {
             return Err(
-                "a node with data needs a [postgres] section; a witness says kind = \"witness\" or \"wal-witness\"".into()
+                "a data member requires a [postgres] section; for a witness, set kind = \"witness\" or \"wal-witness\"".into()
             );
         }
         let addresses = [("listen.api", &self.listen.api), ("listen.peers", &self.listen.peers)];
@@ -297,7 +325,7 @@ impl HostConfig {
         self.replica.check().map_err(|why| format!("[replica]: {why}"))?;
         if let Some(virtual_ip) = &self.virtual_ip {
             let Some(postgres) = &self.postgres else {
-                return Err("a witness never leads: take [virtual_ip] out".into());
+                return Err("a witness cannot hold a virtual IP; remove [virtual_ip]".into());
             };
             let proxy = self.proxy.iter().filter(|p| p.enabled).flat_map(|p| &p.listen);
             let listen: Vec<String> = postgres.listen.iter().chain(proxy).cloned().collect();
@@ -307,7 +335,7 @@ impl HostConfig {
             store.check().map_err(|why| format!("[store]: {why}"))?;
         }
         if let Some(url) = &self.traces {
-            let address = url.strip_prefix("http://").ok_or("it is no http://host:port");
+            let address = url.strip_prefix("http://").ok_or("expected http://host:port");
             let checked = address.and_then(|a| check_address(a.trim_end_matches('/')));
             checked.map_err(|why| format!("traces = \"{url}\": {why}"))?;
         }

@@ -10,6 +10,8 @@ mod address;
 pub mod address_book;
 pub mod file;
 mod host;
+#[cfg(test)]
+mod reference;
 pub mod replica;
 pub mod store;
 mod virtual_ip;

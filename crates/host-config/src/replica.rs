@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Highest `limit_s`: a month.
 const LIMIT_S_MAX: u64 = 30 * 86_400;
 
 /// A way to make a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ReplicaMethod {
     /// `pg_basebackup` from the leader.
@@ -24,29 +25,37 @@ pub enum ReplicaMethod {
     Command,
 }
 
-/// The section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// How a member is cloned, and how it reads the WAL archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ReplicaSection {
-    /// Tried in this order, until one has made a copy that can follow the leader.
+    /// Clone methods, tried in order until one produces a working standby.
+    /// Limits: one or more of `basebackup`, `incremental` (PostgreSQL 17 and newer), `pgbackrest`, `command`.
     pub methods: Vec<ReplicaMethod>,
-    /// pgBackRest's path, and options for both `restore` and `archive-get`.
+    /// The pgBackRest executable and its options for `restore` and `archive-get`.
+    /// Limits: list of an absolute path and arguments.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pgbackrest: Vec<String>,
-    /// A program with its path, and arguments; it fills `$PGDATA`.
+    /// Command that fills `$PGDATA`, for the method `command`.
+    /// Limits: list of an absolute path and arguments.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// Folder of a full, plain base backup on which no server was ever started.
+    /// Directory of a full, plain base backup on which no server was ever started, for the method
+    /// `incremental`.
+    /// Limits: absolute path.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub incremental_base: String,
-    /// As PostgreSQL's, with `%f` and `%p`; run by the agent.
+    /// Shell command with which the agent fetches a file from the WAL archive.
+    /// Limits: must contain `%f` and `%p`; cannot be combined with `pgbackrest`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub restore_command: String,
-    /// pgBackRest's restore, or the command, is killed after so many seconds even if it is advancing.
-    /// Without it, only a stalled one is killed.
+    /// Seconds after which a pgBackRest restore or `command` is killed even if it is making progress. If
+    /// unset, it is killed only when it stalls.
+    /// Limits: 1 to 2592000 (30 days).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_s: Option<u64>,
-    /// By name, the folders of tablespaces that lie elsewhere here than on the leader's host.
+    /// Local directories of the tablespaces whose location differs from the primary's.
+    /// Limits: table of tablespace names and absolute paths.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tablespaces: BTreeMap<String, String>,
 }
@@ -84,7 +93,7 @@ impl ReplicaSection {
     /// What is wrong, in words.
     pub fn check(&self) -> Result<(), String> {
         if self.methods.is_empty() {
-            return Err("methods names none: leave it out for [\"basebackup\"]".into());
+            return Err("methods must not be empty; omit it to use [\"basebackup\"]".into());
         }
         let base = Some(&self.incremental_base).filter(|base| !base.is_empty());
         for (method, key, path) in [
@@ -93,7 +102,7 @@ impl ReplicaSection {
             (ReplicaMethod::Incremental, "incremental_base", base),
         ] {
             if path.is_none() && self.methods.contains(&method) {
-                return Err(format!("one of its methods needs the key {key}"));
+                return Err(format!("{key} must be set, because an entry of methods requires it"));
             }
             if path.is_some_and(|path| !path.starts_with('/')) {
                 return Err(format!("{key} must begin with an absolute path"));
@@ -104,10 +113,10 @@ impl ReplicaSection {
         }
         let restore = &self.restore_command;
         if !restore.is_empty() && !self.pgbackrest.is_empty() {
-            return Err("the archive is read by pgbackrest already: take restore_command out".into());
+            return Err("restore_command cannot be combined with pgbackrest; remove restore_command".into());
         }
         if !restore.is_empty() && !["%f", "%p"].iter().all(|mark| restore.contains(mark)) {
-            return Err("restore_command must have %f for the file's name and %p for where it goes".into());
+            return Err("restore_command must contain %f (file name) and %p (destination path)".into());
         }
         if self.limit_s.is_some_and(|limit| !(1..=LIMIT_S_MAX).contains(&limit)) {
             return Err(format!("limit_s must be from 1 to {LIMIT_S_MAX}"));
@@ -128,8 +137,8 @@ mod tests {
             assert!(replica.check().unwrap_err().contains(word), "{word}");
         };
         assert_eq!(ReplicaSection::default().check(), Ok(()));
-        check(|r| r.methods.clear(), "names none");
-        check(|r| r.methods.push(ReplicaMethod::Incremental), "needs the key incremental_base");
+        check(|r| r.methods.clear(), "methods");
+        check(|r| r.methods.push(ReplicaMethod::Incremental), "incremental_base");
         check(|r| r.command.push("wal-g".into()), "absolute path");
         check(|r| r.restore_command.push_str("cp /a/%f ."), "%p");
         check(|r| r.limit_s = Some(0), "limit_s");

@@ -2,42 +2,51 @@
 
 use std::path::PathBuf;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What the keys of clusters in an etcd begin with, unless somebody says otherwise.
 pub const PREFIX: &str = "/tanist";
 
 /// `[store]`. The same on all hosts of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StoreSection {
-    /// Who keeps it.
+    /// Where the cluster state is stored. The other keys apply only to etcd.
+    /// Limits: `embedded` or `etcd`.
     pub kind: StoreKind,
-    /// etcd's members, `http://host:port` or `https://host:port`.
+    /// Client URLs of etcd.
+    /// Limits: list of `http://host:port` or `https://host:port`; required for etcd.
     #[serde(default)]
     pub endpoints: Vec<String>,
-    /// What the keys of all clusters begin with that share the etcd.
+    /// Prefix of Tanist's keys in etcd. Several clusters can share it.
+    /// Limits: a slash followed by a name.
     #[serde(default = "prefix")]
     pub prefix: String,
-    /// Name of etcd's user, where it asks for one.
+    /// User name for etcd authentication.
+    /// Limits: requires `password_file`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// File with that user's password, mode 0600.
+    /// File with the password of `user`.
+    /// Limits: mode 0600.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// The authority of etcd's certificates, PEM.
+    /// File with the CA of etcd's certificates.
+    /// Limits: PEM; required for `https` endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    /// Our certificate for etcd, PEM, where it asks for one.
+    /// File with the client certificate for etcd.
+    /// Limits: PEM; requires `key` and `https` endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
-    /// Its key, mode 0600.
+    /// File with the private key for `cert`.
+    /// Limits: PEM, mode 0600.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
 }
 
 /// Who keeps the state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum StoreKind {
     /// The agents, between them.
@@ -61,7 +70,7 @@ impl std::str::FromStr for StoreSection {
                 let endpoints = urls.split(',').map(|u| u.trim().trim_end_matches('/').to_string()).collect();
                 Self { kind: StoreKind::Etcd, endpoints, prefix: prefix(), ..Self::default() }
             }
-            _ => return Err("it is neither 'embedded' nor 'etcd=http://host:2379'".to_string()),
+            _ => return Err("expected 'embedded' or 'etcd=http://host:2379'".to_string()),
         };
         store.check_endpoints().map(|()| store)
     }
@@ -83,37 +92,38 @@ impl StoreSection {
         ];
         if self.kind == StoreKind::Embedded {
             let stray = of_etcd.iter().find(|(given, _)| *given);
-            return stray.map_or(Ok(()), |(_, key)| Err(format!("{key} is for kind = \"etcd\" only")));
+            return stray
+                .map_or(Ok(()), |(_, key)| Err(format!("{key} can only be set with kind = \"etcd\"")));
         }
         if self.prefix.trim_matches('/').is_empty() || !self.prefix.starts_with('/') {
             return Err(format!(
-                "prefix = \"{}\": it must begin with a slash and be more than that",
+                "prefix = \"{}\": expected a slash followed by a name, such as {PREFIX}",
                 self.prefix
             ));
         }
         if self.user.is_some() != self.password_file.is_some() {
-            return Err("user and password_file go together".into());
+            return Err("user and password_file must be set together".into());
         }
         if self.cert.is_some() != self.key.is_some() {
-            return Err("cert and key go together".into());
+            return Err("cert and key must be set together".into());
         }
         let encrypted = self.endpoints.iter().any(|e| e.starts_with("https://"));
         if encrypted && self.ca.is_none() {
-            return Err("https endpoints need ca, the authority of etcd's certificates".into());
+            return Err("https endpoints require ca, the CA file for etcd's certificates".into());
         }
         if !encrypted && (self.ca.is_some() || self.cert.is_some()) {
-            return Err("certificates are for https endpoints, and these are http".into());
+            return Err("ca, cert and key require https endpoints".into());
         }
         Ok(())
     }
 
     fn check_endpoints(&self) -> Result<(), String> {
         if self.kind == StoreKind::Etcd && self.endpoints.is_empty() {
-            return Err("kind = \"etcd\" needs endpoints, such as [\"http://10.0.0.1:2379\"]".into());
+            return Err("kind = \"etcd\" requires endpoints, such as [\"http://10.0.0.1:2379\"]".into());
         }
         for url in &self.endpoints {
             let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-            let checked = address.ok_or("it begins with neither http:// nor https://");
+            let checked = address.ok_or("the URL must begin with http:// or https://");
             let checked = checked.and_then(crate::address::check_address);
             checked.map_err(|why| format!("endpoint \"{url}\": {why}"))?;
         }

@@ -1,18 +1,21 @@
 //! An address that moves with the leader, as a host's configuration has it.
 
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Addresses of one host that move.
 const ADDRESSES_MAX: usize = 8;
 
-/// What this host has while its server leads.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Virtual IPs that a host holds while it is the primary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VirtualIp {
-    /// The interface that gets them, such as `eth0`.
+    /// Network interface to which the addresses are added, such as `eth0`.
     pub interface: String,
-    /// Addresses with the length of their network, such as `10.0.0.100/24`.
+    /// Addresses with a prefix length, such as `10.0.0.100/24`.
+    /// Limits: 1 to 8 unicast addresses, other than `address`.
+    #[schemars(with = "Vec<String>")]
     pub addresses: Vec<VipAddress>,
 }
 
@@ -28,7 +31,9 @@ impl TryFrom<String> for VipAddress {
         let net =
             text.split_once('/').and_then(|(ip, bits)| IpNet::new(ip.parse().ok()?, bits.parse().ok()?).ok());
         let net = net.filter(|net| net.prefix_len() > 0).map(Self);
-        net.ok_or_else(|| format!("'{text}' is no address with its network, such as 10.0.0.100/24"))
+        net.ok_or_else(|| {
+            format!("invalid virtual IP '{text}': expected CIDR notation, such as 10.0.0.100/24")
+        })
     }
 }
 
@@ -53,21 +58,21 @@ impl VirtualIp {
     /// What is wrong, in words.
     pub fn check(&self, address: &str, listen: &[String]) -> Result<(), String> {
         if self.interface.is_empty() || self.addresses.is_empty() || self.addresses.len() > ADDRESSES_MAX {
-            return Err(format!("virtual_ip needs an interface and 1 to {ADDRESSES_MAX} addresses"));
+            return Err(format!("virtual_ip requires an interface and 1 to {ADDRESSES_MAX} addresses"));
         }
         for net in &self.addresses {
             let ip = net.0.addr();
             let wrong = |why: &str| Err(format!("virtual_ip.addresses: {ip} {why}"));
             if ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || !net.is_of_a_host() {
-                return wrong("can't be the address of one host");
+                return wrong("is not a usable unicast address");
             }
             if address.parse() == Ok(ip) {
-                return wrong("is this host's own, and would be taken from it: give one that nobody has");
+                return wrong("is this host's own address; choose an unused address");
             }
             let any = if ip.is_ipv4() { "0.0.0.0" } else { "::" };
             // What listens on one address alone can't be reached by one that comes later.
             if !listen.iter().any(|at| at == "*" || at == "::" || at == any) {
-                return wrong("would lead nowhere: say listen = [\"*\"] in [postgres], or for the proxy");
+                return wrong("would accept no connections; set listen = [\"*\"] in [postgres] or [proxy]");
             }
         }
         Ok(())
@@ -100,6 +105,6 @@ mod tests {
             "10.0.0.1/24",
         ];
         assert!(bad.iter().all(|address| check(address, "*").is_err()));
-        assert!(check("10.0.0.100/24", "10.0.0.1").unwrap_err().contains("would lead nowhere"));
+        assert!(check("10.0.0.100/24", "10.0.0.1").unwrap_err().contains("listen = "));
     }
 }
