@@ -159,7 +159,8 @@ pub fn make_standby(dir: &NodeDir, features: &VersionFeatures, owner: RunAs) -> 
 }
 
 /// What that file begins with on a server that has left recovery. PostgreSQL reads it only at a start.
-const PROMOTED: &str = "# This server was promoted. Whoever starts it next starts a standby.\n";
+/// This is a stored format: released versions compare every byte of the line, so it cannot be reworded.
+const PROMOTED: &str = include_str!("promoted.marker");
 
 /// Puts back the file that a promotion has taken away (protocol 1.4): after a loss of power, `pg_ctl start`
 /// must not open a server that leads no more.
