@@ -102,8 +102,9 @@ pub fn outlook(state: &ClusterState, leads: &LeaderReport, heard: usize) -> Fail
         alone_will_do: state.settings.durability != Durability::Quorum,
     };
     let survivable = (1..=margin.voters).take_while(|lost| margin.survives(*lost)).count();
-    let missed =
-        if asynchronous { state.settings.timing.async_wait_ms } else { state.settings.timing.suspicion_ms };
+    let timing = &state.settings.timing;
+    // The wait for an async primary's lease starts only when the failure has been detected.
+    let missed = timing.suspicion_ms + if asynchronous { timing.async_wait_ms } else { 0 };
     // While failover is paused nobody takes over by itself, however many could.
     let paused = state.ctl.paused;
     let (next, may_fail) = if paused { (None, 0) } else { (next, survivable) };
@@ -219,7 +220,7 @@ mod tests {
         assert_eq!((said.at_risk_bytes, said.may_fail), (10, 1));
         assert_eq!(
             said.words,
-            "Tolerates 1 host failure with the loss of 10 B of committed WAL; expected failover time 3.5 s."
+            "Tolerates 1 host failure with the loss of 10 B of committed WAL; expected failover time 4.0 s."
         );
         let said = predict(3, 0, 2, Durability::QuorumRelaxed);
         assert!(said.words.starts_with("No synchronous standby"), "{said:?}");
