@@ -73,15 +73,21 @@ fn of_writes(phase: Phase, paused: bool, heard: &[&str]) -> String {
 fn where_no_writes_are_taken_the_advice_is_what_can_be_done() {
     let all = ["n1", "n2", "n3"];
     let cut_off = of_writes(Phase::Open, false, &["n2"]);
-    assert!(cut_off.starts_with("whether writes are taken is not known here: n1 leads term 3"), "{cut_off}");
-    assert!(cut_off.contains("ask another agent"), "{cut_off}");
+    assert!(
+        cut_off.starts_with("write availability is unknown: primary n1 (term 3) is unreachable"),
+        "{cut_off}"
+    );
+    assert!(cut_off.contains("query another agent"), "{cut_off}");
     let missing = of_writes(Phase::Revoking, false, &["n1", "n2"]);
-    assert!(missing.starts_with("no writes are taken: a leader for term 3 is being chosen"), "{missing}");
+    assert!(
+        missing.starts_with("the cluster is not writable: a primary is being elected for term 3"),
+        "{missing}"
+    );
     assert!(missing.contains("bring n3 back") && missing.contains("--accept-loss"), "{missing}");
     let there = of_writes(Phase::Elected, false, &all);
     assert!(!there.contains("bring") && there.contains("n1 was elected"), "nobody is away: {there}");
     let closed = of_writes(Phase::Open, true, &all);
-    assert!(closed.contains("its server does not take them now"), "{closed}");
+    assert!(closed.contains("is not accepting writes"), "{closed}");
     assert!(closed.contains("tanist resume") && !there.contains("tanist resume"), "{closed}");
 }
 
@@ -216,7 +222,7 @@ fn advice_fits_the_cause() {
     *cluster.server("n2") = ServerReport { state: ServerState::Empty, ..ServerReport::default() };
     let copying = Progress { what: "clone".into(), percent: Some(40), detail: "2 h left".into() };
     cluster.report("n2").progress = Some(copying.clone());
-    let advancing = "TAN0612: n2 does not stream yet (clone 40 %: 2 h left). no action is needed";
+    let advancing = "TAN0612: n2 is not streaming yet (clone 40 %: 2 h left). no action is needed";
     assert!(problems(&cluster.at(0)).starts_with(advancing));
     cluster.report("n2").progress = None;
     cluster.server("n2").trouble = Some("could not open file \"./stray\": Permission denied".into());
@@ -245,7 +251,7 @@ fn a_primary_that_cannot_be_queried_is_not_said_to_be_down() {
     cluster.report("n1").leading = None;
     cluster.server("n1").trouble = Some("too many clients already".into());
     let said = problems(&cluster.at(0));
-    assert!(said.starts_with("TAN0610: whether writes are taken is not known"), "{said}");
+    assert!(said.starts_with("TAN0610: write availability is unknown"), "{said}");
     assert!(said.contains("too many clients already"), "{said}");
 }
 

@@ -77,8 +77,8 @@ impl ClusterState {
             Change::RemoveMember { node } => members::remove(self, c, node),
             Change::Join { node, addresses, nonce } => members::join(self, c, node, addresses, *nonce),
             Change::Reincarnate { member } => members::reincarnate(self, c, member),
-            Change::SetMemberState { member, state, attached } => {
-                members::set_state(self, c, member, state, *attached)
+            Change::SetMemberState { member, state, attached, rebuilt } => {
+                members::set_state(self, c, member, state, *attached, *rebuilt)
             }
             Change::Reinit { node } => members::reinit(self, c, node),
             Change::Switchover { to, at_ms } => operator::switchover(self, c, to.as_ref(), *at_ms),

@@ -171,9 +171,12 @@ impl CommandGenerator<'_> {
                 nonce: u64::from(self.die(200)),
             },
             15 => Change::Reincarnate { member: self.member(s) },
-            16 => {
-                Change::SetMemberState { member: self.member(s), state: self.state(), attached: self.term(s) }
-            }
+            16 => Change::SetMemberState {
+                member: self.member(s),
+                state: self.state(),
+                attached: self.term(s),
+                rebuilt: None,
+            },
             17 => Change::Reinit { node: self.node() },
             18 => match self.die(5) {
                 0 => Change::Switchover { to: Some(self.node()), at_ms: None },

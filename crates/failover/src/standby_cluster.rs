@@ -47,7 +47,7 @@ fn quarantine(view: &View<'_>) -> Option<Change> {
     let attached = view.me.vows.attached;
     let by_hand = view.server_state() == ServerState::Primary && attached == view.term();
     let state = MemberState::Quarantined { why: "PostgreSQL was promoted manually".into() };
-    Some(Change::SetMemberState { member: view.my_id().filter(|_| by_hand)?, state, attached })
+    Some(Change::SetMemberState { member: view.my_id().filter(|_| by_hand)?, state, attached, rebuilt: None })
 }
 
 /// The leader's part of a demotion: as a switchover, to nobody. Should it die on the way, the next

@@ -256,7 +256,7 @@ impl Store {
             }
             StoreRequest::Standing { of, to, attached } => {
                 let (member, state, attached) = (member(of), member_state(to), Term(attached.into()));
-                (of, Change::SetMemberState { member, state, attached })
+                (of, Change::SetMemberState { member, state, attached, rebuilt: None })
             }
             StoreRequest::Opened { by, sub, switch } => {
                 let (timeline, switch_lsn) = (s.election()?.tli, Lsn(switch.into()));
@@ -339,7 +339,10 @@ impl Store {
             let nonce = u64::from(i);
             changes.push((i, Change::Join { node: node(i), addresses: Addresses::default(), nonce }));
             for state in [MemberState::Catchup, MemberState::Voter] {
-                changes.push((i, Change::SetMemberState { member: member(i), state, attached: term }));
+                changes.push((
+                    i,
+                    Change::SetMemberState { member: member(i), state, attached: term, rebuilt: None },
+                ));
             }
         }
         let rule = rule_of(self.all_but(0, acks));

@@ -210,7 +210,9 @@ fn report(
     output::print("\nCluster history:");
     for e in entries {
         let at = output::time_of_day(e.at_ms);
-        output::print(&format!("  {at}  term {:<3} {:<4} {}", e.term, e.by, e.what));
+        if let Some(line) = e.short_line() {
+            output::print(&format!("  {at}  term {:<3} {:<4} {line}", e.term, e.by));
+        }
     }
     output::print("\nWrite downtime:");
     for (name, ms) in &gaps {

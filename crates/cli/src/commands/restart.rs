@@ -80,8 +80,8 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         done.extend(events.iter().filter_map(whose_restart));
         for entry in &events {
             (seen, news, last) = (entry.revision, Instant::now(), entry.what.clone());
-            if !json {
-                output::print(&format!("  {}  {}", output::time_of_day(entry.at_ms), entry.what));
+            if let Some(line) = entry.short_line().filter(|_| !json) {
+                output::print(&format!("  {}  {line}", output::time_of_day(entry.at_ms)));
             }
         }
         if !now.restarts.is_empty() || asked.is_empty() {

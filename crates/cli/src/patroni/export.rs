@@ -68,7 +68,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
     if encrypted {
         text += "# The hostssl rules match no connection while ssl is off. Enable ssl before you start Patroni.\n";
     }
-    text.extend(left.iter().map(|what| format!("# left out: {}\n", one_line(what))));
+    text.extend(left.iter().map(|what| format!("# not exported: {}\n", one_line(what))));
     YamlEmitter::new(&mut text).dump(&yaml(&all)).expect("a String takes all that is written");
     text
 }

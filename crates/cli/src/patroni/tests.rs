@@ -91,7 +91,7 @@ fn what_is_exported_is_imported_again() {
     let mut secret = settings.clone();
     secret.parameters.insert("archive_command".into(), "put --key hush %p".into());
     let text = export::render(&host, &MemberStatus::default(), &secret, &["etcd:2379".to_string()]);
-    assert!(!text.contains("hush") && text.contains("# left out: parameters.archive_command"), "{text}");
+    assert!(!text.contains("hush") && text.contains("# not exported: parameters.archive_command"), "{text}");
     let again = from_text(&import(parse(&text).unwrap(), None).unwrap().settings).unwrap();
     assert!(again.hba.contains(&settings.hba[0]));
     assert_eq!(cluster::Settings { hba: settings.hba.clone(), ..again }, settings);

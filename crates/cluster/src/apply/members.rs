@@ -12,6 +12,7 @@ use crate::member::{Addresses, Kind, Member, MemberState, Registration};
 use crate::mutant::{Mutant, on};
 use crate::policy::Settings;
 use crate::protocol::election::{Election, Phase};
+use crate::protocol::election_state::RebuildMethod;
 use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
 use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::refused::{CommandRefusal, Result};
@@ -211,6 +212,7 @@ pub(super) fn set_state(
     member: &MemberId,
     to: &MemberState,
     attached: Term,
+    rebuilt: Option<RebuildMethod>,
 ) -> Result<()> {
     if s.member(member).is_none() {
         return Err(CommandRefusal::StaleIncarnation(member.clone()));
@@ -239,7 +241,7 @@ pub(super) fn set_state(
     }
     m.state = to.clone();
     let state = to.to_string();
-    s.note(c, Reason::MemberNow { member: member.clone(), state });
+    s.note(c, Reason::MemberNow { member: member.clone(), state, rebuilt });
     Ok(())
 }
 

@@ -32,7 +32,7 @@ pub fn must(s: &ClusterState, by: &str, change: Change) -> ClusterState {
 }
 
 pub fn set_state(name: &str, state: MemberState, attached: u64) -> Change {
-    Change::SetMemberState { member: member(name), state, attached: Term(attached) }
+    Change::SetMemberState { member: member(name), state, attached: Term(attached), rebuilt: None }
 }
 
 pub fn claim(names: &[&str], durability: Durability) -> Change {

@@ -199,7 +199,8 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
         return None;
     }
     let state = MemberState::Quarantined { why: why.clone() };
-    let change = Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
+    let change =
+        Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached, rebuilt: None };
     Some(Decision { command: Some(change), ..stopped(server, WaitReason::Operator(why)) })
 }
 
@@ -252,13 +253,14 @@ fn leave_first(view: &View<'_>, me: &MemberId) -> Decision {
         return Decision { wants_out: true, ..Decision::wait(WaitReason::LeavingRule) };
     }
     let state = MemberState::Clone;
-    Decision::ask(Change::SetMemberState { member: me.clone(), state, attached })
+    Decision::ask(Change::SetMemberState { member: me.clone(), state, attached, rebuilt: None })
 }
 
 /// It streams: let its standing follow.
 fn update_member_state(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerReport) -> Decision {
     let attached = view.me.vows.attached;
-    let ask = |state| Decision::ask(Change::SetMemberState { member: me.clone(), state, attached });
+    let rebuilt = view.me.rebuilt_by;
+    let ask = |state| Decision::ask(Change::SetMemberState { member: me.clone(), state, attached, rebuilt });
     // (g): before it must drop WAL that somebody may need it stands back. Once out of the
     // rule it may drop that, and is well again.
     if record.kind == Kind::WalWitness && record.state == MemberState::Voter && server.trouble.is_some() {

@@ -40,7 +40,8 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
     {
         return Decision::default();
     }
-    let stand = |state| Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
+    let (attached, rebuilt) = (view.me.vows.attached, view.me.rebuilt_by);
+    let stand = |state| Change::SetMemberState { member: me.clone(), state, attached, rebuilt };
     let act = |deed| {
         let address = address(view, follows, server);
         Decision::act(view, Action::Track { term: view.term(), address, deed })

@@ -5,6 +5,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use cluster::command::{Kind, MemberState};
+use cluster::election_state::RebuildMethod;
 use cluster::report::{Grant, LeaderReport, Progress, RecruitReply, ServerReport, ServerState};
 use cluster::standby_cluster::FollowAction;
 use cluster::state::FIRST_LEVEL;
@@ -72,6 +73,8 @@ pub struct LocalState {
     pub took_turn: Term,
     /// The directory was just rewound or cloned towards this term's leader.
     pub rebuilt: Term,
+    /// The method of the rebuild that just succeeded, until the history has recorded it.
+    pub rebuilt_by: Option<RebuildMethod>,
     /// The cluster that ours follows, if any.
     pub tracking: SourceTracking,
     /// It has been a voter, and not quarantined since: its copy is worth keeping.
@@ -138,6 +141,7 @@ impl LocalState {
             killed: None,
             took_turn: Term(0),
             rebuilt: Term(0),
+            rebuilt_by: None,
             tracking: SourceTracking::default(),
             sound: false,
             failures: BTreeMap::new(),
@@ -204,6 +208,9 @@ impl LocalState {
     /// Forgets what a newer agreed state makes void.
     pub(crate) fn agreed(&mut self, before: &ClusterState, state: &ClusterState) {
         let standing = state.members.get(&self.node).map(|m| &m.state);
+        if standing != Some(&MemberState::Clone) {
+            self.rebuilt_by = None;
+        }
         if standing == Some(&MemberState::Voter) {
             self.rebuilt = Term(0);
         }
@@ -246,6 +253,8 @@ impl LocalState {
 
     /// Takes note of what a deed brought.
     pub(crate) fn achieve(&mut self, now: Time, action: Action, outcome: ActionOutcome) {
+        // A WAL witness has no database to rewind or copy.
+        self.rebuilt_by = rebuild_method(&action).filter(|_| self.kind == Kind::Data).or(self.rebuilt_by);
         match (action, outcome) {
             (Action::Recruit { .. } | Action::FastForward { .. }, ActionOutcome::Recruited(answer)) => {
                 self.recruited = Some(answer);
@@ -296,4 +305,12 @@ impl LocalState {
             ) => {}
         }
     }
+}
+
+fn rebuild_method(action: &Action) -> Option<RebuildMethod> {
+    if matches!(action, Action::Rewind { .. } | Action::Track { deed: FollowAction::Rewind, .. }) {
+        return Some(RebuildMethod::Rewind);
+    }
+    matches!(action, Action::Clone { .. } | Action::Track { deed: FollowAction::Clone, .. })
+        .then_some(RebuildMethod::Clone)
 }

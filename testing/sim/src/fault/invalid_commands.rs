@@ -173,7 +173,7 @@ fn members(s: &ClusterState, all: &mut Vec<Request>) {
         (None, Change::RemoveMember { node: nobody() }),
         (None, join(nobody())),
         (None, Change::Reincarnate { member: stale.clone() }),
-        (None, Change::SetMemberState { member: stale, state, attached }),
+        (None, Change::SetMemberState { member: stale, state, attached, rebuilt: None }),
         (None, Change::Switchover { to: Some(nobody()), at_ms: None }),
         (None, Change::Maintain { node: nobody(), on: true }),
         (None, Change::Unplan { id: u64::MAX, outcome: None }),

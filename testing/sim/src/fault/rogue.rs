@@ -125,7 +125,7 @@ fn draw(world: &World, rng: &mut Rng, at: HostIndex) -> Change {
         10 => {
             let place = world.places.get(&member.node).copied().unwrap_or(at);
             let attached = world.hosts[place].vows.attached;
-            Change::SetMemberState { member, state: MemberState::Clone, attached }
+            Change::SetMemberState { member, state: MemberState::Clone, attached, rebuilt: None }
         }
         11 => Change::Reincarnate { member },
         12 => Change::AddMember { node, registration: Registration::default() },

@@ -94,7 +94,7 @@ impl LateStateBuilder<'_> {
             self.follow(at, 0);
             for state in [MemberState::Catchup, MemberState::Voter] {
                 let (member, attached) = (self.id(at), Term(1));
-                self.ask(at, Change::SetMemberState { member, state, attached })?;
+                self.ask(at, Change::SetMemberState { member, state, attached, rebuilt: None })?;
             }
         }
         let standbys: BTreeSet<MemberId> =
