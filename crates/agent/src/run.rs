@@ -118,7 +118,7 @@ impl Agent {
             turned = Instant::now();
             if gap > tick + LATE {
                 self.context.shared.late_turns.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's loop ran late");
+                tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's main loop was delayed");
                 self.step(ControllerEvent::Late(gap - tick), &channels);
             }
             let tick_only = matches!(event, ControllerEvent::Tick);
@@ -167,7 +167,7 @@ impl Agent {
         };
         if let Some(id) = member.filter(newer) {
             if let Err(why) = block_in_place(|| self.context.durable_state.persist(|v| v.member = Some(id))) {
-                tracing::error!(%why, "our seat can't be written down");
+                tracing::error!(%why, "could not write the member ID to the election state file");
             }
             self.step(self.context.election_state_event(), channels);
         }
@@ -194,11 +194,13 @@ impl Agent {
         if let Some(term) = effects.promise {
             match block_in_place(|| self.context.durable_state.persist(|v| v.promise = v.promise.max(term))) {
                 Ok(()) => self.step(self.context.election_state_event(), channels),
-                Err(why) => tracing::error!(%why, "a promise can't be written down"),
+                Err(why) => {
+                    tracing::error!(%why, "could not write the promised term to the election state file")
+                }
             }
         }
         if let Some(action) = effects.perform {
-            tracing::info!(?action, "begins");
+            tracing::info!(?action, "action started");
             self.executor.begin(action);
         }
         if let Some(change) = effects.submit {
@@ -221,10 +223,10 @@ impl Agent {
             let answer = match answer {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(why)) => Err(why.to_string()),
-                Err(_) => Err("the store did not answer in time".to_string()),
+                Err(_) => Err("the request to the state store timed out".to_string()),
             };
             if let Err(why) = &answer {
-                tracing::debug!(?command, %why, "not accepted");
+                tracing::debug!(?command, %why, "the state store did not accept the command");
             }
             let _ = events.send(ControllerEvent::Submitted(answer));
         });

@@ -55,7 +55,7 @@ fn keep_deadline(local: Arc<LocalServer>, deadline: watch::Receiver<Option<Time>
     let keep = move || agent_deadline::keep(&local.site().guard, &local.site().dir.pgdata());
     let thread = std::thread::Builder::new().name("deadline".into()).spawn(keep);
     let failed = |e: std::io::Error| postgres::Error::Guard {
-        deed: "have its deadline kept by the agent as well",
+        deed: "start the agent's deadline thread",
         why: e.to_string(),
     };
     thread.map(drop).map_err(|e| failed(e).into())

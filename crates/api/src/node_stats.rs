@@ -1,69 +1,71 @@
-//! `/v1/vitals`: what one member measures of itself, when asked.
+//! `/v1/vitals`: one member's current statistics. `/v1/vitals/history`: its recorded samples.
 //!
 //! Facts of its own host, server and agent, and nothing that is agreed: that is
 //! `status`. Counters only grow while the process lives that counts them; rates
 //! are made by whoever looks twice.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The document.
+/// Current statistics of one member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeStats {
-    /// Whose.
+    /// Name of the member.
     pub node: String,
-    /// When it was measured, Unix milliseconds by this host's clock.
+    /// Time of the measurement by the member's clock, in Unix milliseconds.
     pub at_ms: u64,
-    /// Its PostgreSQL; `None` on a witness, and while it does not answer.
+    /// PostgreSQL statistics; null on a witness and while the server does not respond.
     pub server: Option<ServerStats>,
-    /// Where its data is.
+    /// Usage of the file system that holds the data directory.
     pub disk: Option<DiskStats>,
-    /// The agent's own process.
+    /// Resource usage of the agent process.
     pub agent: ProcessStats,
-    /// Its part of the store.
+    /// The member's view of the state store.
     pub store: StoreStats,
 }
 
-/// What PostgreSQL says of itself.
+/// Statistics of a PostgreSQL server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServerStats {
-    /// It is a standby.
+    /// Whether the server is in recovery.
     pub in_recovery: bool,
-    /// As in `server_version_num`.
+    /// The value of `server_version_num`.
     pub version: u32,
-    /// Since when the postmaster runs, Unix milliseconds.
+    /// Start time of the postmaster, in Unix milliseconds.
     pub started_ms: u64,
-    /// End of its WAL as a number: grows with what is written.
+    /// Current WAL position, as a byte offset.
     pub wal_bytes: u64,
-    /// Transactions committed since its statistics began, of all databases.
+    /// Transactions committed in all databases since the last statistics reset.
     pub commits: u64,
-    /// And rolled back.
+    /// Transactions rolled back in all databases since the last statistics reset.
     pub rollbacks: u64,
-    /// Rows that queries fetched.
+    /// Rows read by scans (`tup_returned`).
     pub rows_read: u64,
     /// Rows inserted, updated and deleted.
     pub rows_written: u64,
-    /// Sessions of clients.
+    /// Number of client sessions.
     pub sessions: u32,
-    /// `max_connections`.
+    /// The value of `max_connections`.
     pub sessions_max: u32,
-    /// Of the sessions, those that run a statement.
+    /// Number of client sessions that are executing a statement.
     pub active: u32,
-    /// Of those, the ones that wait for a standby's acknowledgement.
+    /// Number of client sessions that are waiting for a synchronous standby.
     pub waiting_for_sync: u32,
-    /// Age of the oldest open transaction, in milliseconds; 0 without one.
+    /// Age of the oldest open transaction, in milliseconds; 0 if there is none.
     pub oldest_transaction_ms: u64,
-    /// Time since the last checkpoint (on a standby: restartpoint) began, in milliseconds.
+    /// Time since the start of the last checkpoint or restartpoint, in milliseconds.
     pub checkpoint_age_ms: u64,
-    /// WAL written since its redo point: what a crash would have to replay.
+    /// Bytes of WAL since the last redo point, which crash recovery would replay.
     pub checkpoint_distance_bytes: u64,
-    /// Size of all databases, as of the last minute or so; 0 until it is known.
+    /// Size of all databases in bytes, refreshed at most once a minute; 0 until first measured.
     pub database_bytes: u64,
-    /// Who streams from it.
+    /// Replication connections to this server.
     pub streams: Vec<ReplicationStats>,
-    /// Its replication slots.
+    /// Replication slots on this server.
     pub slots: Vec<SlotStats>,
 }
 
@@ -71,23 +73,23 @@ pub struct ServerStats {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReplicationStats {
-    /// The member, by its name; for anybody else `application_name`.
+    /// Name of the member, or the `application_name` of any other client.
     pub name: String,
-    /// `state`.
+    /// State of the WAL sender.
     pub state: String,
-    /// WAL that was not sent yet, in bytes; and so on, each counted from the end of the WAL.
+    /// Bytes of WAL not yet sent to the standby.
     pub sent_lag_bytes: u64,
-    /// Not written there yet.
+    /// Bytes of WAL not yet written by the standby.
     pub write_lag_bytes: u64,
-    /// Not flushed there yet: what a failover to it would lack.
+    /// Bytes of WAL not yet flushed by the standby.
     pub flush_lag_bytes: u64,
-    /// Not replayed there yet.
+    /// Bytes of WAL not yet replayed by the standby.
     pub replay_lag_bytes: u64,
-    /// `write_lag`, in milliseconds; `None` while nothing was written for a while.
+    /// `write_lag`, in milliseconds; null if no WAL was written recently.
     pub write_lag_ms: Option<f64>,
-    /// `flush_lag`.
+    /// `flush_lag`, in milliseconds; null if no WAL was written recently.
     pub flush_lag_ms: Option<f64>,
-    /// `replay_lag`.
+    /// `replay_lag`, in milliseconds; null if no WAL was written recently.
     pub replay_lag_ms: Option<f64>,
 }
 
@@ -95,56 +97,90 @@ pub struct ReplicationStats {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SlotStats {
-    /// Its name.
+    /// Name of the slot.
     pub name: String,
     /// `physical` or `logical`.
     pub kind: String,
-    /// Somebody uses it.
+    /// Whether the slot is in use.
     pub active: bool,
-    /// WAL that is kept for it, in bytes.
+    /// Bytes of WAL retained for the slot.
     pub retained_bytes: u64,
     /// `wal_status`: `reserved`, `extended`, `unreserved` or `lost`; empty before PostgreSQL 13.
     pub wal_status: String,
 }
 
-/// A file system.
+/// Usage of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DiskStats {
-    /// Room for the server's user.
+    /// Bytes available to unprivileged users.
     pub free_bytes: u64,
-    /// All of it.
+    /// Size of the file system, in bytes.
     pub total_bytes: u64,
-    /// What `pg_wal` takes.
+    /// Size of the WAL segments, in bytes.
     pub wal_bytes: u64,
 }
 
-/// A process.
+/// Resource usage of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ProcessStats {
-    /// Resident size.
+    /// Resident set size, in bytes.
     pub resident_bytes: u64,
-    /// Processor time since it began, user and system.
+    /// User and system CPU time since the process started, in seconds.
     pub cpu_seconds: f64,
-    /// When it began, Unix milliseconds.
+    /// Start time of the process, in Unix milliseconds.
     pub started_ms: u64,
-    /// How often its loop ran late by more than 100 ms.
+    /// Number of times that the main loop was delayed by more than 100 ms.
     pub late_turns: u64,
 }
 
-/// One voter's view of the store.
+/// One member's view of the state store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct StoreStats {
-    /// Whom it takes for the store's leader, which need not be the cluster's.
+    /// The Raft leader, which need not be the primary; `etcd` with an external store.
     pub leader: Option<String>,
-    /// Who votes.
+    /// Names of the voting members.
     pub voters: Vec<String>,
-    /// Commands applied.
+    /// Number of commands applied.
     pub applied: u64,
-    /// How long its last write to disk took, in milliseconds.
+    /// Duration of the last write to disk, in milliseconds.
     pub write_ms: f64,
-    /// Why it can't write, if so: it neither votes nor agrees then.
+    /// The error that prevents this member from writing to the store, and so from voting.
     pub trouble: Option<String>,
+}
+
+/// The statistics that one agent has recorded since it started, for at most 24 hours.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StatsHistory {
+    /// One window per resolution, finest first. Empty if the member has no samples, does not exist, is
+    /// unreachable, or runs a version that records none.
+    pub windows: Vec<StatsWindow>,
+}
+
+/// Time series at one resolution. Each element is the maximum of the samples in its interval, or null if there
+/// were none. A series without any sample is empty.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct StatsWindow {
+    /// Start of the first interval, in Unix milliseconds; a multiple of `step_ms`.
+    pub start_ms: u64,
+    /// Length of each interval, in milliseconds.
+    pub step_ms: u64,
+    /// 1 if the cluster was not writable or this agent could not reach the primary, otherwise 0.
+    pub not_writable: Vec<Option<f32>>,
+    /// Commit rate, while this member was the primary.
+    pub commits_per_second: Vec<Option<f32>>,
+    /// Flush lag of the synchronous quorum in milliseconds, while this member was the primary.
+    pub commit_wait_ms: Vec<Option<f32>>,
+    /// Rate of rows read on this member.
+    pub rows_read_per_second: Vec<Option<f32>>,
+    /// Number of client sessions on this member.
+    pub sessions: Vec<Option<f32>>,
+    /// Rate of WAL written by the primary. Other members estimate it from heartbeats.
+    pub wal_bytes_per_second: Vec<Option<f32>>,
+    /// Replay lag in bytes, by standby. Members other than the primary estimate it from heartbeats.
+    pub replay_lag_bytes: BTreeMap<String, Vec<Option<f32>>>,
 }

@@ -81,7 +81,12 @@ fn policy(members: &[&str]) -> String {
 
 pub(super) async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(file) = FILES.iter().find(|f| f.name == name) else {
-        return problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /");
+        return problem(
+            StatusCode::NOT_FOUND,
+            "TAN0614",
+            "this path does not exist",
+            "The dashboard is at /",
+        );
     };
     // Asked for each time, and sent again only after an upgrade.
     let tag = format!("\"{:08x}\"", crc32c::crc32c(file.bytes));

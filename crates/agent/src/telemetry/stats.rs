@@ -1,16 +1,19 @@
 //! What this member measures of itself, when somebody asks: `/v1/vitals`, and half of `/metrics`.
 //!
-//! At rest only a conversation with the server is kept open. Whoever asks while a measurement
+//! At rest the server is queried once per sample of the history. Whoever asks while a measurement
 //! is under way, or just after, gets the same one. Each source has a limit of its own: a server
 //! or a disk that hangs is left out, and holds up neither the answer nor, as the conversation is
 //! its own, a probe or an action.
+
+mod history;
+mod sampler;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api::node_stats::{DiskStats, NodeStats, ProcessStats, ServerStats, StoreStats};
+use api::node_stats::{DiskStats, NodeStats, ProcessStats, ServerStats, StatsHistory, StoreStats};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
 use host_config::HostConfig;
@@ -25,6 +28,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::base::clock;
 use crate::base::paths::{pgdata, wal_dir};
 use crate::base::snapshot::SharedSnapshot;
+use history::{HistoryBuffer, SAMPLE_INTERVAL_MS};
+use sampler::{SampleInput, Sampler};
 
 /// A measurement that began less than this ago is given again.
 pub const FRESH: Duration = Duration::from_millis(250);
@@ -32,11 +37,11 @@ pub const FRESH: Duration = Duration::from_millis(250);
 pub const SERVER_LIMIT: Duration = Duration::from_millis(800);
 /// Longest that the disk may take.
 pub const DISK_LIMIT: Duration = Duration::from_millis(300);
-/// Between two looks whether the conversation with the server is open: beginning one takes ten times as long
-/// as asking in it.
-const READY_EVERY: Duration = Duration::from_secs(10);
-/// It is kept only while clients leave so many connections: our own three, and the three that PostgreSQL reserves
-/// for superusers, which an action and an operator need.
+/// Without an open connection, only one in so many samples queries the server: connecting takes ten times as long
+/// as the query.
+const CONNECT_EVERY: u32 = 2;
+/// The connection is kept only while clients leave so many free: our own three, and the three that PostgreSQL
+/// reserves for superusers, which an action and an operator need.
 const ROOM: u32 = 6;
 /// The size of the databases is looked up at most this often, as it means a look at every file;
 /// and where that takes long, after so many times as long.
@@ -53,6 +58,7 @@ pub struct StatsCollector {
     /// A look at the disk is under way, which may take for ever.
     looking: Arc<AtomicBool>,
     size: Arc<CachedSize>,
+    history: os::sync::Mutex<HistoryBuffer>,
 }
 
 struct CachedStats {
@@ -88,20 +94,36 @@ impl StatsCollector {
             reader: Mutex::default(),
             looking: Arc::default(),
             size: Arc::default(),
+            history: os::sync::Mutex::default(),
         }
     }
 
-    /// Logs in to each new server before anybody asks, until the agent ends.
-    pub async fn keep_ready(self: Arc<Self>) {
-        if self.config.kind != Kind::Data {
-            return;
-        }
-        loop {
-            sleep(READY_EVERY).await;
-            if self.reader.lock().await.as_ref().is_none_or(StatsReader::is_closed) {
-                let _ = timeout(SERVER_LIMIT, self.ask()).await;
+    /// Records the history until the agent ends. This also keeps a connection ready for requests.
+    pub async fn record_history(self: Arc<Self>) {
+        let mut sampler = Sampler::default();
+        for turn in (1..=CONNECT_EVERY).cycle() {
+            // Aim at the middle of the next interval, so that jitter skips none and all members sample together.
+            let pause_ms = SAMPLE_INTERVAL_MS * 3 / 2 - clock::unix_ms() % SAMPLE_INTERVAL_MS;
+            sleep(Duration::from_millis(pause_ms)).await;
+            let connected = self.reader.lock().await.as_ref().is_some_and(|reader| !reader.is_closed());
+            let server = if connected || turn == CONNECT_EVERY { self.query_server().await } else { None };
+            let snapshot = self.shared.snapshot();
+            if snapshot.is_live() {
+                let sample = sampler.sample(&SampleInput {
+                    me: self.config.name.as_str(),
+                    now_ms: clock::boot_ms(clock::now()),
+                    status: &snapshot.status(),
+                    reports: &snapshot.reports,
+                    server: server.as_ref(),
+                });
+                self.history.lock().record(clock::unix_ms(), &sample);
             }
         }
+    }
+
+    /// The samples of the last 24 hours.
+    pub fn history(&self) -> StatsHistory {
+        self.history.lock().export()
     }
 
     /// How this member is: measured now, or a moment ago for somebody else.
@@ -132,13 +154,18 @@ impl StatsCollector {
     }
 
     async fn server(&self) -> Option<ServerStats> {
+        let server = self.query_server().await?;
+        Some(ServerStats { database_bytes: self.database_bytes(), ..server })
+    }
+
+    /// Everything but the size of the databases, which is too costly to compute at rest.
+    async fn query_server(&self) -> Option<ServerStats> {
         if self.config.kind != Kind::Data {
             return None;
         }
         let mut server = timeout(SERVER_LIMIT, self.ask()).await.ok().flatten()?;
         let state = self.shared.state();
         server.streams.iter_mut().for_each(|s| s.name = member_name(&s.name, &state));
-        server.database_bytes = self.database_bytes();
         Some(server)
     }
 
@@ -160,7 +187,7 @@ impl StatsCollector {
         };
         let read = serde_json::from_str(&said);
         let server: ServerStats =
-            read.inspect_err(|why| tracing::warn!(%why, "the server's figures can't be read")).ok()?;
+            read.inspect_err(|why| tracing::warn!(%why, "could not parse PostgreSQL statistics")).ok()?;
         *kept = (server.sessions + ROOM <= server.sessions_max).then_some(reader);
         Some(server)
     }

@@ -84,8 +84,10 @@ pub async fn gauge(pg: &Instance) -> Result<StatsReader> {
 /// # Errors
 /// `Hung` and its kin.
 pub async fn database_bytes(pg: &Instance) -> Result<u64> {
-    let rows = pg.sql().await?.rows_within("tell its size", SIZE, SIZE_LIMIT).await?;
-    rows.first().and_then(|row| read(row, "bytes")).ok_or_else(|| Error::BadAnswer("no size".to_string()))
+    let rows = pg.sql().await?.rows_within("compute the size of all databases", SIZE, SIZE_LIMIT).await?;
+    rows.first()
+        .and_then(|row| read(row, "bytes"))
+        .ok_or_else(|| Error::BadAnswer("the database size query returned no value".to_string()))
 }
 
 impl StatsReader {
@@ -100,9 +102,9 @@ impl StatsReader {
     /// # Errors
     /// `Hung`, `Unreachable`, `Sql`; it is of no more use then.
     pub async fn read(&self) -> Result<String> {
-        let rows = self.0.rows("tell its figures", "EXECUTE tanist_vitals").await?;
+        let rows = self.0.rows("read statistics", "EXECUTE tanist_vitals").await?;
         let said = rows.first().and_then(|row| text(row, "vitals")).map(ToString::to_string);
-        said.ok_or_else(|| Error::BadAnswer("no figures".to_string()))
+        said.ok_or_else(|| Error::BadAnswer("the statistics query returned no value".to_string()))
     }
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use api::endpoints::EventStream;
 use api::proxies::ProxyStatus;
 use api::requests::DrillProgress;
-use api::{Client, NodeStats, Status, endpoints};
+use api::{NodeStats, Status, endpoints};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::IntoResponse;
@@ -35,6 +35,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::settings::redacted_settings;
+use super::stats::member_client;
 use super::timeline::{TimelineEntry, entries};
 use crate::base::clock;
 use crate::http::reply::{HttpResult, Reply, Request, problem};
@@ -71,14 +72,14 @@ struct LastSent {
 
 pub(crate) async fn events(api: ApiState, request: Request) -> HttpResult<Reply<EventStream>> {
     if !api.shared.snapshot().is_live() {
-        let what = format!("the agent of {} stands still and knows nothing new", api.config.name);
-        let advice = "Ask another agent, and look at this one's log and at its host's disk";
+        let what = format!("the agent on {} is stalled and its status is out of date", api.config.name);
+        let advice = "Use another agent, and check the log and the disk of this host";
         return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0651", &what, advice));
     }
     let (watcher, queue) = mpsc::channel(QUEUE_MAX);
     let Some(first) = api.subscribers.join(&api, watcher) else {
-        let what = format!("{WATCHERS_MAX} dashboards watch this agent already");
-        let advice = "Close one, or open the dashboard of another agent";
+        let what = format!("too many event streams are open on this agent (limit {WATCHERS_MAX})");
+        let advice = "Close a dashboard, or use the dashboard of another agent";
         return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0650", &what, advice));
     };
     if first {
@@ -138,11 +139,7 @@ async fn gather(api: &ApiState) -> BTreeMap<String, NodeStats> {
             });
             continue;
         }
-        let client = Client {
-            token: api.credentials.read_token(),
-            trust: api::TlsTrust::of_host(&api.config),
-            ..Client::of(format!("http://{}", member.addresses.api))
-        };
+        let client = member_client(api, &member.addresses.api);
         asked.spawn(async move {
             let stats = timeout(STATS_TIMEOUT, client.call(endpoints::vitals())).await;
             stats.ok()?.ok().map(|v| (name, v))
@@ -287,7 +284,7 @@ fn without_measurements(status: &Status) -> Status {
 
 /// One event as it goes over the wire; JSON has no line ends of its own.
 fn event(name: &str, content: &impl Serialize) -> Bytes {
-    let json = serde_json::to_string(content).expect("our documents have string keys and nothing that fails");
+    let json = serde_json::to_string(content).expect("API documents always serialize to JSON");
     Bytes::from(format!("event: {name}\ndata: {json}\n\n"))
 }
 
