@@ -5,7 +5,7 @@ import { by, el, keyed, say } from "./dom.js";
 import { answers, button, buttons, close, open, refusal } from "./sheet.js";
 import { exact, seconds, sentence } from "./words.js";
 
-const NO_ANSWER = { what: "The agent did not answer, so whether it was done is not known", do: "Look at the first line of the page before trying again" };
+const NO_ANSWER = { what: "The agent did not respond, so the outcome of the request is unknown", do: "Check the cluster status before you retry" };
 const HEADERS = { "content-type": "application/json", "x-tanist": "dashboard" };
 
 export async function ask(method, path, body) {
@@ -34,18 +34,18 @@ export async function allowed(state, then) {
       token.select();
     }
   };
-  const where = "Whoever changes the cluster needs its token: the content of the file that token_file names in every host’s configuration. This browser keeps no copy, only leave for twelve hours.";
+  const where = "Changes require the cluster token, which is in the file named by token_file in each host’s configuration. The browser does not store the token. The session expires after 12 hours.";
   open(
-    "The cluster’s token",
+    "Enter the cluster token",
     el("p", {}, where),
-    el("form", { submit }, el("label", { for: "token" }, "Token"), token, wrong, buttons(el("button", { type: "submit", class: "first" }, "Go on"), button("Cancel", close))),
+    el("form", { submit }, el("label", { for: "token" }, "Token"), token, wrong, buttons(el("button", { type: "submit", class: "first" }, "Continue"), button("Cancel", close))),
   );
   token.focus();
 }
 
 function elsewhere(state) {
-  const text = `The agent that served this page does not answer. You see the cluster through ${state.agent}, and what you want to change must be asked there.`;
-  open("Ask another agent", el("p", {}, text), buttons(el("a", { class: "button first", href: `${location.protocol}//${state.from}/` }, `Open ${state.agent}’s dashboard`), button("Cancel", close)));
+  const text = `The agent that served this page is unreachable. The status shown comes from ${state.agent}. Use its dashboard to make changes.`;
+  open("Use another agent", el("p", {}, text), buttons(el("a", { class: "button first", href: `${location.protocol}//${state.from}/` }, `Open the dashboard of ${state.agent}`), button("Cancel", close)));
 }
 
 // The action whose steps are being shown.
@@ -69,7 +69,7 @@ export function follow(state) {
   const make = (e) => el("li", {}, el("time", { title: exact(e.at_ms) }, `+${seconds(Math.max(0, e.at_ms - running.began))}`), el("span", {}, sentence(e.what)));
   keyed(running.steps, new_ones, (e) => `${e.revision} ${e.mark}`, make);
   const end = running.over(new_ones, state.status);
-  say(running.waits, end ?? `Waiting ${state.status.waiting ?? "for the leader to begin"}.`);
+  say(running.waits, end ?? `Waiting ${state.status.waiting ?? "for the primary to start the operation"}.`);
   if (end) {
     running.waits.className = "end";
     running = null;
@@ -82,7 +82,7 @@ function switched(entries, status) {
   if (off) return sentence(off.what);
   const opened = entries.find((e) => e.mark === "opened");
   if (!opened || !status.writable) return null;
-  return `Done: ${opened.node} leads, ${seconds(opened.at_ms - entries[0].at_ms)} after it was asked for.`;
+  return `Done: ${opened.node} became the primary ${seconds(opened.at_ms - entries[0].at_ms)} after the request.`;
 }
 
 export function switchover(state) {
@@ -120,8 +120,8 @@ export function switchover(state) {
       const input = el("input", { type: "radio", name: "to", value: value ?? "", checked: value === null, change: pick });
       return el("label", { class: "choice" }, input, el("b", {}, name), el("span", { class: "soft" }, words));
     };
-    const choices = [choice("The best standby", null, "chosen by the leader"), ...standbys.map((m) => choice(m.name, m.name, m.state.replace("-", " ")))];
-    open("Switch over", el("fieldset", {}, el("legend", {}, `${s.leader ?? "Nobody"} leads. Who shall take over?`), choices), told, buttons(go, button("Cancel", close)));
+    const choices = [choice("Automatic", null, "the primary selects the best standby"), ...standbys.map((m) => choice(m.name, m.name, m.state.replace("-", " ")))];
+    open("Switch over", el("fieldset", {}, el("legend", {}, `${s.leader ? `The primary is ${s.leader}` : "There is no primary"}. Select the standby to promote.`), choices), told, buttons(go, button("Cancel", close)));
     foresee();
   });
 }
@@ -129,9 +129,9 @@ export function switchover(state) {
 function foreseen(s, said) {
   const hinders = s.problems.map((p) => sentence(p.what)).join(" ");
   return answers([
-    ["What will happen", said],
-    ["What it costs", `Writes wait for about half a second. Clients of the proxy see a pause and no error; whoever is connected to ${s.leader} directly connects again.`],
-    ["What could stop it", hinders || `Nothing that is known now. Should the standby not catch up in time, it is called off and ${s.leader} goes on.`],
+    ["Effect", said],
+    ["Impact", `Writes wait for about half a second. Clients of the proxy see a pause but no error. Clients connected directly to ${s.leader} must reconnect.`],
+    ["Known problems", hinders || `None. If the standby does not catch up in time, the switchover is canceled and ${s.leader} remains the primary.`],
   ]);
 }
 
@@ -140,12 +140,12 @@ export function pause(state) {
     const paused = state.status.paused;
     const verb = paused ? "resume" : "pause";
     const name = paused ? "Resume failover" : "Pause failover";
-    const leader = state.status.leader ?? "the leader";
+    const leader = state.status.leader ?? "the primary";
     const about = paused
-      ? [["What will happen", "A leader that is lost is replaced by itself again."]]
+      ? [["Effect", "A standby is promoted automatically if the primary fails."]]
       : [
-          ["What will happen", "No server takes over by itself until you resume. Replication and commits go on."],
-          ["What it costs", `Should ${leader} be lost meanwhile, writes stop until it is back or somebody asks for a failover.`],
+          ["Effect", "Automatic failover is disabled until you resume it. Replication and commits continue."],
+          ["Impact", `If ${leader} fails, writes stop until it recovers or an operator runs tanist failover.`],
         ];
     const start = async () => {
       const said = await ask("POST", `/v1/${verb}`).then((done) => el("p", { class: "end" }, sentence(done.said)), refusal);
@@ -156,20 +156,20 @@ export function pause(state) {
 }
 
 const KEYS = [
-  ["s", "switch over"],
-  ["p", "pause failover, or resume it"],
-  ["m", "maintenance of a host: begin or end it"],
-  ["← →", "earlier, later"],
-  ["+ −", "less time, more time"],
-  ["[ ]", "the term before, the next one"],
-  ["n", "back to now"],
-  ["Esc", "close what is open"],
-  ["?", "this list"],
+  ["s", "Switch over"],
+  ["p", "Pause or resume automatic failover"],
+  ["m", "Start or end maintenance of a member"],
+  ["← →", "Move back or forward in time"],
+  ["+ −", "Zoom in or out"],
+  ["[ ]", "Go to the previous or next term"],
+  ["n", "Return to the present"],
+  ["Esc", "Close the dialog"],
+  ["?", "Show this list"],
 ];
 
 export function keys() {
   const rows = KEYS.map(([key, does]) => [el("dt", {}, key.split(" ").map((k) => el("kbd", {}, k))), el("dd", {}, does)]);
-  open("Keys", el("dl", { class: "keys" }, rows), el("p", { class: "soft" }, "Drag the ribbon or a chart to move in time; Ctrl and the wheel change the stretch."), buttons(button("Close", close)));
+  open("Keyboard shortcuts", el("dl", { class: "keys" }, rows), el("p", { class: "soft" }, "Drag the term bar or a chart to move in time. Hold Ctrl and scroll to zoom."), buttons(button("Close", close)));
 }
 
 export function nameActions(state) {

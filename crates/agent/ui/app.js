@@ -7,9 +7,9 @@ import { drawCharts, layCharts } from "./charts.js";
 import { by, say } from "./dom.js";
 import { drawLanes, drawProxies, layLanes } from "./lanes.js";
 import { drawRibbon, layRibbon } from "./ribbon.js";
-import { keep, recall, take } from "./samples.js";
+import { keep, loadRecorded, recall, take } from "./samples.js";
 import { drawFacts } from "./servers.js";
-import { chapters, drawStory, eventId } from "./story.js";
+import { chapters, drawStory, eventId, reveal } from "./story.js";
 import { watch } from "./stream.js";
 import { drawUpkeep, maintenance } from "./upkeep.js";
 import { look, moved, pan, show, view, zoom } from "./view.js";
@@ -30,10 +30,14 @@ const state = {
   drill: null,
   drills: [],
   vitals: {},
+  loaded: 0, // when the agents' recorded samples were last requested
   heard: 0,
   blind: null, // since when nobody speaks
   stopped: null, // since when no writes are taken, as seen here
 };
+
+// Less than the hour of live samples that a page keeps, so that a page left open has no gap.
+const RELOAD_MS = 1_800_000;
 
 const now = () => Date.now() + state.skew;
 const shade = (node) => `n${Math.max(0, state.status?.members.findIndex((m) => m.name === node) ?? 0) % 6}`;
@@ -44,6 +48,7 @@ const learn = {
     [state.agent, state.from, state.whole] = [node, from, true];
     if (from) return;
     state.home = node;
+    state.loaded = 0;
     state.page ??= page;
     state.old = state.page !== page;
   },
@@ -69,7 +74,7 @@ const learn = {
     state.drill = drill;
     if (drill && state.drills.at(-1)?.at_ms !== drill.began_ms) {
       const about = { at_ms: drill.began_ms, revision: drill.began_ms, term: state.status?.term };
-      state.drills.push({ ...about, mark: "drill", what: `drill “${drill.plan}” began` });
+      state.drills.push({ ...about, mark: "drill", what: `drill “${drill.plan}” started` });
     }
   },
   vitals(vitals) {
@@ -86,8 +91,8 @@ function draw() {
   if (state.old && !by("sheet").open) return location.reload();
   drawAnswers(state, now());
   nameActions(state);
-  const through = state.from ? `seen through ${state.agent}, as ${state.home ?? "this agent"} does not answer` : `seen by ${state.agent}`;
-  say(by("seen"), state.blind !== null ? `last heard at ${clock(state.heard)}` : state.agent ? through : "asking the agent");
+  const through = state.from ? `connected to ${state.agent} because ${state.home ?? "the original agent"} is unreachable` : `connected to ${state.agent}`;
+  say(by("seen"), state.blind !== null ? `last update at ${clock(state.heard)}` : state.agent ? through : "connecting");
   if (!state.status) return;
   say(by("cluster"), state.status.cluster);
   drawUpkeep(state.status);
@@ -114,12 +119,13 @@ function visit() {
   const entry = state.history.find((e) => eventId(e) === id);
   if (chapter) show(chapter.lost, chapter.opened ?? now(), now());
   else if (entry) show(entry.at_ms - 5000, entry.at_ms + 5000, now());
+  if ((chapter || entry) && !by(id)) reveal(entry, state.told, now);
   for (const old of document.querySelectorAll(".chosen")) old.classList.remove("chosen");
   const chosen = id && by(id);
   if (!chosen) return;
   chosen.classList.add("chosen");
   // Within its own frame: the page itself stays where the reader has put it.
-  by("story").scrollTop += chosen.getBoundingClientRect().top - by("story").getBoundingClientRect().top;
+  by("events").scrollTop += chosen.getBoundingClientRect().top - by("events").getBoundingClientRect().top;
 }
 
 function go(hash) {
@@ -178,6 +184,10 @@ const line = watch({
   heard(name, content, from) {
     [state.blind, state.heard] = [null, now()];
     learn[name](content, from);
+    if (!from && state.status && name !== "agent" && now() - state.loaded > RELOAD_MS) {
+      state.loaded = now();
+      loadRecorded(state.home, state.status.members, now, redraw);
+    }
     redraw();
   },
   lost() {

@@ -4,12 +4,14 @@
 import { by, el, keyed, say, set, svg } from "./dom.js";
 import { bytes, count } from "./words.js";
 import { draggable, range, view } from "./view.js";
-import { row, rows } from "./samples.js";
+import { allRows, row } from "./samples.js";
 
 const HEIGHT = 46;
 const TOP = 8;
 // Rows are a second apart; a longer pause is a hole, not a line.
 const HOLE_MS = 3500;
+// Recorded rows are `step` apart.
+const hole = (r) => Math.max(HOLE_MS, 1.6 * (r.step ?? 0));
 
 const sum = (r, name) => {
   const all = Object.values(r.of).map((o) => o[name]).filter((v) => v !== null && v !== undefined);
@@ -18,26 +20,26 @@ const sum = (r, name) => {
 const a_second = (write) => (n) => `${write(n)}/s`;
 
 const CHARTS = [
-  { name: "Commits", about: "on the leader", of: (r) => ({ "": r.of[r.leader]?.commits }), write: a_second(count), least: 10 },
+  { name: "Commits", about: "on the primary", of: (r) => ({ "": r.of[r.leader]?.commits }), write: a_second(count), least: 10 },
   { name: "Rows read", about: "on all servers", of: (r) => ({ "": sum(r, "rows_read") }), write: a_second(count), least: 10 },
-  { name: "WAL written", about: "by the leader", of: (r) => ({ "": r.of[r.leader]?.wal_bytes }), write: a_second(bytes), least: 1024 },
-  { name: "Commit waits", about: "until the standbys that count have it on disk", of: (r) => ({ "": r.wait }), write: (ms) => `${count(ms)} ms`, least: 2 },
-  { name: "Lag", about: "not replayed yet", of: (r) => r.lag, write: bytes, least: 1024 },
+  { name: "WAL written", about: "by the primary", of: (r) => ({ "": r.of[r.leader]?.wal_bytes }), write: a_second(bytes), least: 1024 },
+  { name: "Commit wait", about: "until the required synchronous standbys have flushed the WAL", of: (r) => ({ "": r.wait }), write: (ms) => `${count(ms)} ms`, least: 2 },
+  { name: "Replay lag", about: "of each standby", legend: true, of: (r) => r.lag, write: bytes, least: 1024 },
   { name: "Sessions", about: "on all servers", of: (r) => ({ "": sum(r, "sessions") }), write: count, least: 5 },
 ];
 
 export function layCharts(now) {
   for (const chart of CHARTS) {
     chart.plot = svg("svg", { class: "plot", height: HEIGHT, role: "img" });
-    chart.layers = ["gaps", "grid", "lines", "hand"].map((name) => svg("g", { class: name }));
+    chart.layers = ["gaps", "grid", "lines", "hand", "gaps outages"].map((name) => svg("g", { class: name }));
     chart.plot.append(...chart.layers);
     chart.top = el("small", { class: "top" });
     chart.layers[1].append(svg("line", { x1: 0, x2: "100%", y1: TOP, y2: TOP }), svg("line", { x1: 0, x2: "100%", y1: HEIGHT - 0.5, y2: HEIGHT - 0.5, class: "base" }));
     chart.pointer = svg("line", { class: "pointer", y1: 0, y2: HEIGHT });
     chart.layers[3].append(chart.pointer);
-    chart.values = el("div", { class: "values" });
-    const gutter = el("div", { class: "gutter", title: chart.about }, el("h3", {}, chart.name), chart.top, chart.values);
-    by("charts").append(el("div", { class: "chart" }, gutter, chart.plot));
+    chart.values = el("div", { class: chart.legend ? "values legend" : "values" });
+    const gutter = el("div", { class: "gutter", title: chart.about }, el("h3", {}, chart.name), chart.top, !chart.legend && chart.values);
+    by("charts").append(el("div", { class: "chart" }, gutter, chart.plot, chart.legend && chart.values));
     draggable(chart.plot, now);
   }
 }
@@ -55,11 +57,11 @@ function ceiling(most, write) {
 function path(points, x, y, floor) {
   let d = "";
   let first = null;
-  points.forEach(([at, value], i) => {
-    const begins = i === 0 || at - points[i - 1][0] > HOLE_MS;
+  points.forEach(([at, value, reach], i) => {
+    const begins = i === 0 || at - points[i - 1][0] > Math.max(reach, points[i - 1][2]);
     if (begins && first !== null && floor) d += `V${floor}H${first}Z`;
     if (begins) first = x(at).toFixed(1);
-    d += `${begins ? "M" : "L"}${x(at).toFixed(1)} ${y(value).toFixed(1)}`;
+    d += `${begins ? "M" : "L"}${x(at).toFixed(1)} ${y(value).toFixed(1)}${begins ? "h0" : ""}`;
   });
   return d && floor ? `${d}V${floor}H${first}Z` : d;
 }
@@ -74,10 +76,11 @@ function drawOne(chart, seen, told, now, shade) {
     for (const [node, value] of Object.entries(chart.of(r))) {
       if (value === null || value === undefined) continue;
       if (!lines.has(node)) lines.set(node, []);
-      lines.get(node).push([r.at, value]);
+      lines.get(node).push([r.at, value, hole(r)]);
     }
   }
-  const most = Math.max(chart.least, ...[...lines.values()].flat().map(([, value]) => value));
+  const most = [...lines.values()].flat().reduce((peak, [, value]) => Math.max(peak, value), chart.least);
+  chart.drawn = [...lines.keys()];
   const top = ceiling(most, chart.write);
   const y = (value) => HEIGHT - 1 - (value / top) * (HEIGHT - 1 - TOP);
   say(chart.top, lines.size ? chart.write(top) : "");
@@ -88,6 +91,7 @@ function drawOne(chart, seen, told, now, shade) {
     set(g.lastChild, "d", path(points, x, y));
   });
   drawTerms(chart.layers[0], told, now(), x, width);
+  drawOutages(chart.layers[4], seen, x);
   const at = view.at === null ? -9 : x(view.at);
   set(chart.pointer, "x1", at.toFixed(1));
   set(chart.pointer, "x2", at.toFixed(1));
@@ -102,6 +106,20 @@ function drawTerms(layer, told, now, x, width) {
   });
 }
 
+// Downtime that the samples show, with or without a change of primary. Never too narrow to see.
+function drawOutages(layer, seen, x) {
+  const spans = [];
+  for (const r of seen.filter((r) => r.down)) {
+    const [half, last] = [(r.step ?? 1000) / 2, spans.at(-1)];
+    if (last && r.at - half <= last.to + 500) last.to = Math.max(last.to, r.at + half);
+    else spans.push({ from: r.at - half, to: r.at + half });
+  }
+  keyed(layer, spans, (s) => s.from, () => svg("rect", { y: 0, height: HEIGHT }, svg("title", {}, "Not writable in this interval")), (node, s) => {
+    set(node, "x", x(s.from).toFixed(1));
+    set(node, "width", Math.max(2, x(s.to) - x(s.from)).toFixed(1));
+  });
+}
+
 function drawValues(chart, shade) {
   const now = row(view.at);
   const values = Object.entries(now ? chart.of(now) : {}).filter(([, value]) => value !== null && value !== undefined);
@@ -109,15 +127,17 @@ function drawValues(chart, shade) {
     const key = node && svg("svg", { class: `key ${shade(node)}`, width: 16, height: 6, "aria-hidden": true }, svg("path", { class: "line", d: "M0 3H16" }));
     return el("p", {}, key || null, node && el("span", { class: "soft" }, node), el("b", {}));
   };
-  keyed(chart.values, values.length ? values : [["", null]], ([node]) => node, make, (p, [, value]) => {
+  // The legend names every line in view, including those without a value at this moment.
+  const listed = new Map([...(chart.drawn ?? []).map((node) => [node, null]), ...values]);
+  keyed(chart.values, listed.size ? listed : [["", null]], ([node]) => node, make, (p, [, value]) => {
     say(p.lastChild, value === null ? "–" : chart.write(value));
   });
-  set(chart.plot, "aria-label", `${chart.name} ${chart.about}: ${values.map(([node, value]) => `${node} ${chart.write(value)}`).join(", ") || "not known"}`);
+  set(chart.plot, "aria-label", `${chart.name} ${chart.about}: ${values.map(([node, value]) => `${node} ${chart.write(value)}`).join(", ") || "no data"}`);
 }
 
 export function drawCharts(told, now, shade) {
   const [from, to] = range(now());
-  const seen = rows.filter((r) => r.at >= from - HOLE_MS && r.at <= to + HOLE_MS);
+  const seen = allRows().filter((r) => r.at >= from - hole(r) && r.at <= to + hole(r));
   for (const chart of CHARTS) {
     drawOne(chart, seen, told, now, shade);
     drawValues(chart, shade);

@@ -22,6 +22,21 @@ export function say(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
+// Browsers break lines at hyphens, which splits host names. This keeps hyphenated words whole.
+export const unbroken = (text) => text.split(/(\S+-\S+)/).map((part, i) => (i % 2 ? el("span", { class: "name" }, part) : part));
+
+export function sayUnbroken(node, text) {
+  if (node.textContent !== text) node.replaceChildren(...unbroken(text));
+}
+
+const ruler = document.createElement("canvas").getContext("2d");
+
+// The width of a bold label in pixels. A canvas has no tabular figures, so each digit is measured as a zero.
+export function labelWidth(text, size) {
+  ruler.font = `600 ${size}px ${getComputedStyle(document.body).fontFamily}`;
+  return Math.ceil(ruler.measureText(text.replace(/[\d-]/g, "0")).width * 1.02);
+}
+
 export function set(node, name, value) {
   if (node.getAttribute(name) !== String(value)) node.setAttribute(name, value);
 }

@@ -3,11 +3,13 @@
 // thicker, the more WAL flows; the longer, the more the standby lags.
 
 import { isHeard } from "./answers.js";
-import { by, calm, el, keyed, say, set, svg } from "./dom.js";
+import { by, calm, el, keyed, labelWidth, say, set, svg } from "./dom.js";
 import { bytes, count, lasted } from "./words.js";
 import { row } from "./samples.js";
 
 const LANE = 58;
+// The extra line for names that do not fit beside the diagram.
+const NAME_LINE = 22;
 const SCALE = 22;
 const AWAY = new Set(["unreachable", "stopped", "quarantined"]);
 const SHAPES = {
@@ -16,7 +18,12 @@ const SHAPES = {
   witness: "M0-9L9 7H-9Z",
   "wal-witness": "M0-9L9 7H-9Z",
 };
-const WORDS = { leader: "leader", standby: "standby", witness: "witness", "wal-witness": "witness, keeps WAL" };
+const WORDS = { leader: "primary", standby: "standby", witness: "witness", "wal-witness": "WAL witness" };
+
+export function roleName(m, s) {
+  if (s.source && m.role === "leader") return "standby leader";
+  return s.rds && m.role === "standby" ? "read replica" : (WORDS[m.role] ?? m.role);
+}
 
 const field = svg("svg", { class: "field", "aria-hidden": true });
 const layers = ["scale", "streams", "servers"].map((name) => svg("g", { class: name }));
@@ -27,13 +34,14 @@ const list = el("ul", { class: "members" });
 const places = new Map();
 let middle = { lane: 0, x: 0 };
 let running = false;
+let nameLine = 0;
 
 // Pixels are few and lag has no end: each doubling takes as much room.
 const reach = (lag) => Math.min(1, Math.log2(1 + lag / 65_536) / 14);
 const thickness = (bytes_a_second) => 1.5 + Math.min(9, Math.log2(1 + (bytes_a_second ?? 0) / 4096) * 0.75);
 // The leader's server knows best; what agents report of each other is a moment older.
 const behind = (m) => row(null)?.lag[m.name] ?? m.lag_bytes;
-const y = (lane) => lane * LANE + LANE / 2;
+const y = (lane) => lane * (LANE + nameLine) + nameLine + LANE / 2;
 
 export function layLanes(redraw) {
   layers[1].append(inflow);
@@ -44,9 +52,9 @@ export function layLanes(redraw) {
 
 function does(m, s) {
   if (m.progress) return m.progress;
-  if (m.role === "leader" && s.phase === "elected") return "opens its server";
-  if (m.role === "leader" && m.state === "running") return s.writable ? "takes writes" : "takes no writes";
-  if (m.role === "witness" && m.state === "running") return "votes";
+  if (m.role === "leader" && s.phase === "elected") return "being promoted";
+  if (m.role === "leader" && m.state === "running") return s.writable ? "writable" : "not writable";
+  if (m.role === "witness" && m.state === "running") return "voting";
   return m.state.replace("-", " ");
 }
 
@@ -58,14 +66,14 @@ function figures(m, s, now) {
     const flow = of.commits === null ? "" : `${count(of.commits)} commits/s, ${bytes(of.wal_bytes ?? 0)}/s of WAL`;
     return [flow, `${of.sessions} ${of.sessions === 1 ? "session" : "sessions"}`];
   }
-  if (m.role === "witness") return ["keeps no data", "a vote in elections"];
+  if (m.role === "witness") return ["stores no data", "votes in elections"];
   const late = m.replay_lag_ms > 100 ? `, ${lasted(m.replay_lag_ms)}` : "";
-  const lag = AWAY.has(m.state) ? (m.trouble ?? "lag not known") : behind(m) === null ? "lag not known" : `${bytes(behind(m))}${late} behind`;
+  const lag = AWAY.has(m.state) ? (m.trouble ?? "lag unknown") : behind(m) === null ? "lag unknown" : `${bytes(behind(m))}${late} behind`;
   if (s.rds) return [lag, m.note];
   const note = m.note ? `, ${m.note}` : "";
-  const named = AWAY.has(m.state) ? "in the commit rule" : "acknowledges commits";
-  const part = m.sync ? named : m.standing === "voter" ? "commits don’t wait for it" : `standing: ${m.standing}`;
-  return [lag, (s.outlook.successor === m.name ? `${part}, next to lead` : part) + note];
+  const named = AWAY.has(m.state) ? "listed as synchronous" : "synchronous";
+  const part = m.sync ? named : m.standing === "voter" ? "asynchronous" : `membership: ${m.standing}`;
+  return [lag, (s.outlook.successor === m.name ? `${part}, failover candidate` : part) + note];
 }
 
 function drawText(s, now) {
@@ -75,7 +83,7 @@ function drawText(s, now) {
     set(li, "class", AWAY.has(m.state) ? "away" : m.role);
     say(who.children[0], m.name);
     set(who.children[0], "title", m.name);
-    say(who.children[1], WORDS[m.role] ?? m.role);
+    say(who.children[1], roleName(m, s));
     say(who.children[2], does(m, s));
     figures(m, s, now).forEach((text, i) => say(how.children[i], text));
   });
@@ -96,7 +104,7 @@ function target(m, width) {
 
 function drawScale(width, height) {
   by("lanes").classList.toggle("scaled", width >= 420);
-  const marks = width < 420 ? [] : [[0, "in step"], [1 << 20, "1 MB behind"], [1 << 25, "32 MB"], [1 << 30, "1 GB"]];
+  const marks = width < 420 ? [] : [[0, "no lag"], [1 << 20, "1 MB"], [1 << 25, "32 MB"], [1 << 30, "1 GB"]];
   keyed(scale, marks, ([lag]) => lag, () => svg("g", {}, svg("line", { y1: 0 }), svg("text", { "text-anchor": "middle" })), (g, [lag, word]) => {
     set(g, "transform", `translate(${target({ role: "standby", state: "streaming", lag_bytes: lag }, width).toFixed(1)} 0)`);
     set(g.firstChild, "y2", height - SCALE + 4);
@@ -140,7 +148,7 @@ function drawStreams(s, now) {
   const state = s.writable ? (wal > 0 ? "moving" : "") : isHeard(s) ? "stopped" : "unknown";
   set(inflow, "class", `inflow ${state}`);
   widen(inflow, thickness(wal));
-  say(inflow.lastChild, { stopped: "no writes", unknown: "not known" }[state] ?? "writes");
+  say(inflow.lastChild, { stopped: "no writes", unknown: "unknown" }[state] ?? "writes");
 }
 
 // Puts everything where it stands now; goes on until all are where they belong.
@@ -186,11 +194,24 @@ export function drawProxies(proxies) {
   });
 }
 
+// Widens the first column for the longest name or, on a narrow screen, gives names a line of their own.
+function fitNames(s) {
+  const lanes = by("lanes");
+  const phone = matchMedia("(max-width: 720px)").matches;
+  const needed = Math.max(...s.members.map((m) => (phone ? labelWidth(m.name, 13) : labelWidth(m.name, 15) + labelWidth(roleName(m, s), 13) + 20)));
+  const usual = phone ? 92 : 210;
+  const stacked = needed > Math.max(usual, lanes.clientWidth - 700);
+  nameLine = stacked ? NAME_LINE : 0;
+  lanes.classList.toggle("stacked", stacked);
+  lanes.style.setProperty("--who", `${stacked ? usual : Math.max(usual, needed)}px`);
+}
+
 export function drawLanes(s, shade) {
+  if (s) fitNames(s);
   const width = field.clientWidth;
   if (!s || width === 0) return;
   const now = row(null);
-  const height = s.members.length * LANE + SCALE;
+  const height = s.members.length * (LANE + nameLine) + SCALE;
   set(field, "height", height);
   drawText(s, now);
   drawScale(width, height);

@@ -1,14 +1,14 @@
 // The ribbon of time: a band for each term in its leader's shade, a red gap
 // where nobody was open for writes, and marks for what else happened.
 
-import { by, el, keyed, say, set, svg } from "./dom.js";
+import { by, el, keyed, labelWidth, say, set, svg } from "./dom.js";
 import { clock, day, exact, lasted, sentence } from "./words.js";
 import { eventId } from "./story.js";
 import { SPANS, draggable, look, range, ticks, view } from "./view.js";
 
 // Shape and word of each mark; the first ones win where two would touch.
 const MARKS = {
-  loss: ["M0-5L5 4H-5Z", "may be lost"],
+  loss: ["M0-5L5 4H-5Z", "possible data loss"],
   failure: ["M-4-4L4 4M4-4L-4 4", "failure"],
   forced: ["M-4-4L4 4M4-4L-4 4M-6 6H6", "forced failover"],
   outage: ["M0-5V1M0 3V5", "outage"],
@@ -16,10 +16,10 @@ const MARKS = {
   drill: ["M-5-4H5L0 5Z", "drill"],
   paused: ["M-2.5-4V4M2.5-4V4", "paused"],
   resumed: ["M-3-4L4 0L-3 4Z", "resumed"],
-  "called-off": ["M-4 0H4", "switchover called off"],
+  "called-off": ["M-4 0H4", "switchover canceled"],
   settings: ["M-3-3H3V3H-3Z", "settings"],
   member: ["M0-2.5A2.5 2.5 0 1 1-.01-2.5Z", "member"],
-  rule: ["M0-3.5V3.5", "commit rule"],
+  rule: ["M0-3.5V3.5", "synchronous standbys"],
 };
 const ORDER = Object.keys(MARKS);
 const APART = 11;
@@ -30,7 +30,7 @@ const layers = ["axis", "bands", "gaps", "marks", "hand"].map((name) => svg("g",
 const [axis, bands, gaps, marks, hand] = layers;
 const pointer = svg("line", { class: "pointer", y1: 0, y2: HEIGHT });
 const seen = el("p", { class: "seen" });
-const spans = el("div", { class: "spans", role: "group", "aria-label": "Stretch of time" });
+const spans = el("div", { class: "spans", role: "group", "aria-label": "Time range" });
 
 export function layRibbon(now) {
   plot.append(...layers);
@@ -66,8 +66,9 @@ function drawBands(told, now, x, width, shade) {
     set(rect, "width", Math.max(0.5, right - left - 0.5).toFixed(1));
     set(text, "x", (left + 7).toFixed(1));
     const room = right - left;
-    say(text, room > 90 ? `${c.leader}  term ${c.term}` : room > 28 ? c.leader : "");
-    say(title, `Term ${c.term}: ${c.leader} leads since ${exact(c.from)}`);
+    const labels = [`${c.leader ?? ""}  term ${c.term}`.trim(), c.leader, `term ${c.term}`];
+    say(text, labels.find((label) => label && labelWidth(label, 12) + 12 < room) ?? "");
+    say(title, `Term ${c.term}: primary ${c.leader ?? "unknown"} since ${exact(c.from)}`);
   });
   const away = told.filter((c, i) => i > 0 && x(c.opened ?? now) > 0 && x(c.lost) < width);
   keyed(gaps, away, (c) => c.term, () => svg("rect", { y: BAND_Y, height: BAND }), (node, c) => {
@@ -83,7 +84,7 @@ function drawMarks(events, x, width) {
     if (at >= 0 && at <= width && kept.every((k) => Math.abs(k.x - at) > APART)) kept.push({ ...e, x: at });
   }
   const make = (e) => {
-    const about = `${MARKS[e.mark][1]}, ${exact(e.at_ms)}: ${sentence(e.what)}`;
+    const about = `${MARKS[e.mark][1]}, ${exact(e.at_ms)}: ${sentence(e.summary ?? e.what)}`;
     const link = svg("a", { href: `#${e.by ? eventId(e) : `term-${e.term}`}`, class: `mark ${e.mark}`, "aria-label": about });
     link.append(svg("circle", { r: 9 }), svg("path", { d: MARKS[e.mark][0] }), svg("title", {}, about));
     return link;
@@ -105,6 +106,6 @@ export function drawRibbon(told, drills, now, known, shade) {
   set(pointer, "x1", at.toFixed(1));
   set(pointer, "x2", at.toFixed(1));
   const past = view.end !== null;
-  say(seen, view.at !== null ? exact(view.at).slice(0, 19) : past ? `${exact(from).slice(0, 16)} to ${clock(to, false)}` : `the last ${lasted(view.span)}`);
+  say(seen, view.at !== null ? exact(view.at).slice(0, 19) : past ? `${exact(from).slice(0, 16)} to ${clock(to, false)}` : `Last ${lasted(view.span)}`);
   for (const button of spans.children) set(button, "aria-pressed", button.id === "now" ? !past : Number(button.dataset.span) === view.span);
 }

@@ -11,7 +11,7 @@ const ROWS = [
   ["PostgreSQL", (v) => of(v.server, (s) => `${version(s.version)}, up ${lasted(v.at_ms - s.started_ms)}`)],
   ["Sessions", (v) => of(v.server, (s) => `${s.sessions} of ${s.sessions_max}, ${s.active} active`)],
   ["Oldest transaction", (v) => of(v.server, (s) => (s.oldest_transaction_ms ? lasted(s.oldest_transaction_ms) : "none"))],
-  ["Databases", (v) => of(v.server, (s) => bytes(s.database_bytes))],
+  ["Database size", (v) => of(v.server, (s) => bytes(s.database_bytes))],
   ["Disk", (v) => of(v.disk, (d) => `${bytes(d.free_bytes)} free of ${bytes(d.total_bytes)}`)],
   ["WAL on disk", (v) => of(v.disk, (d) => bytes(d.wal_bytes))],
   ["Since checkpoint", (v) => of(v.server, (s) => `${lasted(s.checkpoint_age_ms)}, ${bytes(s.checkpoint_distance_bytes)}`)],
@@ -36,10 +36,10 @@ function slots(vitals) {
   const rows = all.map((s) => {
     // Worth a word only where WAL that the slot needs is, or may soon be, gone.
     const status = ["", "reserved", "extended"].includes(s.wal_status) ? "" : `, ${s.wal_status}`;
-    const use = `${s.kind}, ${s.active ? "in use" : "waits"}`;
+    const use = `${s.kind}, ${s.active ? "active" : "inactive"}`;
     return el("tr", {}, [s.node, s.name, use, bytes(s.retained_bytes) + status].map((text) => el("td", {}, text)));
   });
-  return table("Replication slots", ["on", "slot", "", "WAL kept for it"], rows);
+  return table("Replication slots", ["Member", "Slot", "State", "Retained WAL"], rows);
 }
 
 function settings(s) {
@@ -47,25 +47,25 @@ function settings(s) {
   const t = s.timing;
   return listed([
     ["Durability", s.durability],
-    ["Acknowledgements a commit", s.acks],
-    ["A leader is missed after", lasted(t.suspicion_ms)],
-    ["A silent standby is dropped after", lasted(t.shrink_ms)],
-    ["A host cut off stops after", lasted(t.guard_deadline_ms)],
+    ["Acknowledgments per commit", s.acks],
+    ["Failure detection timeout", lasted(t.suspicion_ms)],
+    ["Synchronous standby timeout", lasted(t.shrink_ms)],
+    ["Guard fencing deadline", lasted(t.guard_deadline_ms)],
     ...Object.entries(s.parameters),
   ]);
 }
 
 function policy(p) {
   return listed([
-    ["Loss bound", lasted(p.loss_bound_ms)],
-    ["A primary is missed after", lasted(p.gone_after_ms)],
-    ["Multi-AZ is waited for", lasted(p.patience_ms)],
+    ["Maximum data loss (RPO)", lasted(p.loss_bound_ms)],
+    ["Failure detection timeout", lasted(p.gone_after_ms)],
+    ["Multi-AZ failover timeout", lasted(p.patience_ms)],
   ]);
 }
 
 function listed(pairs) {
   const rows = pairs.map(([name, value]) => el("tr", {}, el("th", { scope: "row" }, name), el("td", {}, String(value))));
-  return table("Settings of the cluster", ["", ""], rows);
+  return table("Cluster settings", ["", ""], rows);
 }
 
 let shown = "";

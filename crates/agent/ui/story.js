@@ -1,11 +1,14 @@
 // What happened, and why: one chapter a term, the newest first, in the words of
 // the cluster's own history.
 
-import { by, el } from "./dom.js";
+import { by, el, unbroken } from "./dom.js";
 import { exact, moment, seconds, sentence } from "./words.js";
 
 const BEGINS = new Set(["switchover", "failure", "forced"]);
 const CHAPTERS = 12;
+
+// Whether every event is listed, or only those with a summary.
+let verbose = false;
 
 // A term: who led it, from when to when nobody was open before it, and all that is told of it.
 export function chapters(history) {
@@ -31,23 +34,30 @@ function line(entry, chapter, now) {
   const opening = BEGINS.has(chapter.how) && entry.at_ms <= (chapter.opened ?? now);
   const when = opening ? `+${seconds(entry.at_ms - chapter.lost)}` : moment(entry.at_ms, now);
   const grave = entry.mark === "loss" ? "grave" : null;
-  return el("li", { id: eventId(entry), class: grave }, el("time", { title: exact(entry.at_ms) }, when), el("span", {}, sentence(entry.what)));
+  return el("li", { id: eventId(entry), class: grave }, el("time", { title: exact(entry.at_ms) }, when), el("span", {}, unbroken(sentence(verbose ? entry.what : (entry.summary ?? entry.what)))));
 }
 
 function title(chapter) {
-  if (!chapter.leader) return "a leader is being chosen";
-  if (!chapter.opened) return `${chapter.leader} is elected and opens`;
-  return `${chapter.leader} leads`;
+  if (!chapter.leader) return chapter.opened ? "" : "no primary elected";
+  if (!chapter.opened) return `${chapter.leader} elected`;
+  return `primary ${chapter.leader}`;
 }
 
-function article(chapter, now) {
-  const took = BEGINS.has(chapter.how) && chapter.opened ? `open after ${seconds(chapter.opened - chapter.lost)}` : "";
+function article(chapter, now, brief) {
+  const took = BEGINS.has(chapter.how) && chapter.opened ? `writable after ${seconds(chapter.opened - chapter.lost)}` : "";
   const link = el("a", { href: `#term-${chapter.term}` }, `Term ${chapter.term}`);
-  const head = el("h3", {}, link, ` ${title(chapter)}`, el("small", {}, took));
-  return el("article", { id: `term-${chapter.term}` }, head, el("ol", {}, chapter.entries.map((e) => line(e, chapter, now))));
+  const head = el("h3", {}, link, " ", el("span", {}, unbroken(title(chapter))), el("small", {}, took));
+  return el("article", { id: `term-${chapter.term}` }, head, el("ol", {}, chapter.entries.filter((e) => !brief || e.summary).map((e) => line(e, chapter, now))));
 }
 
 let all = false;
+
+// Lists a linked term or event that the short history leaves out.
+export function reveal(entry, told, now) {
+  all = true;
+  if (entry && !entry.summary) verbose = true;
+  drawStory(told, now);
+}
 
 export function drawStory(told, now) {
   const newest = [...told].reverse();
@@ -56,7 +66,16 @@ export function drawStory(told, now) {
     all = true;
     drawStory(told, now);
   };
-  const rest = newest.length > shown.length && el("button", { type: "button", click: more }, `${newest.length - shown.length} earlier terms`);
-  const empty = newest.length === 0 && el("p", { class: "soft" }, "Nothing has happened yet.");
-  by("story").replaceChildren(...[...shown.map((c) => article(c, now())), rest, empty].filter(Boolean));
+  const rest = newest.length > shown.length && el("button", { type: "button", click: more }, `Show earlier terms (${newest.length - shown.length})`);
+  const empty = newest.length === 0 && el("p", { class: "soft" }, "No events have been recorded.");
+  // An older agent sends no summaries, so all of its events are listed.
+  const summarized = told.some((c) => c.entries.some((e) => e.summary));
+  const change = () => {
+    verbose = !verbose;
+    drawStory(told, now);
+  };
+  const toggle = summarized && el("label", { class: "verbose" }, el("input", { type: "checkbox", id: "verbose", checked: verbose, change }), "Show all events");
+  const focused = document.activeElement?.id === "verbose";
+  by("events").replaceChildren(...[toggle, ...shown.map((c) => article(c, now(), summarized && !verbose)), rest, empty].filter(Boolean));
+  if (focused) by("verbose")?.focus({ preventScroll: true });
 }

@@ -3,24 +3,27 @@
 
 import { allowed, ask, begin, forget } from "./actions.js";
 import { by, el, set } from "./dom.js";
+import { roleName } from "./lanes.js";
 import { answers, button, buttons, close, open, refusal } from "./sheet.js";
 import { exact, sentence } from "./words.js";
 
 // How it ended, in words; nothing while it goes on.
 const settled = (node, on) => (entries, status) => {
   const member = status.members.find((m) => m.name === node);
-  if (!member) return `${node} is no member any more.`;
-  if (!on) return member.maintenance ? null : `Done: ${node} takes part again as soon as its server has caught up.`;
-  if (member.maintenance && !member.sync && member.role !== "leader") return `Done: ${node} may be stopped, and nothing waits for it.`;
-  const struck = entries.find((e) => e.what.startsWith(`due: begin maintenance of ${node}: `) && !e.what.endsWith(": done"));
-  return struck ? sentence(struck.what) : null;
+  if (!member) return `${node} is no longer a member.`;
+  if (!on) return member.maintenance ? null : `Done: maintenance has ended. ${node} returns to service when it has caught up.`;
+  if (member.maintenance && !member.sync && member.role !== "leader") return `Done: ${node} is in maintenance and can be stopped.`;
+  // Maintenance of the primary is a scheduled operation. It failed if it left the schedule without taking effect.
+  const [scheduled, ...later] = entries.filter((e) => e.mark === "plan");
+  const failed = !member.maintenance && later.length > 0 && !status.plans.some((p) => p.at_ms <= scheduled.at_ms);
+  return failed ? sentence(later.at(-1).what) : null;
 };
 
 export function maintenance(state) {
   return allowed(state, () => {
     const members = state.status.members;
     const told = el("div", { "aria-live": "polite" });
-    const go = button("Begin", () => start(), { class: "first", id: "go", disabled: true });
+    const go = button("Start maintenance", () => start(), { class: "first", id: "go", disabled: true });
     let picked = null;
     const path = (m) => `/v1/members/${m.name}/maintenance`;
     const start = async () => {
@@ -35,7 +38,7 @@ export function maintenance(state) {
     const pick = async (member) => {
       picked = member;
       go.disabled = true;
-      go.textContent = member.maintenance ? "End maintenance" : "Begin maintenance";
+      go.textContent = member.maintenance ? "End maintenance" : "Start maintenance";
       try {
         const said = await ask("POST", path(member), { on: !member.maintenance, dry_run: true });
         if (picked !== member) return;
@@ -47,27 +50,27 @@ export function maintenance(state) {
     };
     const choice = (m) => {
       const input = el("input", { type: "radio", name: "of", value: m.name, change: () => pick(m) });
-      return el("label", { class: "choice" }, input, el("b", {}, m.name), el("span", { class: "soft" }, m.maintenance ? "under maintenance" : m.role));
+      return el("label", { class: "choice" }, input, el("b", {}, m.name), el("span", { class: "soft" }, m.maintenance ? "in maintenance" : roleName(m, state.status)));
     };
-    open("Maintenance", el("fieldset", {}, el("legend", {}, "Whose host is worked on, or has been?"), members.map(choice)), told, buttons(go, button("Cancel", close)));
+    open("Maintenance", el("fieldset", {}, el("legend", {}, "Select a member to start or end its maintenance."), members.map(choice)), told, buttons(go, button("Cancel", close)));
   });
 }
 
 function foreseen(member, said) {
-  if (member.maintenance) return answers([["What will happen", said]]);
-  const cost = member.role === "leader" ? "A switchover: writes wait for about half a second. " : "";
+  if (member.maintenance) return answers([["Effect", said]]);
+  const cost = member.role === "leader" ? "Writes wait for about half a second during the switchover. " : "";
   return answers([
-    ["What will happen", said],
-    ["What it costs", `${cost}One server fewer stands ready until you end the maintenance.`],
+    ["Effect", said],
+    ["Impact", `${cost}The member cannot be promoted or act as a synchronous standby until maintenance ends.`],
   ]);
 }
 
 // What is still to be restarted, and what is planned.
 export function drawUpkeep(status) {
-  const restarts = status.restarts?.length ? [`Still to be restarted: ${status.restarts.join(", ")}.`] : [];
-  const plans = (status.plans ?? []).map((p) => `Planned for ${exact(p.at_ms).split(".")[0]}: ${p.what}.`);
+  const restarts = status.restarts?.length ? [`Pending restarts: ${status.restarts.join(", ")}.`] : [];
+  const plans = (status.plans ?? []).map((p) => `Scheduled for ${exact(p.at_ms).split(".")[0]}: ${p.what}.`);
   const lines = restarts.concat(plans);
-  const list = by("upkeep");
+  const list = by("operations");
   set(list, "data-lines", lines.length);
   if (list.kept_words === lines.join("\n")) return;
   list.kept_words = lines.join("\n");

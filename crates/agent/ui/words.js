@@ -72,8 +72,3 @@ export const sentence = (text) => {
   const ended = /[.!?]$/.test(text) ? text : `${text}.`;
   return names.has(ended.split(/[\s,:’']|\.$/, 1)[0]) || /^[a-z]+\d/.test(ended) ? ended : ended[0].toUpperCase() + ended.slice(1);
 };
-
-export function list(names) {
-  if (names.length < 2) return names.join("");
-  return `${names.slice(0, -1).join(", ")} and ${names.at(-1)}`;
-}
