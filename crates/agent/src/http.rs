@@ -90,7 +90,7 @@ pub(crate) async fn serve(
     let address = config.listen.api.clone();
     let unheard = |why: String| StartError::Listen { address: address.clone(), why };
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| unheard(e.to_string()))?;
-    runtime.spawn(api.stats.clone().keep_ready());
+    runtime.spawn(api.stats.clone().record_history());
     runtime.spawn(api.credentials.clone().follow());
     let tls = api.credentials.acceptor().map_err(|e| unheard(e.to_string()))?;
     let answering = answer(address.clone(), router(api), tls, bound);

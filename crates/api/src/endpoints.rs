@@ -24,7 +24,7 @@ use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, Rotate
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
 use crate::hosts::{InviteBody, IssuedJoinToken};
-use crate::node_stats::NodeStats;
+use crate::node_stats::{NodeStats, StatsHistory};
 use crate::operations::{MaintenanceBody, RestartBody, ScheduleBody};
 use crate::requests::{
     CommandOutcome, DrillProgress, FailoverBody, FaultBody, FaultSupport, MemberBody, NewStoreBody,
@@ -176,6 +176,10 @@ endpoints! {
     checkup: GET "/v1/checkup" -> Diagnostics { access: Reader };
     /// Returns this member's PostgreSQL, disk, agent and state store statistics.
     vitals: GET "/v1/vitals" -> NodeStats { access: Reader, waits: false };
+    /// Get the statistics that this member recorded in the last 24 hours.
+    vitals_history: GET "/v1/vitals/history" -> StatsHistory { access: Reader, waits: false };
+    /// Get the recorded statistics of any member through this agent.
+    member_vitals_history: GET "/v1/members/{node}/vitals/history" [node] -> StatsHistory { access: Reader, waits: false };
     /// Returns the OpenAPI description of this API.
     openapi: GET "/v1/openapi.json" -> serde_json::Value { access: Reader, waits: false };
 
