@@ -47,7 +47,7 @@ fn a_part_of_the_fault_matrix_loses_nothing_and_heals() {
         assert_eq!(lines.len(), CELLS.len());
         let table = std::fs::read_to_string(dir.join("table.md")).unwrap();
         assert!(table.contains("10 passed, 0 failed"), "{table}");
-        // Whoever runs it again has nothing left to do.
+        // A second run skips the cells that passed.
         assert_eq!(read(&asked.state).unwrap().len(), CELLS.len());
         assert!(run(&asked, |_| ()).await.unwrap().is_empty());
         std::fs::remove_dir_all(&dir).unwrap();

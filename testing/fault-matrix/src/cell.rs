@@ -133,7 +133,7 @@ impl Cell {
     pub fn impossible(&self) -> Option<&'static str> {
         match (self.fault, self.role) {
             (Fault::Process(ProcessTarget::Walreceiver, _), TargetRole::Leader) => {
-                Some("a leader receives no WAL")
+                Some("a primary has no walreceiver")
             }
             (Fault::Process(ProcessTarget::Startup, _), TargetRole::Leader) => {
                 Some("the startup process ends when a server is promoted")

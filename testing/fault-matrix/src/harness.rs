@@ -161,7 +161,7 @@ impl Harness {
             return self.stage.wait_whole(HEAL_LIMIT).await;
         }
         let well = |m: &MemberStatus| m.standing == "voter" && ["running", "streaming"].contains(&&*m.state);
-        self.wait_until("a member does not stream", |s| s.writable && s.members.iter().all(well)).await
+        self.wait_until("a member is not streaming", |s| s.writable && s.members.iter().all(well)).await
     }
 
     async fn wait_until(
@@ -217,7 +217,7 @@ impl Harness {
         let status = self.wait_whole().await?;
         let leads = |n: &&PlannedNode| status.leader.as_deref() == Some(n.name.as_str());
         let leader = self.stage.plan.data_nodes().find(leads).cloned();
-        let leader = leader.ok_or_else(|| self.unhealthy("nobody leads".into()))?;
+        let leader = leader.ok_or_else(|| self.unhealthy("the cluster has no primary".into()))?;
         let others = self.stage.plan.data_nodes().filter(|n| n.name != leader.name).cloned().collect();
         Ok((leader, others))
     }
@@ -235,7 +235,7 @@ impl Harness {
             let _ = self.stage.client().call(endpoints::switchover(&body)).await;
             tokio::time::sleep(LOOK * 20).await;
         }
-        Err(self.unhealthy(format!("{} could not be made to lead", node.name)))
+        Err(self.unhealthy(format!("could not switch over to {}", node.name)))
     }
 
     /// Stops and removes all of it.

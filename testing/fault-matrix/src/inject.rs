@@ -152,7 +152,7 @@ fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault,
             Ok(ActiveFault::HungUnheard(hung, cut))
         }
         Fault::Clock(seconds) => {
-            let clock = victim.clock.as_ref().ok_or("no clock was made ready".to_string())?;
+            let clock = victim.clock.as_ref().ok_or("the fake clock was not set up".to_string())?;
             clock.set(seconds).map(|()| ActiveFault::Nothing).map_err(words)
         }
         Fault::Power => power::lose(stage, &harness.disks).map(|()| ActiveFault::Nothing).map_err(words),

@@ -10,6 +10,7 @@
 //!   options.rs  which cells to run, and where
 //!   harness.rs  the cluster under test, its disks and its load
 //!   inject.rs   begins, holds and ends the fault of one cell
+//!   loss_report.rs  whether the cluster reported possible data loss
 //!   verify.rs   compares what clients were told with what the members hold
 //!   results.rs  one result for each cell that was run, and the table of them
 //! ```
@@ -22,6 +23,7 @@ pub mod fault;
 mod harness;
 mod inject;
 mod keys;
+mod loss_report;
 mod options;
 pub mod results;
 mod run;

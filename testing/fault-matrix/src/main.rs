@@ -20,31 +20,31 @@ struct Args {
     /// Print the results as JSON.
     #[arg(long)]
     json: bool,
-    /// Where its clusters are made.
+    /// Directory for the test clusters.
     #[arg(long, default_value = "/var/tmp/tanist-faults")]
     dir: PathBuf,
-    /// Lines of the cells that were run, where a run goes on.
+    /// File of results, one JSON object per line; a run resumes from it.
     #[arg(long, value_name = "FILE")]
     state: PathBuf,
-    /// The table to write.
+    /// Write the Markdown page to this file.
     #[arg(long, value_name = "FILE")]
     table: Option<PathBuf>,
-    /// What this program was made of.
+    /// Commit from which the tested binary was built.
     #[arg(long, default_value = "unknown")]
     commit: String,
-    /// Only cells whose names hold this; may be given more than once.
+    /// Run only the cells whose names contain this text; may be repeated.
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
-    /// Also those that have passed.
+    /// Repeat cells that have already passed.
     #[arg(long)]
     again: bool,
-    /// Begin no cell that would end later than this.
+    /// Do not start a cell that would end after this time limit.
     #[arg(long, value_name = "SECONDS", value_parser = |text: &str| api::times::duration_in(text, Duration::from_secs(1)))]
     time: Option<Duration>,
-    /// PostgreSQL's programs.
+    /// PostgreSQL bin directory.
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
-    /// Only say which cells there are.
+    /// List the cells without running them.
     #[arg(long)]
     list: bool,
 }
@@ -65,7 +65,9 @@ async fn main() -> Result<ExitCode> {
     };
     let cells = asked.cells();
     if cells.is_empty() {
-        bail!("TAN0718: no cell of the fault matrix is named like that. --list names all");
+        bail!(
+            "TAN0718: no cell of the fault matrix matches --only. Use --list without --only to show the names"
+        );
     }
     if args.list {
         cells.iter().for_each(|c| println!("{}", c.id()));

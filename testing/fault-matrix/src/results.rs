@@ -12,7 +12,7 @@ use cluster::Durability;
 use playground::{PlaygroundError, dir_error};
 use serde::{Deserialize, Serialize};
 
-use crate::cell::{Cell, all};
+use crate::cell::{Cell, TargetRole, all};
 use crate::harness::HEAL_LIMIT;
 
 /// How a cell ended.
@@ -95,38 +95,45 @@ fn table(lines: &BTreeMap<String, CellResult>) -> String {
     let count = |v| cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == v).count();
     let never = cells.iter().filter(|c| c.impossible().is_some()).count();
     let (pass, fail) = (count(CellOutcome::Pass), count(CellOutcome::Fail));
-    let mut out = String::from("# The fault matrix\n\n");
-    let _ = writeln!(
-        out,
-        "Written by `make faults`; do not edit. {} cells: {pass} passed, {fail} failed, {never} impossible, {} not run yet.\n",
-        cells.len(),
-        cells.len() - pass - fail - never
+    let mut out = format!(
+        include_str!("results.md.in"),
+        total = cells.len(),
+        pass = pass,
+        fail = fail,
+        never = never,
+        pending = cells.len() - pass - fail - never,
+        heal_seconds = HEAL_LIMIT.as_secs()
     );
-    out += &format!(
-        "Each cell breaks one thing on a running cluster of three real servers, each in a network namespace and on a \
-         disk of its own, while clients insert rows, keep registers and append to lists. It passes if no acknowledged \
-         write is lost (in async: none beyond the bound that the history tells), no server acknowledges after it was \
-         replaced, no read is older than an acknowledgement before it, every member ends with the same rows, and the \
-         cluster is whole within {} s of the fault's end.\n\n\
-         **Away** is the longest time without an acknowledged row, from the fault on; a client goes back to the server that \
-         served it last, and tries all at once where that does not do. \
-         **Whole** is the time from the fault's end until every member was back in its place, and had been for half a \
-         second. Both are what this one \
-         run saw on a machine of two cores that did other work too: shapes, not figures. **Terms** is how many began.\n\n",
-        HEAL_LIMIT.as_secs()
-    );
+    out += &builds(lines);
     for mode in [Durability::Quorum, Durability::Async] {
-        let _ = writeln!(out, "## {mode}\n");
-        out += "| fault | on | verdict | away, ms | whole, ms | terms | acknowledged | lost | PostgreSQL | commit |\n";
-        out += "|---|---|---|---:|---:|---:|---:|---:|---|---|\n";
-        let mut mine: Vec<&Cell> = cells.iter().filter(|c| c.mode == mode).collect();
+        let _ = writeln!(out, "\n## Durability `{mode}`\n");
+        out +=
+            "| Fault | Target | Result | Downtime, ms | Recovery, ms | New terms | Acknowledged | Lost |\n";
+        out += "|---|---|---|---:|---:|---:|---:|---:|\n";
+        let mut mine: Vec<&Cell> =
+            cells.iter().filter(|c| c.mode == mode && c.impossible().is_none()).collect();
         mine.sort_by_key(|c| (c.fault, c.role));
         for cell in mine {
             out += &row(cell, lines.get(&cell.id()));
         }
-        out.push('\n');
     }
     out += &failures(&cells, lines);
+    out
+}
+
+/// Lists the builds that the results come from.
+fn builds(lines: &BTreeMap<String, CellResult>) -> String {
+    let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    for line in lines.values().filter(|l| l.verdict != CellOutcome::NotRun) {
+        *counts.entry((line.commit.as_str(), line.postgres.as_str())).or_default() += 1;
+    }
+    let mut out = String::new();
+    for ((commit, postgres), count) in &counts {
+        let _ = writeln!(out, "- Build `{commit}`, PostgreSQL {postgres}: {count} of the cells");
+    }
+    if counts.len() > 1 {
+        out += "\n[fault-matrix.jsonl](fault-matrix.jsonl) records the build of each cell.\n";
+    }
     out
 }
 
@@ -134,10 +141,8 @@ fn row(cell: &Cell, line: Option<&CellResult>) -> String {
     let id = cell.id();
     let mut words = id.splitn(3, '/').skip(1);
     let (role, fault) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let empty = |verdict: &str| format!("| {fault} | {role} | {verdict} | | | | | | | |\n");
-    if let Some(why) = cell.impossible() {
-        return empty(&format!("impossible: {why}"));
-    }
+    let role = if cell.role == TargetRole::Leader { "primary" } else { role };
+    let empty = |verdict: &str| format!("| {fault} | {role} | {verdict} | | | | | |\n");
     let Some(l) = line else { return empty("not run") };
     let verdict = match l.verdict {
         CellOutcome::Pass => "pass",
@@ -145,14 +150,12 @@ fn row(cell: &Cell, line: Option<&CellResult>) -> String {
         CellOutcome::NotRun => return empty(&format!("not run: {}", l.wrong.join("; "))),
     };
     format!(
-        "| {fault} | {role} | {verdict} | {} | {} | {} | {} | {} | {} | {} |\n",
+        "| {fault} | {role} | {verdict} | {} | {} | {} | {} | {} |\n",
         l.away_ms,
         l.healed_ms,
         l.terms,
         l.acknowledged + l.deeds,
-        l.lost,
-        l.postgres,
-        l.commit
+        l.lost
     )
 }
 
@@ -160,12 +163,20 @@ fn row(cell: &Cell, line: Option<&CellResult>) -> String {
 fn failures(cells: &[Cell], lines: &BTreeMap<String, CellResult>) -> String {
     let failed = cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == CellOutcome::Fail);
     let told: Vec<String> = failed.map(|l| format!("- {}: {}\n", l.cell, l.wrong.join("; "))).collect();
-    if told.is_empty() { String::new() } else { format!("## What failed\n\n{}", told.concat()) }
+    if told.is_empty() { String::new() } else { format!("\n## Failures\n\n{}", told.concat()) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_page_matches_the_recorded_results() {
+        let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals");
+        let results = read(&docs.join("fault-matrix.jsonl")).unwrap();
+        let page = fs::read_to_string(docs.join("fault-matrix.md")).unwrap();
+        assert_eq!(page, table(&results), "run `make faults` to regenerate the page");
+    }
 
     #[test]
     fn a_cell_that_was_run_again_counts_once_and_one_that_was_not_says_so() {
@@ -193,8 +204,9 @@ mod tests {
         assert!(failed.contains("kill: 2 acknowledged rows lost"));
         add(&path, &line(CellOutcome::Pass, "b")).unwrap();
         let passed = table(&read(&path).unwrap());
-        assert!(passed.contains("1 passed, 0 failed, 16 impossible, 169 not run yet"), "{passed}");
-        assert!(passed.contains("| walreceiver/kill | leader | impossible: a leader receives"));
+        assert!(passed.contains("1 passed, 0 failed, 16 not applicable, 169 not run"), "{passed}");
+        assert_eq!(passed.matches("| walreceiver/kill |").count(), 2, "only on a standby, in each mode");
+        assert!(passed.contains("`b`, PostgreSQL 15: 1 ") && !passed.contains("`a`"), "{passed}");
         assert!(passed.contains("| power | all | not run |"));
     }
 }

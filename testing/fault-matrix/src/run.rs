@@ -69,7 +69,7 @@ fn words(line: &CellResult) -> String {
     };
     let wrong = if line.wrong.is_empty() { String::new() } else { format!(": {}", line.wrong.join("; ")) };
     format!(
-        "{verdict:<7} {:<34} away {:>6} ms, whole after {:>6} ms, {} terms, {} lost{wrong}",
+        "{verdict:<7} {:<34} downtime {:>6} ms, recovery {:>6} ms, {} terms, {} lost{wrong}",
         line.cell, line.away_ms, line.healed_ms, line.terms, line.lost
     )
 }
@@ -99,7 +99,7 @@ async fn one(
         line.wrong.push(why);
     }
     if line.away_ms > millis(cell.fault.lasts() + AWAY_LIMIT) {
-        line.wrong.push(format!("writes were away for more than {AWAY_LIMIT:?} beyond the fault"));
+        line.wrong.push(format!("downtime exceeded the duration of the fault by more than {AWAY_LIMIT:?}"));
     }
     // Where a run was made is of no use to whoever reads what came of it.
     let home = format!("{}/", asked.dir.display());
@@ -130,7 +130,7 @@ async fn played(harness: &mut Harness, cell: &Cell, line: &mut CellResult) -> Re
     let (now, told) = told(harness, status.revision, status.term).await;
     line.terms = now.saturating_sub(status.term);
     line.history = told;
-    let found = verify(harness, loads, struck, &line.history).await;
+    let found = verify(harness, loads, struck, status.revision).await;
     line.wrong.extend(trouble);
     let found = found?;
     line.away_ms = millis(found.away);

@@ -12,6 +12,7 @@ use drill::load::read_back_of;
 use drill::verdict::CATCH_UP_LIMIT;
 
 use crate::harness::{Harness, Workloads};
+use crate::loss_report;
 
 /// In async a standby is never further behind than this while all is well.
 const BEHIND: Duration = Duration::from_secs(1);
@@ -37,8 +38,7 @@ pub struct Findings {
     pub wrong: Vec<String>,
 }
 
-/// Stops the load and judges it. The fault began at `struck`; `told` is the
-/// cluster's own history since then.
+/// Stops the load and checks its results. The fault began at `struck`, after `revision` of the cluster state.
 ///
 /// # Errors
 /// When a member can't be read.
@@ -46,7 +46,7 @@ pub async fn verify(
     harness: &Harness,
     loads: Workloads,
     struck: Instant,
-    told: &[String],
+    revision: u64,
 ) -> Result<Findings, String> {
     let from = struck.saturating_duration_since(loads.rows.began());
     let to = loads.rows.elapsed();
@@ -57,7 +57,7 @@ pub async fn verify(
     let mut wrong = Vec::new();
     wrong.extend(members_differ(harness, &rows, &active).await?);
     let back = no_resurrect::resurrected(&rows, &active).len();
-    tell(&mut wrong, back, "refused writes that are there");
+    tell(&mut wrong, back, "failed writes are present");
     let answers: Vec<Acknowledgement> =
         seen.touches
             .iter()
@@ -75,11 +75,13 @@ pub async fn verify(
     let lost_appends = append::lost(&seen.appends, &lists);
     let ends = lost.iter().map(|o| o.ended).chain(lost_appends.iter().map(|a| a.ended));
     if harness.mode == Durability::Async {
-        wrong.extend(beyond_the_bound(&ends.collect::<Vec<_>>(), from, told));
+        let ends: Vec<Duration> = ends.collect();
+        let reported = loss_report::exists(&harness.stage.plan.nodes, revision).await?;
+        wrong.extend(beyond_the_bound(&ends, from, reported));
     } else {
         tell(&mut wrong, lost.len(), "acknowledged rows lost");
         tell(&mut wrong, lost_appends.len(), "acknowledged appends lost");
-        tell(&mut wrong, register::impossible(&seen.touches).len(), "reads that no register gives");
+        tell(&mut wrong, register::impossible(&seen.touches).len(), "inconsistent register reads");
         wrong.extend(append::impossible(&seen.appends, &lists).into_iter().take(WORDS));
     }
     Ok(Findings {
@@ -116,7 +118,7 @@ async fn members_differ(
                     let lacks = lacks.filter(|k| active.contains(k) && !own.contains(k)).count();
                     let more = own.difference(active).count();
                     wrong.push(format!(
-                        "{} lacks {lacks} acknowledged rows and has {more} of its own",
+                        "{} lacks {lacks} acknowledged rows and has {more} extra rows",
                         node.name
                     ));
                     break;
@@ -131,16 +133,16 @@ async fn members_differ(
 
 /// Async loses at most what a leader acknowledged since its standbys last heard
 /// from it, until its lease ran out; and the history says so.
-fn beyond_the_bound(ends: &[Duration], struck: Duration, told: &[String]) -> Vec<String> {
+fn beyond_the_bound(ends: &[Duration], struck: Duration, reported: bool) -> Vec<String> {
     let timing = Timing::default();
     let last = struck + Duration::from_millis(timing.async_lease_ms + timing.kill_ms) + SLACK;
     let early = ends.iter().filter(|e| **e + BEHIND < struck).count();
     let late = ends.iter().filter(|e| **e > last).count();
     let mut wrong = Vec::new();
     tell(&mut wrong, early, "lost writes were acknowledged long before the fault");
-    tell(&mut wrong, late, "lost writes were acknowledged after the lease had run out");
-    if !ends.is_empty() && !told.iter().any(|line| line.contains("may be lost")) {
-        wrong.push(format!("{} writes are lost, and the history does not say that any may be", ends.len()));
+    tell(&mut wrong, late, "lost writes were acknowledged after the lease had expired");
+    if !ends.is_empty() && !reported {
+        wrong.push(format!("{} writes were lost, but the history reports no possible loss", ends.len()));
     }
     wrong
 }
@@ -152,11 +154,10 @@ mod tests {
     #[test]
     fn async_may_lose_a_lease_and_has_to_say_so() {
         let s = Duration::from_secs;
-        let told = ["n2 elected; what n1 acknowledged after 0/1 may be lost".to_string()];
-        assert!(beyond_the_bound(&[], s(10), &[]).is_empty());
-        assert!(beyond_the_bound(&[s(10), s(13)], s(10), &told).is_empty());
-        assert_eq!(beyond_the_bound(&[s(10)], s(10), &[]).len(), 1, "not told");
-        assert_eq!(beyond_the_bound(&[s(8)], s(10), &told).len(), 1, "long before");
-        assert_eq!(beyond_the_bound(&[s(14)], s(10), &told).len(), 1, "long after");
+        assert!(beyond_the_bound(&[], s(10), false).is_empty());
+        assert!(beyond_the_bound(&[s(10), s(13)], s(10), true).is_empty());
+        assert_eq!(beyond_the_bound(&[s(10)], s(10), false).len(), 1, "not reported");
+        assert_eq!(beyond_the_bound(&[s(8)], s(10), true).len(), 1, "long before");
+        assert_eq!(beyond_the_bound(&[s(14)], s(10), true).len(), 1, "long after");
     }
 }
