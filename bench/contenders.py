@@ -108,7 +108,7 @@ class Direct(Contender):
 
 
 class Floor(Contender):
-    name, what, needs = "floor", "bare epoll relay, the floor", "is a C compiler installed?"
+    name, what, needs = "floor", "minimal epoll relay", "is a C compiler installed?"
 
     def program(self):
         return self.place.floor
@@ -210,7 +210,7 @@ size = {size}
 
 
 class Tanist(Contender):
-    name, what, needs, pools = "tanist", "Tanist's proxy", "build the release", True
+    name, what, needs, pools = "tanist", "Tanist", "build the release", True
     ends_by = signal.SIGTERM  # or tools/profile would get no record of its run
     tls = "asked"
     more = ""  # lines for the table [pool]
@@ -224,7 +224,7 @@ class Tanist(Contender):
         if absent:
             return absent
         asked = subprocess.run([self.program(), "proxy", "--help"], capture_output=True)
-        return "" if asked.returncode == 0 else "this program has no verb `proxy`"
+        return "" if asked.returncode == 0 else "this binary has no `proxy` command"
 
     def program(self):
         return self.place.binary
@@ -237,12 +237,12 @@ class Tanist(Contender):
 
 
 class TanistResolving(Tanist):
-    name, what, writes_only = "tanist-resolve", "Tanist's proxy, `resolve_autocommit = true`", True
+    name, what, writes_only = "tanist-resolve", "Tanist, `resolve_autocommit = true`", True
     more = "resolve_autocommit = true\n"
 
 
 class TanistNotResolving(Tanist):
-    name, what, writes_only = "tanist-no-resolve", "Tanist's proxy, `resolve_autocommit = false`", True
+    name, what, writes_only = "tanist-no-resolve", "Tanist, `resolve_autocommit = false`", True
     more = "resolve_autocommit = false\n"
 
 

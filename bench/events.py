@@ -56,7 +56,7 @@ class Scene:
         """Until a client has met the failure."""
         wait_until(lambda: self.probe.errors > self.errors_before, WRITES_SECONDS, "a client sees an error")
 
-    def wait_until_another_leads(self, limit=WRITES_SECONDS, what="another member leads"):
+    def wait_until_another_leads(self, limit=WRITES_SECONDS, what="a new primary"):
         def another():
             return self.stage.leader() not in (None, self.old)
 
@@ -65,7 +65,7 @@ class Scene:
     def wait_until_old_follows(self):
         """Takes the time from now until the old leader is a standby again."""
         began = time.monotonic()
-        wait_until(lambda: self.stage.is_standby(self.old), HEALED_SECONDS, "the old leader follows", POLL_SECONDS)
+        wait_until(lambda: self.stage.is_standby(self.old), HEALED_SECONDS, "the old primary is a standby", POLL_SECONDS)
         self.facts["back_s"] = time.monotonic() - began
 
     def first_ack_after(self, moment):
@@ -96,7 +96,7 @@ class Scene:
 def switchover(scene):
     """Over when another leads; one that ends with the same leader is a failed run."""
     said = scene.stage.switchover()
-    scene.wait_until_another_leads(TOLD_SECONDS, f"another member leads, as the answer was {said}")
+    scene.wait_until_another_leads(TOLD_SECONDS, f"a new primary after the response {said}")
 
 
 def postmaster(scene):

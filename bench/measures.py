@@ -215,10 +215,10 @@ ALL = {m.name: m for m in (
     Measure("idle-tls", "Memory of an idle client with TLS",
             {"kb": ("kB, connected only", 2), "kb_used": ("kB, after one query", 2)}, idle(True),
             tls=("asked", "direct"), fresh=True),
-    Measure("crowd", "`pgbench -S`, a crowd of clients",
+    Measure("crowd", "`pgbench -S`, many clients",
             {"p50_ms": ("median latency, ms", 0), "p99_ms": ("p99, ms", 0), "tps": ("TPS", 0),
              "cpu_us": CPU["cpu_us"]}, crowd),
     Measure("tpcb", f"`pgbench -b tpcb-like -M simple`, {CLIENTS} clients", CPU, tpcb, writes=True),
-    Measure("autocommit", f"One `UPDATE` a transaction, without `BEGIN`, {CLIENTS} clients", CPU, autocommit,
+    Measure("autocommit", f"`UPDATE` in autocommit mode, {CLIENTS} clients", CPU, autocommit,
             writes=True, alternates=True),
 )}

@@ -5,7 +5,7 @@ possible, and each round in another order. Only ratios within a round are
 compared. Raw results go to target/bench/proxy.json,
 the table to docs/reference/proxy-benchmarks.md.
 
-Never leaves a process or a folder behind, also on Ctrl-C.
+Removes its processes and directories, also on Ctrl-C.
 """
 
 import argparse
@@ -25,7 +25,7 @@ import measures
 import processes
 import proxy_report
 import server
-from machine import bin_dir, machine, now, say
+from machine import bin_dir, commit, machine, now, say
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 RAW = os.path.join(ROOT, "target", "bench")
@@ -41,23 +41,23 @@ def options():
                                      formatter_class=argparse.RawTextHelpFormatter)
     known = {"contenders": list(contenders.ALL), "measures": list(measures.ALL)}
     for what, names in known.items():
-        parser.add_argument(f"--{what}", default=",".join(names), help="of " + ",".join(names))
-    parser.add_argument("--base", default="pgbouncer", help="whose figures the ratios are taken against")
+        parser.add_argument(f"--{what}", default=",".join(names), help="comma-separated subset of " + ",".join(names))
+    parser.add_argument("--base", default="pgbouncer", help="baseline for the ratios")
     parser.add_argument("--rounds", type=int, default=5, help="rounds of each measure (5)")
     parser.add_argument("--memory-rounds", type=int, default=2, help="rounds of memory, which varies little (2)")
-    parser.add_argument("--seconds", type=int, default=5, help="of each run of pgbench (5)")
-    parser.add_argument("--clients", type=int, default=2000, help="clients of the crowd (2000)")
-    parser.add_argument("--idle", type=int, default=2000, help="idle clients whose memory is weighed (2000)")
-    parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"), help="our program")
+    parser.add_argument("--seconds", type=int, default=5, help="duration of each run of pgbench (5)")
+    parser.add_argument("--clients", type=int, default=2000, help="clients in the measure `crowd` (2000)")
+    parser.add_argument("--idle", type=int, default=2000, help="idle clients whose memory is measured (2000)")
+    parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"), help="the tanist binary")
     parser.add_argument("--pgbouncer", default="", help="a PgBouncer that you built, instead of bench/pgbouncer's")
     parser.add_argument("--floor", default="", help=argparse.SUPPRESS)
-    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "proxy-benchmarks.md"), help="the table")
+    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "proxy-benchmarks.md"), help="output file")
     chosen = parser.parse_args()
     for what, names in known.items():
         wanted = [name for name in getattr(chosen, what).split(",") if name]
         unknown = sorted(set(wanted) - set(names))
         if unknown:
-            parser.error(f"no such thing among the {what}: {', '.join(unknown)}; known are {', '.join(names)}")
+            parser.error(f"unknown {what}: {', '.join(unknown)}; known are {', '.join(names)}")
         setattr(chosen, what, [name for name in names if name in wanted])
     chosen.binary = os.path.abspath(chosen.binary)
     return chosen
@@ -102,6 +102,7 @@ class Bench:
         self.server = server.Server(folder, place.server_port, place.clients)
         self.results = {
             "began": now(), "machine": machine(), "command": command(), "base": chosen.base, "rounds": [],
+            "commit": commit(),
             "size": {key: getattr(chosen, key) for key in ("seconds", "clients", "idle")},
             "missing": {c.name: [c.what, missing[c.name]] for c in everyone if missing[c.name]},
             "contenders": {c.name: [c.what, c.version()] for c in self.there}}

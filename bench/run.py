@@ -1,10 +1,10 @@
 """Runs the benchmarks: `make bench`, with BENCH="..." for these options.
 
-Makes each cluster in a temporary folder, plays every event on it as often as
-asked, and writes raw results to target/bench and a table to docs/reference/benchmarks.md.
+Creates each cluster in a temporary directory, runs the selected events, and writes
+raw results to target/bench and a report to docs/reference/benchmarks.md.
 A run that fails is recorded, its logs are kept, and its cluster is replaced.
 
-Never leaves a process, a folder or a network namespace behind, also on Ctrl-C.
+Removes its processes, directories and network namespaces, also on Ctrl-C.
 """
 
 import argparse
@@ -21,7 +21,7 @@ import traceback
 import events
 import report
 import rest
-from machine import bin_dir, machine, now, say
+from machine import bin_dir, commit, machine, now, say
 from patroni_stage import SETTINGS, PatroniStage
 from tanist_stage import WITNESS, TanistStage
 
@@ -35,14 +35,14 @@ EXTRAS = ("busy", "rest", "healthy")
 def options():
     known = list(events.EVENTS) + list(EXTRAS)
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--only", choices=("tanist", "patroni"), help="leave the other out")
-    parser.add_argument("--events", default=",".join(known), help="of " + ",".join(known))
+    parser.add_argument("--only", choices=("tanist", "patroni"), help="measure only this product")
+    parser.add_argument("--events", default=",".join(known), help="comma-separated subset of " + ",".join(known))
     parser.add_argument("--runs", type=int, default=10, help="runs of each event on Tanist")
     parser.add_argument("--witness-runs", type=int, default=5, help=f"runs of each event on {WITNESS}")
-    parser.add_argument("--peer-runs", type=int, default=3, help="runs of each event on the peer, per setting")
-    parser.add_argument("--busy-minutes", type=float, default=30, help="pgbench -c 32")
-    parser.add_argument("--rest-minutes", type=float, default=5, help="how long processes are watched at rest")
-    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "benchmarks.md"), help="the table")
+    parser.add_argument("--peer-runs", type=int, default=3, help="runs of each event on each Patroni configuration")
+    parser.add_argument("--busy-minutes", type=float, default=30, help="duration of pgbench -c 32")
+    parser.add_argument("--rest-minutes", type=float, default=5, help="duration of the idle measurement")
+    parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "benchmarks.md"), help="output file")
     parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"),
                         help="the program to measure")
     chosen = parser.parse_args()
@@ -59,7 +59,7 @@ class Bench:
 
     def __init__(self, chosen, folder):
         self.chosen, self.folder, self.stage, self.count = chosen, folder, None, 0
-        self.results = {"began": now(), "machine": machine(), "command": command(), "runs": [],
+        self.results = {"began": now(), "machine": machine(), "commit": commit(), "command": command(), "runs": [],
                         "busy": None, "rest": {}, "healthy_s": [], "binary": sizes(chosen.binary)}
 
     def tanist(self):
