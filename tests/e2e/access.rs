@@ -78,7 +78,9 @@ fn every_route_checks_token_and_size(node: &PlannedNode, token: &str) {
             if method == "GET" && path != "/v1/drill/faults" || path == "/v1/session" {
                 continue;
             }
-            for (headers, cause) in [(String::new(), "needs its token"), (bearer(SECRET), "not valid")] {
+            for (headers, cause) in
+                [(String::new(), "requires the cluster's token"), (bearer(SECRET), "not valid")]
+            {
                 let (status, answer) = plain(node, &request, &headers, b"{}");
                 assert!(
                     status == 401 && answer.contains("TAN0615") && answer.contains(cause),

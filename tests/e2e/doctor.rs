@@ -135,7 +135,11 @@ fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
 
         break_the_database(&cluster, &leader);
         let there = [("TAN0760", "it's me"), ("TAN0758", "left_behind"), ("TAN0761", "Scratch")];
-        let and = [("TAN0753", "tanist_replication"), ("TAN0767", "german"), ("TAN0763", "nothing bounds")];
+        let and = [
+            ("TAN0753", "tanist_replication"),
+            ("TAN0767", "german"),
+            ("TAN0763", "max_slot_wal_keep_size = -1"),
+        ];
         // The agent restores this password every few seconds, possibly before the doctor has looked.
         let change_password =
             || sql(&cluster, &leader, &["ALTER ROLE tanist_replication PASSWORD 'another'"]);

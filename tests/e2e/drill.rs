@@ -74,11 +74,11 @@ fn refusals(dir: &Path) {
     std::fs::write(&wrong, "name = 'a'\n[[step]]\nfault = 'explode'").unwrap();
     refused(&[wrong.to_str().unwrap()], "TAN0721");
     std::fs::write(&wrong, format!("{SHORT}[[step]]\nfault = 'kill-node'\non = 'n9'")).unwrap();
-    refused(&[wrong.to_str().unwrap()], "no such member");
+    refused(&[wrong.to_str().unwrap()], "member 'n9'");
     let token = dir.join("wrong.token");
     std::fs::write(&token, "nobody's").unwrap();
     refused(&["switchover", "--token-file", token.to_str().unwrap()], "TAN0615");
-    refused(&["switchover", "--url", "host=127.0.0.1 dbname=postgres"], "no URL");
+    refused(&["switchover", "--url", "host=127.0.0.1 dbname=postgres"], "postgresql://USER@HOST");
     refused(&["nonsense"], "TAN0722");
     refused(&["node", "--report", "/no/such/folder/a.html"], "TAN0725");
     // What nobody could write to or read back is known before, also to a rehearsal of the rehearsal.
@@ -184,6 +184,6 @@ async fn killed(ground: &DrillFixture) {
     wait_until(|| !frozen(), "the guard to wake it").await;
     ground.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
     let log = |n| std::fs::read_to_string(ground.stage.plan.node_dir(n).join("tanist.log")).unwrap();
-    let mended = ground.stage.plan.data_nodes().any(|n| log(n).contains("a drill has fallen silent"));
+    let mended = ground.stage.plan.data_nodes().any(|n| log(n).contains("lost contact with the drill"));
     assert!(mended, "no guard says that it ended a fault because its drill was gone");
 }

@@ -95,7 +95,7 @@ fn clients_of_haproxy_find_the_next_leader() {
         let steerer = steer(&cluster, &dir, &section);
         cluster.come_through(&at_port(&cluster, write_port), 200).await;
         let told = || fs::read_to_string(dir.join("steer.log")).unwrap_or_default();
-        wait_until(|| told().contains("HAProxy was told who leads"), "HAProxy to be told").await;
+        wait_until(|| told().contains("switched HAProxy to the primary"), "HAProxy to be told").await;
         let reads = at_port(&cluster, read_port);
         let recovering = |url: &str| {
             let out = Command::new("psql").args(["-XAt", "-c", "select pg_is_in_recovery()", url]).output();
@@ -140,7 +140,7 @@ fn clients_of_pgbouncer_wait_through_a_switchover_and_outlive_a_lost_leader() {
         let section = format!("\n[pgbouncer]\nfile = {include:?}\nconsole = {console:?}\n");
         let _steerer = steer(&cluster, &dir, &section);
         let told = || fs::read_to_string(dir.join("steer.log")).unwrap_or_default();
-        wait_until(|| told().contains("PgBouncer was moved"), "PgBouncer to be moved").await;
+        wait_until(|| told().contains("switched PgBouncer to the primary"), "PgBouncer to be moved").await;
         cluster.come_through(&url, 200).await;
         for _ in 0..2 {
             cluster.hand_over().await;

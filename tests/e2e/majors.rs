@@ -56,7 +56,7 @@ fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content()
                 "{set:?}"
             );
             if !offered {
-                assert!(set.unwrap_err().contains(&format!("has no {way}")));
+                assert!(set.unwrap_err().contains(&format!("does not support {way}")));
                 continue;
             }
             let said = || {
@@ -71,7 +71,7 @@ fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content()
             cluster.writes_flow().await;
             cluster.whole().await;
         }
-        wait_until(|| tanist(&cluster, &["status"]).contains("Nothing is wrong"), "a good status").await;
+        wait_until(|| tanist(&cluster, &["status"]).contains("No problems found."), "a good status").await;
         let is_named = |text: String| cluster.stage.plan.data_nodes().any(|n| text.contains(n.name.as_str()));
         let all_checked = |said: &Value| is_well(said).filter(|()| !is_named(said["unchecked"].to_string()));
         wait_until_reported(&cluster, "a healthy cluster, with every question answered", all_checked).await;

@@ -42,7 +42,7 @@ fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
         point_to("15");
         let said = Command::new(programs.join("postgres")).arg("--version").output().unwrap().stdout;
         let newest = String::from_utf8_lossy(&said).split_whitespace().nth(2).unwrap().to_string();
-        let waits = format!("PostgreSQL 15.17 runs, {newest} is installed");
+        let waits = format!("PostgreSQL 15.17 running, {newest} installed");
         cluster.wait_until("it to be told", |s| s.members.iter().all(|m| m.note.contains(&waits))).await;
         let said = tanist(&cluster, &["restart"]);
         assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
@@ -75,7 +75,7 @@ fn a_leader_under_maintenance_is_stopped_and_nobody_is_alarmed() {
         let all = RestartBody::default();
         let refused =
             cluster.stage.client().send::<CommandOutcome>("POST", "/v1/restart", &all).await.unwrap_err();
-        assert!(refused.to_string().contains("acknowledge"), "{refused}");
+        assert!(refused.to_string().contains("TAN0633"), "{refused}");
         cluster.stage.start(&node).unwrap();
         tanist(&cluster, &["maintenance", node.name.as_str(), "off"]);
         cluster

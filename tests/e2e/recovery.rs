@@ -129,7 +129,7 @@ fn a_standby_that_accepts_no_login_is_promoted() {
         cluster.next_term(term).await;
         let promoted =
             std::fs::read_to_string(cluster.stage.plan.node_dir(&cluster.leader().await).join("tanist.log"));
-        assert!(promoted.unwrap().contains("promoted without one"), "the server accepted a login after all");
+        assert!(promoted.unwrap().contains("promoting without"), "the server accepted a login after all");
         cluster.end().await;
     });
 }
@@ -177,7 +177,7 @@ fn a_primary_that_cannot_be_observed_is_left_alone() {
         assert!(fault::freeze_postmaster(&cluster.stage, &leader));
         cluster.next_term(term).await;
         let history = tanist(&cluster, &["history", "--json"]);
-        assert!(history.contains("killed its server because its postmaster was stopped"), "{history}");
+        assert!(history.contains("killed PostgreSQL because its postmaster was stopped"), "{history}");
         cluster.end().await;
     });
 }

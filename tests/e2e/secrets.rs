@@ -156,7 +156,7 @@ async fn rotate(cluster: &TestCluster) {
     let mut said = String::new();
     let done = async || {
         said = try_tanist(cluster, &ROTATE).unwrap_or_else(|why| why);
-        said.contains("the old ones are refused")
+        said.contains("the old ones are no longer accepted")
     };
     wait_until_async(done, "new passwords").await;
 }

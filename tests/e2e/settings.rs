@@ -52,7 +52,7 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
             ),
             ("session_preload_libraries=auto_explian", "is not installed"),
             ("unix_socket_group=nobody_of_that_name", "could not start"),
-            ("logging_collector=on log_directory=/etc/logs", "may not write into the log_directory"),
+            ("logging_collector=on log_directory=/etc/logs", "log_directory '/etc/logs' is not writable"),
             ("max_connections=2", "must be less than"),
             ("shared_buffers=900TB", "TAN0409"),
             ("timng.shrink_ms=3s", "did you mean 'timing.shrink_ms'"),

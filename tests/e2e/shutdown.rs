@@ -54,8 +54,8 @@ fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy(
         terminate(&cluster, &primary);
         wait_until_stopped(&cluster, &primary).await;
         cluster.next_term(term).await;
-        let history = tanist(&cluster, &["history"]);
-        assert!(history.contains("took over as planned"), "{history}");
+        let history = tanist(&cluster, &["history", "--verbose"]);
+        assert!(history.contains("elected as the switchover target"), "{history}");
         assert_eq!(cluster.term().await, term + 1, "{history}");
 
         let (port, url) = add_local_proxy(&cluster, &primary).await;
@@ -84,7 +84,9 @@ fn a_primary_stops_without_a_switchover_when_all_stop_or_failover_is_paused() {
         for node in nodes {
             wait_until_stopped(&cluster, node).await;
         }
-        assert!(!log(&cluster, &primary).contains("makes no progress"), "{}", log(&cluster, &primary));
+        for stall in ["switchover makes no progress", "shutdown has stalled"] {
+            assert!(!log(&cluster, &primary).contains(stall), "{}", log(&cluster, &primary));
+        }
         nodes.iter().for_each(|node| cluster.stage.start(node).unwrap());
         cluster.whole().await;
 

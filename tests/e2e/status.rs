@@ -42,7 +42,7 @@ fn a_frozen_stream_shows_on_every_agent_and_in_the_history() {
         let unknown = |s: &Status| s.members.iter().any(|m| m.role == "standby" && m.replay_lag_ms.is_none());
         let stalled = |s: &Status| !s.writable && has_problem(s, &no_wal) && unknown(s);
         wait_until_every_agent(&cluster, "the stalled stream", stalled).await;
-        wait_until_recorded(&cluster, "outage: commits wait").await;
+        wait_until_recorded(&cluster, "outage: commits need").await;
         wait_until_recorded(&cluster, &format!("standby {} lost", standby.name)).await;
         kill(receiver, Signal::SIGCONT).unwrap();
         wait_until_recorded(&cluster, "outage ended").await;

@@ -33,7 +33,7 @@ pub async fn top_shows_who_leads(cluster: &TestCluster) {
     });
     let has = |text: &str| seen.lock().unwrap().contains(text);
     wait_until(|| has("Writable. ") || reader.is_finished(), "the first answer of top").await;
-    assert!(has(TAKEN) && has(" leads since ") && !has(GIVEN_BACK), "{:?}", seen.lock().unwrap());
+    assert!(has(TAKEN) && has("Primary n") && !has(GIVEN_BACK), "{:?}", seen.lock().unwrap());
     shell.stdin.as_mut().unwrap().write_all(b"q").unwrap();
     assert!(shell.wait().unwrap().success());
     reader.join().unwrap();

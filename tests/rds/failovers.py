@@ -17,7 +17,7 @@ def shutdowns(stage, name):
 
 
 def must_keep_its_word(shop, primary):
-    told = re.findall(r"lacks commits of the last (\d+) s at most", shop.stage.tanist("history"))[-1]
+    told = re.findall(r"is missing at most (\d+) s of commits", shop.stage.tanist("history"))[-1]
     assert (shop.lost_seconds(primary) or 0) <= int(told)
 
 
@@ -56,10 +56,10 @@ def a_multi_az_failover_is_left_to_rds_and_a_rehearsal_loses_nothing(stage):
     shop.led_by("shop")
     shop.until("the replica", lambda s: streaming(s) == ["near"] and not s["problems"])
     stage.refuses("switchover", "TAN0920")
-    stage.tanist("failover --dry-run", "near is to be promoted")
+    stage.tanist("failover --dry-run", "near is selected for promotion")
     stage.refuses("failover", "TAN0009")
     assert shop.fake.calls() == before
-    stage.tanist("failover --yes", "near leads and takes writes")
+    stage.tanist("failover --yes", "near is the primary and accepts writes")
     shop.writes_flow()
     assert shop.promoted() == ["near"] and shop.lost_seconds("near") is None
 
@@ -69,9 +69,9 @@ def nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound(stage):
     fake = shop.fake
     for name in ["o1", "o2"]:
         fake.fault("silence", ["shop", f"observer {name}"])
-    shop.waits("some observer still writes there")
+    shop.waits("an observer can still write to it")
     fake.fault("silence", ["shop", "observer o3"])
-    shop.waits("near still gets WAL from it")
+    shop.waits("near still receives WAL from it")
     shop.writes_flow()
     fake.fault("unsilence", "shop")
     shop.led_by("shop")
@@ -79,10 +79,10 @@ def nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound(stage):
     shop.complains("no read replica is within the loss bound")
     shop.writes_flow(100)
     fake.fault("crash", "shop")
-    shop.waits("beyond the loss bound of 9 s")
+    shop.waits("exceeds the loss bound of 9 s")
     stage.refuses("failover --yes", "TAN0922")
     assert not shop.promoted()
-    stage.tanist("failover --accept-loss shop --yes", "near leads")
+    stage.tanist("failover --accept-loss shop --yes", "near is the primary")
     shop.writes_flow()
     must_keep_its_word(shop, "near")
 
@@ -94,11 +94,11 @@ def a_region_goes_with_its_api_and_an_observer(stage):
     for fault, what in [("region-silent", HOME), ("lose-host", "shop")]:
         shop.fake.fault(fault, what)
     shop.led_by("far")
-    shop.complains("shop was deposed and may still have its endpoint")
+    shop.complains("shop is a former primary and may still have its endpoint")
     for fault, what in [("restore-host", "shop"), ("region-up", HOME)]:
         shop.fake.fault(fault, what)
     shop.start("o1")
-    shop.complains("and is shop-deposed-")
+    shop.complains("renamed to shop-deposed-")
     assert shop.promoted() == ["far"] and stage.described("far", FAR)["BackupRetentionPeriod"] == 7
     must_keep_its_word(shop, "far")
 
@@ -154,10 +154,10 @@ def a_deposed_primary_is_taken_back_when_the_promotion_fails(stage):
     fake.fault("lose-host", "near")
     wait_until("the fence", lambda: fake.instances().get("shop-deposed-2", {}).get("status") == "available")
     fake.fault("status", ["near", "failed"])
-    shop.waits("'tanist failover --to shop' goes back")
+    shop.waits("'tanist failover --to shop' reinstates")
     back = {"DBInstanceIdentifier": "shop-deposed-2", "NewDBInstanceIdentifier": "shop"}
     stage.aws().modify_db_instance(**back, ApplyImmediately=True)
-    stage.tanist("failover --to shop --yes", "shop leads")
+    stage.tanist("failover --to shop --yes", "shop is the primary")
     shop.writes_flow()
     assert shop.lost_seconds("shop") is None
 
@@ -244,7 +244,7 @@ def a_pending_failover_is_waited_for_beyond_the_patience(stage):
     # Longer than the minute for which observers wait after a completed failover.
     shop.fake.timings(failover_pending_ms=68_000)
     shop.fake.fault("multi-az-failover", "shop")
-    shop.waits("to end its Multi-AZ failover")
+    shop.waits("to finish its Multi-AZ failover")
     shop.led_by("shop")
     assert not shop.promoted() and shop.lost_seconds("shop") is None
 
@@ -259,7 +259,7 @@ def a_failover_during_storage_optimization_keeps_storage_and_protection(stage):
     for name in ["shop", "near"]:
         fake.fault("status", [name, "storage-optimization"])
     shop.until("the new status", lambda s: sum("storage-optimization" in m["note"] for m in s["members"]) == 2)
-    stage.tanist("failover --yes", "near leads")
+    stage.tanist("failover --yes", "near is the primary")
     shop.writes_flow()
     wait_until("the fence", lambda: fake.instances().get("shop-deposed-2", {}).get("fenced"))
     assert not shutdowns(stage, "shop"), "the pending change of class ran before the rename"
@@ -274,7 +274,7 @@ def a_failover_during_storage_optimization_keeps_storage_and_protection(stage):
 def a_second_reboot_after_a_promotion_loses_nothing(stage):
     shop = Observed(stage)
     shop.fake.timings(second_reboot_ms=3000)
-    stage.tanist("failover --yes", "near leads")
+    stage.tanist("failover --yes", "near is the primary")
     wait_until("the second reboot", lambda: shutdowns(stage, "near") == 2)
     shop.led_by("near")
     shop.until("the replacement", streaming)

@@ -23,10 +23,10 @@ def moto_understands_every_verb(stage):
     for verb, is_on in [("enable", True), ("disable", False), ("enable", True)]:
         tanist(f"rds multi-az {verb} shop --yes")
         assert stage.described("shop")["MultiAZ"] == is_on
-    stage.refuses("rds failover shop --yes --timeout 1s", "RDS accepted the reboot, no zone change seen")
+    stage.refuses("rds failover shop --yes --timeout 1s", "RDS accepted the reboot; no zone change seen")
     stage.refuses(f"rds replica promote far --region {FAR} --yes --timeout 1s", "RDS accepted the promotion")
     assert stage.described("far", FAR)["BackupRetentionPeriod"] == 7
-    tanist("rds replica delete near --yes", "is deleted")
+    tanist("rds replica delete near --yes", "was deleted")
     stage.refuses("rds status near", "DBInstanceNotFound")
     cluster = {"DBClusterIdentifier": "pair", "Engine": "aurora-postgresql"}
     rds.create_db_cluster(**cluster, MasterUsername="master", MasterUserPassword="master-password")

@@ -33,14 +33,14 @@ def a_replica_is_made_watched_promoted_and_deleted(stage):
     wait_until("five metrics", lambda: sum(bool(m["points"]) for m in tanist("rds metrics shop --json")["metrics"]) == 5)
     tanist("rds metrics shop", "ReplicaLag far")
     fake.fault("version", ["near", "99.1"])
-    stage.refuses("rds failover shop --yes", "taken back: far.")
+    stage.refuses("rds failover shop --yes", "cannot be undone: far.")
     tanist("rds failover shop --to near --dry-run", "Warning: near runs a different major version")
-    tanist("rds failover shop --to far --yes", "far in us-west-2 is a primary of its own")
+    tanist("rds failover shop --to far --yes", "far in us-west-2 is now a standalone primary")
     assert fake.sql("far", "UPDATE kept SET n = n + 1 RETURNING n") == [(8,)]
     assert not tanist(f"rds replica promote far --region {FAR} --json")["ordered"]
     assert len(tanist(f"rds events far --region {FAR} --json")["events"]) > 1
-    stage.refuses(f"rds replica delete far --region {FAR} --yes", "is no read replica")
-    tanist("rds replica delete near --yes", "is deleted")
+    stage.refuses(f"rds replica delete far --region {FAR} --yes", "is not a read replica")
+    tanist("rds replica delete near --yes", "was deleted")
     assert sorted(fake.instances()) == ["far", "shop"]
 
 
@@ -54,7 +54,7 @@ def multi_az_instances_and_clusters_fail_over(stage):
     wait_until("the other zone", lambda: stage.described("shop")["AvailabilityZone"] == standby)
     # The events of the failover before must not count for this one.
     fake.fault("ignore", "RebootDBInstance")
-    stage.refuses("rds failover shop --yes --timeout 1s", "RDS accepted the reboot, no zone change seen in")
+    stage.refuses("rds failover shop --yes --timeout 1s", "RDS accepted the reboot; no zone change seen in")
     fake.fault("allow", "RebootDBInstance")
     fake.timings(failover_gap_ms=600_000)
     stage.refuses("rds failover shop --yes", "TAN0908")
@@ -105,24 +105,24 @@ def bad_input_is_told_in_amazons_words_and_changes_nothing(stage):
     refuses("rds list", "TAN0901", AWS_REGION=None)
     for verb in ["status", "metrics", "events", "failover", "replica promote", "replica delete", "multi-az enable"]:
         refuses(f"rds {verb} nobody --yes", "DBInstanceNotFound")
-    refuses(f"rds status shop --region {FAR}", "for another give --region")
-    refuses(f"rds status {fake.instances()['shop']['arn']} --region {FAR}", "and the ARN")
+    refuses(f"rds status shop --region {FAR}", "pass --region")
+    refuses(f"rds status {fake.instances()['shop']['arn']} --region {FAR}", "region us-east-1 in the ARN")
     refuses(f"rds replica create b --source shop --zone {FAR}a --yes", "is not in us-east-1")
-    refuses("rds replica promote shop --yes", "is no read replica")
-    refuses("rds replica delete arn:aws:rds:us-east-1:999999999999:db:near --yes", "these credentials reach")
-    refuses(f"rds replica delete {fake.instances()['near']['arn'].replace(':db:', ':snapshot:')} --yes", "is no ARN")
+    refuses("rds replica promote shop --yes", "is not a read replica")
+    refuses("rds replica delete arn:aws:rds:us-east-1:999999999999:db:near --yes", "not to arn:aws:rds:us-east-1:999999999999:db:near")
+    refuses(f"rds replica delete {fake.instances()['near']['arn'].replace(':db:', ':snapshot:')} --yes", "invalid identifier")
     fake.fault("quota", 2)
     refuses("rds replica create b --source shop --yes", "Service Quotas")
     fake.fault("status", ["near", "never-heard-of"])
-    stage.tanist("rds status", "near is 'never-heard-of'")
+    stage.tanist("rds status", "near has status 'never-heard-of'")
     refuses("rds replica promote near --yes", "InvalidDBInstanceState")
     fake.fault("status", ["near", None])
     fake.fault("deny", "PromoteReadReplica")
     refuses("rds replica promote near --yes", "Allow rds:PromoteReadReplica")
     init = f"--name o1 --address 127.0.0.1 --dir etc --data-dir var --ca-file {fake.roots}"
-    refuses(f"rds init near {init}", "name its source")
-    refuses(f"rds init shop {init} --user nobody", "can't commit")
-    refuses(f"rds init shop {init} --loss-bound 1s", "is used up")
+    refuses(f"rds init near {init}", "specify its source")
+    refuses(f"rds init shop {init} --user nobody", "user nobody could not commit")
+    refuses(f"rds init shop {init} --loss-bound 1s", "--loss-bound must be at least")
     assert not (stage.dir / "etc").exists() and not any(call["accepted"] for call in fake.calls()[before:])
     fake.fault("lose-answer", "DeleteDBInstance")
     refuses("rds replica delete near --yes", "TAN0904")
