@@ -18,6 +18,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Longest that any condition is waited for.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// How the history names a rebuild by `pg_rewind`.
+pub const REWIND: &str = "(pg_rewind)";
+/// How the history names a rebuild by a full copy.
+pub const FULL_COPY: &str = "(base backup)";
 /// The refusal of a switchover while every standby is still starting or catching up.
 const NO_STANDBY_READY: &str = "TAN0118";
 /// Limits the clusters that run at once to what two cores carry, whatever `--test-threads` says.
@@ -193,6 +197,24 @@ impl TestCluster {
     pub async fn reinit(&self, node: &PlannedNode) {
         let path = format!("/v1/reinit/{}", node.name);
         let _: CommandOutcome = self.stage.client().send("POST", &path, &()).await.unwrap();
+    }
+
+    /// The revision of the cluster state.
+    pub async fn revision(&self) -> u64 {
+        self.wait_until("a status", |s| s.term > 0).await.revision
+    }
+
+    /// Waits until the short history shows that `node` was rebuilt after revision `since`, and returns that line.
+    pub async fn wait_until_rejoined(&self, node: &PlannedNode, since: u64) -> String {
+        let rejoined = format!("member {} rejoined", node.name);
+        let mut line = None;
+        let is_shown = || {
+            let history = tanist(self, &["history", "--since", &since.to_string()]);
+            line = history.lines().rfind(|l| l.contains(&rejoined)).map(String::from);
+            line.is_some()
+        };
+        wait_until(is_shown, &rejoined).await;
+        line.unwrap()
     }
 
     pub async fn whole(&self) {

@@ -13,7 +13,9 @@ use postgres::version::Version;
 use serde_json::Value;
 
 use crate::doctor::{is_well, wait_until_reported};
-use crate::harness::{TestCluster, all_went_well, run_test, sql_beside, tanist, try_tanist, wait_until};
+use crate::harness::{
+    FULL_COPY, REWIND, TestCluster, all_went_well, run_test, sql_beside, tanist, try_tanist, wait_until,
+};
 use crate::proxy::{client, rows};
 
 fn version(cluster: &TestCluster) -> Version {
@@ -133,11 +135,15 @@ async fn is_cloned_after_diverging(cluster: &TestCluster) -> bool {
         cluster.stage.start(node).unwrap();
     }
     cluster.next_term(term).await;
+    let since = cluster.revision().await;
     cluster.stage.start(&old).unwrap();
     cluster.whole().await;
     wait_until_true(cluster, &old, "SELECT count(*) = 1 FROM astray").await;
     assert_eq!(logged(cluster, "log/postgres.log", "trigger file found"), 0);
-    fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino()
+    let line = cluster.wait_until_rejoined(&old, since).await;
+    let is_cloned = fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino();
+    assert!(line.contains(if is_cloned { FULL_COPY } else { REWIND }), "{line}");
+    is_cloned
 }
 
 #[test]

@@ -5,18 +5,20 @@ use std::process::Command;
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 
-use crate::harness::{TestCluster, may_be_root, run_test, sql_beside, wait_until};
+use crate::harness::{FULL_COPY, TestCluster, may_be_root, run_test, sql_beside, wait_until};
 
 #[test]
 fn reinit_makes_a_copy_anew_while_writes_flow() {
     run_test(async {
         let cluster = TestCluster::begin("reinit", 3).await;
-        let standby = cluster.standby().await;
+        let (standby, since) = (cluster.standby().await, cluster.revision().await);
         cluster.reinit(&standby).await;
         cluster
             .wait_until("it to leave the rule", |s| !s.sync.names.contains(&standby.name.to_string()))
             .await;
         cluster.writes_flow().await;
+        let line = cluster.wait_until_rejoined(&standby, since).await;
+        assert!(line.contains(FULL_COPY), "{line}");
         cluster.end().await;
     });
 }

@@ -1,10 +1,13 @@
 //! Links that are cut silently, in network namespaces.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
 use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside};
+use crate::harness::{FULL_COPY, REWIND, TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside};
 
 async fn isolated(name: &str) -> TestCluster {
     TestCluster::begin_with(name, |options| options.isolate = true).await
@@ -26,13 +29,24 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
         let cluster = isolated("cut").await;
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         assert!(write_beside(&cluster, &leader), "a write beside the leader");
+        let (pgdata, since) = (cluster.stage.plan.node_dir(&leader).join("pgdata"), cluster.revision().await);
+        // Held open, so that a re-cloned directory cannot reuse its inode.
+        let directory = fs::File::open(&pgdata).unwrap();
         fault::cut(&cluster.stage, &leader).unwrap();
+        // On a slow machine the server may be fenced before it commits this.
+        let diverged =
+            sql_beside(&cluster, &leader, "SET synchronous_commit = local; CREATE TABLE diverged ()");
         cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
         assert!(!write_beside(&cluster, &leader), "the old leader acknowledged beside the new one");
         cluster.writes_flow().await;
         fault::heal(&cluster.stage, &leader).unwrap();
         let status = cluster.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
         assert_ne!(status.leader.as_deref(), Some(leader.name.as_str()));
+        if diverged.is_ok() {
+            let line = cluster.wait_until_rejoined(&leader, since).await;
+            let is_cloned = fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino();
+            assert!(line.contains(if is_cloned { FULL_COPY } else { REWIND }), "{line}");
+        }
         cluster.end().await;
     });
 }

@@ -24,6 +24,22 @@ pub fn release(version: &str) -> PathBuf {
     PathBuf::from(String::from_utf8_lossy(&out.stdout).trim())
 }
 
+/// Checks the history of a cluster that has had one rolling restart.
+async fn history_has_one_line_for_each_restart(cluster: &TestCluster) {
+    let mut short = String::new();
+    // The agent that answers may not have applied the last event yet.
+    let is_complete = || {
+        short = tanist(cluster, &["history"]);
+        short.matches("PostgreSQL restarted on").count() >= cluster.stage.plan.data_nodes().count()
+    };
+    wait_until(is_complete, "the restarts in the history").await;
+    for node in cluster.stage.plan.data_nodes() {
+        assert_eq!(short.matches(&format!("restarted on {}", node.name)).count(), 1, "{short}");
+    }
+    let (verbose, detail) = (tanist(cluster, &["history", "--verbose"]), "changing synchronous standbys");
+    assert!(verbose.contains(detail) && !short.contains(detail), "{short}\n{verbose}");
+}
+
 #[test]
 fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
     run_test(async {
@@ -47,6 +63,7 @@ fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
         let said = tanist(&cluster, &["restart"]);
         assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
         assert!(cluster.stage.plan.data_nodes().all(|n| runs(n).starts_with(&newest)));
+        history_has_one_line_for_each_restart(&cluster).await;
         cluster.wait_until("nothing to be told", |s| s.members.iter().all(|m| m.note.is_empty())).await;
         cluster.writes_flow().await;
         all_went_well(cluster).await;
