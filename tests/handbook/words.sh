@@ -27,7 +27,7 @@ write_segments() {
 }
 all_archived() { ! compgen -G '/var/lib/tanist/pgdata/pg_wal/archive_status/*.ready'; }
 leads() { [ "$(sql 'select pg_is_in_recovery()')" = f ]; }
-all_stream() { [ "$(tanist status | grep -c 'standby  *streaming')" = 2 ] && tanist status | grep 'Any one host may fail'; }
+all_stream() { [ "$(tanist status | grep -c 'standby  *streaming')" = 2 ] && tanist status | grep 'Tolerates 1 host failure'; }
 
 # Whether this host's agent has logged that since `forget_log`.
 logged() { grep -q "$1" /var/log/tanist.log; }
