@@ -159,6 +159,7 @@ impl Agent {
         // Before anything is thought about it: clients are waiting.
         self.context.routing.publish();
         self.published = Time::default();
+        self.context.local.site().guard.set_silence_timeout(state.settings.timing.agent_silence_ms);
         let member = state.member_id(&self.me).filter(|id| id.incarnation > 0);
         // What a member of the store begins with may be from before our present life.
         let newer = |id: &MemberId| {

@@ -226,8 +226,8 @@ pub struct Timing {
     pub prevote_ms: u64,
     /// Assumed time from an agent's restart to its first heartbeat. Only used to validate other keys.
     pub agent_restart_ms: u64,
-    /// Assumed time until the guard restarts an unresponsive agent. Only used to validate other keys: the
-    /// guard always waits 1 s.
+    /// Time after which the guard restarts an unresponsive agent (never less than 1 s), and after which an
+    /// agent whose guard is unresponsive kills PostgreSQL (never less than 8 s).
     /// Limits: greater than `suspicion_ms`.
     pub agent_silence_ms: u64,
     /// Time after which the guard kills a primary that has lost its agent, or both its synchronous standbys

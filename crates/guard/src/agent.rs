@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use crate::log::say;
 use crate::{sys, tree};
 
-/// An agent that says nothing for so long is killed (A of C-28).
+/// An agent that says nothing for so long is killed (A of C-28), unless it has asked for more time.
 pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Longest that an agent may take to its first word: reading certificates, and
 /// asking PostgreSQL's programs for their version, on a host that is very busy.
@@ -34,6 +34,8 @@ struct AgentProcess {
     pid: i32,
     born: Instant,
     heard: Option<Instant>,
+    /// Not inherited by the next agent, which may be a version that never sets it.
+    silence_timeout: Duration,
     killed: bool,
 }
 
@@ -60,6 +62,13 @@ impl AgentSupervisor {
     pub fn record_request(&mut self) {
         if let Some(child) = &mut self.child {
             child.heard = Some(Instant::now());
+        }
+    }
+
+    /// Never below `SILENCE_TIMEOUT`: the agent's requests are paced for that, whatever the timing.
+    pub fn set_silence_timeout(&mut self, ms: Option<u64>) {
+        if let Some(child) = &mut self.child {
+            child.silence_timeout = Duration::from_millis(ms.unwrap_or(0)).max(SILENCE_TIMEOUT);
         }
     }
 
@@ -96,14 +105,16 @@ impl AgentSupervisor {
     /// Kills one that is silent, starts one where there is none.
     pub fn keep(&mut self) {
         match &self.child {
-            Some(child) => self.check_liveness(child.heard.is_some(), child.heard.unwrap_or(child.born)),
+            Some(child) => {
+                let limit = if child.heard.is_some() { child.silence_timeout } else { FIRST_REQUEST_TIMEOUT };
+                self.check_liveness(limit, child.heard.unwrap_or(child.born));
+            }
             None if Instant::now() >= self.again.0 => self.start(),
             None => {}
         }
     }
 
-    fn check_liveness(&mut self, spoke: bool, since: Instant) {
-        let limit = if spoke { SILENCE_TIMEOUT } else { FIRST_REQUEST_TIMEOUT };
+    fn check_liveness(&mut self, limit: Duration, since: Instant) {
         if since.elapsed() > limit && self.child.as_ref().is_some_and(|c| !c.killed) {
             say!("the agent has not responded for {limit:?}: killing it");
             self.kill();
@@ -113,7 +124,13 @@ impl AgentSupervisor {
     fn start(&mut self) {
         match sys::spawn_agent(&self.command) {
             Ok(pid) => {
-                self.child = Some(AgentProcess { pid, born: Instant::now(), heard: None, killed: false })
+                self.child = Some(AgentProcess {
+                    pid,
+                    born: Instant::now(),
+                    heard: None,
+                    silence_timeout: SILENCE_TIMEOUT,
+                    killed: false,
+                });
             }
             Err(why) => {
                 say!("TAN0501: could not start the agent: {why}");

@@ -43,7 +43,8 @@ impl Error {
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Longest that the guard may take to answer; killing a tree takes longest.
+/// Longest that the guard may take to answer, unless the silence timeout is longer; killing a tree
+/// takes longest.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 /// Most requests that wait for their answers, those that were given up among them.
 const WAITING_MAX: usize = 256;
@@ -65,6 +66,8 @@ struct PendingRequests {
     last: u64,
     /// The last deadline that the guard was given or is to have, in ms by the boot clock.
     deadline_ms: Option<u64>,
+    /// `timing.agent_silence_ms`, once the cluster state is known.
+    silence_ms: Option<u64>,
     waiting: BTreeMap<u64, oneshot::Sender<Reply>>,
     /// The guard has hung up.
     over: bool,
@@ -144,7 +147,8 @@ impl Client {
         request: impl FnOnce(u64) -> R,
     ) -> Result<Reply> {
         let answer = self.hand_over(operation, request)?;
-        match timeout(ANSWER_LIMIT, answer).await {
+        let silence = Duration::from_millis(self.pending.lock().silence_ms.unwrap_or(0));
+        match timeout(ANSWER_LIMIT.max(silence), answer).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) => Err(failed(operation, "connection closed")),
             Err(_) => Err(failed(operation, "request timed out")),
@@ -176,6 +180,11 @@ impl Client {
         Ok(rx)
     }
 
+    /// Sets how long agent and guard wait for each other. The guard receives it with the next deadline.
+    pub fn set_silence_timeout(&self, ms: u64) {
+        self.pending.lock().silence_ms = Some(ms);
+    }
+
     /// "I am well": the server may run until then.
     ///
     /// # Errors
@@ -184,7 +193,8 @@ impl Client {
         if let Some(until) = deadline_ms {
             self.intend(until);
         }
-        self.perform("arm its deadline", &GuardCommand::Arm { deadline_ms }).await
+        let silence_ms = self.pending.lock().silence_ms;
+        self.perform("arm its deadline", &GuardCommand::Arm { deadline_ms, silence_ms }).await
     }
 
     /// The virtual addresses are ours for so long.

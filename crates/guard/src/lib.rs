@@ -413,7 +413,10 @@ impl Guard {
     fn handle_request(&mut self, command: GuardCommand) -> Result<GuardResponse, String> {
         match command {
             GuardCommand::Hello => {}
-            GuardCommand::Arm { deadline_ms } => self.deadline_ms = deadline_ms,
+            GuardCommand::Arm { deadline_ms, silence_ms } => {
+                self.deadline_ms = deadline_ms;
+                self.agent.set_silence_timeout(silence_ms);
+            }
             // A word that was on its way while the server was killed is for nobody.
             GuardCommand::Hold(lease) if self.server.postmaster() != Some(lease.postmaster) => {
                 return Err("the postmaster is no longer running".to_string());

@@ -42,6 +42,9 @@ pub enum GuardCommand {
     Arm {
         /// The deadline.
         deadline_ms: Option<u64>,
+        /// `timing.agent_silence_ms`. An older guard ignores it, and an older agent omits it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        silence_ms: Option<u64>,
     },
     /// The virtual addresses are this host's.
     Hold(VipLease),

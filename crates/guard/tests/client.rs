@@ -254,3 +254,17 @@ async fn a_deadline_ends_nothing_where_no_server_runs() {
     server.wait().unwrap();
     asking.abort();
 }
+
+#[tokio::test]
+async fn a_longer_silence_timeout_is_sent_and_outlasts_a_stalled_guard() {
+    let (_dir, client, mut fake) = connect().await;
+    client.set_silence_timeout(600_000);
+    let mut arming = tokio::spawn(async move { client.arm(Some(5)).await });
+    fake.greet().await;
+    let arm = fake.receive().await;
+    assert_eq!(arm["ask"], serde_json::json!({ "arm": { "deadline_ms": 5, "silence_ms": 600_000 } }));
+    let stall = guard::client::ANSWER_LIMIT + Duration::from_millis(200);
+    assert!(tokio::time::timeout(stall, &mut arming).await.is_err());
+    fake.answer(&arm, GuardResponse::Done).await;
+    arming.await.unwrap().unwrap();
+}

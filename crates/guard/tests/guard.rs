@@ -127,6 +127,25 @@ fn a_silent_agent_is_replaced_before_and_after_its_first_word() {
 }
 
 #[test]
+fn an_agent_can_lengthen_only_its_own_silence_timeout() {
+    let guarded = TestGuard::start(GuardSetup::default());
+    let kills_after = |limit: Duration| guarded.log().matches(&format!("for {limit:?}:")).count();
+    for (request, limit) in [
+        (r#"{"arm":{"deadline_ms":null,"silence_ms":2500}}"#, Duration::from_millis(2500)),
+        // The released agent.
+        (r#"{"arm":{"deadline_ms":null}}"#, SILENCE_TIMEOUT),
+        (r#"{"arm":{"deadline_ms":null,"silence_ms":1,"unknown":1}}"#, SILENCE_TIMEOUT),
+    ] {
+        let mut agent = guarded.agent();
+        let (before, began) = (kills_after(limit), Instant::now());
+        assert_eq!(agent.ask_raw(request), GuardResponse::Done);
+        wait_until("the agent to be killed", || !lives(agent.pid));
+        assert!(began.elapsed() >= limit, "{request}");
+        assert_eq!(kills_after(limit), before + 1, "{request}");
+    }
+}
+
+#[test]
 fn a_guard_that_was_held_up_blames_nobody() {
     let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
@@ -163,7 +182,7 @@ fn the_deadline_kills_everything_of_the_server() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let child = pid_in(&guarded, "child");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100) });
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100), silence_ms: None });
     agent.wait_until("the deadline", |_, news| news.contains(&GuardEvent::DeadlineFired));
     assert!(!lives(postmaster) && !lives(child));
     assert!(agent.status().postmaster.is_none());
@@ -184,9 +203,9 @@ fn the_deadline_holds_until_nothing_is_left() {
         assert!(done.unwrap().success());
     };
     descriptors("3");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms()) });
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms()), silence_ms: None });
     agent.wait_until("the postmaster's end", |status, _| status.postmaster.is_none());
-    agent.ask(&GuardCommand::Arm { deadline_ms: None });
+    agent.ask(&GuardCommand::Arm { deadline_ms: None, silence_ms: None });
     assert!(lives(child), "what the guard can't see it can't have killed");
     assert!(!agent.news.contains(&GuardEvent::DeadlineFired), "a deadline was told with the server alive");
     descriptors("1024");
@@ -194,7 +213,7 @@ fn the_deadline_holds_until_nothing_is_left() {
     assert!(!lives(child));
     // The next one is not struck for it.
     let next = agent.start_server(&guarded.pgdata(), SERVER);
-    agent.ask(&GuardCommand::Arm { deadline_ms: None });
+    agent.ask(&GuardCommand::Arm { deadline_ms: None, silence_ms: None });
     assert_eq!((agent.status().postmaster, lives(next)), (Some(next), true));
 }
 
@@ -204,7 +223,7 @@ fn the_deadline_holds_while_the_server_is_stopped_in_order() {
     let mut agent = guarded.agent();
     agent.start_server(&guarded.pgdata(), "trap '' INT; echo 1 > ready; sleep 1000 & wait; sleep 1000");
     pid_in(&guarded, "ready");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 500) });
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 500), silence_ms: None });
     kill(guarded.pid(), Signal::SIGTERM).unwrap();
     wait_until("the guard's end", || guarded.process.try_wait().unwrap().is_some());
     assert!(guarded.log().contains("deadline has passed"), "{}", guarded.log());
@@ -321,7 +340,7 @@ fn a_log_whose_disk_hangs_delays_no_deadline() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     assert!(ran("fsfreeze", &["--freeze"], &at), "fsfreeze");
-    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100) });
+    agent.ask(&GuardCommand::Arm { deadline_ms: Some(sys::boottime_ms() + 100), silence_ms: None });
     agent.wait_until("the deadline", |_, news| news.contains(&GuardEvent::DeadlineFired));
     assert!(!lives(postmaster));
     // And it goes on: an agent that dies is replaced, which is said, too.

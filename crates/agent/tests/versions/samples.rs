@@ -441,7 +441,7 @@ fn asks() -> Vec<GuardCommand> {
     let env = vec![("LANG".into(), "C".into())];
     vec![
         GuardCommand::Hello,
-        GuardCommand::Arm { deadline_ms: Some(5) },
+        GuardCommand::Arm { deadline_ms: Some(5), silence_ms: None },
         GuardCommand::Status,
         GuardCommand::Start(StartRequest { argv: vec!["postgres".into()], env, log: "/log".into(), run_as }),
         GuardCommand::Signal { signal: 2 },

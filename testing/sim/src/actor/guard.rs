@@ -42,7 +42,8 @@ impl World {
     /// and ends in the end, the server before it (`probes::arm`).
     fn keep_deadline_alone(&mut self, at: HostIndex, now: Time) {
         let host = &self.hosts[at];
-        if now.since(host.guard.heard) > GUARD_ANSWERS {
+        let silence = Duration::from_millis(self.truth.settings.timing.agent_silence_ms);
+        if now.since(host.guard.heard) > GUARD_ANSWERS.max(silence) {
             self.note(Some(at), || "the agent gives its guard up, and kills the server".into());
             self.mark("agent: guard given up");
             self.kill_server(at);
