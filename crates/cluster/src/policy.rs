@@ -235,7 +235,7 @@ pub struct Timing {
     /// Limits: at least `agent_silence_ms` + `agent_restart_ms` + 2 × `heartbeat_ms`.
     pub guard_deadline_ms: u64,
     /// Time without a heartbeat after which the primary is considered failed even though its PostgreSQL
-    /// responds.
+    /// responds. A primary whose postmaster hangs is killed after this time + 200, but not before 3.5 s.
     /// Limits: from `guard_deadline_ms` + `kill_ms` + `heartbeat_ms` to one day.
     pub patience_ms: u64,
     /// In `async` mode, time for which the primary may run after its last read of the state store.

@@ -17,7 +17,7 @@ use crate::replication::isolation;
 use crate::state::View;
 
 /// A postmaster that answers nobody for so long is as good as dead. Above P, so
-/// that a machine that is merely slow is left alone.
+/// that a machine that is merely slow is left alone; it grows with P.
 const HUNG_LIMIT: Duration = Duration::from_millis(3500);
 
 /// The fence that is due.
@@ -94,7 +94,8 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
         | ServerState::Starting => None,
     };
     let lasts = |since: Option<Time>, limit| since.is_some_and(|t| view.now.since(t) >= limit);
-    let hung = lasts(view.me.hung_since, HUNG_LIMIT) && !on(Mutant::HungForever);
+    let hung =
+        lasts(view.me.hung_since, HUNG_LIMIT + view.added_failure_timeout()) && !on(Mutant::HungForever);
     let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view));
     misplaced
         .or(hung.then_some("its postmaster was stopped or accepted no connections"))

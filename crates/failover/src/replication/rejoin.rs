@@ -93,7 +93,8 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision
 /// begins, for ever; a start reads again from what is whole. Tried once a term.
 fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
     let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
-    let limit = if view.me.streamed == view.term() { INTERRUPTED_LIMIT } else { STUCK_LIMIT };
+    let interrupted = INTERRUPTED_LIMIT + view.added_failure_timeout();
+    let limit = if view.me.streamed == view.term() { interrupted } else { STUCK_LIMIT };
     let limit = limit + view.lossy_link_timeout();
     !on(Mutant::TornForever) && told && starves(view, server, limit) && view.me.restarted < view.term()
 }
@@ -162,7 +163,8 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.failure_timeout());
     let observed = view.leader_leading().is_some();
-    let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, FOLLOW_LIMIT));
+    let limit = FOLLOW_LIMIT + view.added_failure_timeout();
+    let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, limit));
     view.other_leader()
         .filter(|_| stranded && view.me.rebuilt != view.term() && !view.timers.link.is_lossy(view.now))
 }

@@ -81,6 +81,12 @@ impl<'a> View<'a> {
         Duration::from_millis(self.timing().patience_ms)
     }
 
+    /// How far P exceeds its default. It is added to the fixed limits that must outlast a stall which
+    /// the cluster is configured to tolerate.
+    pub(crate) fn added_failure_timeout(&self) -> Duration {
+        Duration::from_millis(self.timing().patience_ms.saturating_sub(Timing::default().patience_ms))
+    }
+
     /// How long silence proves nothing because the network loses packets; zero while it does not.
     /// Twice P outlasts five retransmissions of one packet.
     pub(crate) fn lossy_link_timeout(&self) -> Duration {

@@ -1,6 +1,7 @@
 //! What agents decide, on moments in the life of a cluster.
 
 mod clarifications;
+mod detection;
 mod leases;
 mod operations;
 mod rds;

@@ -26,7 +26,7 @@ type PrecheckResult = Result<Change, (&'static str, String)>;
 /// What is wrong with the line, or that nobody reaches the store. A refusal is
 /// kept in the world.
 pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
-    let plain = ["losing", "", "durability", "acks", "restart", "zones"];
+    let plain = ["losing", "", "durability", "detection", "acks", "restart", "zones"];
     let names = !plain.contains(&line.word(1)) && !plain.contains(&line.word(0));
     let named = names.then(|| line.node(1)).transpose()?;
     let must = || named.clone().ok_or("name a node".to_string());
@@ -52,6 +52,7 @@ pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
             let durability = durability(line.word(1))?;
             Ok(Change::SetSettings { settings: Box::new(Settings { durability, ..settings() }), from: None })
         }
+        "detection" => Ok(detection(settings(), line)?),
         "acks" => {
             let acks = line.word(1).parse().map_err(|_| "acks NUMBER")?;
             Ok(Change::SetSettings { settings: Box::new(Settings { acks, ..settings() }), from: None })
@@ -217,4 +218,11 @@ pub fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> HostIndex {
     world.store.remember(at, std::sync::Arc::default());
     world.raft_wipe(at);
     world.add(name, kind)
+}
+
+/// Sets `failure_detection_ms`.
+fn detection(mut settings: Settings, line: &ScenarioLine) -> Result<Change, String> {
+    let ms = line.word(1).parse().map_err(|_| "detection MILLISECONDS")?;
+    settings.set_failure_detection(ms, settings.timing.async_wait_ms).map_err(|e| e.to_string())?;
+    Ok(Change::SetSettings { settings: Box::new(settings), from: None })
 }

@@ -16,6 +16,7 @@
 //! switchover [n2] | failover [n2] [losing n1,n3] | pause | resume | reinit n2 | remove n2 | add n4
 //! durability quorum | durability quorum-relaxed | durability async | acks 2
 //! restart [n1 n2] [leader-first] [anyway] | maintenance n2 on | maintenance n2 off | reload
+//! detection 5000                          an operator sets failure_detection_ms
 //! tag n3 zone=b upstream=n2 no_sync       an operator tags a member: also no_failover, no_vote; 'zones on' makes commits wait for another zone
 //! maybe switchover n2                     any of these, whether it is refused or not
 //! forfeit w1                              an operator accepts that this write is lost

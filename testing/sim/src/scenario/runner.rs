@@ -159,7 +159,7 @@ impl Interpreter {
             }
             "end" => self.end(),
             "switchover" | "failover" | "pause" | "resume" | "reinit" | "remove" | "add" | "durability"
-            | "acks" | "cancel" | "maintenance" | "restart" | "reload" | "tag" | "zones" => {
+            | "acks" | "cancel" | "maintenance" | "restart" | "reload" | "tag" | "zones" | "detection" => {
                 operator::ask(&mut self.world, line)
             }
             _ => fault::act(&mut self.world, line),
