@@ -263,6 +263,8 @@ impl Agent {
         if floats {
             self.context.vips.hold(self.hold(now));
         }
+        let confirmed = self.context.local.site().guard.confirmed_deadline_ms();
+        self.controller.set_confirmed_deadline(confirmed.map(|ms| Time(Duration::from_millis(ms))));
         let _ = channels.guard.send(self.controller.guard_deadline(now));
         if now.since(self.published) >= SNAPSHOT_EVERY {
             self.published = now;

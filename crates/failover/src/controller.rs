@@ -161,6 +161,11 @@ impl Controller {
         fencing::guard_deadline(&self.view(now, 0))
     }
 
+    /// Records the deadline that the guard is known to hold. The next step takes it into account.
+    pub fn set_confirmed_deadline(&mut self, deadline: Option<Time>) {
+        self.timers.confirmed_deadline = deadline;
+    }
+
     /// What we wait for.
     #[must_use]
     pub fn waiting(&self) -> Option<&WaitReason> {

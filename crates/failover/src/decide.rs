@@ -6,7 +6,7 @@ use cluster::command::{Change, Member, MemberState, Trigger};
 use cluster::mutant::{Mutant, on};
 use cluster::report::ServerState;
 use cluster::state::Phase;
-use cluster::{Action, Term};
+use cluster::{Action, Durability, Term};
 
 use crate::election::{ballot, fast_forward, fencing, stuck, suspicion, switchover};
 use crate::operations::{level, plans, restart};
@@ -230,7 +230,7 @@ fn open(view: &View<'_>) -> Decision {
     let step = if changing || late { sync_standbys::step(view) } else { None };
     match step {
         Some(SyncRuleStep::Prove(action @ Action::ChangeRule { .. })) if changing => {
-            Decision::act(view, action)
+            change_rule(view, action)
         }
         Some(SyncRuleStep::Ask(change)) => Decision::ask(change),
         Some(SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
@@ -241,11 +241,22 @@ fn open(view: &View<'_>) -> Decision {
     }
 }
 
+/// M2. An async rule replaces another only once the guard's deadline is within the lease (C-26). Until
+/// then the older rule stays in force and active, so an election has to block it too.
+fn change_rule(view: &View<'_>, action: Action) -> Decision {
+    let to_async = view.state.own_rules().count() > 1
+        && view.state.newest_rule().is_some_and(|r| r.mode == Durability::Async);
+    if to_async && fencing::may_outlive_lease(view) {
+        return Decision::wait(WaitReason::Lease);
+    }
+    Decision::act(view, action)
+}
+
 /// The daily life of a leader.
 fn lead_open(view: &View<'_>) -> Decision {
     let term = view.term();
     let mut decision = match sync_standbys::step(view) {
-        Some(SyncRuleStep::Prove(action)) => Decision::act(view, action),
+        Some(SyncRuleStep::Prove(action)) => change_rule(view, action),
         Some(SyncRuleStep::Ask(change)) => Decision::ask(change),
         Some(SyncRuleStep::Wait) => Decision::wait(WaitReason::Reads),
         None => switchover::hand_over(view).unwrap_or_default(),

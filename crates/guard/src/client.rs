@@ -66,6 +66,8 @@ struct PendingRequests {
     last: u64,
     /// The last deadline that the guard was given or is to have, in ms by the boot clock.
     deadline_ms: Option<u64>,
+    /// The last deadline that the guard acknowledged.
+    confirmed_ms: Option<u64>,
     /// `timing.agent_silence_ms`, once the cluster state is known.
     silence_ms: Option<u64>,
     waiting: BTreeMap<u64, oneshot::Sender<Reply>>,
@@ -194,7 +196,16 @@ impl Client {
             self.intend(until);
         }
         let silence_ms = self.pending.lock().silence_ms;
-        self.perform("arm its deadline", &GuardCommand::Arm { deadline_ms, silence_ms }).await
+        self.perform("arm its deadline", &GuardCommand::Arm { deadline_ms, silence_ms }).await?;
+        self.pending.lock().confirmed_ms = deadline_ms;
+        Ok(())
+    }
+
+    /// The deadline that the guard is known to hold; `None` while another one is on its way.
+    #[must_use]
+    pub fn confirmed_deadline_ms(&self) -> Option<u64> {
+        let pending = self.pending.lock();
+        pending.confirmed_ms.filter(|ms| Some(*ms) == pending.deadline_ms)
     }
 
     /// The virtual addresses are ours for so long.

@@ -268,3 +268,18 @@ async fn a_longer_silence_timeout_is_sent_and_outlasts_a_stalled_guard() {
     fake.answer(&arm, GuardResponse::Done).await;
     arming.await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn only_the_newest_deadline_is_confirmed_and_only_by_an_answer() {
+    let (_dir, client, mut fake) = connect().await;
+    let sender = client.clone();
+    let arming = tokio::spawn(async move { sender.arm(Some(5)).await });
+    fake.greet().await;
+    let arm = fake.receive().await;
+    assert_eq!(client.confirmed_deadline_ms(), None);
+    fake.answer(&arm, GuardResponse::Done).await;
+    arming.await.unwrap().unwrap();
+    assert_eq!(client.confirmed_deadline_ms(), Some(5));
+    client.intend(6);
+    assert_eq!(client.confirmed_deadline_ms(), None);
+}

@@ -132,6 +132,7 @@ pub fn guard_deadline(view: &View<'_>) -> Option<Time> {
         let lease = Duration::from_millis(timing.async_lease_ms);
         // Before the first read the deadline of before holds: it was armed when this term
         // could not have ended yet, for D at most, which is no longer than a lease.
+        // If the timing was longer then, `may_outlive_lease` keeps the old rule in force.
         if on(Mutant::LeaseUnread) {
             return Some(view.now + lease);
         }
@@ -166,6 +167,19 @@ pub(crate) fn needs_lease(view: &View<'_>) -> bool {
 /// may be hours old, and is no lease: the guard would kill a healthy server.
 pub(crate) fn has_lease(view: &View<'_>) -> bool {
     view.timers.store_read_at >= view.timers.phase_since.max(view.timers.leased_since)
+}
+
+/// C-26: whether the guard may still hold a deadline from a longer timing, which an election in async
+/// would not outwait. The settings history tells of that timing even after a restart of the agent.
+pub(crate) fn may_outlive_lease(view: &View<'_>) -> bool {
+    let lease_ms = view.timing().async_lease_ms;
+    let (lease, held) = (Duration::from_millis(lease_ms), view.timers.confirmed_deadline);
+    // D is at most T, so T bounds every deadline of its timing.
+    let shortened = view.state.old_settings.iter().any(|old| old.settings.timing.async_lease_ms > lease_ms)
+        || held.is_some_and(|deadline| deadline > view.now + lease);
+    let bounded =
+        has_lease(view) && held.is_some_and(|deadline| deadline <= view.timers.store_read_at + lease);
+    shortened && !bounded
 }
 
 /// Whether an ack set of our newest rule still lets us lead: each member was heard

@@ -66,6 +66,8 @@ pub struct Timers {
     pub leased: bool,
     /// Since when.
     pub leased_since: Time,
+    /// The deadline that the guard is known to hold.
+    pub confirmed_deadline: Option<Time>,
     /// How the standby that we are to stream from has been.
     pub upstream: UpstreamHealth,
     /// When each of the newest terms was first seen.

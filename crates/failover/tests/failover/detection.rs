@@ -2,8 +2,9 @@
 
 use cluster::election_state::PendingPromotion;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
-use cluster::{Action, Term, Timing};
-use failover::{fencing, rejoin};
+use cluster::state::OldSettings;
+use cluster::{Action, ActiveRule, Durability, Settings, SyncRule, Term, Timing};
+use failover::{decide, fencing, rejoin};
 
 use crate::clarifications::{Fixture, at, id, node};
 
@@ -47,5 +48,30 @@ fn a_tolerated_stall_of_the_primary_neither_restarts_nor_reclones_a_standby() {
         scene.me.following = Some((Term(1), id("n1"), at(0)));
         let follow = Action::Follow { term: Term(1), leader: id("n1"), afresh: gives_up };
         assert_eq!(rejoin::rejoin(&scene.view()).action, Some(follow));
+    }
+}
+
+#[test]
+fn c26_async_takes_effect_only_after_a_longer_guard_deadline_is_replaced() {
+    let mut scene = primary(10_000);
+    let (rule, mode) = (SyncRule::leader_only(), Durability::Async);
+    scene.state.settings.durability = mode;
+    scene.state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 3, rule, mode });
+    scene.timers.on_state(&scene.state, at(9_900));
+    let applies = |s: &Fixture| matches!(decide(&s.view()).action, Some(Action::ChangeRule { sub: 3, .. }));
+    assert!(applies(&scene), "the timing was never longer");
+    let settings = Settings { timing: detection(60_000), ..Settings::default() };
+    scene.state.old_settings.push_back(OldSettings { since: 0, until_ms: 0, by: node("n1"), settings });
+    for (read_ms, deadline_ms, expected) in [
+        (0, Some(72_000), false),
+        // The old deadline is almost over, but another primary may have been elected long ago.
+        (0, Some(10_500), false),
+        (9_950, Some(72_000), false),
+        (9_950, None, false),
+        (9_950, Some(12_950), true),
+    ] {
+        scene.timers.store_read_at = at(read_ms);
+        scene.timers.confirmed_deadline = deadline_ms.map(at);
+        assert_eq!(applies(&scene), expected, "read at {read_ms}, deadline {deadline_ms:?}");
     }
 }

@@ -33,6 +33,7 @@ impl World {
         }
         host.guard.heard = now;
         host.guard.deadline = deadline.or(host.guard.deadline);
+        host.agent.controller.set_confirmed_deadline(host.guard.deadline);
         let due = host.guard.deadline.map(|d| host.clock.moment(d));
         let wait = due.map_or(GUARD_LOOKS, |d| d.saturating_sub(self.now)).min(GUARD_LOOKS);
         self.guard_in(at, wait);
