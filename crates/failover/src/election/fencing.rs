@@ -11,7 +11,7 @@ use cluster::command::Kind;
 use cluster::mutant::{Mutant, on};
 use cluster::report::ServerState;
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Durability, Term, Time, Timeline};
+use cluster::{Action, ClusterState, Durability, Term, Time, Timeline, Timing};
 
 use crate::replication::isolation;
 use crate::state::View;
@@ -179,7 +179,9 @@ pub(crate) fn may_outlive_lease(view: &View<'_>) -> bool {
         || held.is_some_and(|deadline| deadline > view.now + lease);
     let bounded =
         has_lease(view) && held.is_some_and(|deadline| deadline <= view.timers.store_read_at + lease);
-    shortened && !bounded
+    // Reports extend a quorum deadline for S after they arrive, possibly past the end of the term.
+    let slow = view.timing().suspicion_ms > Timing::default().suspicion_ms;
+    (shortened || slow) && !bounded
 }
 
 /// Whether an ack set of our newest rule still lets us lead: each member was heard

@@ -60,6 +60,9 @@ fn c26_async_takes_effect_only_after_a_longer_guard_deadline_is_replaced() {
     scene.timers.on_state(&scene.state, at(9_900));
     let applies = |s: &Fixture| matches!(decide(&s.view()).action, Some(Action::ChangeRule { sub: 3, .. }));
     assert!(applies(&scene), "the timing was never longer");
+    scene.state.settings.timing = detection(60_000);
+    assert!(!applies(&scene), "old reports may have extended the deadline");
+    scene.state.settings.timing = Timing::default();
     let settings = Settings { timing: detection(60_000), ..Settings::default() };
     scene.state.old_settings.push_back(OldSettings { since: 0, until_ms: 0, by: node("n1"), settings });
     for (read_ms, deadline_ms, expected) in [
