@@ -65,6 +65,7 @@ impl fmt::Display for Task {
             Self::Reload => f.write_str("reload all members"),
             Self::Pause => f.write_str("pause automatic failover"),
             Self::Resume => f.write_str("resume automatic failover"),
+            // `tanist maintenance` compares this text, also across versions.
             Self::Maintain { node, on: true } => write!(f, "begin maintenance of {node}"),
             Self::Maintain { node, on: false } => write!(f, "end maintenance of {node}"),
         }

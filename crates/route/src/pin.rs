@@ -3,7 +3,7 @@
 use derive_more::Display;
 use strum::VariantArray;
 
-/// What can't be moved to another server.
+/// What can't be moved to another server. The texts are the values of the console's `pins` column, so they are fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, VariantArray)]
 pub enum Pin {
     /// It LISTENs.
@@ -28,13 +28,13 @@ pub enum Pin {
     #[display("changed its user")]
     Authorization,
     /// A statement is too long to be said again.
-    #[display("prepared a statement too long to cache")]
+    #[display("prepared a statement too long to keep")]
     LongStatement,
     /// It speaks the replication protocol.
-    #[display("uses the replication protocol")]
+    #[display("speaks the replication protocol")]
     Replication,
     /// It calls functions that change settings of the application's own, whose names are not known.
-    #[display("has settings that cannot be tracked")]
+    #[display("has settings that can't be followed")]
     Settings,
 }
 

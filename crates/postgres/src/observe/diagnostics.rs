@@ -38,7 +38,7 @@ const QUERIES: [(&str, &str); 9] = [
     ("replay and WAL", STATE),
     ("settings", SETTINGS),
     ("errors in configuration files", FILE_ERRORS),
-    ("shared_preload_libraries", LIBRARIES),
+    ("libraries to load", LIBRARIES),
     ("replication slots", SLOTS),
     ("synchronous_commit of roles and databases", COMMITS),
     ("prepared transactions", PREPARED),

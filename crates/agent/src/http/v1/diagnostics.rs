@@ -69,19 +69,19 @@ async fn examine(api: ApiState) -> Option<Diagnostics> {
         ..Diagnostics::default()
     };
     let config = || HostConfig::clone(&api.config);
-    let mut parts = vec![spawn_check("host", host(config()))];
+    let mut parts = vec![spawn_check("its host", host(config()))];
     if let Some(postgres) = api.config.postgres.clone() {
         let lines = api.shared.snapshot().state.settings.hba.clone();
-        parts.push(spawn_check("PostgreSQL", own_server(config(), postgres, lines)));
+        parts.push(spawn_check("its PostgreSQL", own_server(config(), postgres, lines)));
     }
     let state = api.shared.state();
     // Until a standby cluster is promoted, its roles have the source's passwords.
     for (member, address) in others(&state, &api.config).into_iter().filter(|_| state.standby().is_none()) {
-        let what = format!("logins to {}", member.node);
+        let what = format!("logins at {}", member.node);
         parts.push(spawn_check(&what, logins(config(), member, address)));
     }
     for part in parts {
-        add(&mut found, part.await.unwrap_or_else(|why| unknown("diagnostic task", why)));
+        add(&mut found, part.await.unwrap_or_else(|why| unknown("a part of it", why)));
     }
     found.answered_ms = clock::unix_ms();
     tokio::spawn(async move {
@@ -139,7 +139,7 @@ async fn host(config: HostConfig) -> Diagnostics {
     let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path));
     match ends {
         [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),
-        [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("certificate", why)),
+        [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("its certificate", why)),
     }
     if let Ok(all) = TrustStore::load(&config.tls.ca) {
         found.authorities =
@@ -148,7 +148,7 @@ async fn host(config: HostConfig) -> Diagnostics {
     if config.postgres.is_some() {
         match server::free_bytes(&pgdata(&config)) {
             Ok(free) => found.free_bytes = Some(free),
-            Err(why) => add(&mut found, unknown("disk", why)),
+            Err(why) => add(&mut found, unknown("its disk", why)),
         }
     }
     found
@@ -178,19 +178,19 @@ async fn own_server(
     };
     let (programs, secrets, foreign_hba, psql, found) = match asked.await {
         Ok(asked) => asked,
-        Err(why) => return unknown("PostgreSQL", why),
+        Err(why) => return unknown("its PostgreSQL", why),
     };
     let secrets = secrets.display().to_string();
     let known =
         Diagnostics { programs: Some(programs), secrets, foreign_hba, psql, ..Diagnostics::default() };
     let (facts, failed) = match found {
         Ok(found) => (found.facts, found.failed),
-        Err(why) => return Diagnostics { unchecked: unknown("PostgreSQL", why).unchecked, ..known },
+        Err(why) => return Diagnostics { unchecked: unknown("its PostgreSQL", why).unchecked, ..known },
     };
     let mut unchecked: Vec<SkippedCheck> =
         failed.into_iter().map(|(what, why)| SkippedCheck { what, why }).collect();
     let server = serde_json::from_value(Value::Object(facts));
-    let server = server.map_err(|why| unchecked.extend(unknown("PostgreSQL", why).unchecked)).ok();
+    let server = server.map_err(|why| unchecked.extend(unknown("its PostgreSQL", why).unchecked)).ok();
     Diagnostics { server, unchecked, ..known }
 }
 
@@ -209,7 +209,7 @@ fn others(state: &ClusterState, config: &HostConfig) -> Vec<(MemberId, String)> 
 async fn logins(config: HostConfig, member: MemberId, address: String) -> Diagnostics {
     let (identity, secrets) = match credentials(&config) {
         Ok(own) => own,
-        Err(why) => return unknown(&format!("logins to {}", member.node), why),
+        Err(why) => return unknown(&format!("logins at {}", member.node), why),
     };
     let mut roles = vec![(REPLICATION, ("replication", "true"), &secrets.replication)];
     if config.kind == Kind::Data {
