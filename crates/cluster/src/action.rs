@@ -87,7 +87,8 @@ pub enum Action {
         /// From whose server: the leader's, or that of a standby that passes its WAL on.
         leader: MemberId,
         /// Restart the server for it.
-        afresh: bool,
+        #[serde(rename = "afresh")]
+        restart: bool,
     },
     /// Stop the server if this is still its postmaster, and start it again, streaming from the
     /// leader of `term`.
@@ -120,7 +121,8 @@ pub enum Action {
         /// A proxy or a server of that cluster, `host:port`.
         address: String,
         /// How.
-        deed: FollowAction,
+        #[serde(rename = "deed")]
+        method: FollowAction,
     },
     /// Complete a checkpoint after promotion (C9).
     Checkpoint {

@@ -119,8 +119,8 @@ impl ActionContext {
                 self.persist(|v| v.last_rule_seen = Some((*term, *sub, to.clone())))?;
                 return self.local.sync.change_rule(from, to).await.map(ActionOutcome::Proven);
             }
-            Action::Follow { term, leader, afresh } => {
-                if *afresh {
+            Action::Follow { term, leader, restart } => {
+                if *restart {
                     tracing::warn!("restarting PostgreSQL because it receives no WAL from {leader}");
                     self.local.lifecycle.stop_and_cut_off().await?;
                 }
@@ -134,7 +134,7 @@ impl ActionContext {
             }
             Action::Rewind { leader, .. } => self.rebuild(leader, RebuildMethod::Rewind).await?,
             Action::Clone { leader, .. } => self.rebuild(leader, RebuildMethod::Clone).await?,
-            Action::Track { term, address, deed } => self.track(*term, address, *deed).await?,
+            Action::Track { term, address, method } => self.track(*term, address, *method).await?,
             Action::Checkpoint { .. } => {
                 // Here, not with the promotion: clients wait for that, and a new agent does this again.
                 self.local.lifecycle.start_as_standby_next()?;

@@ -26,9 +26,9 @@ impl ActionContext {
                 witness.cut().await?;
                 self.persist(|v| v.resigned = v.resigned.max(*term))?;
             }
-            Action::Follow { term, leader, afresh } => {
+            Action::Follow { term, leader, restart } => {
                 self.promise_to_follow(*term)?;
-                if *afresh {
+                if *restart {
                     witness.cut().await?;
                 }
                 let address = self.view.postgres_address(leader)?;

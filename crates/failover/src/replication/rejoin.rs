@@ -79,12 +79,13 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision
     let told =
         following.is_some_and(|(t, l, at)| *t == term && l == leader && view.now.since(*at) < FOLLOW_AGAIN);
     // A restart that is under way has the server down; it is not broken off.
-    let restarting = matches!(view.running, Some(Action::Follow { term: t, afresh: true, .. }) if *t == term);
-    let afresh = restarting || is_stuck(view, leader, server);
-    if told && !afresh && matches!(server.state, ServerState::Standby | ServerState::Starting) {
+    let restarting =
+        matches!(view.running, Some(Action::Follow { term: t, restart: true, .. }) if *t == term);
+    let restart = restarting || is_stuck(view, leader, server);
+    if told && !restart && matches!(server.state, ServerState::Standby | ServerState::Starting) {
         return Decision::default();
     }
-    Decision::act(view, Action::Follow { term, leader: leader.clone(), afresh })
+    Decision::act(view, Action::Follow { term, leader: leader.clone(), restart })
 }
 
 /// Told whom to follow, with that leader's server up, and it gets nowhere. One

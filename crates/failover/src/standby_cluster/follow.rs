@@ -34,7 +34,7 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
         return decision;
     }
     if let Some(Action::Track {
-        deed: FollowAction::Restart | FollowAction::Rewind | FollowAction::Clone,
+        method: FollowAction::Restart | FollowAction::Rewind | FollowAction::Clone,
         ..
     }) = view.running
     {
@@ -42,9 +42,9 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
     }
     let (attached, rebuilt) = (view.me.vows.attached, view.me.rebuilt_by);
     let stand = |state| Change::SetMemberState { member: me.clone(), state, attached, rebuilt };
-    let act = |deed| {
+    let act = |method| {
         let address = address(view, follows, server);
-        Decision::act(view, Action::Track { term: view.term(), address, deed })
+        Decision::act(view, Action::Track { term: view.term(), address, method })
     };
     let waiting = match rebuild(view, follows, record, server) {
         Ok(Some(_)) if record.state != MemberState::Clone => return Decision::ask(stand(MemberState::Clone)),

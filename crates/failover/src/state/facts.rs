@@ -268,8 +268,8 @@ impl LocalState {
             (Action::Checkpoint { term }, _) => self.checkpointed = term,
             (Action::Prepare { term }, _) => self.prepared = term,
             (Action::Restart { term, .. }, _) => self.took_turn = term,
-            (Action::Follow { term, leader, afresh }, _) => {
-                self.restarted = if afresh { term } else { self.restarted };
+            (Action::Follow { term, leader, restart }, _) => {
+                self.restarted = if restart { term } else { self.restarted };
                 // How long it got nothing from another server says nothing of this one.
                 let moved = self.following.as_ref().is_some_and(|(t, from, _)| *t == term && *from != leader);
                 self.not_streaming_since = self.not_streaming_since.map(|t| if moved { now } else { t });
@@ -282,8 +282,10 @@ impl LocalState {
                 self.failures.remove("rewind");
                 self.failures.remove("follow");
             }
-            (Action::Track { term, address, deed }, _) => match deed {
-                FollowAction::Stream | FollowAction::Restart => self.tracking.sent(now, term, address, deed),
+            (Action::Track { term, address, method }, _) => match method {
+                FollowAction::Stream | FollowAction::Restart => {
+                    self.tracking.sent(now, term, address, method)
+                }
                 FollowAction::Rewind | FollowAction::Clone => {
                     self.rebuilt = term;
                     self.failures.remove("follow-source");
@@ -308,9 +310,9 @@ impl LocalState {
 }
 
 fn rebuild_method(action: &Action) -> Option<RebuildMethod> {
-    if matches!(action, Action::Rewind { .. } | Action::Track { deed: FollowAction::Rewind, .. }) {
+    if matches!(action, Action::Rewind { .. } | Action::Track { method: FollowAction::Rewind, .. }) {
         return Some(RebuildMethod::Rewind);
     }
-    matches!(action, Action::Clone { .. } | Action::Track { deed: FollowAction::Clone, .. })
+    matches!(action, Action::Clone { .. } | Action::Track { method: FollowAction::Clone, .. })
         .then_some(RebuildMethod::Clone)
 }

@@ -71,8 +71,8 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",
         Action::Checkpoint { .. } => "checkpoint",
-        Action::Track { deed: FollowAction::Stream | FollowAction::Restart, .. } => "follow-source",
-        Action::Track { deed: FollowAction::Rewind | FollowAction::Clone, .. } => "rebuild-from-source",
+        Action::Track { method: FollowAction::Stream | FollowAction::Restart, .. } => "follow-source",
+        Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. } => "rebuild-from-source",
         Action::Stop => "stop",
     }
 }
@@ -84,7 +84,7 @@ pub fn is_rebuild(action: &Action) -> bool {
         action,
         Action::Rewind { .. }
             | Action::Clone { .. }
-            | Action::Track { deed: FollowAction::Rewind | FollowAction::Clone, .. }
+            | Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. }
     )
 }
 
@@ -105,9 +105,9 @@ pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
             )
             | (
                 Action::Track { .. },
-                Action::Track { deed: FollowAction::Stream, .. } | Action::Follow { .. }
+                Action::Track { method: FollowAction::Stream, .. } | Action::Follow { .. }
             )
-            | (Action::Follow { .. }, Action::Track { deed: FollowAction::Stream, .. })
+            | (Action::Follow { .. }, Action::Track { method: FollowAction::Stream, .. })
             | (Action::Promote { .. }, Action::Follow { .. } | Action::Restart { .. } | Action::StartCut)
     );
     (urgent && !protected) || moved

@@ -375,7 +375,7 @@ fn a_restart_for_the_leader_is_done_once_a_term_and_tried_until_it_is() {
     let vows = ElectionState { member: Some(id("n2")), promise: Term(1), ..ElectionState::default() };
     let mut controller = Controller::new(LocalState::new(node("n2"), 1, Kind::Data, vows));
     controller.step(at(0), 0, Happened::State(Arc::new(state())));
-    let follow = |afresh| Action::Follow { term: Term(1), leader: id("n1"), afresh };
+    let follow = |restart| Action::Follow { term: Term(1), leader: id("n1"), restart };
     assert_eq!(begins(&mut controller, 1..2_900, false), [follow(false)]);
     let failed = begins(&mut controller, 2_901..4_000, true);
     assert!(failed.len() > 1 && failed.iter().all(|a| *a == follow(true)), "{failed:?}");

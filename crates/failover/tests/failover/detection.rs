@@ -46,7 +46,7 @@ fn a_tolerated_stall_of_the_primary_neither_restarts_nor_reclones_a_standby() {
         assert_eq!(rejoin::stranded_by(&scene.view()).is_some(), gives_up);
         (scene.me.streamed, scene.me.rebuilt) = (Term(1), Term(1));
         scene.me.following = Some((Term(1), id("n1"), at(0)));
-        let follow = Action::Follow { term: Term(1), leader: id("n1"), afresh: gives_up };
+        let follow = Action::Follow { term: Term(1), leader: id("n1"), restart: gives_up };
         assert_eq!(rejoin::rejoin(&scene.view()).action, Some(follow));
     }
 }

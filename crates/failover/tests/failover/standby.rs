@@ -188,7 +188,7 @@ fn verdict(mut state: ClusterState, own: ServerReport, sight: SourceServer, busy
 }
 
 fn follow_action(verdict: Decision) -> Option<FollowAction> {
-    if let Some(Action::Track { deed, .. }) = verdict.action { Some(deed) } else { None }
+    if let Some(Action::Track { method, .. }) = verdict.action { Some(method) } else { None }
 }
 
 #[test]

@@ -19,11 +19,11 @@ impl World {
         step: u8,
         term: Term,
         leader: &MemberId,
-        afresh: bool,
+        restart: bool,
     ) -> StepResult {
         match step {
             0 => {
-                if afresh {
+                if restart {
                     self.kill_server(at);
                     // What follows the last whole record, and history files of timelines
                     // that own no record, are put aside while the server is down.

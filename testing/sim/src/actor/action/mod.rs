@@ -165,7 +165,7 @@ impl World {
                 }
                 self.change_rule(at, running, waited, &from, &to)
             }
-            Action::Follow { term, leader, afresh } => self.follow(at, running.step, term, &leader, afresh),
+            Action::Follow { term, leader, restart } => self.follow(at, running.step, term, &leader, restart),
             Action::Restart { pid, term, leader } => {
                 let server = &self.hosts[at].server;
                 if running.step == 0 && server.runs() && server.life == pid {
