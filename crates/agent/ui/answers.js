@@ -82,7 +82,7 @@ function drawDrill(drill, now) {
   const [bar, text] = at.children;
   set(bar, "max", drill.of);
   set(bar, "value", drill.verdict ? drill.of : drill.at - 1);
-  const step = drill.verdict ? `finished (${drill.verdict})` : `step ${drill.at} of ${drill.of}, ${drill.step}`;
+  const step = drill.verdict ? `finished (${drill.verdict.replace("broken off", "interrupted")})` : `step ${drill.at} of ${drill.of}, ${drill.step}`;
   say(text, sentence(`Drill “${drill.plan}”, ${lasted(now - drill.began_ms)}: ${step}`));
 }
 

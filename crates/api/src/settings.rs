@@ -50,7 +50,7 @@ pub struct SettingsDocument {
     pub waiting: BTreeMap<String, Vec<String>>,
     /// By member, why its proxy has not applied all proxy settings.
     pub proxies_pending: BTreeMap<String, String>,
-    /// The cluster's protocol level; 0 from an agent that is too old to report it.
+    /// The cluster's compatibility level; 0 from an agent that is too old to report it.
     pub level: u32,
 }
 

@@ -101,7 +101,7 @@ impl Default for Settings {
     }
 }
 
-/// The protocol level from which `Settings::proxy` and `CATCH_ALL_OFF` may be set.
+/// The compatibility level from which `Settings::proxy` and `CATCH_ALL_OFF` may be set.
 const PROXY_LEVEL: u32 = 3;
 
 /// The line of `Settings::hba` that turns the built-in catch-all rule off. It is a valid rule, so that a
@@ -170,7 +170,7 @@ pub fn leader_goes_first(ways: impl Iterator<Item = Ordering>) -> bool {
 }
 
 impl Settings {
-    /// The protocol level that these settings need beyond the first, if any. An older build would drop
+    /// The compatibility level that these settings need beyond the first, if any. An older build would drop
     /// the fields that it does not know.
     #[must_use]
     pub fn level(&self) -> Option<u32> {

@@ -170,7 +170,7 @@ pub enum CommandRefusal {
     },
     /// Not every member's build understands it yet.
     #[error(
-        "the operation requires level {level}, but the cluster is at level {agreed}; upgrade Tanist \
+        "the operation requires compatibility level {level}, but the cluster is at level {agreed}; upgrade Tanist \
          on every member"
     )]
     TooNew {

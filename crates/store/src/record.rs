@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub enum CompatibilityError {
     /// It is older than what is agreed.
     #[error(
-        "TAN0207: the cluster is on level {agreed}, but Tanist on this host supports only level \
+        "TAN0207: the cluster is at compatibility level {agreed}, but Tanist on this host supports only level \
          {own}: install the version that the other members run. Until then this member cannot vote \
          or serve clients"
     )]

@@ -226,7 +226,7 @@ impl ActionContext {
         let state = self.view.state();
         let holder = state
             .member(&range.holder)
-            .ok_or_else(|| cancelled_error("the node that has the missing WAL is not a member"))?;
+            .ok_or_else(|| cancelled_error("the host that has the missing WAL is not a member"))?;
         let ours = self.local.scanner.wal_end().await?.lineage.timeline;
         let percent = |at: cluster::Lsn| {
             let whole = range.to.bytes_past(range.from).max(1);

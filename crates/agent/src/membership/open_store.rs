@@ -37,8 +37,8 @@ pub(crate) fn was_member(config: &HostConfig) -> Result<bool, String> {
     let dir = store_dir(config);
     let (own, in_etcd) = (embedded::exists(&dir), etcd::exists(&dir));
     let (was, is) = match config.etcd() {
-        Some(_) if own => ("in the built-in store", "etcd"),
-        None if in_etcd => ("in etcd", "the built-in store"),
+        Some(_) if own => ("in the embedded store", "etcd"),
+        None if in_etcd => ("in etcd", "the embedded store"),
         Some(_) | None => return Ok(own || in_etcd),
     };
     Err(format!(

@@ -56,7 +56,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     plan.extend(left.iter().map(|what| format!("Not imported: {what}")));
     if running.standbys > 0 {
         plan.push(format!(
-            "{} standbys remain unmanaged until they join. For each, run 'tanist member add NAME' here, then 'tanist join --pgdata DIR' on the standby.",
+            "The existing standbys ({}) remain unmanaged until they join. For each, run 'tanist member add NAME' here, then 'tanist join --pgdata DIR' on the standby.",
             running.standbys
         ));
     }

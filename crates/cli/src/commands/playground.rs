@@ -33,7 +33,7 @@ pub enum Args {
         /// Directory of the PostgreSQL binaries [default: newest installed].
         #[arg(long, value_name = "DIR")]
         pg_bin: Option<PathBuf>,
-        /// Durability mode [default: quorum].
+        /// Durability mode [default: quorum, or quorum-relaxed for two data members without a WAL witness].
         #[arg(long, value_parser = PossibleValuesParser::new(Durability::VARIANTS).try_map(|name| name.parse::<Durability>()))]
         durability: Option<Durability>,
         /// Run each member in its own network namespace (requires root).

@@ -184,7 +184,7 @@ fn show(now: &SettingsDocument) {
 fn check_level(now: &SettingsDocument, wanted: &Settings) -> Result<()> {
     match wanted.level().filter(|level| *level > now.level) {
         Some(level) => bail!(
-            "TAN0130: proxy settings, turning off the catch-all, and '@' at the start of a word in a rule require protocol level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
+            "TAN0130: proxy settings, turning off the catch-all, and '@' at the start of a word in a rule require compatibility level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
         ),
         None => Ok(()),
     }

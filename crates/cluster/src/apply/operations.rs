@@ -200,7 +200,7 @@ pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Resu
 pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<()> {
     if level <= s.level {
         return Err(CommandRefusal::NothingToDo(
-            "the cluster has already reached that protocol level".into(),
+            "the cluster has already reached that compatibility level".into(),
         ));
     }
     s.level = level;

@@ -363,7 +363,7 @@ fn restart_cancelled(f: &mut fmt::Formatter<'_>, nodes: &[NodeId], why: Option<&
 fn may_be_lost(f: &mut fmt::Formatter<'_>, leader: &NodeId, beyond: Lsn, time_ms: u64) -> fmt::Result {
     write!(
         f,
-        "commits on {leader} after {beyond} may be lost (async durability: up to {time_ms} ms of writes, or more if its host was frozen)"
+        "commits on {leader} after {beyond} may be lost (async durability: the replication lag plus up to {time_ms} ms of writes, or more if its host was frozen)"
     )
 }
 

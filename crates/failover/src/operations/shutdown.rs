@@ -94,7 +94,7 @@ impl Shutdown {
         match target.to.as_ref().filter(|to| report(snapshot, to).is_none()) {
             Some(gone) => self
                 .cancel(target, format!("{gone} is not reachable"))
-                .unwrap_or(ShutdownStep::Stop("the successor is not reachable")),
+                .unwrap_or(ShutdownStep::Stop("the switchover target is unreachable")),
             None => wait(snapshot, me, idle < SWITCHOVER_STALL),
         }
     }

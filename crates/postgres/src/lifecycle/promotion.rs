@@ -138,7 +138,7 @@ impl Promoter {
                     let reached = startup.segment_start(segment_bytes).unwrap_or(0);
                     let at_end = reached + u64::from(segment_bytes) >= needed.0;
                     if idle >= if at_end { LOGIN_GRACE } else { PROGRESS_EXPIRES } {
-                        tracing::warn!(%why, "PostgreSQL does not accept connections; promoting without one");
+                        tracing::warn!(%why, "PostgreSQL does not accept connections; promoting it without querying its replay position");
                         return Ok(None);
                     }
                     tokio::time::sleep(POLL * 10).await;

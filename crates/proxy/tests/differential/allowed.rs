@@ -1,4 +1,4 @@
-//! Compares the replies of one step. `ALLOWED` is the list of differences that docs/concepts/proxy.md documents.
+//! Compares the replies of one step. `ALLOWED` is the list of differences that docs/concepts/pooling.md documents.
 
 use crate::client::Reply;
 use crate::history::{History, RESETS, has_any, status};

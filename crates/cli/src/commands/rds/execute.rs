@@ -145,7 +145,7 @@ async fn wait(
         return Ok(said);
     }
     let before = if plan.is_begun {
-        format!("no {name} was requested because RDS was busy")
+        format!("the {name} was not requested because RDS was busy")
     } else {
         format!("RDS accepted the {name}")
     };
