@@ -19,6 +19,7 @@ use crate::state::{ALIVE_MS, ClusterSnapshot};
 /// Most WAL that a cluster may lack when its source is demoted for it: half of what is kept by default.
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Said of a source without a leader; just after its demotion that passes.
+/// The `tanist site` commands match this text, also across versions, so it cannot be reworded.
 pub const UNCONFIRMED: &str = "not all of its servers say that it is demoted for this cluster";
 
 /// Why not.

@@ -284,7 +284,7 @@ impl LocalState {
             }
             (Action::Track { term, address, method }, _) => match method {
                 FollowAction::Stream | FollowAction::Restart => {
-                    self.tracking.sent(now, term, address, method)
+                    self.tracking.sent(now, term, address, method);
                 }
                 FollowAction::Rewind | FollowAction::Clone => {
                     self.rebuilt = term;
