@@ -245,8 +245,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind
         passwords: secrets.reveal(),
         api_token: api_token.trim().to_string(),
         agents: agents(state, &asked.name),
-        etcd: EtcdAccess::read(config.store.as_ref())
-            .map_err(|why| format!("{why}. Nothing was changed on this host"))?,
+        etcd: EtcdAccess::read(config.store.as_ref())?,
     })
 }
 
