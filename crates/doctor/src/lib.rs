@@ -16,28 +16,18 @@ mod facts;
 mod finding;
 #[cfg(test)]
 mod sample;
-mod subject;
 
+use api::diagnostics::SkippedCheck;
 use serde::Serialize;
 
 pub use facts::{ClusterFacts, HostFacts};
 pub use finding::{Finding, Severity};
-pub use subject::Subject;
 
 /// What no agent can find out, and why: said each time, or somebody would rely on it.
-const UNKNOWABLE: [(Subject, &str); 2] = [
-    (Subject::Backups, "only a test restore can verify a backup"),
-    (Subject::Clients, "client connection strings are not visible to Tanist"),
+const UNKNOWABLE: [(&str, &str); 2] = [
+    ("backups", "only a test restore can verify a backup"),
+    ("whether clients reconnect to a new primary", "client connection strings are not visible to Tanist"),
 ];
-
-/// A check that was skipped.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Unchecked {
-    /// Subject of the check.
-    pub what: Subject,
-    /// Reason that it was skipped.
-    pub why: String,
-}
 
 /// Everything that was found.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -51,9 +41,9 @@ pub struct Diagnosis {
     /// The most dangerous first.
     pub findings: Vec<Finding>,
     /// What was looked at and is well.
-    pub well: Vec<Subject>,
+    pub well: Vec<String>,
     /// What was not, and why.
-    pub unchecked: Vec<Unchecked>,
+    pub unchecked: Vec<SkippedCheck>,
     /// Codes that were found and left out, as somebody asked for.
     pub excepted: Vec<String>,
 }
@@ -78,26 +68,21 @@ fn has_risks(findings: &[Finding]) -> bool {
 /// Runs every check.
 #[must_use]
 pub fn examine(facts: &ClusterFacts) -> Diagnosis {
-    let (mut findings, mut well) = (Vec::new(), Vec::new());
-    let mut unchecked: Vec<Unchecked> = facts
-        .unchecked()
-        .into_iter()
-        .map(|u| Unchecked { what: Subject::Member(u.what), why: u.why })
-        .collect();
-    for check in check::ALL {
+    let (mut findings, mut well, mut unchecked) = (Vec::new(), Vec::new(), facts.unchecked());
+    for check in &check::ALL {
         if let Some(why) = check.needs.missing(facts) {
-            unchecked.push(Unchecked { what: check.about, why });
+            unchecked.push(SkippedCheck { what: check.about.to_string(), why });
             continue;
         }
         let found = (check.run)(facts);
         if found.is_empty() {
-            well.push(check.about);
+            well.push(check.about.to_string());
         }
         findings.extend(found);
     }
     // Among equals the order of the checks stays.
     findings.sort_by_key(|f| f.level);
-    let unknowable = UNKNOWABLE.map(|(what, why)| Unchecked { what, why: why.into() });
+    let unknowable = UNKNOWABLE.map(|(what, why)| SkippedCheck { what: what.into(), why: why.into() });
     unchecked.extend(unknowable);
     Diagnosis {
         cluster: facts.status.cluster.clone(),
@@ -140,9 +125,9 @@ mod tests {
         facts.hosts.remove("n1");
         facts.silent.insert("n1".to_string(), "its agent did not answer".to_string());
         let said = examine(&facts);
-        assert!(!said.well.contains(&Subject::UnloggedTables), "{:?}", said.well);
-        assert!(said.unchecked.iter().any(|u| u.what == Subject::Member("n1".into())));
-        assert!(said.unchecked.iter().any(|u| u.what == Subject::UnloggedTables));
+        assert!(!said.well.iter().any(|w| w.contains("unlogged")), "{:?}", said.well);
+        assert!(said.unchecked.iter().any(|u| u.what == "n1"));
+        assert!(said.unchecked.iter().any(|u| u.what.contains("unlogged")));
     }
 
     #[test]

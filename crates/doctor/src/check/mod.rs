@@ -1,5 +1,5 @@
 //! Every check, the most dangerous first. A new one is a function and a line here,
-//! a `Subject`, an entry in docs/reference/errors/ and a line in docs/reference/doctor.md.
+//! a page in `errors/` and a line in docs/reference/doctor.md.
 
 mod access;
 mod archive;
@@ -21,7 +21,6 @@ mod standbys;
 mod tables;
 mod versions;
 
-use crate::subject::Subject;
 use crate::{ClusterFacts, Finding};
 
 /// What a check can't do without.
@@ -56,52 +55,52 @@ impl Prerequisite {
 }
 
 pub struct Check {
-    /// What it examines.
-    pub about: Subject,
+    /// What it looks at, in few words.
+    pub about: &'static str,
     /// What it can't do without.
     pub needs: Prerequisite,
     /// What it finds; nothing where all is well.
     pub run: fn(&ClusterFacts) -> Vec<Finding>,
 }
 
-const fn check(about: Subject, needs: Prerequisite, run: fn(&ClusterFacts) -> Vec<Finding>) -> Check {
+const fn check(about: &'static str, needs: Prerequisite, run: fn(&ClusterFacts) -> Vec<Finding>) -> Check {
     Check { about, needs, run }
 }
 
 pub const ALL: [Check; 35] = [
-    check(Subject::Status, Prerequisite::Status, margin::known),
-    check(Subject::Candidates, Prerequisite::Status, margin::successor),
-    check(Subject::Voters, Prerequisite::Status, margin::voters),
-    check(Subject::SyncStandbys, Prerequisite::Status, margin::acknowledgements),
-    check(Subject::Logins, Prerequisite::Logins, logins::logins),
-    check(Subject::Files, Prerequisite::Hosts, files::errors),
-    check(Subject::Libraries, Prerequisite::Hosts, files::libraries),
-    check(Subject::HotStandby, Prerequisite::Hosts, parameters::uneven),
-    check(Subject::CrashSafety, Prerequisite::Hosts, leading::whole),
-    check(Subject::ReadOnly, Prerequisite::Hosts, leading::read_only),
-    check(Subject::SynchronousCommit, Prerequisite::Leader, commits::weakened),
-    check(Subject::Extensions, Prerequisite::Hosts, extensions::missing),
-    check(Subject::Collations, Prerequisite::Hosts, collations::changed),
-    check(Subject::DiskSpace, Prerequisite::Hosts, disk::room),
-    check(Subject::SlotRetention, Prerequisite::Leader, slots::at_risk),
-    check(Subject::InactiveSlots, Prerequisite::Hosts, slots::unused),
-    check(Subject::LogicalSlots, Prerequisite::Leader, slots::logical),
-    check(Subject::Replay, Prerequisite::Hosts, standbys::paused),
-    check(Subject::Lag, Prerequisite::Status, standbys::behind),
-    check(Subject::UnloggedTables, Prerequisite::Leader, tables::unlogged),
-    check(Subject::PreparedTransactions, Prerequisite::Leader, tables::prepared),
-    check(Subject::LongTransactions, Prerequisite::Leader, tables::open),
-    check(Subject::Hba, Prerequisite::Hosts, hba::foreign),
-    check(Subject::ArchiveCommand, Prerequisite::Leader, archive::failing),
-    check(Subject::ArchiveFailover, Prerequisite::Leader, archive::ends),
-    check(Subject::ArchiveMode, Prerequisite::Leader, archive::none),
-    check(Subject::LogicalDecoding, Prerequisite::Leader, leading::wal_level),
-    check(Subject::Certificates, Prerequisite::Hosts, certificates::ending),
-    check(Subject::Rotation, Prerequisite::Hosts, certificates::half_rotated),
-    check(Subject::ApiAccess, Prerequisite::Hosts, access::unprotected),
-    check(Subject::Clocks, Prerequisite::Hosts, clocks::apart),
-    check(Subject::PostgresVersions, Prerequisite::Hosts, versions::postgres),
-    check(Subject::AgentVersions, Prerequisite::Hosts, versions::agents_and_etcd),
-    check(Subject::PendingRestart, Prerequisite::Hosts, parameters::pending),
-    check(Subject::Proxies, Prerequisite::Leader, proxies::absent),
+    check("cluster status", Prerequisite::Status, margin::known),
+    check("failover candidates", Prerequisite::Status, margin::successor),
+    check("spare voters", Prerequisite::Status, margin::voters),
+    check("spare synchronous standbys", Prerequisite::Status, margin::acknowledgements),
+    check("logins between members", Prerequisite::Logins, logins::logins),
+    check("configuration files", Prerequisite::Hosts, files::errors),
+    check("shared_preload_libraries", Prerequisite::Hosts, files::libraries),
+    check("hot standby parameters", Prerequisite::Hosts, parameters::uneven),
+    check("crash safety settings", Prerequisite::Hosts, leading::whole),
+    check("default_transaction_read_only", Prerequisite::Hosts, leading::read_only),
+    check("synchronous_commit of roles, databases and members", Prerequisite::Leader, commits::weakened),
+    check("extension files", Prerequisite::Hosts, extensions::missing),
+    check("collation versions", Prerequisite::Hosts, collations::changed),
+    check("disk space for WAL", Prerequisite::Hosts, disk::room),
+    check("WAL retention of replication slots", Prerequisite::Leader, slots::at_risk),
+    check("inactive replication slots", Prerequisite::Hosts, slots::unused),
+    check("logical slots", Prerequisite::Leader, slots::logical),
+    check("WAL replay", Prerequisite::Hosts, standbys::paused),
+    check("replication lag", Prerequisite::Status, standbys::behind),
+    check("unlogged tables", Prerequisite::Leader, tables::unlogged),
+    check("prepared transactions", Prerequisite::Leader, tables::prepared),
+    check("long-running transactions", Prerequisite::Leader, tables::open),
+    check("pg_hba.conf", Prerequisite::Hosts, hba::foreign),
+    check("archive_command", Prerequisite::Leader, archive::failing),
+    check("archiving after a failover", Prerequisite::Leader, archive::ends),
+    check("archive_mode", Prerequisite::Leader, archive::none),
+    check("logical decoding after a failover", Prerequisite::Leader, leading::wal_level),
+    check("certificates", Prerequisite::Hosts, certificates::ending),
+    check("CA and password rotation", Prerequisite::Hosts, certificates::half_rotated),
+    check("API access", Prerequisite::Hosts, access::unprotected),
+    check("clocks", Prerequisite::Hosts, clocks::apart),
+    check("PostgreSQL versions", Prerequisite::Hosts, versions::postgres),
+    check("agent versions", Prerequisite::Hosts, versions::agents_and_etcd),
+    check("settings pending restart", Prerequisite::Hosts, parameters::pending),
+    check("proxies", Prerequisite::Leader, proxies::absent),
 ];
