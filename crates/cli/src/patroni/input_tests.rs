@@ -68,7 +68,7 @@ fn a_refusal_has_its_cause_and_line_but_no_password() {
         ("  password: !hush x", "line 5: the value has an unsupported YAML tag"),
         ("  password: *hush", "line 5: invalid YAML"),
         ("  password: @hush", "line 5: invalid YAML"),
-        ("---\na: hush", "line 5: a second YAML document"),
+        ("---\na: hush", "line 5: the file contains a second YAML document"),
         ("bootstrap:\n  dcs:\n    synchronous_node_count: 9", "line 7: synchronous_node_count exceeds"),
     ] {
         let said = imported(&format!("{HEAD}{more}\n"), None).unwrap_err();
