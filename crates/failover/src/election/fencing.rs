@@ -11,7 +11,7 @@ use cluster::command::Kind;
 use cluster::mutant::{Mutant, on};
 use cluster::report::ServerState;
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Durability, Term, Time, Timeline, Timing};
+use cluster::{Action, ClusterState, Durability, Term, Time, Timeline};
 
 use crate::replication::isolation;
 use crate::state::View;
@@ -130,9 +130,8 @@ pub fn guard_deadline(view: &View<'_>) -> Option<Time> {
     }
     if needs_lease(view) {
         let lease = Duration::from_millis(timing.async_lease_ms);
-        // Before the first read the deadline of before holds: it was armed when this term
-        // could not have ended yet, for D at most, which is no longer than a lease.
-        // If the timing was longer then, `may_outlive_lease` keeps the old rule in force.
+        // Until the first read the previous deadline holds. It may be later than the end of a
+        // lease, so `may_outlive_lease` keeps the old rule in force.
         if on(Mutant::LeaseUnread) {
             return Some(view.now + lease);
         }
@@ -169,19 +168,12 @@ pub(crate) fn has_lease(view: &View<'_>) -> bool {
     view.timers.store_read_at >= view.timers.phase_since.max(view.timers.leased_since)
 }
 
-/// C-26: whether the guard may still hold a deadline from a longer timing, which an election in async
-/// would not outwait. The settings history tells of that timing even after a restart of the agent.
+/// C-26: whether the guard may still hold a deadline that an election in async would not outwait.
+/// Under any timing, old reports extend a quorum deadline to S + D past the end of the term.
 pub(crate) fn may_outlive_lease(view: &View<'_>) -> bool {
-    let lease_ms = view.timing().async_lease_ms;
-    let (lease, held) = (Duration::from_millis(lease_ms), view.timers.confirmed_deadline);
-    // D is at most T, so T bounds every deadline of its timing.
-    let shortened = view.state.old_settings.iter().any(|old| old.settings.timing.async_lease_ms > lease_ms)
-        || held.is_some_and(|deadline| deadline > view.now + lease);
-    let bounded =
-        has_lease(view) && held.is_some_and(|deadline| deadline <= view.timers.store_read_at + lease);
-    // Reports extend a quorum deadline for S after they arrive, possibly past the end of the term.
-    let slow = view.timing().suspicion_ms > Timing::default().suspicion_ms;
-    (shortened || slow) && !bounded
+    let lease_end = view.timers.store_read_at + Duration::from_millis(view.timing().async_lease_ms);
+    let bounded = has_lease(view) && view.timers.confirmed_deadline.is_some_and(|held| held <= lease_end);
+    !bounded && !on(Mutant::LeaseUnread)
 }
 
 /// Whether an ack set of our newest rule still lets us lead: each member was heard

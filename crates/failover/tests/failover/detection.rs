@@ -2,8 +2,7 @@
 
 use cluster::election_state::PendingPromotion;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
-use cluster::state::OldSettings;
-use cluster::{Action, ActiveRule, Durability, Settings, SyncRule, Term, Timing};
+use cluster::{Action, ActiveRule, Durability, SyncRule, Term, Timing};
 use failover::{decide, fencing, rejoin};
 
 use crate::clarifications::{Fixture, at, id, node};
@@ -59,17 +58,15 @@ fn c26_async_takes_effect_only_after_a_longer_guard_deadline_is_replaced() {
     scene.state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 3, rule, mode });
     scene.timers.on_state(&scene.state, at(9_900));
     let applies = |s: &Fixture| matches!(decide(&s.view()).action, Some(Action::ChangeRule { sub: 3, .. }));
-    assert!(applies(&scene), "the timing was never longer");
-    scene.state.settings.timing = detection(60_000);
-    assert!(!applies(&scene), "old reports may have extended the deadline");
-    scene.state.settings.timing = Timing::default();
-    let settings = Settings { timing: detection(60_000), ..Settings::default() };
-    scene.state.old_settings.push_back(OldSettings { since: 0, until_ms: 0, by: node("n1"), settings });
+    assert!(!applies(&scene), "old reports may have extended the deadline under the default timing too");
     for (read_ms, deadline_ms, expected) in [
         (0, Some(72_000), false),
         // The old deadline is almost over, but another primary may have been elected long ago.
         (0, Some(10_500), false),
         (9_950, Some(72_000), false),
+        (9_950, Some(12_951), false),
+        // The confirmation may lag behind the newest read.
+        (9_990, Some(12_950), true),
         (9_950, None, false),
         (9_950, Some(12_950), true),
     ] {
