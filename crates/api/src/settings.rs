@@ -61,7 +61,8 @@ pub struct SettingsBody {
     /// The complete new settings. An omitted key other than `proxy` is reset to its default.
     pub settings: Option<Settings>,
     /// Sets `timing.suspicion_ms` and derives the timeouts that depend on it: 500 (the default) to 60000.
-    /// Ignored if it is unchanged and `settings` has a non-default `timing`.
+    /// Ignored if it equals `suspicion_ms` in a non-default `settings.timing`. To edit
+    /// `timing.suspicion_ms` itself, omit this field or send `from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_detection_ms: Option<u64>,
     /// The revision on which the change is based. The request is refused if it is no longer current.
@@ -79,18 +80,30 @@ impl SettingsBody {
     pub fn resolve(&self, current: &Settings) -> Result<Settings, DetectionOutOfRange> {
         let mut settings = self.settings.as_ref().unwrap_or(current).clone();
         // A client that sends back what it has read must not lose individually set keys.
-        let is_echo = |ms| self.settings.as_ref().is_some_and(|sent| echoes(sent, current, ms));
+        let is_echo =
+            |ms| self.settings.as_ref().is_some_and(|sent| self.echoes(&sent.timing, &current.timing, ms));
         if let Some(ms) = self.failure_detection_ms.filter(|ms| !is_echo(*ms)) {
             settings.set_failure_detection(ms, current.timing.async_wait_ms)?;
         }
         Ok(settings)
     }
-}
 
-/// Whether `ms` only repeats the current value. With the default timing, which is also what an omitted
-/// `timing` reads as, it does not: sending the same request twice must have the same result.
-fn echoes(sent: &Settings, current: &Settings, ms: u64) -> bool {
-    ms == current.timing.suspicion_ms && sent.timing != Timing::default()
+    /// Whether `ms` was merely read along with `sent`. The answer depends on `current` only if `from`
+    /// prevents a repetition: sending the same request twice must have the same result.
+    fn echoes(&self, sent: &Timing, current: &Timing, ms: u64) -> bool {
+        let omitted = Timing::default();
+        if ms == sent.suspicion_ms {
+            return *sent != omitted;
+        }
+        // The two values disagree, so one of them was edited or omitted.
+        if sent.suspicion_ms == omitted.suspicion_ms && sent.guard_deadline_ms == omitted.guard_deadline_ms {
+            return false;
+        }
+        if self.from.is_some() {
+            return ms == current.suspicion_ms;
+        }
+        sent.with_failure_detection(ms) == Ok(Timing { suspicion_ms: ms, ..*sent })
+    }
 }
 
 /// The result of a change of the cluster settings.
@@ -188,6 +201,12 @@ pub const HIDDEN: &str = "(set, not shown)";
 /// The revision that a text was made from stands behind this, in its first line.
 const REVISION: &str = "# Settings of the cluster, revision ";
 
+/// The timing to which a text applies `failure_detection_ms`. Its read leases select the baseline.
+fn text_base(timing: &Timing) -> Timing {
+    let Timing { grant_ms, grant_wait_ms, .. } = timing.baseline();
+    Timing { grant_ms, grant_wait_ms, ..Timing::default() }
+}
+
 /// The text of `settings`.
 #[must_use]
 pub fn to_text(settings: &Settings, since: u64) -> String {
@@ -204,7 +223,7 @@ pub fn to_text(settings: &Settings, since: u64) -> String {
     add(format!("clone_rate_mb = {} # MB/s for a base backup; 0: no limit", settings.clone_rate_mb));
     // Individually set keys can put the value out of range. It is then only a comment.
     let detection = settings.timing.suspicion_ms;
-    let derived = Timing::default().with_failure_detection(detection).ok();
+    let derived = text_base(&settings.timing).with_failure_detection(detection).ok();
     let mark = if derived.is_some() { "" } else { "# " };
     add(format!("{mark}{FAILURE_DETECTION} = {detection} # time to detect an unreachable primary"));
     for (name, lines) in [("hba", &settings.hba), ("ident", &settings.ident)] {
@@ -218,7 +237,8 @@ pub fn to_text(settings: &Settings, since: u64) -> String {
         let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         add(format!("{} = {}", if plain { name.clone() } else { quoted(name) }, quoted(value)));
     }
-    let usual = derived.unwrap_or_default().named();
+    let Timing { grant_ms, grant_wait_ms, .. } = Timing::default();
+    let usual = Timing { grant_ms, grant_wait_ms, ..derived.unwrap_or_default() }.named();
     add(format!("\n# Timeouts in milliseconds. A key set here overrides {FAILURE_DETECTION}.\n[timing]"));
     for ((name, value), (_, usual)) in settings.timing.named().into_iter().zip(usual) {
         let name = name.trim_start_matches("timing.");
@@ -294,7 +314,7 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
     if let Some(value) = detection {
         // The keys under `[timing]` are exceptions to the derived values, so they are applied last.
         if !has_preset {
-            settings.timing = Timing::default();
+            settings.timing = text_base(&settings.timing);
         }
         let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
         set_detection(&mut settings, &plain(&value), now.timing.async_wait_ms)?;
@@ -402,7 +422,7 @@ fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
 
 fn set_detection(settings: &mut Settings, value: &str, current_wait_ms: u64) -> Result<(), String> {
     let ms = if value.is_empty() {
-        Timing::default().suspicion_ms
+        settings.timing.baseline().suspicion_ms
     } else {
         crate::times::count_of(value, Duration::from_millis(1))
             .map_err(|why| format!("invalid value '{value}' for {FAILURE_DETECTION}: {why}"))?

@@ -156,3 +156,31 @@ fn failure_detection_in_a_file_or_request_is_idempotent() {
         }
     }
 }
+
+#[test]
+fn a_request_with_timing_keys_is_idempotent() {
+    let (heartbeat, shrink) = (("timing.heartbeat_ms", "100"), ("timing.shrink_ms", "9s"));
+    let (suspicion, fast) = (("timing.suspicion_ms", "600"), (FAILURE_DETECTION, "2s"));
+    for (current, sent, ms, wanted) in [
+        (after(&[]), after(&[heartbeat]), 5000, after(&[heartbeat, SLOW])),
+        (after(&[SLOW]), after(&[SLOW]), 2000, after(&[fast])),
+        (after(&[SLOW]), after(&[SLOW, shrink]), 5000, after(&[SLOW, shrink])),
+        (after(&[]), after(&[suspicion]), 500, after(&[suspicion])),
+    ] {
+        let body =
+            SettingsBody { settings: Some(sent), failure_detection_ms: Some(ms), from: None, dry_run: false };
+        assert_eq!(body.resolve(&current).as_ref(), Ok(&wanted));
+        assert_eq!(body.resolve(&wanted).as_ref(), Ok(&wanted));
+        assert_eq!(SettingsBody { from: Some(1), ..body }.resolve(&current), Ok(wanted));
+    }
+}
+
+#[test]
+fn failure_detection_keeps_the_wide_area_margins() {
+    let steps = [("timing", "wide-area"), (FAILURE_DETECTION, "2000"), (FAILURE_DETECTION, "")];
+    let (wide, raised) = (after(&steps[..1]), after(&steps[..2]));
+    assert_eq!(after(&steps), wide);
+    assert_eq!((raised.timing.term_limit_ms, raised.timing.shrink_ms), (15_500, 5500));
+    let edited = to_text(&wide, 1).replace("detection_ms = 1500", "detection_ms = 2000");
+    assert_eq!(from_text_over(&edited, &wide), Ok(raised));
+}

@@ -20,7 +20,18 @@ pub struct DetectionOutOfRange {
 }
 
 impl Timing {
-    /// This timing with `suspicion_ms` set to `ms`. Each timeout that must outlast it keeps its default
+    /// The preset whose read leases are in force.
+    #[must_use]
+    pub fn baseline(&self) -> Self {
+        let wide = Self::wide_area();
+        if self.grant_ms >= wide.grant_ms && self.grant_wait_ms >= wide.grant_wait_ms {
+            wide
+        } else {
+            Self::default()
+        }
+    }
+
+    /// This timing with `suspicion_ms` set to `ms`. Each timeout that must outlast it keeps its baseline
     /// margin, or gets a larger one if the remaining keys require that. Those keys do not change: read
     /// leases in particular could never be shortened again (C-12).
     ///
@@ -28,19 +39,20 @@ impl Timing {
     /// `ms` is out of range.
     pub fn with_failure_detection(&self, ms: u64) -> Result<Self, DetectionOutOfRange> {
         self.check_detection_range(ms)?;
-        let default = Self::default();
-        let added = ms - default.suspicion_ms;
+        let base = self.baseline();
+        let shifted = |base_ms: u64| base_ms + ms - base.suspicion_ms;
         let mut new = Self {
             suspicion_ms: ms,
-            agent_silence_ms: default.agent_silence_ms + added,
-            term_limit_ms: default.term_limit_ms + added,
-            shrink_ms: default.shrink_ms + added,
+            agent_silence_ms: shifted(base.agent_silence_ms),
+            term_limit_ms: shifted(base.term_limit_ms),
+            shrink_ms: shifted(base.shrink_ms),
             ..*self
         };
-        new.guard_deadline_ms = new.guard_deadline_min().max(default.guard_deadline_ms + added);
-        new.patience_ms = new.patience_min().max(default.patience_ms + added);
-        new.async_lease_ms = new.async_lease_min().max(new.guard_deadline_ms);
-        new.async_wait_ms = new.async_wait_min().max(default.async_wait_ms + added);
+        new.guard_deadline_ms = new.guard_deadline_min().max(shifted(base.guard_deadline_ms));
+        new.patience_ms = new.patience_min().max(shifted(base.patience_ms));
+        new.async_lease_ms =
+            new.async_lease_min().max(new.guard_deadline_ms).max(shifted(base.async_lease_ms));
+        new.async_wait_ms = new.async_wait_min().max(shifted(base.async_wait_ms));
         Ok(new)
     }
 
