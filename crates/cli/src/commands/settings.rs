@@ -19,17 +19,11 @@ use self::editor::edited;
 use crate::globals::Globals;
 use crate::output::{self, Clock};
 
-const SET_EXAMPLES: &str = "Examples:
-  tanist settings set work_mem=8MB acks=2 proxy.pool.size=40
-  tanist settings set failure_detection_ms=5000
-  tanist settings set work_mem=";
-
 #[derive(clap::Subcommand)]
 pub enum Args {
     /// Show all cluster settings, in the TOML format that 'edit' and 'diff' read.
     Show,
     /// Change cluster settings, PostgreSQL parameters or proxy settings.
-    #[command(after_help = SET_EXAMPLES)]
     Set {
         /// An assignment or a line of postgresql.conf. An empty value resets the setting.
         #[arg(required = true, value_name = "NAME=VALUE")]
@@ -123,8 +117,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     // Who is cut off answers with what it knew.
     let mut now = client.best(endpoints::show_settings(), |d| d.since).await?;
-    // An older agent does not report it.
-    now.failure_detection_ms = now.settings.timing.suspicion_ms;
+    if matches!(args, Args::Show) {
+        // An older agent does not report it.
+        now.failure_detection_ms = now.settings.timing.suspicion_ms;
+    }
     match args {
         Args::Show if globals.json => output::print(&serde_json::to_string(&now)?),
         Args::Show => show(&now),
@@ -136,7 +132,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             let remarks = assign_all(&mut wanted, pairs)
                 .map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?;
             check_level(&now, &wanted)?;
-            let mut outcome = put(client, wanted, now.since, *change).await?;
+            let mut outcome = put(client, wanted, &now, *change).await?;
             outcome.remarks.extend(remarks);
             print_result(&outcome, globals.json)?;
         }
@@ -153,7 +149,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 );
             }
             check_level(&now, &text.settings)?;
-            let asked = put(client, text.settings.clone(), now.since, *change).await;
+            let asked = put(client, text.settings.clone(), &now, *change).await;
             print_result(&asked.map_err(|why| text.kept(&why))?, globals.json)?;
             text.forget();
         }
@@ -163,7 +159,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 Some(revision) => of_revision(&now, *revision)?.clone(),
                 None => now.old.last().context(none)?.settings.clone(),
             };
-            print_result(&put(client, wanted, now.since, *change).await?, globals.json)?;
+            print_result(&put(client, wanted, &now, *change).await?, globals.json)?;
         }
         Args::Hba(args) => hba(client, &now, args, globals.json).await?,
         Args::Ident { command } => {
@@ -193,17 +189,28 @@ fn check_level(now: &SettingsDocument, wanted: &Settings) -> Result<()> {
 async fn put(
     client: &Client,
     settings: Settings,
-    from: u64,
+    now: &SettingsDocument,
     change: ChangeArgs,
 ) -> Result<SettingsOutcome, api::ClientError> {
+    let warning = upgrade_warning(now, &settings);
     // `failure_detection_ms` is already expanded, so an older agent accepts the request too.
     let body = SettingsBody {
         settings: Some(settings),
         failure_detection_ms: None,
-        from: Some(from),
+        from: Some(now.since),
         dry_run: change.dry_run,
     };
-    client.call(endpoints::set_settings(&body)).await
+    let mut outcome = client.call(endpoints::set_settings(&body)).await?;
+    outcome.remarks.extend(warning.map(String::from));
+    Ok(outcome)
+}
+
+/// An agent that does not report `failure_detection_ms` keeps fixed limits for some faults.
+fn upgrade_warning(now: &SettingsDocument, wanted: &Settings) -> Option<&'static str> {
+    let changed = wanted.timing.suspicion_ms != now.settings.timing.suspicion_ms;
+    (changed && now.failure_detection_ms == 0).then_some(
+        "The agent runs an older version. Upgrade all members for failure_detection_ms to take full effect.",
+    )
 }
 
 async fn hba(client: &Client, now: &SettingsDocument, args: &HbaArgs, json: bool) -> Result<()> {
@@ -220,7 +227,7 @@ async fn hba(client: &Client, now: &SettingsDocument, args: &HbaArgs, json: bool
             wanted.hba.retain(|line| line != CATCH_ALL_OFF);
             wanted.hba.extend((!on).then(|| CATCH_ALL_OFF.to_string()));
             check_level(now, &wanted)?;
-            print_result(&put(client, wanted, now.since, *change).await?, json)?;
+            print_result(&put(client, wanted, now, *change).await?, json)?;
         }
     }
     if args.command.is_some() && !json {
@@ -273,7 +280,7 @@ async fn lines(
             *change
         }
     };
-    let mut outcome = put(client, wanted, now.since, change).await?;
+    let mut outcome = put(client, wanted, now, change).await?;
     outcome.remarks.extend(warning);
     print_result(&outcome, json)
 }
@@ -353,5 +360,20 @@ fn advice(restart: &[RestartParameter]) -> &'static str {
         "Run 'tanist restart' twice to apply them."
     } else {
         "Run 'tanist restart' to apply them."
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_detection_on_an_older_agent_warns() {
+        for (failure_detection_ms, ms, warns) in [(0, 5000, true), (0, 500, false), (500, 5000, false)] {
+            let now = SettingsDocument { failure_detection_ms, ..SettingsDocument::default() };
+            let mut wanted = Settings::default();
+            wanted.set_failure_detection(ms, 0).unwrap();
+            assert_eq!(upgrade_warning(&now, &wanted).is_some(), warns);
+        }
     }
 }

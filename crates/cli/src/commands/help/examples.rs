@@ -29,6 +29,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("Cancel scheduled operation 3", "tanist schedule cancel 3"),
     ("Show the current settings", "tanist settings show"),
     ("Set a PostgreSQL parameter on all members", "tanist settings set work_mem=8MB"),
+    ("Reset a setting to its default", "tanist settings set work_mem="),
     ("Set the failure detection time to 5 seconds", "tanist settings set failure_detection_ms=5000"),
     (
         "Allow user app to connect from one network",
