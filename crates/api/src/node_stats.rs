@@ -169,7 +169,8 @@ pub struct StatsWindow {
     pub start_ms: u64,
     /// Length of each interval, in milliseconds.
     pub step_ms: u64,
-    /// 1 if the cluster was not writable or this agent could not reach the primary, otherwise 0.
+    /// 1 if the cluster was not writable, the term changed, or this agent could not reach the primary;
+    /// otherwise 0.
     pub not_writable: Vec<Option<f32>>,
     /// Commit rate, while this member was the primary.
     pub commits_per_second: Vec<Option<f32>>,

@@ -26,6 +26,8 @@ pub(super) struct SampleInput<'a> {
 /// The previous readings, from which rates are computed.
 #[derive(Default)]
 pub(super) struct Sampler {
+    /// The newest term sampled; 0 before the first.
+    term: u64,
     reported_wal: Counter,
     wal: Counter,
     commits: Counter,
@@ -74,8 +76,11 @@ impl Sampler {
             status.rds.is_none() && status.members.iter().any(MemberStatus::is_unobserved_primary);
         // A standby cluster is read-only by design.
         let known = status.writable || (status.source.is_none() && !unobserved);
-        let mut values =
-            vec![(Series::Wal, wal), (Series::NotWritable, known.then_some(f32::from(!status.writable)))];
+        // Most failovers begin and end between two samples.
+        let new_term = status.source.is_none() && (1..status.term).contains(&self.term);
+        self.term = self.term.max(status.term);
+        let down = (known || new_term).then_some(f32::from(new_term || !status.writable));
+        let mut values = vec![(Series::Wal, wal), (Series::NotWritable, down)];
         for member in status.members.iter().filter(|m| m.role == "standby") {
             let server = report(&member.name).and_then(|(standby, _)| standby.server.as_ref());
             let unreplayed =
@@ -130,6 +135,17 @@ mod tests {
         };
         let sync = SyncStatus { names: vec!["n2".into()], acks: 1 };
         Status { leader: Some("n1".into()), writable, sync, members: vec![standby], ..Status::default() }
+    }
+
+    #[test]
+    fn a_failover_between_samples_is_recorded_once() {
+        let (mut sampler, reports) = (Sampler::default(), &BTreeMap::new());
+        let recorded = [0, 7, 7, 8, 8].map(|term| {
+            let status = &Status { term, ..status(true) };
+            let input = SampleInput { me: "w", now_ms: 0, status, reports, server: None };
+            sampler.sample(&input).get(&Series::NotWritable).copied()
+        });
+        assert_eq!(recorded, [0.0, 0.0, 0.0, 1.0, 0.0].map(Some));
     }
 
     #[test]
