@@ -97,3 +97,19 @@ fn what_a_later_version_adds_does_no_harm() {
         }
     }
 }
+
+#[test]
+fn the_rebuild_method_keeps_its_stored_form() {
+    for rebuilt in ["rewind", "clone"] {
+        let member = serde_json::json!({"node": "n2", "incarnation": 1});
+        let stored = serde_json::json!({
+            "SetMemberState": {"member": member, "state": "catchup", "attached": 7, "rebuilt": rebuilt}
+        });
+        let change: cluster::command::Change = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(serde_json::to_value(change).unwrap(), stored);
+        let stored =
+            serde_json::json!({"member-now": {"member": member, "state": "voter", "rebuilt": rebuilt}});
+        let reason: cluster::Reason = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(serde_json::to_value(reason).unwrap(), stored);
+    }
+}
