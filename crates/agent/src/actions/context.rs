@@ -7,7 +7,7 @@ use cluster::report::Progress;
 use cluster::{ElectionState, Term};
 use failover::ControllerEvent;
 use peers::Peers;
-use postgres::{Error, LocalServer, ReplicaMethods, Result};
+use postgres::{Error, InitdbOptions, LocalServer, ReplicaMethods, Result};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -40,6 +40,8 @@ pub struct ActionContext {
     pub hooks: HookRunner,
     /// How copies are made here, and how the WAL archive is read.
     pub replica: Arc<ReplicaMethods>,
+    /// How the database is created, if this host creates the cluster.
+    pub initdb: Arc<InitdbOptions>,
     /// Addresses that this host has while it leads.
     pub vips: VipLeaseSender,
     /// The store, to validate a promotion.

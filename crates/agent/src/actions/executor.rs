@@ -99,7 +99,7 @@ impl ActionContext {
             return self.perform_on_wal(wal, action).await;
         }
         match action {
-            Action::Initdb => self.local.rebuilder.initdb().await?,
+            Action::Initdb => self.local.rebuilder.initdb(&self.initdb).await?,
             Action::StartCut => {
                 self.lower_limits().await;
                 self.local.lifecycle.start_cut().await?;

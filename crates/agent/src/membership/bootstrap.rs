@@ -1,12 +1,17 @@
 //! Decides how the store starts, and creates the cluster on its first member.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::standby::StandbyLink;
 use cluster::command::{Change, Command, Kind, StandbyChange};
 use host_config::HostConfig;
+use postgres::config::ServerConfig;
+use postgres::layout::is_vacant;
+use postgres::{Error, InitdbOptions, LocalServer};
 use store::embedded::RaftStartMode;
 use store::{Store, SubmitError};
+use tokio::runtime::Handle;
 use wal::control_file::ControlFile;
 
 use super::join::RETRY_INTERVAL;
@@ -38,6 +43,46 @@ pub fn makes_cluster(config: &HostConfig) -> bool {
     config.bootstrap.as_ref().is_some_and(|f| f.exists()) && !was_retired(&store_dir(config))
 }
 
+/// Stages the database that `[first_start]` declares, and returns the options for `Action::Initdb`. This
+/// precedes the creation of the store, so that a wrong value never enters the cluster state.
+///
+/// # Errors
+/// PostgreSQL rejects a value, or the database cannot be written.
+pub async fn prepare(
+    config: &HostConfig,
+    local: &Arc<LocalServer>,
+    runtime: &Handle,
+) -> postgres::Result<Arc<InitdbOptions>> {
+    let section = &config.first_start;
+    let options = Arc::new(InitdbOptions {
+        locale: section.locale.clone(),
+        encoding: section.encoding.clone(),
+        wal_segment_mb: section.wal_segment_mb,
+        database: section.database.clone(),
+        role: section.user.clone().zip(section.password_file.clone()),
+    });
+    if section.is_default() || !makes_cluster(config) {
+        return Ok(options);
+    }
+    if !creates_database(config) {
+        tracing::warn!("ignoring [first_start], because this host does not create a new database");
+        return Ok(options);
+    }
+    let cluster::Settings { parameters, hba, .. } = section.settings().map_err(Error::FirstStart)?;
+    let server = ServerConfig { parameters, hba, ..local.pg.config() };
+    let local = local.clone();
+    tracing::info!("creating the database as declared in [first_start]");
+    // The guard kills an agent whose main thread waits for the disk.
+    let stage = async move { local.rebuilder.stage_initdb(&options, &server).await.map(|()| options) };
+    runtime.spawn(stage).await.map_err(|why| Error::CalledOff(why.to_string()))?
+}
+
+/// False for an adopted server, a standby cluster and RDS, which are described in the bootstrap file.
+fn creates_database(config: &HostConfig) -> bool {
+    let is_plain = config.bootstrap.as_ref().is_some_and(|file| file.metadata().is_ok_and(|m| m.len() == 0));
+    config.kind == Kind::Data && is_plain && is_vacant(&paths::pgdata(config))
+}
+
 /// Claims the cluster that this node makes; a claim that stands is as good.
 pub async fn claim(config: &HostConfig, store: &Store) {
     // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
@@ -60,7 +105,8 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         tokio::time::sleep(MOVED_AGAIN).await;
     }
     let linked = link.as_ref().map(|link| link.settings.clone());
-    let first = linked.unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
+    let declared = config.first_start.settings().ok().filter(|_| creates_database(config));
+    let first = linked.or(declared).unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
     let mut settings = cluster::Settings { durability: config.durability, ..first };
     if rds.is_none() && link.is_none() {
         settings.proxy = api::settings::proxy::recommended();

@@ -4,6 +4,7 @@
 mod base_backup;
 mod catch_up;
 mod clone;
+mod initdb;
 mod plan;
 mod space;
 mod tablespaces;
@@ -12,6 +13,7 @@ mod volumes;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster::Lsn;
 use cluster::report::Progress;
@@ -20,16 +22,17 @@ use wal::segment;
 
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::progress;
-use crate::command::{command, run, watched};
-use crate::config::upstream;
+use crate::command::{command, watched};
+use crate::config::{ServerConfig, upstream};
 use crate::error::{Error, Result};
 use crate::instance::{Instance, WalScanner};
 use crate::layout::{is_vacant, remove_tree};
 use crate::lifecycle::{Follower, Lifecycle};
 use crate::replication::source::SourceConnector;
-use crate::secrets::SUPERUSER_FILE;
+use volumes::Volumes;
 
 pub use clone::CloneParams;
+pub use initdb::InitdbOptions;
 
 /// Most bytes of diverged WAL that are kept aside for an audit.
 pub const KEPT_BYTES_MAX: u64 = 256 << 20;
@@ -43,6 +46,8 @@ pub struct Rebuilder {
     sources: Arc<SourceConnector>,
     lifecycle: Arc<Lifecycle>,
     follower: Arc<Follower>,
+    /// Whether `stage_initdb` has succeeded. It is not stored: after a crash the directory is built again.
+    is_staged: AtomicBool,
 }
 
 impl Rebuilder {
@@ -52,7 +57,7 @@ impl Rebuilder {
         follower: Arc<Follower>,
     ) -> Self {
         let (pg, scanner) = (lifecycle.pg.clone(), lifecycle.scanner.clone());
-        Self { pg, scanner, sources, lifecycle, follower }
+        Self { pg, scanner, sources, lifecycle, follower, is_staged: AtomicBool::new(false) }
     }
 
     /// Rewinds our directory to the history of the leader at `address`, which
@@ -140,29 +145,40 @@ impl Rebuilder {
         forget_oldest(&self.pg.site.dir.dir().join("lost"))
     }
 
-    /// Makes a fresh data directory that will only ever start as a standby. It
-    /// gets its name when it is whole: one that was left half made is no start.
+    /// Builds the data directory of a new cluster and validates `config` against it, without installing it.
     ///
     /// # Errors
-    /// `DirectoryExists`, `ProgramFailed`, `Os`.
-    pub async fn initdb(&self) -> Result<()> {
-        let (making, pgdata) = (self.pg.site.dir.being_made(), self.pg.site.dir.pgdata());
-        let volumes = self.settled_volumes().await?;
-        if !is_vacant(&pgdata) {
-            return Err(Error::DirectoryExists(pgdata));
-        }
+    /// `FirstStart`, `DirectoryExists`, `BadVolume`, `Os`.
+    pub async fn stage_initdb(&self, options: &InitdbOptions, config: &ServerConfig) -> Result<()> {
+        self.is_staged.store(false, Ordering::Release);
+        let volumes = self.vacant_volumes().await?;
         volumes.clear_staging()?;
-        let path = |p: &std::path::Path| p.display().to_string();
-        let pwfile = self.pg.site.dir.secrets().join(SUPERUSER_FILE);
-        let fixed = ["--auth=scram-sha-256", "--data-checksums", "--encoding=UTF8", "--locale=C.UTF-8"];
-        let mut args = fixed.map(String::from).to_vec();
-        args.extend(["--username=postgres".into(), "--wal-segsize=4".into()]);
-        args.extend(self.pg.differences().initdb_quiet.then(|| "--no-instructions".into()));
-        args.extend([format!("--pwfile={}", path(&pwfile)), format!("--pgdata={}", path(&making.pgdata()))]);
-        args.extend(volumes.waldir_option());
-        run("initdb", self.pg.program("initdb", &args)).await?;
-        self.lifecycle.prepare_directory(&making)?;
+        if let Err(why) = initdb::build(&self.pg, &volumes, options, config).await {
+            volumes.clear_staging()?;
+            return Err(initdb::explain(why));
+        }
+        self.is_staged.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Installs a new data directory, which starts as a standby. It is built first, unless this process
+    /// has staged it already.
+    ///
+    /// # Errors
+    /// `DirectoryExists`, `ProgramFailed`, `FirstStart`, `Os`.
+    pub async fn initdb(&self, options: &InitdbOptions) -> Result<()> {
+        let volumes = self.vacant_volumes().await?;
+        if !self.is_staged.swap(false, Ordering::AcqRel) {
+            volumes.clear_staging()?;
+            initdb::build(&self.pg, &volumes, options, &self.pg.config()).await?;
+        }
+        self.lifecycle.prepare_directory(&self.pg.site.dir.being_made())?;
         volumes.install()
+    }
+
+    async fn vacant_volumes(&self) -> Result<Volumes> {
+        let (volumes, pgdata) = (self.settled_volumes().await?, self.pg.site.dir.pgdata());
+        if is_vacant(&pgdata) { Ok(volumes) } else { Err(Error::DirectoryExists(pgdata)) }
     }
 }
 

@@ -1,0 +1,224 @@
+//! The `[first_start]` section: how a new cluster's database is created, and its initial settings.
+//!
+//! The checks here read no file and run no program, because every host makes them at every start.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use cluster::Settings;
+use schemars::JsonSchema;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use toml::{Table, Value};
+
+/// The largest size of which the default `wal_keep_size` retains two segments.
+const WAL_SEGMENT_MAX_MB: u32 = 64;
+/// PostgreSQL truncates longer names.
+const NAME_BYTES_MAX: usize = 63;
+
+/// The initial database and settings of a cluster that this host creates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FirstStart {
+    /// Default locale of the databases.
+    /// Limits: must be installed on every data member.
+    pub locale: String,
+    /// Default encoding of the databases.
+    /// Limits: a server encoding that matches `locale`, except `MULE_INTERNAL`.
+    pub encoding: String,
+    /// Size of a WAL segment, in megabytes. Larger segments lengthen a promotion.
+    /// Limits: 1, 2, 4, 8, 16, 32 or 64.
+    pub wal_segment_mb: u32,
+    /// Initial PostgreSQL parameters of the cluster.
+    /// Limits: table of strings, numbers and Booleans.
+    #[serde(deserialize_with = "parameters")]
+    pub parameters: BTreeMap<String, String>,
+    /// Initial `pg_hba.conf` rules of the cluster.
+    /// Limits: list of lines.
+    pub hba: Vec<String>,
+    /// Initial value of the cluster setting `failure_detection_ms`.
+    /// Limits: 500 to 60000.
+    pub failure_detection_ms: Option<u64>,
+    /// Application database to create. Its owner is `user`, or `postgres` if that is unset.
+    /// Limits: up to 63 bytes; case-sensitive.
+    pub database: Option<String>,
+    /// Application role to create. It can log in and is not a superuser.
+    /// Limits: up to 63 bytes; case-sensitive; requires `password_file`.
+    pub user: Option<String>,
+    /// File that contains the password of `user` on one line. It is not read once the database exists.
+    /// Limits: absolute path.
+    pub password_file: Option<PathBuf>,
+}
+
+impl Default for FirstStart {
+    fn default() -> Self {
+        Self {
+            locale: "C.UTF-8".into(),
+            encoding: "UTF8".into(),
+            wal_segment_mb: 4,
+            parameters: BTreeMap::new(),
+            hba: Vec::new(),
+            failure_detection_ms: None,
+            database: None,
+            user: None,
+            password_file: None,
+        }
+    }
+}
+
+impl FirstStart {
+    /// Whether every key has its default.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The initial cluster settings.
+    ///
+    /// # Errors
+    /// `failure_detection_ms` is out of range.
+    pub fn settings(&self) -> Result<Settings, String> {
+        let mut parameters = self.parameters.clone();
+        if self.wal_segment_mb == WAL_SEGMENT_MAX_MB {
+            // PostgreSQL does not start with less than two segments, and our default is 80 MB.
+            parameters.entry("min_wal_size".into()).or_insert_with(|| "128MB".into());
+        }
+        let mut settings = Settings { parameters, hba: self.hba.clone(), ..Settings::default() };
+        if let Some(ms) = self.failure_detection_ms {
+            settings.set_failure_detection(ms, 0).map_err(|why| why.to_string())?;
+        }
+        Ok(settings)
+    }
+
+    /// Each message begins with the key at fault.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if !self.wal_segment_mb.is_power_of_two() || self.wal_segment_mb > WAL_SEGMENT_MAX_MB {
+            return Err("wal_segment_mb must be 1, 2, 4, 8, 16, 32 or 64".into());
+        }
+        // PostgreSQL ignores case and punctuation in the name of an encoding.
+        let encoding = self.encoding.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "");
+        if encoding == "MULEINTERNAL" {
+            return Err("encoding cannot be MULE_INTERNAL, because the agent connects in UTF8".into());
+        }
+        let (database, user) = (self.database.as_deref(), self.user.as_deref());
+        let is_utf8 = matches!(encoding.as_str(), "UTF8" | "UNICODE");
+        check_name("locale", &self.locale, is_utf8)?;
+        check_name("encoding", &self.encoding, is_utf8)?;
+        database.map_or(Ok(()), |name| check_name("database", name, is_utf8))?;
+        user.map_or(Ok(()), |name| check_name("user", name, is_utf8))?;
+        // The last two name the console of the proxy.
+        if let Some(name @ ("postgres" | "template0" | "template1" | "tanist" | "pgbouncer")) = database {
+            return Err(format!("database cannot be '{name}', which is reserved; choose another name"));
+        }
+        if let Some(name) = user.filter(|name| is_reserved_role(name)) {
+            return Err(format!("user cannot be '{name}', which is reserved; choose another name"));
+        }
+        match (user, &self.password_file) {
+            (Some(_), None) => Err("user requires password_file".into()),
+            (None, Some(_)) => Err("password_file requires user".into()),
+            (_, Some(file)) if file.is_relative() => Err("password_file must be an absolute path".into()),
+            _ => self.settings().map(drop),
+        }
+    }
+}
+
+fn check_name(key: &str, name: &str, is_utf8: bool) -> Result<(), String> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        return Err(format!("{key} must have 1 to {NAME_BYTES_MAX} bytes and no control characters"));
+    }
+    // PostgreSQL does not convert the names in a connection request.
+    if !is_utf8 && !name.is_ascii() {
+        return Err(format!("{key} must be ASCII unless the encoding is UTF8"));
+    }
+    Ok(())
+}
+
+fn is_reserved_role(name: &str) -> bool {
+    matches!(name, "postgres" | "public" | "none") || name.starts_with("pg_") || name.starts_with("tanist_")
+}
+
+/// Reads parameters in the form in which the cluster stores them: lowercase names and string values.
+fn parameters<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let mut pending: Vec<(String, Value)> = Table::deserialize(from)?.into_iter().collect();
+    let mut all = BTreeMap::new();
+    while let Some((name, value)) = pending.pop() {
+        let text = match value {
+            Value::String(text) => text,
+            Value::Boolean(true) => "on".to_string(),
+            Value::Boolean(false) => "off".to_string(),
+            Value::Integer(number) => number.to_string(),
+            Value::Float(number) => number.to_string(),
+            // TOML reads an unquoted `pg_stat_statements.max` as a nested table.
+            Value::Table(table) => {
+                pending.extend(table.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)));
+                continue;
+            }
+            Value::Array(_) | Value::Datetime(_) => {
+                return Err(D::Error::custom(format!("'{name}' must be a string, a number or a Boolean")));
+            }
+        };
+        if all.insert(name.to_ascii_lowercase(), text).is_some() {
+            return Err(D::Error::custom(format!("'{name}' is set twice")));
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> FirstStart {
+        toml::from_str(text).unwrap()
+    }
+
+    #[test]
+    fn an_empty_section_changes_no_setting() {
+        assert_eq!(parse("").check(), Ok(()));
+        assert_eq!(parse("").settings(), Ok(Settings::default()));
+    }
+
+    #[test]
+    fn parameters_are_normalized() {
+        let section = parse("parameters = { A = '8MB', b.c = 5, d = 1.1, e = false }");
+        let pairs: Vec<_> = section.parameters.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+        assert_eq!(pairs, [("a", "8MB"), ("b.c", "5"), ("d", "1.1"), ("e", "off")]);
+        assert_eq!(parse(&toml::to_string(&section).unwrap()), section);
+        for text in ["parameters = { a = 1, A = 2 }", "parameters = { a = [] }"] {
+            assert!(toml::from_str::<FirstStart>(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn settings_are_derived() {
+        let settings = parse("wal_segment_mb = 64\nfailure_detection_ms = 3000").settings().unwrap();
+        assert_eq!((settings.check(), settings.timing.suspicion_ms), (Ok(()), 3000));
+        assert_eq!(settings.parameters["min_wal_size"], "128MB");
+        let settings = parse("wal_segment_mb = 64\nparameters.min_wal_size = '1GB'").settings().unwrap();
+        assert_eq!(settings.parameters["min_wal_size"], "1GB");
+    }
+
+    #[test]
+    fn an_error_names_the_key() {
+        for text in [
+            "wal_segment_mb = 0",
+            "wal_segment_mb = 3",
+            "wal_segment_mb = 128",
+            "locale = ''",
+            "encoding = 'mule_internal'",
+            "failure_detection_ms = 499",
+            "database = 'template1'",
+            "database = \"a\\nb\"",
+            "database = 'café'\nencoding = 'LATIN1'",
+            format!("database = '{}'", "é".repeat(32)).as_str(),
+            "user = 'app'",
+            "user = 'tanist_agent'\npassword_file = '/p'",
+            "password_file = '/p'",
+            "password_file = 'p'\nuser = 'app'",
+        ] {
+            let why = parse(text).check().unwrap_err();
+            assert_eq!(why.split(' ').next(), text.split(' ').next(), "{why}");
+        }
+        assert_eq!(parse("database = 'café'\nuser = 'My \"app\"'\npassword_file = '/p'").check(), Ok(()));
+    }
+}

@@ -1,0 +1,203 @@
+//! Builds the data directory of a new cluster in the staging directory, and validates its settings there.
+//!
+//! The application's role and database are created in single-user mode before the directory is installed,
+//! so no crash leaves a cluster without them. That backend reads a SCRAM verifier from a pipe, never the
+//! password, and does not write to the server log.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cluster::policy::LIMITS;
+use cluster::redact::{is_secret_parameter, is_secret_rule};
+use os::durable;
+use tokio::time::timeout;
+
+use super::volumes::Volumes;
+use crate::command::run;
+use crate::config::ServerConfig;
+use crate::config::hba::{AuthFileKind, LINES_MAX};
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+use crate::quote::{identifier, literal};
+use crate::roles::SUPERUSER;
+use crate::secrets::SUPERUSER_FILE;
+use crate::settings::trial_start::try_to_start;
+use crate::sql::DATABASE;
+
+const PASSWORD_BYTES_MAX: u64 = 1024;
+const SINGLE_USER_LIMIT: Duration = Duration::from_secs(120);
+/// Without `exit_on_error`, a failed statement does not change the exit status.
+const SINGLE_USER_OPTIONS: [&str; 6] = [
+    "--single",
+    "--exit_on_error=on",
+    "--log_min_error_statement=panic",
+    "--log_checkpoints=off",
+    "--log_line_prefix=",
+    "--lc_messages=C",
+];
+const SESSION_LIBRARIES: [&str; 2] = ["session_preload_libraries", "local_preload_libraries"];
+const INVALID_RULES: &str = "COPY (SELECT 'invalid', line_number, coalesce(error, 'invalid rule') \
+    FROM pg_hba_file_rules WHERE error IS NOT NULL OR type IS NULL ORDER BY 2) TO STDOUT\n";
+
+/// How the database of a new cluster is created. Names must not contain line breaks.
+#[derive(Clone, Debug)]
+pub struct InitdbOptions {
+    /// The value of `initdb --locale`.
+    pub locale: String,
+    /// The value of `initdb --encoding`.
+    pub encoding: String,
+    /// The value of `initdb --wal-segsize`.
+    pub wal_segment_mb: u32,
+    /// A database to create, owned by `role` if there is one.
+    pub database: Option<String>,
+    /// A login role to create, and the file with its password.
+    pub role: Option<(String, PathBuf)>,
+}
+
+/// Fills the empty staging directory. The checks that need no data directory come first.
+pub(super) async fn build(
+    pg: &Instance,
+    volumes: &Volumes,
+    options: &InitdbOptions,
+    config: &ServerConfig,
+) -> Result<()> {
+    let sql = statements(options)?;
+    check_settings(pg, config).await?;
+    let pgdata = pg.site.dir.pgdata_new();
+    let mut args = vec![
+        "--auth=scram-sha-256".to_string(),
+        "--data-checksums".to_string(),
+        format!("--encoding={}", options.encoding),
+        format!("--locale={}", options.locale),
+        format!("--username={SUPERUSER}"),
+        format!("--wal-segsize={}", options.wal_segment_mb),
+        format!("--pwfile={}", pg.site.dir.secrets().join(SUPERUSER_FILE).display()),
+        format!("--pgdata={}", pgdata.display()),
+    ];
+    args.extend(pg.differences().initdb_quiet.then(|| "--no-instructions".into()));
+    args.extend(volumes.waldir_option());
+    run("initdb", pg.program("initdb", &args)).await?;
+    if sql.is_empty() && config.parameters.is_empty() && config.hba.is_empty() {
+        return Ok(());
+    }
+    let all = config.in_force(&pg.site.dir, pg.differences());
+    if let Some(why) = try_to_start(pg, pgdata.clone(), &all).await? {
+        return Err(Error::FirstStart(format!("PostgreSQL does not start with these parameters: {why}")));
+    }
+    // Without the built-in rules, a line number is a position in the list. Installation rewrites the file.
+    let rules = config.hba.join("\n") + "\n";
+    durable::replace(&pgdata.join(AuthFileKind::Hba.name()), rules.as_bytes(), pg.site.run_as)?;
+    let output = run_single_user(pg, config, &(sql + INVALID_RULES)).await?;
+    invalid_rule(&output, &config.hba).map_or(Ok(()), Err)
+}
+
+/// Gives the errors that a wrong option or setting can cause one code and one remedy.
+pub(super) fn explain(error: Error) -> Error {
+    match error {
+        Error::BadParameter { name, why } => Error::FirstStart(format!("parameter '{name}': {why}")),
+        Error::ProgramFailed { program, why } => {
+            Error::FirstStart(format!("{program} failed: {}", why.trim_end_matches('.')))
+        }
+        other => other,
+    }
+}
+
+async fn check_settings(pg: &Instance, config: &ServerConfig) -> Result<()> {
+    if config.hba.len() > LINES_MAX {
+        return Err(Error::FirstStart(format!("hba has more than {LINES_MAX} rules")));
+    }
+    for (index, line) in config.hba.iter().enumerate() {
+        AuthFileKind::Hba.fits(line).map_err(|why| rule_error(index + 1, why))?;
+    }
+    config.check()?;
+    for (name, value) in &config.parameters {
+        // An extension's parameter is unknown until its library is loaded.
+        if name.contains('.') {
+            continue;
+        }
+        // The value becomes an argument, so a possible secret is left to the trial start.
+        let value = if is_secret_parameter(name) { "" } else { value.as_str() };
+        pg.site.programs.plain_value(name, value, pg.site.run_as).await?;
+    }
+    Ok(())
+}
+
+/// One statement on each line, as single-user mode reads them.
+fn statements(options: &InitdbOptions) -> Result<String> {
+    let (mut lines, mut owner) = (Vec::new(), identifier(SUPERUSER));
+    if let Some((role, file)) = &options.role {
+        owner = identifier(role);
+        lines.push(format!("CREATE ROLE {owner} LOGIN PASSWORD {}\n", literal(&verifier(file)?)));
+    }
+    if let Some(database) = &options.database {
+        lines.push(format!("CREATE DATABASE {} OWNER {owner}\n", identifier(database)));
+    }
+    Ok(lines.concat())
+}
+
+fn verifier(file: &Path) -> Result<String> {
+    let invalid = |why: &str| Error::FirstStart(format!("password_file '{}': {why}", file.display()));
+    let text = text_file::read_at_most(file, PASSWORD_BYTES_MAX).map_err(|e| invalid(&e.to_string()))?;
+    let password = text.trim_end_matches(['\r', '\n']);
+    if password.is_empty() || password.contains(char::is_control) {
+        return Err(invalid("expected a password on one line, without control characters"));
+    }
+    Ok(postgres_protocol::password::scram_sha_256(password.as_bytes()))
+}
+
+/// Returns the output. The backend's shutdown checkpoint makes its changes durable.
+async fn run_single_user(pg: &Instance, config: &ServerConfig, sql: &str) -> Result<String> {
+    let mut args = SINGLE_USER_OPTIONS.map(String::from).to_vec();
+    // The limits are recorded in the control file, below which the first start could not go. The libraries
+    // are those that a trial start does not load.
+    let declared =
+        LIMITS.iter().chain(&SESSION_LIBRARIES).filter_map(|name| config.parameters.get_key_value(*name));
+    args.extend(declared.map(|(name, value)| format!("--{name}={value}")));
+    // A `hostssl` rule is valid only with TLS.
+    args.push(format!("--ssl={}", config.tls.is_some()));
+    args.extend(["-D".to_string(), pg.site.dir.pgdata_new().display().to_string(), DATABASE.to_string()]);
+    let failed = |why: String| Error::ProgramFailed { program: "postgres", why };
+    // The statements are shorter than a pipe's smallest buffer, so the write does not block.
+    let input =
+        std::io::pipe().and_then(|(reader, mut writer)| writer.write_all(sql.as_bytes()).map(|()| reader));
+    let mut command = pg.program("postgres", &args);
+    command.stdin(input.map_err(|e| failed(e.to_string()))?);
+    let ended = timeout(SINGLE_USER_LIMIT, run("postgres", command)).await;
+    let output = ended.map_err(|_| failed(format!("timed out after {SINGLE_USER_LIMIT:?}")))??;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The first row of `INVALID_RULES` in `output`.
+fn invalid_rule(output: &str, rules: &[String]) -> Option<Error> {
+    let (number, why) = output.split_once("invalid\t")?.1.lines().next()?.split_once('\t')?;
+    let number: usize = number.parse().unwrap_or_default();
+    // PostgreSQL quotes the word that it cannot read, which may be part of a password.
+    let is_secret = rules.get(number.wrapping_sub(1)).is_none_or(|rule| is_secret_rule(rule));
+    let why = why.split_once([':', '"']).filter(|_| is_secret).map_or(why, |(start, _)| start.trim_end());
+    Some(rule_error(number, why))
+}
+
+fn rule_error(number: usize, why: &str) -> Error {
+    Error::FirstStart(format!("hba rule {number}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::secrets::Password;
+
+    #[test]
+    fn a_password_file_has_one_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for text in ["#hush", "#hush\n", "#hush\r\n"] {
+            std::fs::write(file.path(), text).unwrap();
+            assert!(Password::new("#hush").unwrap().made(&verifier(file.path()).unwrap()));
+        }
+        for text in ["", "\n", "hush\nhush", "hush".repeat(300).as_str()] {
+            std::fs::write(file.path(), text).unwrap();
+            let why = verifier(file.path()).unwrap_err().to_string();
+            assert!(why.starts_with("TAN0075") && !why.contains("hush"), "{why}");
+        }
+    }
+}
