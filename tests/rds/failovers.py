@@ -177,6 +177,7 @@ def troubles_of_observers_cost_no_write(stage):
     shop = Observed(stage)
     shop.secret("password", "wrong")
     stage.tanist("rds policy --user master --password-file password")
+    assert not stage.tanist("rds policy --user master --json")["changed"]
     shop.complains("password authentication failed")
     shop.writes_flow(300)
     shop.secret("password", "master-password\n")

@@ -38,9 +38,11 @@ def a_replica_is_made_watched_promoted_and_deleted(stage):
     tanist("rds failover shop --to far --yes", "far in us-west-2 is now a standalone primary")
     assert fake.sql("far", "UPDATE kept SET n = n + 1 RETURNING n") == [(8,)]
     assert not tanist(f"rds replica promote far --region {FAR} --json")["ordered"]
+    assert not tanist(f"rds replica promote far --region {FAR} --no-wait --json")["changed"]
     assert len(tanist(f"rds events far --region {FAR} --json")["events"]) > 1
     stage.refuses(f"rds replica delete far --region {FAR} --yes", "is not a read replica")
     tanist("rds replica delete near --yes", "was deleted")
+    assert not tanist("rds replica delete near --json")["changed"]
     assert sorted(fake.instances()) == ["far", "shop"]
 
 

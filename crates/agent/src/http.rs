@@ -8,6 +8,7 @@ mod access;
 mod cookie;
 mod credentials;
 mod dashboard;
+mod idempotent;
 mod listener;
 mod origin;
 mod patroni;

@@ -361,6 +361,7 @@ mod tests {
         let client = Client { urls: vec![nobody(), agent(Some(DONE)).await], ..Client::default() };
         let done: CommandOutcome = client.send("POST", "/v1/pause", &()).await.unwrap();
         assert_eq!(done.said, "it is done");
+        assert!(done.changed, "an older agent omits the field");
         let gone = r#"{"code":"TAN0619","what":"n3 is no member","do":"Ask another"}"#;
         let gone = agent_with("421 Misdirected Request", Some(gone)).await;
         let client = Client { urls: vec![gone.clone(), agent(Some(DONE)).await], ..Client::default() };

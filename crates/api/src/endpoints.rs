@@ -102,7 +102,18 @@ impl<T> Clone for Call<T> {
     }
 }
 
+/// The query parameter that [`Call::idempotent`] adds. Older agents would reject a new field in the body.
+pub const IDEMPOTENT: &str = "idempotent=true";
+
 impl<T> Call<T> {
+    /// Asks for `changed: false` instead of an error if the cluster is already in the requested state.
+    #[must_use]
+    pub fn idempotent(mut self) -> Call<T> {
+        self.target.push(if self.target.contains('?') { '&' } else { '?' });
+        self.target.push_str(IDEMPOTENT);
+        self
+    }
+
     pub(crate) fn new(method: &'static str, target: String, body: &impl Serialize) -> Call<T> {
         let body = if method == "GET" { Vec::new() } else { serde_json::to_vec(body).unwrap_or_default() };
         Call { method, target, body, response: PhantomData }

@@ -24,4 +24,7 @@ pub struct IssuedJoinToken {
     pub token: String,
     /// Expiry time in Unix milliseconds.
     pub until_ms: u64,
+    /// False if an idempotent request named a running member. The token is then empty.
+    #[serde(default = "crate::requests::assume_changed")]
+    pub changed: bool,
 }

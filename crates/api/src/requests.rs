@@ -155,6 +155,14 @@ pub struct CommandOutcome {
     /// Whether this was a dry run, which changes nothing.
     #[serde(default)]
     pub dry_run: bool,
+    /// Whether the request changed anything.
+    #[serde(default = "assume_changed")]
+    pub changed: bool,
+}
+
+/// Older agents omit `changed`. They carry out every request that they accept, except for dry runs.
+pub(crate) fn assume_changed() -> bool {
+    true
 }
 
 /// An error response.

@@ -126,6 +126,9 @@ pub struct SettingsOutcome {
     pub since: u64,
     /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
+    /// Whether the request changed anything.
+    #[serde(default = "crate::requests::assume_changed")]
+    pub changed: bool,
 }
 
 /// A PostgreSQL parameter that can only be set at server start.

@@ -52,7 +52,7 @@ pub async fn wait_for_leader(
                 now.term,
                 began.elapsed().as_millis()
             );
-            return Ok(CommandOutcome { said, term: now.term, dry_run: false });
+            return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true });
         }
         if change == LeaderChange::Switchover
             && now.term == before.term

@@ -3,9 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use agent::host::adopt::RunningServer;
+use agent::host::existing::{self, Origin};
 use agent::host::{HostLayout, Ports, unit};
 use anyhow::{Context, Result, anyhow};
+use cluster::NodeId;
 use host_config::store::{StoreKind, StoreSection};
+use serde_json::{Value, json};
 
 use crate::client::CONFIG;
 
@@ -106,8 +109,38 @@ pub fn cluster_name(text: &str) -> Result<String, String> {
 impl HostArgs {
     /// `pgdata`: of the server that is taken over.
     pub fn layout(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
+        let mut layout = self.requested()?;
+        layout.unit.as_deref().map_or(Ok(()), |name| unit::check(name, pgdata))?;
+        layout.pg_bin = layout.pg_bin.or_else(playground::layout::find_postgres);
+        Ok(layout)
+    }
+
+    /// The result to print, as JSON and as text, if an earlier run set up this host in the same way.
+    pub fn repeated(
+        &self,
+        cluster: &str,
+        name: &NodeId,
+        store: Option<StoreSection>,
+        origin: Origin<'_>,
+    ) -> Result<Option<(Value, String)>> {
+        let layout = HostLayout { store, ..self.requested()? };
+        let Some(host) = existing::find(&layout, cluster, name, origin)? else { return Ok(None) };
+        let path = layout.dir.join(agent::host::CONFIG);
+        if let Some(unit) = host.postgres.and_then(|server| server.unit)
+            && !guard::unit::drop_in(&unit).exists()
+        {
+            return Err(no_drop_in(&unit, "the file is missing"));
+        }
+        let start = start_command(&path);
+        let text = format!(
+            "This host is already member {name} of cluster '{cluster}'.\n\nIf it is not running, start it: {start}"
+        );
+        Ok(Some((json!({ "config": path, "start": start, "changed": false }), text)))
+    }
+
+    /// The layout as the flags give it, without a default for `pg_bin`.
+    fn requested(&self) -> Result<HostLayout> {
         let unit = self.unit.as_deref().map(|name| name.trim_end_matches(".service"));
-        unit.map_or(Ok(()), |name| unit::check(name, pgdata))?;
         let absolute =
             |path: &Path| std::path::absolute(path).context("TAN0046: invalid path in --dir or --data-dir");
         let ports = Ports {
@@ -126,7 +159,7 @@ impl HostArgs {
             address: address.trim_start_matches('[').trim_end_matches(']').to_string(),
             dir: absolute(&self.dir)?,
             data_dir: absolute(&self.data_dir)?,
-            pg_bin: self.pg_bin.clone().or_else(playground::layout::find_postgres),
+            pg_bin: self.pg_bin.clone(),
             unit: unit.map(String::from),
             listen: self.listen.clone(),
             ports,
@@ -142,9 +175,13 @@ pub fn hand_over_unit(path: &Path) -> Result<()> {
     let Some(name) = host_config::HostConfig::load(path)?.postgres.and_then(|p| p.unit) else {
         return Ok(());
     };
-    unit::drive(&name, path).map_err(|why| {
-        anyhow!("TAN0840: this host is now a member, but the drop-in for unit {name} could not be installed: {why}. Install the output of 'tanist export systemd postgres', then start Tanist")
-    })
+    unit::drive(&name, path).map_err(|why| no_drop_in(&name, &why))
+}
+
+fn no_drop_in(name: &str, why: &str) -> anyhow::Error {
+    anyhow!(
+        "TAN0840: this host is now a member, but the drop-in for unit {name} could not be installed: {why}. Install the output of 'tanist export systemd postgres', then start Tanist"
+    )
 }
 
 /// How to start a host whose configuration is at `path`; with systemd, if it runs here.

@@ -16,7 +16,7 @@
 //! | module | job |
 //! |---|---|
 //! | `apply` | validates and applies commands; builds the state of a forced new store |
-//! | `query`, `rds` | read-only questions: election safety, health, Raft voters, what RDS observers agree on |
+//! | `query`, `rds` | read-only questions: election safety, health, repeated requests, Raft voters, what RDS observers agree on |
 //! | `command`, `refused`, `report`, `action` | what agents exchange and carry out |
 //! | `state` | the cluster state |
 //! | `history` | events, their reasons, and incidents |
@@ -56,7 +56,7 @@ pub use policy::{Durability, Promotion, Settings, Timing, redact};
 pub use protocol::election_state::{self, ElectionState};
 pub use protocol::lineage::{self, Lineage};
 pub use protocol::sync_rule::{ActiveRule, SyncRule, UnsatisfiableRule};
-pub use query::{health, raft_voters, recruited};
+pub use query::{goal, health, raft_voters, recruited};
 pub use refused::CommandRefusal;
 pub use report::Report;
 pub use state::ClusterState;

@@ -54,6 +54,17 @@ pub enum Task {
     },
 }
 
+impl Task {
+    /// The task that ends this one, if it has a duration.
+    pub(crate) fn end(&self) -> Option<Self> {
+        match self {
+            Self::Pause => Some(Self::Resume),
+            Self::Maintain { node, on } => on.then(|| Self::Maintain { node: node.clone(), on: false }),
+            Self::Restart { .. } | Self::Reload | Self::Resume => None,
+        }
+    }
+}
+
 impl fmt::Display for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,5 +1,6 @@
 //! Read-only questions about the cluster state and the members' reports.
 
+pub mod goal;
 pub mod health;
 pub mod raft_voters;
 pub mod recruited;

@@ -142,7 +142,7 @@ pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::
 }
 
 pub(super) fn done(state: &ClusterState, said: impl Into<String>, dry_run: bool) -> CommandOutcome {
-    CommandOutcome { said: said.into(), term: state.ctl.term.0, dry_run }
+    CommandOutcome { said: said.into(), term: state.ctl.term.0, dry_run, changed: !dry_run }
 }
 
 pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use agent::host::HostLayout;
 use agent::host::adopt::{self, RunningServer};
+use agent::host::existing::Origin;
 use anyhow::Result;
 use cluster::NodeId;
 use serde_json::json;
@@ -43,8 +44,16 @@ pub struct Args {
 
 /// Clients are away from when the server stops until somebody has started Tanist, so with systemd we do.
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let (store, origin) = (args.store.store()?, Origin::Adopt(args.pgdata.as_deref()));
+    if let Some((mut document, text)) =
+        args.host.repeated(&args.cluster, &args.name, store.clone(), origin)?
+    {
+        document["started"] = json!(false);
+        document["plan"] = json!([]);
+        return output::finish(globals.json, &document, &text);
+    }
     let pgdata = args.pgdata.clone().map_or_else(adopt::find, Ok)?;
-    let layout = HostLayout { store: args.store.store()?, ..args.host.layout(Some(&pgdata))? };
+    let layout = HostLayout { store, ..args.host.layout(Some(&pgdata))? };
     let running = RunningServer::look(&pgdata)?;
     running.check(&layout)?;
     let (first, left) = running.first_settings()?;
@@ -61,7 +70,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         ));
     }
     if args.dry_run {
-        return output::finish(globals.json, &json!({ "plan": plan }), &plan.join("\n"));
+        return output::finish(globals.json, &json!({ "plan": plan, "changed": false }), &plan.join("\n"));
     }
     globals.print_text(&plan.join("\n"));
     globals.confirm("PostgreSQL will be restarted")?;
@@ -82,7 +91,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             "\nPostgreSQL was adopted as member {member} and is stopped. Start it now, then check 'tanist status': {start}"
         )
     };
-    let document = json!({ "config": path, "start": start, "started": started, "plan": plan });
+    let document =
+        json!({ "config": path, "start": start, "started": started, "plan": plan, "changed": true });
     output::finish(globals.json, &document, &text)
 }
 

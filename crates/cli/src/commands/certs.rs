@@ -14,6 +14,7 @@ use api::{Client, endpoints};
 use cluster::NodeId;
 use itertools::Itertools;
 use peers::certs::IssuedCertificate;
+use peers::{Identity, Principal};
 
 use crate::globals::Globals;
 use crate::output::{self, Clock, print_done};
@@ -107,13 +108,20 @@ fn render(all: &MemberCertificates, clock: &Clock) -> String {
 async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Result<ExitCode> {
     let folder = std::path::absolute(to).context("TAN0049: invalid path in --to")?;
     let config = folder.join("proxy.toml");
+    let given = client.call(endpoints::proxy_certificate(name)).await?;
     if config.exists() {
+        if is_issued(&folder, name, &given) {
+            let said = format!(
+                "'{}' already has a certificate for {name}. For a new one, specify another directory.",
+                folder.display()
+            );
+            return output::finish(json, &serde_json::json!({ "config": config, "changed": false }), &said);
+        }
         bail!(
             "TAN0049: file '{}' already exists. Nothing was changed; specify another directory with --to",
             config.display()
         );
     }
-    let given = client.call(endpoints::proxy_certificate(name)).await?;
     let unwritten = || format!("TAN0049: could not write to directory '{}' (see --to)", folder.display());
     std::fs::create_dir_all(&folder).with_context(unwritten)?;
     let issued = IssuedCertificate { certificate: given.certificate.clone(), key: given.key.clone() };
@@ -124,7 +132,16 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     let next = format!(
         "Copy '{from}' to the same path on the proxy's host, then start the proxy there:\n\ntanist proxy --config {file}"
     );
-    output::finish(json, &serde_json::json!({ "config": config }), &next)
+    output::finish(json, &serde_json::json!({ "config": config, "changed": true }), &next)
+}
+
+/// Whether `folder` has an unexpired certificate for the proxy `name`, and the cluster's current CAs.
+fn is_issued(folder: &std::path::Path, name: &NodeId, given: &ProxyCertificate) -> bool {
+    let [ca, cert, key] = ["ca.crt", "proxy.crt", "proxy.key"].map(|file| folder.join(file));
+    let is_named = |found: Identity| matches!(found.bearer(), Principal::Proxy(proxy) if proxy.as_str() == name.as_str());
+    std::fs::read_to_string(&ca).is_ok_and(|trusted| trusted == given.authorities)
+        && Identity::load(&ca, &cert, &key).is_ok_and(is_named)
+        && peers::identity::ends_ms(&cert).is_ok_and(|ends_ms| ends_ms > output::now_ms())
 }
 
 fn text(folder: &std::path::Path, given: &ProxyCertificate) -> String {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use agent::host::existing::Origin;
 use agent::host::{self, HostLayout};
 use anyhow::Result;
 use cluster::NodeId;
@@ -28,22 +29,30 @@ pub struct Args {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    host: HostArgs,
+    pub host: HostArgs,
 }
 
 pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     init(args, None, globals.json)
 }
 
-/// With a `fleet`, this host is its first observer.
-pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> {
-    let layout = HostLayout { store: args.store.store()?, ..args.host.layout(None)? };
-    let path = match (fleet, &args.follow) {
-        (Some(_), Some(_)) => {
-            anyhow::bail!("TAN0905: --follow is not supported for RDS clusters. Nothing was changed")
-        }
-        (Some(fleet), None) => host::init_over_rds(&layout, &args.cluster, &args.name, fleet)?,
-        (None, Some(file)) => host::init_standby(&layout, &args.cluster, &args.name, &read_link(file)?)?,
+/// With a `fleet`, this host is its first observer. The flag says whether its cluster already observes it.
+pub fn init(args: &Args, fleet: Option<(&Fleet, bool)>, json: bool) -> Result<ExitCode> {
+    if fleet.is_some() && args.follow.is_some() {
+        anyhow::bail!("TAN0905: --follow is not supported for RDS clusters. Nothing was changed");
+    }
+    let (store, link) = (args.store.store()?, args.follow.as_deref().map(read_link).transpose()?);
+    let origin = match fleet {
+        Some((fleet, is_observed)) => Origin::Rds { fleet, is_observed },
+        None => link.as_ref().map_or(Origin::Init, Origin::Standby),
+    };
+    if let Some((document, text)) = args.host.repeated(&args.cluster, &args.name, store.clone(), origin)? {
+        return output::finish(json, &document, &text);
+    }
+    let layout = HostLayout { store, ..args.host.layout(None)? };
+    let path = match (fleet, &link) {
+        (Some((fleet, _)), _) => host::init_over_rds(&layout, &args.cluster, &args.name, fleet)?,
+        (None, Some(link)) => host::init_standby(&layout, &args.cluster, &args.name, link)?,
         (None, None) => host::init(&layout, &args.cluster, &args.name)?,
     };
     hand_over_unit(&path)?;
@@ -52,5 +61,5 @@ pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> 
         "Created cluster '{}' with this host as member {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
         args.cluster, args.name
     );
-    output::finish(json, &json!({ "config": path, "start": start }), &text)
+    output::finish(json, &json!({ "config": path, "start": start, "changed": true }), &text)
 }

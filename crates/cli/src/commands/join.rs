@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use agent::host;
 use agent::host::adopt::{self, RunningServer};
+use agent::host::existing::Origin;
 use agent::token::JoinToken;
 use anyhow::Result;
 use serde_json::json;
@@ -34,7 +35,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.renew {
         let name = host::renew(&args.host.dir, &token).await?;
         let said = format!("{name} has a new certificate; a running agent loads it within seconds");
-        return output::finish(globals.json, &json!({ "said": said }), &format!("{said}."));
+        return output::finish(globals.json, &json!({ "said": said, "changed": true }), &format!("{said}."));
+    }
+    let origin = Origin::Join(&token, args.pgdata.as_deref());
+    if let Some((document, text)) = args.host.repeated(&token.cluster, &token.name, None, origin)? {
+        return output::finish(globals.json, &document, &text);
     }
     let layout = args.host.layout(args.pgdata.as_deref())?;
     let (config, path) = match &args.pgdata {
@@ -52,7 +57,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         "This host is now member {} of cluster '{}'.\n\nStart it: {start}",
         config.name, config.cluster
     );
-    output::finish(globals.json, &json!({ "config": path, "start": start }), &text)
+    output::finish(globals.json, &json!({ "config": path, "start": start, "changed": true }), &text)
 }
 
 fn token(given: &str) -> Result<JoinToken> {

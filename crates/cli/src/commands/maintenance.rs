@@ -48,15 +48,15 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let on = args.state == OnOff::On;
     let body = MaintenanceBody { on, at_ms: args.when.at, for_ms: args.lasts, dry_run: args.dry_run };
-    let mut done = client.call(endpoints::maintenance(&args.node, &body)).await?;
+    let mut done = client.call(endpoints::maintenance(&args.node, &body).idempotent()).await?;
     if on && !args.dry_run && !args.no_wait && args.when.at.is_none() {
-        done = wait_until_begun(client, &args.node).await?;
+        done = wait_until_begun(client, &args.node, done.changed).await?;
     }
     print_done(&done, globals.json)
 }
 
 /// Waits until whatever is done to the member hurts nobody.
-async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<CommandOutcome> {
+async fn wait_until_begun(client: &Client, node: &NodeId, changed: bool) -> Result<CommandOutcome> {
     let began = Instant::now();
     while began.elapsed() < BEGIN_LIMIT {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -65,7 +65,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<CommandOutco
         let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
         if free && (now.writable || now.source.is_some()) {
             let said = format!("{node} is in maintenance and can be stopped safely");
-            return Ok(CommandOutcome { said, term: now.term, dry_run: false });
+            return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed });
         }
         if !free && !is_underway(&now, node) {
             let events = client.history_since(0).await.unwrap_or_default();

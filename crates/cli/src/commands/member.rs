@@ -64,16 +64,22 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             };
             let addresses = Addresses { peers: address.clone(), ..Addresses::default() };
             let registration = Registration { kind, addresses, tags };
-            client.call(endpoints::add_member(&MemberBody { name: name.clone(), registration })).await?
+            client
+                .call(endpoints::add_member(&MemberBody { name: name.clone(), registration }).idempotent())
+                .await?
         }
-        Args::Set { name, tags } => client.call(endpoints::set_tags(name, &tags.body())).await?,
-        Args::Remove { name } => client.call(endpoints::remove_member(name)).await?,
+        Args::Set { name, tags } => client.call(endpoints::set_tags(name, &tags.body()).idempotent()).await?,
+        Args::Remove { name } => client.call(endpoints::remove_member(name).idempotent()).await?,
     };
     print_done(&done, globals.json)
 }
 
 async fn invite(client: &Client, name: &NodeId, body: &InviteBody, json: bool) -> Result<ExitCode> {
-    let invited = client.call(endpoints::invite(name, body)).await?;
+    let invited = client.call(endpoints::invite(name, body).idempotent()).await?;
+    if !invited.changed {
+        let text = format!("{name} is already a member and is running, so no token was issued.");
+        return output::finish(json, &invited, &text);
+    }
     let (until, token) = (output::time_of_day(invited.until_ms), &invited.token);
     let text = format!(
         "{name} can join until {until}. Run on that host:\n\n\

@@ -22,5 +22,5 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let body = ScheduleBody { at_ms: args.when.at, for_ms: args.lasts };
-    print_done(&client.call(endpoints::pause(&body)).await?, globals.json)
+    print_done(&client.call(endpoints::pause(&body).idempotent()).await?, globals.json)
 }

@@ -1,6 +1,6 @@
 //! `playground`: a local cluster, left running.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -90,42 +90,74 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 isolate: *isolate,
                 store: store.clone(),
             };
+            let changed =
+                !LocalCluster::open(&at.dir).is_ok_and(|found| running(&found, None).all(|runs| runs));
             let cluster = LocalCluster::up(&options).await?;
             adopt(&cluster);
-            show(&cluster, globals.json)?;
+            show(&cluster, Some(changed), globals.json)?;
         }
-        Args::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
+        Args::Status(at) => show(&LocalCluster::open(&at.dir)?, None, globals.json)?,
         Args::Start { node, at } => {
             let cluster = LocalCluster::open(&at.dir)?;
             adopt(&cluster);
+            let changed = running(&cluster, node.as_deref()).chain(proxy_running(&cluster)).any(|runs| !runs);
             match node {
                 Some(name) => cluster.start(named(&cluster, name)?)?,
                 None => cluster.plan.nodes.iter().try_for_each(|node| cluster.start(node))?,
             }
             cluster.start_proxy()?;
-            show(&cluster, globals.json)?;
+            show(&cluster, Some(changed), globals.json)?;
         }
         Args::Stop { node, at } => {
             let cluster = LocalCluster::open(&at.dir)?;
+            let changed = running(&cluster, node.as_deref()).any(|runs| runs);
             match node {
                 Some(name) => cluster.stop(named(&cluster, name)?),
                 None => cluster.stop_all(),
             }
-            show(&cluster, globals.json)?;
+            show(&cluster, Some(changed), globals.json)?;
         }
         Args::Down { at, wipe } => {
-            match LocalCluster::open(&at.dir) {
-                Ok(cluster) => cluster.down(*wipe)?,
-                // `up` was broken off before there was a cluster.
-                Err(_) if LocalCluster::clean_up(&at.dir, *wipe)? => {}
-                Err(why) => return Err(why.into()),
-            }
+            let changed = down(&at.dir, *wipe, globals)?;
             if globals.json {
-                output::print(&serde_json::json!({ "down": true, "wiped": wipe }).to_string());
+                output::print(
+                    &serde_json::json!({ "down": true, "wiped": wipe, "changed": changed }).to_string(),
+                );
             }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns whether there was anything to stop or delete.
+fn down(dir: &Path, wipe: bool, globals: &Globals) -> Result<bool> {
+    match LocalCluster::open(dir) {
+        Ok(cluster) => {
+            let changed = wipe || running(&cluster, None).any(|runs| runs);
+            cluster.down(wipe)?;
+            Ok(changed)
+        }
+        // `up` was broken off before there was a cluster.
+        Err(_) if LocalCluster::clean_up(dir, wipe)? => Ok(true),
+        Err(_) if wipe && LocalCluster::is_absent(dir) => {
+            globals.print_text(&format!("No local cluster exists in '{}'.", dir.display()));
+            Ok(false)
+        }
+        Err(why) => Err(why.into()),
+    }
+}
+
+/// Whether the member `name` is running; without a name, whether each member and the proxy is.
+fn running(cluster: &LocalCluster, name: Option<&str>) -> impl Iterator<Item = bool> {
+    let nodes =
+        cluster.plan.nodes.iter().filter(move |node| name.is_none_or(|name| node.name.as_str() == name));
+    nodes
+        .map(move |node| cluster.pids(node).guard.is_some())
+        .chain(proxy_running(cluster).filter(|_| name.is_none()))
+}
+
+fn proxy_running(cluster: &LocalCluster) -> Option<bool> {
+    cluster.plan.proxy.map(|_| cluster.proxy_pid().is_some())
 }
 
 /// Whoever uses what a demo left has it for good: the next demo leaves it alone.
@@ -137,10 +169,13 @@ fn named<'a>(cluster: &'a LocalCluster, name: &str) -> Result<&'a PlannedNode, P
     cluster.plan.node(name).ok_or_else(|| PlaygroundError::NoNode(name.to_string()))
 }
 
-fn show(cluster: &LocalCluster, json: bool) -> Result<()> {
+fn show(cluster: &LocalCluster, changed: Option<bool>, json: bool) -> Result<()> {
     let document = cluster.document();
     if json {
-        output::print(&serde_json::to_string(&document)?);
+        output::print(&match changed {
+            Some(changed) => output::with_changed(&document, changed)?.to_string(),
+            None => serde_json::to_string(&document)?,
+        });
         return Ok(());
     }
     let dir = document.dir.display();

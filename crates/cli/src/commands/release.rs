@@ -3,7 +3,7 @@
 //! The leader goes first, while there is a majority to agree that nobody takes its place: the cluster is
 //! paused, and every standby tagged `no_failover`. Nothing can fence a released primary.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use agent::host::HostError::NotToRelease;
@@ -36,6 +36,11 @@ pub struct Args {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let config = std::path::absolute(&args.config)?;
+    if was_released(&config, args.to.as_deref()) {
+        let document =
+            json!({ "plan": [], "released": true, "pgdata": args.to, "unit": null, "changed": false });
+        return output::finish(globals.json, &document, "This host was already released.");
+    }
     let host = HostConfig::load(&config)?;
     let to = args.to.as_ref().map(std::path::absolute).transpose()?;
     let client = api::Client { token: Some(client::token(&host.token_file)?), ..client::of_host(&host) };
@@ -69,7 +74,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if globals.json {
         let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(UnmanagedServer::unit));
         let document = json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit });
-        output::print(&document.to_string());
+        output::print(&output::with_changed(&document, !args.dry_run)?.to_string());
     } else if !args.dry_run {
         let state = match server.map(UnmanagedServer::is_standby) {
             Some(false) => "PostgreSQL is running as the primary. Run 'tanist release' on every other host.",
@@ -79,6 +84,15 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         output::print(&format!("\n{} is released. {state}", host.name));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether an earlier run retired the configuration and moved the database away.
+fn was_released(config: &Path, to: Option<&Path>) -> bool {
+    let retired = config.with_extension("toml.released");
+    !config.exists()
+        && retired.exists()
+        && HostConfig::load(&retired).is_ok_and(|host| !agent::pgdata(&host).exists())
+        && to.is_none_or(|to| to.join("PG_VERSION").exists())
 }
 
 /// Whether it is the turn of `me`, whose server says whether it is a `primary`.

@@ -15,5 +15,5 @@ pub type Args = WhenArgs;
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let body = ScheduleBody { at_ms: args.at, for_ms: None };
-    print_done(&client.call(endpoints::reload(&body)).await?, globals.json)
+    print_done(&client.call(endpoints::reload(&body).idempotent()).await?, globals.json)
 }

@@ -44,7 +44,7 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     if args.cancel {
-        return print_done(&client.call(endpoints::cancel_restart()).await?, globals.json);
+        return print_done(&client.call(endpoints::cancel_restart().idempotent()).await?, globals.json);
     }
     let before = client.current_status().await?;
     let body = RestartBody {
@@ -54,7 +54,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         at_ms: args.when.at,
         dry_run: args.dry_run,
     };
-    let done = client.call(endpoints::restart(&body)).await?;
+    let done = client.call(endpoints::restart(&body).idempotent()).await?;
     if args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }
@@ -94,7 +94,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         }
         let names = done.into_iter().collect::<Vec<String>>().join(", ");
         let said = format!("restarted {names} in {}", output::span(output::millis(began.elapsed())));
-        return Ok(CommandOutcome { said, term: now.term, dry_run: false });
+        return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed: true });
     }
     bail!(
         "TAN0047: the restart reported no progress for {NEWS_LIMIT:?}. It may still be running; check 'tanist status'"

@@ -29,7 +29,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if let Some(Command::Cancel { id }) = &args.command {
         let call =
             if id == "switchover" { endpoints::cancel_switchover() } else { endpoints::cancel_plan(id) };
-        return print_done(&client.call(call).await?, globals.json);
+        return print_done(&client.call(call.idempotent()).await?, globals.json);
     }
     let plans = client.current_status().await?.plans;
     let table = output::table(&rows(&plans, &Clock::local()));

@@ -138,10 +138,13 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         }
         Args::Edit { file, change } => {
             let Some(text) = edited(&now, file.as_deref(), globals.yes)? else {
-                output::print("Nothing was changed.");
-                return Ok(ExitCode::SUCCESS);
+                let (said, dry_run) = ("nothing was changed".to_string(), change.dry_run);
+                let outcome =
+                    SettingsOutcome { said, since: now.since, dry_run, ..SettingsOutcome::default() };
+                return output::finish(globals.json, &outcome, "Nothing was changed.");
             };
-            if let Some(file) = file.as_ref().filter(|_| text.from != now.since && !globals.yes) {
+            let is_outdated = text.from != now.since && text.settings != now.settings;
+            if let Some(file) = file.as_ref().filter(|_| is_outdated && !globals.yes) {
                 bail!(
                     "TAN0129: file '{file}' is based on revision {} according to its first line, but the current revision is {}. Nothing was changed; review it with 'tanist settings diff {file}', and pass --yes to apply it",
                     text.from,
@@ -200,7 +203,9 @@ async fn put(
         from: Some(now.since),
         dry_run: change.dry_run,
     };
-    let mut outcome = client.call(endpoints::set_settings(&body)).await?;
+    let mut outcome = client.call(endpoints::set_settings(&body).idempotent()).await?;
+    // An older agent omits `changed`, which then reads as true.
+    outcome.changed &= !outcome.dry_run;
     outcome.remarks.extend(warning.map(String::from));
     Ok(outcome)
 }
@@ -258,13 +263,16 @@ async fn lines(
         }
         Some(LineCommand::Add { line, first, change }) => {
             let line = line.trim().to_string();
-            if lines.contains(&line) {
-                bail!("TAN0033: the line already exists. Nothing was changed");
+            if !lines.contains(&line) {
+                let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
+                let at = if *first { 0 } else { end };
+                warning = hba::shadowed(&lines[..at], &line).filter(|_| file == AuthFileKind::Hba);
+                lines.insert(at, line);
+            } else if *first && lines.first() != Some(&line) {
+                bail!(
+                    "TAN0033: the line already exists, but is not first. Nothing was changed; remove it and add it again"
+                );
             }
-            let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
-            let at = if *first { 0 } else { end };
-            warning = hba::shadowed(&lines[..at], &line).filter(|_| file == AuthFileKind::Hba);
-            lines.insert(at, line);
             *change
         }
         Some(LineCommand::Remove { line, change }) => {
@@ -272,7 +280,12 @@ async fn lines(
             let words = |text: &str| text.split_whitespace().map(ToString::to_string).collect::<Vec<_>>();
             let before = lines.len();
             lines.retain(|l| words(l) != words(line));
-            if lines.len() == before {
+            // A line that was never there is probably mistyped, and the intended rule would stay in force.
+            let existed = now.old.iter().any(|old| {
+                let lines = if file == AuthFileKind::Hba { &old.settings.hba } else { &old.settings.ident };
+                lines.iter().any(|l| words(l) == words(line))
+            });
+            if lines.len() == before && !existed {
                 bail!(
                     "TAN0033: the line does not exist. List the lines with 'tanist settings hba' or 'tanist settings ident'. Nothing was changed"
                 );

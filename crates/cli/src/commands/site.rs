@@ -136,6 +136,20 @@ async fn exchange(
     json: bool,
 ) -> Result<ExitCode> {
     let [first, second] = chosen(before, to)?;
+    if let Some(member) = to.first()
+        && is_first_site(before, to)
+    {
+        // The state store answers even an empty change, so the next status is not stale.
+        set(client, member, &TagsBody::default()).await?;
+        let now = client.current_status().await?;
+        if !is_first_site(&now, to) {
+            bail!(
+                "TAN0050: the sites changed concurrently. Nothing was changed; check 'tanist site' and try again"
+            );
+        }
+        let said = format!("the first site is already {}", names(&second));
+        return print_done(&CommandOutcome { said, term: now.term, dry_run, changed: false }, json);
+    }
     let settings = client.call(endpoints::show_settings()).await?.settings;
     if let Some(why) = unable(&second, before.sync.acks as usize + 1, settings.across_zones) {
         bail!("TAN0050: {why}. Nothing was changed; 'tanist status' lists the members and their tags");
@@ -143,7 +157,7 @@ async fn exchange(
     let what = format!("new first site: {}; new second site: {}", names(&second), names(&first));
     if dry_run {
         let said = format!("dry run; {what}");
-        return print_done(&CommandOutcome { said, term: before.term, dry_run }, json);
+        return print_done(&CommandOutcome { said, term: before.term, dry_run, changed: false }, json);
     }
     let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
     let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
@@ -161,7 +175,15 @@ async fn exchange(
         retire(client, &m.name).await?;
     }
     set(client, carrier, &moving(Vec::new())).await?;
-    print_done(&CommandOutcome { said: format!("{}; {what}", done.said), ..done }, json)
+    print_done(&CommandOutcome { said: format!("{}; {what}", done.said), changed: true, ..done }, json)
+}
+
+/// Whether a move to the members `to` is complete.
+fn is_first_site(status: &Status, to: &[String]) -> bool {
+    let is_placed = |m: &MemberStatus| {
+        to.contains(&m.name) != m.tags.contains_key("no_vote") && !m.tags.contains_key(MOVING_TO)
+    };
+    status.leader.as_ref().is_some_and(|leader| to.contains(leader)) && status.members.iter().all(is_placed)
 }
 
 /// Why these could not be the first site, where it takes `needed` servers to lead and acknowledge.
@@ -189,7 +211,7 @@ fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<St
 async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<CommandOutcome> {
     if let Some(m) = second.iter().find(|m| m.role == "leader") {
         let said = format!("{} is already the primary", m.name);
-        return Ok(CommandOutcome { said, term: before.term, dry_run: false });
+        return Ok(CommandOutcome { said, term: before.term, dry_run: false, changed: false });
     }
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };

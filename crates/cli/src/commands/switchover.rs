@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::endpoints;
-use api::requests::SwitchoverBody;
+use api::requests::{CommandOutcome, SwitchoverBody};
 use cluster::NodeId;
 
 use crate::args::WhenArgs;
@@ -33,14 +33,16 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     if args.cancel {
-        return print_done(&client.call(endpoints::cancel_switchover()).await?, globals.json);
+        return print_done(&client.call(endpoints::cancel_switchover().idempotent()).await?, globals.json);
     }
     let before = client.current_status().await?;
     let body = SwitchoverBody { to: args.to.clone(), at_ms: args.when.at, dry_run: args.dry_run };
-    let done = client.call(endpoints::switchover(&body)).await?;
-    if args.dry_run || args.no_wait || args.when.at.is_some() {
+    let done = client.call(endpoints::switchover(&body).idempotent()).await?;
+    // The same switchover may already be in progress, and is then waited for.
+    let is_primary = !done.changed && before.leader.as_deref() == args.to.as_ref().map(NodeId::as_str);
+    if is_primary || args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }
-    let done = wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?;
-    print_done(&done, globals.json)
+    let completed = wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?;
+    print_done(&CommandOutcome { changed: done.changed, ..completed }, globals.json)
 }

@@ -45,7 +45,16 @@ pub fn finish(json: bool, document: &impl Serialize, text: &str) -> Result<ExitC
 
 /// Prints the result of a mutating request, as text or JSON.
 pub fn print_done(done: &CommandOutcome, json: bool) -> Result<ExitCode> {
-    finish(json, done, &format!("{}.", done.said))
+    // An older agent omits `changed`, which then reads as true.
+    let document = CommandOutcome { changed: done.changed && !done.dry_run, ..done.clone() };
+    finish(json, &document, &format!("{}.", done.said))
+}
+
+/// `document`, which must be a JSON object, with the field `changed`.
+pub fn with_changed(document: &impl Serialize, changed: bool) -> Result<serde_json::Value> {
+    let mut document = serde_json::to_value(document)?;
+    document["changed"] = changed.into();
+    Ok(document)
 }
 
 /// Flushes stdout after a write. A closed pipe is not an error, but a full disk is.

@@ -35,12 +35,7 @@ pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -
 pub(super) fn unplan(s: &mut ClusterState, c: &Command, id: u64, outcome: Option<&str>) -> Result<()> {
     let plan = remove_plan(s, id)?;
     // What does not begin does not end either.
-    let end = match &plan.task {
-        Task::Pause => Some(Task::Resume),
-        Task::Maintain { node, on: true } => Some(Task::Maintain { node: node.clone(), on: false }),
-        _ => None,
-    };
-    if let Some(end) = end {
+    if let Some(end) = plan.task.end() {
         let after = s.plans.iter().filter(|p| p.task == end && p.at_ms > plan.at_ms).min_by_key(|p| p.at_ms);
         let id = after.map(|p| p.id);
         s.plans.retain(|p| Some(p.id) != id);

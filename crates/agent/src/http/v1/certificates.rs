@@ -18,6 +18,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
+use crate::http::idempotent::unchanged;
 use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, parse_node};
 use crate::rpc::PeerCall;
 use crate::security::certificates::{self, ROTATION_LIMIT};
@@ -96,7 +97,7 @@ async fn steps(api: &ApiState, asked: &RotateCertificatesBody) -> CommandResult 
     }
     if !asked.authority && all_trust_one(api).await {
         let said = "no CA rotation to finish: every member trusts only the existing CA";
-        return Ok(done(state, said, false));
+        return Ok(unchanged(state, said.into()));
     }
     let (print, certificates, keys) = newest(api, !asked.authority)?;
     require_all(api, &PeerCall::Believe { certificates, keys }).await?;

@@ -5,10 +5,12 @@ use std::time::Duration;
 use api::hosts::{InviteBody, IssuedJoinToken};
 use axum::http::StatusCode;
 use cluster::command::{Change, Invitation, Kind, Member, MemberState, Registration, Tags};
+use cluster::goal::Goal;
 use peers::{TrustStore, identity};
 
 use crate::base::clock;
 use crate::http::ApiState;
+use crate::http::idempotent::ensure_with;
 use crate::http::reply::{HttpResult, Request, conflict, parse_node, problem, submit};
 use crate::membership::admit::agents;
 use crate::membership::join::{REACHABLE_MS, is_reachable};
@@ -35,7 +37,10 @@ pub(crate) async fn invite(
         let what = format!("a member named '{name}' is already running");
         let advice = "Nothing was changed; choose another name for the new host, or stop that member first. \
              Its certificate is renewed automatically, or immediately by 'tanist certs rotate'";
-        return Err(conflict("TAN0618", &what, advice));
+        let refuse = std::future::ready(Err(conflict("TAN0618", &what, advice)));
+        let wanted = Registration { kind: asked.kind, tags: asked.tags, ..Registration::default() };
+        let none = IssuedJoinToken { name: name.clone(), token: String::new(), until_ms: 0, changed: false };
+        return ensure_with(&api, &request.head, Goal::Member(&name, &wanted), refuse, |_, _| none).await;
     }
     let authority = ca_fingerprint(&api).map_err(|why| {
         let advice = "Nothing was changed; select another member with --api URL";
@@ -67,7 +72,7 @@ pub(crate) async fn invite(
     let until_ms = clock::unix_ms() + TOKEN_VALIDITY_MS;
     let ticket = Invitation { sha256: token.sha256(), until_ms };
     submit(&api, Change::Invite { node: name.clone(), ticket }).await?;
-    Ok(IssuedJoinToken { name, token: token.reveal(), until_ms })
+    Ok(IssuedJoinToken { name, token: token.reveal(), until_ms, changed: true })
 }
 
 /// Members that can answer: ourselves first, if we can.

@@ -6,12 +6,14 @@ use api::requests::MemberBody;
 use axum::http::StatusCode;
 use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
+use cluster::goal::Goal;
 use failover::forecast;
 use host_config::check_address;
 use postgres::unlogged::UnloggedReport;
 use tokio::time::timeout;
 
 use crate::http::ApiState;
+use crate::http::idempotent::ensure;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, conflict, done, forecast_refusal, parse_node, problem,
     require_membership, submit,
@@ -71,13 +73,17 @@ pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
 pub(crate) async fn add_member(api: ApiState, request: Request<MemberBody>) -> CommandResult {
     let asked = request.required_body("See the HTTP API reference")?;
     check_addresses(&asked.registration.addresses)?;
-    let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
-    let state = submit(&api, change).await?;
-    let said = format!(
-        "{} may join: start its agent with a certificate issued to that name by the cluster's CA",
-        asked.name
-    );
-    Ok(done(&state, said, false))
+    let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration.clone() };
+    let goal = Goal::Member(&asked.name, &asked.registration);
+    let apply = async {
+        let state = submit(&api, change).await?;
+        let said = format!(
+            "{} may join: start its agent with a certificate issued to that name by the cluster's CA",
+            asked.name
+        );
+        Ok(done(&state, said, false))
+    };
+    ensure(&api, &request.head, goal, apply).await
 }
 
 /// The agent that joins says its own addresses; what is given beforehand must
@@ -117,9 +123,12 @@ pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> HttpResult
     Err(conflict("TAN0661", &what, &advice))
 }
 
-pub(crate) async fn remove_member(api: ApiState, node: String, _: Request) -> CommandResult {
+pub(crate) async fn remove_member(api: ApiState, node: String, request: Request) -> CommandResult {
     let node = parse_node(&node)?;
-    must_leave_a_majority(&api, &node)?;
-    let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;
-    Ok(done(&state, format!("removing member {node}"), false))
+    let apply = async {
+        must_leave_a_majority(&api, &node)?;
+        let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;
+        Ok(done(&state, format!("removing member {node}"), false))
+    };
+    ensure(&api, &request.head, Goal::Removed(&node), apply).await
 }

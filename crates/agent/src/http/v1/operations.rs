@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use api::operations::{MaintenanceBody, RestartBody, ScheduleBody};
+use api::requests::CommandOutcome;
 use axum::http::StatusCode;
 use cluster::command::{Change, Command};
+use cluster::goal::Goal;
 use cluster::plan::Task;
 use cluster::policy::{compare_limit, leader_goes_first};
 use cluster::{ClusterState, CommandRefusal, NodeId};
@@ -14,6 +16,7 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out::{snapshot_with_missing_slots, validate_on_members};
 use crate::http::ApiState;
+use crate::http::idempotent::ensure;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, done, forecast_refusal, parse_node, problem, submit,
 };
@@ -21,6 +24,10 @@ use crate::http::reply::{
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
     at_ms.filter(|at| *at > clock::unix_ms())
+}
+
+fn task_goal(task: &Task, at_ms: Option<u64>, for_ms: Option<u64>) -> Goal<'_> {
+    Goal::Task { task, at_ms: later(at_ms), for_ms }
 }
 
 /// Schedules a task and replies. `end` is the result of [`schedule_end`], or empty.
@@ -53,7 +60,9 @@ async fn schedule_end(api: &ApiState, from_ms: u64, for_ms: Option<u64>, task: T
 pub(crate) async fn restart(api: ApiState, request: Request<RestartBody>) -> CommandResult {
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = request.body()?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
-        return plan(&api, at, Task::Restart { nodes, leader_first, anyway }, "").await;
+        let task = Task::Restart { nodes, leader_first, anyway };
+        let apply = plan(&api, at, task.clone(), "");
+        return ensure(&api, &request.head, task_goal(&task, at_ms, None), apply).await;
     }
     let (falls, keeps_slot, unlogged) = tokio::join!(
         async { leader_first || a_limit_falls(&api).await },
@@ -121,43 +130,57 @@ fn describe_restart(state: &ClusterState, turns: &RestartPlan) -> String {
     said
 }
 
-pub(crate) async fn cancel_restart(api: ApiState, _: Request) -> CommandResult {
-    let state = submit(&api, Change::CancelRestart { why: None }).await?;
-    Ok(done(&state, "rolling restart canceled; a server that is already restarting will finish", false))
+pub(crate) async fn cancel_restart(api: ApiState, request: Request) -> CommandResult {
+    let apply = async {
+        let state = submit(&api, Change::CancelRestart { why: None }).await?;
+        Ok(done(&state, "rolling restart canceled; a server that is already restarting will finish", false))
+    };
+    ensure(&api, &request.head, Goal::NoRestart, apply).await
 }
 
 pub(crate) async fn reload(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
     let when = request.body()?;
-    if let Some(at) = later(when.at_ms) {
-        return plan(&api, at, Task::Reload, "").await;
-    }
-    let state = submit(&api, Change::Reload).await?;
-    Ok(done(&state, "reloading the configuration of every server", false))
+    let apply = async {
+        if let Some(at) = later(when.at_ms) {
+            return plan(&api, at, Task::Reload, "").await;
+        }
+        let state = submit(&api, Change::Reload).await?;
+        Ok(done(&state, "reloading the configuration of every server", false))
+    };
+    ensure(&api, &request.head, task_goal(&Task::Reload, when.at_ms, None), apply).await
 }
 
 pub(crate) async fn pause(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
     let when = request.body()?;
-    if later(when.at_ms).is_none() {
-        // What is refused must not leave its end behind.
-        let pause = Command { at_ms: 0, by: api.config.name.clone(), change: Change::Pause };
-        api.shared.snapshot().state.apply(&pause).map_err(|why| forecast_refusal(why.into()))?;
-    }
-    let end = schedule_end(&api, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume)
-        .await?;
-    if let Some(at) = later(when.at_ms) {
-        return plan(&api, at, Task::Pause, &end).await;
-    }
-    let state = submit(&api, Change::Pause).await?;
-    Ok(done(&state, format!("automatic failover is paused{end}"), false))
+    let goal = task_goal(&Task::Pause, when.at_ms, when.for_ms);
+    let apply = async {
+        if later(when.at_ms).is_none() {
+            // What is refused must not leave its end behind.
+            let pause = Command { at_ms: 0, by: api.config.name.clone(), change: Change::Pause };
+            api.shared.snapshot().state.apply(&pause).map_err(|why| forecast_refusal(why.into()))?;
+        }
+        let end =
+            schedule_end(&api, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume)
+                .await?;
+        if let Some(at) = later(when.at_ms) {
+            return plan(&api, at, Task::Pause, &end).await;
+        }
+        let state = submit(&api, Change::Pause).await?;
+        Ok(done(&state, format!("automatic failover is paused{end}"), false))
+    };
+    ensure(&api, &request.head, goal, apply).await
 }
 
 pub(crate) async fn resume(api: ApiState, request: Request<ScheduleBody>) -> CommandResult {
     let when = request.body()?;
-    if let Some(at) = later(when.at_ms) {
-        return plan(&api, at, Task::Resume, "").await;
-    }
-    let state = submit(&api, Change::Resume).await?;
-    Ok(done(&state, "automatic failover is enabled", false))
+    let apply = async {
+        if let Some(at) = later(when.at_ms) {
+            return plan(&api, at, Task::Resume, "").await;
+        }
+        let state = submit(&api, Change::Resume).await?;
+        Ok(done(&state, "automatic failover is enabled", false))
+    };
+    ensure(&api, &request.head, task_goal(&Task::Resume, when.at_ms, None), apply).await
 }
 
 pub(crate) async fn maintenance(
@@ -166,12 +189,19 @@ pub(crate) async fn maintenance(
     request: Request<MaintenanceBody>,
 ) -> CommandResult {
     let (node, asked) = (parse_node(&node)?, request.body()?);
+    let task = Task::Maintain { node: node.clone(), on: asked.on };
+    let goal = task_goal(&task, asked.at_ms, asked.for_ms);
+    let outcome = ensure(&api, &request.head, goal, set_maintenance(&api, &node, &asked)).await?;
+    Ok(CommandOutcome { dry_run: asked.dry_run, ..outcome })
+}
+
+async fn set_maintenance(api: &ApiState, node: &NodeId, asked: &MaintenanceBody) -> CommandResult {
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
-        let end = schedule_end(&api, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
-        return plan(&api, at, task(asked.on), &end).await;
+        let end = schedule_end(api, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
+        return plan(api, at, task(asked.on), &end).await;
     }
-    let leads = needs_switchover(&api, &node, asked.on).await.map_err(forecast_refusal)?;
+    let leads = needs_switchover(api, node, asked.on).await.map_err(forecast_refusal)?;
     if asked.dry_run {
         let first = if leads { "after a switchover, " } else { "" };
         let word = if asked.on {
@@ -179,17 +209,17 @@ pub(crate) async fn maintenance(
         } else {
             "end"
         };
-        let lost = would_be_lost(if leads { unlogged_rows(&api).await } else { None });
+        let lost = would_be_lost(if leads { unlogged_rows(api).await } else { None });
         let said = format!("{first}maintenance of {node} would {word}{lost}");
         return Ok(done(&api.shared.snapshot().state, said, true));
     }
-    let end = schedule_end(&api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
+    let end = schedule_end(api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
     if leads {
-        let state = submit(&api, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
+        let state = submit(api, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
         let said = format!("switching over from {node}; its maintenance begins afterwards{end}");
         return Ok(done(&state, said, false));
     }
-    let state = submit(&api, Change::Maintain { node: node.clone(), on: asked.on }).await?;
+    let state = submit(api, Change::Maintain { node: node.clone(), on: asked.on }).await?;
     let word = if asked.on { "has begun" } else { "has ended" };
     Ok(done(&state, format!("maintenance of {node} {word}{end}"), false))
 }
@@ -208,11 +238,14 @@ async fn needs_switchover(api: &ApiState, node: &NodeId, on: bool) -> Result<boo
     Ok(false)
 }
 
-pub(crate) async fn cancel_plan(api: ApiState, id: String, _: Request) -> CommandResult {
-    let known = id.parse().map_err(|_| {
+pub(crate) async fn cancel_plan(api: ApiState, id: String, request: Request) -> CommandResult {
+    let known: u64 = id.parse().map_err(|_| {
         let (code, what) = (CommandRefusal::NoSuchPlan(0).code(), format!("invalid operation ID '{id}'"));
         problem(StatusCode::BAD_REQUEST, code, &what, "'tanist schedule' lists the scheduled operations")
     })?;
-    let state = submit(&api, Change::Unplan { id: known, outcome: None }).await?;
-    Ok(done(&state, format!("scheduled operation {known} canceled"), false))
+    let apply = async {
+        let state = submit(&api, Change::Unplan { id: known, outcome: None }).await?;
+        Ok(done(&state, format!("scheduled operation {known} canceled"), false))
+    };
+    ensure(&api, &request.head, Goal::Canceled(known), apply).await
 }

@@ -8,12 +8,14 @@ use axum::extract::{self, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::command::Change;
+use cluster::goal::Goal;
 use cluster::rds::Observers;
 use cluster::rds::step::FleetChange;
 use cluster::state::Phase;
 use cluster::{ClusterState, CommandRefusal, Term};
 
 use crate::http::ApiState;
+use crate::http::idempotent::ensure;
 use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, submit};
 
 /// Of one verb, while other steps come between.
@@ -86,10 +88,14 @@ pub(crate) async fn fail_over(
 }
 
 pub(crate) async fn set_rds_policy(api: ApiState, request: Request<cluster::rds::Policy>) -> CommandResult {
-    let step = FleetChange::Set(request.body()?);
-    let said = step.to_string();
-    let state = take(&api, &api.store.state(), step).await?;
-    Ok(done(&state, said, false))
+    let policy = request.body()?;
+    let step = FleetChange::Set(policy.clone());
+    let apply = async {
+        let said = step.to_string();
+        let state = take(&api, &api.store.state(), step).await?;
+        Ok(done(&state, said, false))
+    };
+    ensure(&api, &request.head, Goal::RdsPolicy(&policy), apply).await
 }
 
 /// Takes `step` in the term and phase of `seen`; a survey that comes between is no reason to refuse an operator.

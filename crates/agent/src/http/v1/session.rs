@@ -49,7 +49,10 @@ pub(crate) async fn log_out(api: ApiState, request: Request) -> HttpResult<Reply
     // While there are two tokens, a cookie of either may be there.
     let cookies =
         api.secret_store().tokens().into_iter().map(|key| cookie::issue(&key, 0, Duration::ZERO, false));
-    Ok(with_cookies(cookies, CommandOutcome { said: "logged out".into(), ..CommandOutcome::default() }))
+    Ok(with_cookies(
+        cookies,
+        CommandOutcome { said: "logged out".into(), changed: true, ..CommandOutcome::default() },
+    ))
 }
 
 fn with_cookies<T: Serialize>(cookies: impl IntoIterator<Item = String>, body: T) -> Reply<T> {

@@ -11,6 +11,7 @@ use api::settings::{
 };
 use axum::http::StatusCode;
 use cluster::command::{Change, Command};
+use cluster::goal::Goal;
 use cluster::policy::is_proxy_sql;
 use cluster::{ClusterState, CommandRefusal, NodeId, Settings, redact};
 use itertools::Itertools;
@@ -19,6 +20,7 @@ use peers::Principal;
 use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsValidation, validate_on_members};
 use crate::http::ApiState;
+use crate::http::idempotent::ensure_with;
 use crate::http::reply::{HttpResult, Request, bad_request, conflict, problem, submit};
 
 const UNCHANGED: &str = "Nothing was changed";
@@ -100,7 +102,21 @@ pub(crate) async fn set_settings(
     }
     // Settings that were filled in from this agent's state must not overwrite a concurrent change.
     let from = asked.from.or(asked.settings.is_none().then_some(state.settings_since));
-    change(&api, settings, from, asked.dry_run).await
+    let dry_run = asked.dry_run;
+    let apply = change(&api, settings.clone(), from, dry_run);
+    // Proxy settings are compared in their stored form. `change` reports invalid ones.
+    if settings.proxy != state.settings.proxy
+        && let Ok(stored) = proxy::from_text(&proxy::to_text(&settings.proxy))
+    {
+        settings.proxy = stored;
+    }
+    let unchanged = |now: &ClusterState, said: String| SettingsOutcome {
+        said,
+        since: now.settings_since,
+        dry_run,
+        ..SettingsOutcome::default()
+    };
+    ensure_with(&api, &request.head, Goal::Settings(&settings), apply, unchanged).await
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
@@ -212,5 +228,6 @@ fn taken(
         unasked: unasked.collect(),
         since: after.settings_since,
         dry_run,
+        changed: !dry_run,
     }
 }

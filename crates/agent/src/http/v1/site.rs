@@ -5,10 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::requests::CommandOutcome;
 use api::standby::{FollowBody, LOSS_NOT_ACCEPTED, LinkBody, PromoteBody, StandbyLink};
 use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::command::{Change, Command, Kind, StandbyChange};
+use cluster::goal::Goal;
 use cluster::standby_cluster::{Source, SourceProbe};
 use cluster::state::Phase;
 use cluster::{ClusterState, Settings, Timeline};
@@ -23,6 +25,7 @@ use tokio::time::timeout;
 
 use crate::base::digest::sha256;
 use crate::http::ApiState;
+use crate::http::idempotent::ensure;
 use crate::http::reply::{CommandResult, HttpResult, Request, conflict, done, refuse, submit};
 use crate::rpc::{PeerCall, StandbyCall};
 use crate::security::server_tls;
@@ -157,18 +160,24 @@ pub(crate) async fn follow_site(api: ApiState, request: Request<FollowBody>) -> 
             "Check the members' disks",
         ));
     }
-    Ok(done(&*submit(&api, change).await?, said, false))
+    let apply = async { submit(&api, change).await.map(|state| done(&state, said, false)) };
+    if rewind { apply.await } else { ensure(&api, &request.head, Goal::Follows(source), apply).await }
 }
 
 pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -> CommandResult {
     let asked = request.body()?;
+    let outcome = ensure(&api, &request.head, Goal::Promoted, promote(&api, &asked)).await?;
+    Ok(CommandOutcome { dry_run: asked.dry_run, ..outcome })
+}
+
+async fn promote(api: &ApiState, asked: &PromoteBody) -> CommandResult {
     let state = api.shared.state();
     let look = match state.standby() {
         Some(follows) => {
             let password = standby_cluster::password(&api.dispatcher.local, &follows.source);
             let password =
                 password.map_err(|why| refuse("TAN0695", &why, "Select another member with --api URL"))?;
-            probe_source(&api, &state, &follows.source, password.reveal()).await?
+            probe_source(api, &state, &follows.source, password.reveal()).await?
         }
         None => Err(String::new()),
     };
@@ -182,7 +191,7 @@ pub(crate) async fn promote_site(api: ApiState, request: Request<PromoteBody>) -
     }
     let term = state.ctl.term;
     let state =
-        submit(&api, Change::Standby(StandbyChange::Promote { term, order })).await.map_err(|answer| {
+        submit(api, Change::Standby(StandbyChange::Promote { term, order })).await.map_err(|answer| {
             if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
                 return answer;
             }

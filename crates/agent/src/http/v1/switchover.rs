@@ -1,8 +1,9 @@
 //! Changes of the leader on request: switchover and manual failover.
 
-use api::requests::{FailoverBody, SwitchoverBody};
+use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
 use cluster::Term;
 use cluster::command::{Change, Command};
+use cluster::goal::Goal;
 use cluster::rds::Observers;
 use failover::forecast::{self, FailoverRequest};
 
@@ -10,6 +11,7 @@ use super::members::unlogged_rows;
 use crate::base::clock;
 use crate::dispatch::fan_out;
 use crate::http::ApiState;
+use crate::http::idempotent::ensure;
 use crate::http::reply::{
     CommandResult, HttpResult, Request, SEE_STATUS, conflict, done, forecast_refusal, require_membership,
     submit,
@@ -18,16 +20,21 @@ use crate::http::reply::{
 pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> CommandResult {
     require_membership(&api)?;
     let asked = request.body()?;
-    let whom = forecast_switchover(&api, &asked).await?;
-    if asked.dry_run {
-        let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
-        let said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
-        return Ok(done(&api.shared.snapshot().state, said, true));
-    }
-    let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
-    let state = submit(&api, change).await?;
-    let when = if asked.at_ms.is_some() { "scheduled" } else { "in progress" };
-    Ok(done(&state, format!("switchover to {whom} is {when}"), false))
+    let is_writable = api.shared.status(&api.shared.aged()).writable;
+    let goal = Goal::Switchover { to: asked.to.as_ref(), at_ms: asked.at_ms, is_writable };
+    let apply = async {
+        let whom = forecast_switchover(&api, &asked).await?;
+        if asked.dry_run {
+            let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
+            let said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
+            return Ok(done(&api.shared.snapshot().state, said, true));
+        }
+        let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
+        let state = submit(&api, change).await?;
+        let when = if asked.at_ms.is_some() { "scheduled" } else { "in progress" };
+        Ok(done(&state, format!("switchover to {whom} is {when}"), false))
+    };
+    Ok(CommandOutcome { dry_run: asked.dry_run, ..ensure(&api, &request.head, goal, apply).await? })
 }
 
 /// Refuses at once what would only be called off later, and says to whom it
@@ -48,10 +55,13 @@ async fn forecast_switchover(api: &ApiState, asked: &SwitchoverBody) -> HttpResu
     judged.map_err(|e| conflict(e.code(), &e.to_string(), SEE_STATUS))
 }
 
-pub(crate) async fn cancel_switchover(api: ApiState, _: Request) -> CommandResult {
-    let state =
-        submit(&api, Change::CancelSwitchover { why: "requested by an operator".to_string() }).await?;
-    Ok(done(&state, "switchover canceled", false))
+pub(crate) async fn cancel_switchover(api: ApiState, request: Request) -> CommandResult {
+    let apply = async {
+        let state =
+            submit(&api, Change::CancelSwitchover { why: "requested by an operator".to_string() }).await?;
+        Ok(done(&state, "switchover canceled", false))
+    };
+    ensure(&api, &request.head, Goal::NoSwitchover, apply).await
 }
 
 /// The request may name the term that it is meant to end, so that a repetition

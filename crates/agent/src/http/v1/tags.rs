@@ -2,18 +2,23 @@
 
 use api::requests::TagsBody;
 use cluster::command::Change;
+use cluster::goal::Goal;
 
 use super::members::must_leave_a_majority;
 use crate::http::ApiState;
+use crate::http::idempotent::ensure;
 use crate::http::reply::{CommandResult, Request, bad_name, done, parse_node, submit};
 
 pub(crate) async fn set_tags(api: ApiState, node: String, request: Request<TagsBody>) -> CommandResult {
     let (node, asked) = (parse_node(&node)?, request.body()?);
     let old = api.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
     let tags = asked.onto(&old).map_err(bad_name)?;
-    if tags.no_vote && !old.no_vote {
-        must_leave_a_majority(&api, &node)?;
-    }
-    let state = submit(&api, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
-    Ok(done(&state, format!("tags of {node}: {tags}"), false))
+    let apply = async {
+        if tags.no_vote && !old.no_vote {
+            must_leave_a_majority(&api, &node)?;
+        }
+        let state = submit(&api, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
+        Ok(done(&state, format!("tags of {node}: {tags}"), false))
+    };
+    ensure(&api, &request.head, Goal::Tags(&node, &tags), apply).await
 }

@@ -80,7 +80,9 @@ pub async fn execute(
         aws.order(&plan.order, || true).await?;
     }
     let mut states = Vec::new();
-    let said = match (options.dry_run, options.no_wait) {
+    // A repeated command may find the operation complete.
+    let no_wait = options.no_wait && !(plan.is_begun && matches!(poll(aws, plan).await, Ok((_, Some(_)))));
+    let said = match (options.dry_run, no_wait) {
         (true, _) => "Nothing was changed".to_string(),
         (false, true)
             if plan.is_begun && matches!(plan.order.deed, RdsAction::Promote(_) | RdsAction::FailOver) =>
@@ -94,8 +96,9 @@ pub async fn execute(
     };
     let document = json!({
         "what": what, "time": plan.time, "data": plan.data, "states": states, "said": said,
-        "dry_run": options.dry_run, "ordered": !options.dry_run && !plan.is_begun, "done": !options.dry_run && !options.no_wait,
+        "dry_run": options.dry_run, "ordered": !options.dry_run && !plan.is_begun, "done": !options.dry_run && !no_wait,
     });
+    let document = output::with_changed(&document, !options.dry_run && !plan.is_begun)?;
     output::finish(globals.json, &document, &format!("{said}."))
 }
 

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::{Client, endpoints};
 use cluster::rds::{Fleet, InstanceId, Policy};
+use host_config::HostConfig;
 use itertools::Itertools;
 use rds::Aws;
 use rds::probe::ProbeLogin;
@@ -13,7 +14,7 @@ use rds::probe::ProbeLogin;
 use super::plan::unfit;
 use crate::args::duration_ms;
 use crate::commands::init;
-use crate::output;
+use crate::{client, output};
 
 #[derive(clap::Args)]
 #[group(id = "rds-init")]
@@ -26,7 +27,7 @@ pub struct InitArgs {
     host: init::Args,
 }
 
-#[derive(clap::Args)]
+#[derive(Default, PartialEq, clap::Args)]
 pub struct PolicyArgs {
     /// RDS CA bundle (global-bundle.pem); must exist at this path on every observer.
     #[arg(long, value_name = "FILE")]
@@ -121,7 +122,7 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
     })?;
     let fleet = Fleet::of(policy, primary.instance, name)
         .ok_or_else(|| unfit(format!("could not derive a member name from {id}")))?;
-    let ended = init::init(&args.host, Some(&fleet), json)?;
+    let ended = init::init(&args.host, Some((&fleet, is_observed(args, &fleet).await)), json)?;
     if !json {
         output::print(&format!(
             "\nThis host observes {id}. Automatic failover requires three observers.\n{}",
@@ -131,14 +132,22 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
     Ok(ended)
 }
 
+/// Whether this host belongs to a running cluster with the primary and the policy of `fleet`.
+async fn is_observed(args: &InitArgs, fleet: &Fleet) -> bool {
+    let Ok(host) = HostConfig::load(&args.host.host.dir.join(agent::host::CONFIG)) else { return false };
+    let Ok(status) = client::of_host(&host).current_status().await else { return false };
+    status.leader.as_deref() == Some(fleet.primary.as_str()) && status.rds.as_ref() == Some(&fleet.policy)
+}
+
 pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<ExitCode> {
     let status = client.current_status().await?;
     let old = status.rds.ok_or_else(|| unfit("this is not an RDS cluster: use 'tanist settings'".into()))?;
-    let new = args.onto(old.clone())?;
-    if new != old {
-        client.call(endpoints::set_rds_policy(&new)).await?;
+    let new = args.onto(old)?;
+    if *args == PolicyArgs::default() {
+        return output::finish(json, &new, &render(&new));
     }
-    output::finish(json, &new, &render(&new))
+    let done = client.call(endpoints::set_rds_policy(&new).idempotent()).await?;
+    output::finish(json, &output::with_changed(&new, done.changed)?, &render(&new))
 }
 
 fn render(policy: &Policy) -> String {

@@ -160,8 +160,18 @@ async fn was_promoted(aws: &Aws, id: &InstanceId) -> bool {
     messages.take_while(|message| !message.contains("deleted")).any(|message| message.contains("promot"))
 }
 
+/// Only recent events distinguish a deleted instance from a mistyped name.
+async fn was_deleted(aws: &Aws, id: &InstanceId) -> bool {
+    let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
+    events.iter().any(|event| event.message.to_lowercase().contains("deleted"))
+}
+
 pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<RdsPlan> {
-    let replica = aws.instance(id).await?;
+    let found = aws.instance(id).await;
+    if found.as_ref().is_err_and(rds::Error::is_not_found) && was_deleted(aws, id).await {
+        return Ok(plan(id, RdsAction::Delete, true, "none.", "the instance no longer exists."));
+    }
+    let replica = found?;
     let is_begun = replica.status == "deleting";
     if !is_begun && (replica.source.is_none() || was_promoted(aws, id).await) {
         return Err(unfit(format!(

@@ -96,7 +96,7 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
         args.name,
         status.cluster
     );
-    print_done(&CommandOutcome { said, term: status.term, dry_run: false }, json)
+    print_done(&CommandOutcome { said, term: status.term, dry_run: false, changed: true }, json)
 }
 
 pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -> Result<ExitCode> {
@@ -110,7 +110,7 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
         confirm(&foreseen.said)?;
     }
     body.dry_run = false;
-    let done = client.call(endpoints::follow_site(&body)).await?;
+    let done = client.call(endpoints::follow_site(&body).idempotent()).await?;
     // Until a server says so, the other cluster can't know that this one has stopped.
     let answers = |s: &Status| {
         s.members.iter().any(|m| ["streaming", "waiting", "cloning"].contains(&m.state.as_str()))
@@ -124,7 +124,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
     let mut body = PromoteBody { accept_loss: false, force: args.force, dry_run: args.dry_run };
     let began = Instant::now();
     let done = loop {
-        match client.call(endpoints::promote_site(&body)).await {
+        match client.call(endpoints::promote_site(&body).idempotent()).await {
             Err(ClientError::Refused(p))
                 if (NOT_YET.contains(&p.code.as_str()) && began.elapsed() < CATCH_UP_LIMIT)
                     || (p.what.contains(UNCONFIRMED) && began.elapsed() < CONFIRM_LIMIT) =>

@@ -1,0 +1,42 @@
+//! A repeated request is recognized, and a conflicting one is not.
+
+mod common;
+
+use cluster::command::Change;
+use cluster::goal::Goal;
+use cluster::plan::Task;
+
+use common::{must, node, three};
+
+#[test]
+fn an_operation_that_ran_or_never_existed_was_not_canceled() {
+    let planned = must(&three(), "n1", Change::Plan { at_ms: 9, task: Task::Pause });
+    let canceled = must(&planned, "n1", Change::Unplan { id: 1, outcome: None });
+    let ran = must(&planned, "n1", Change::CarryOut { id: 1, change: Box::new(Change::Pause) });
+    assert!(Goal::Canceled(1).met_by(&canceled).is_some());
+    for (id, state) in [(1, &planned), (1, &ran), (0, &canceled), (2, &canceled)] {
+        assert_eq!(Goal::Canceled(id).met_by(state), None);
+    }
+}
+
+#[test]
+fn a_scheduled_task_must_match_in_start_and_end() {
+    let state = must(&three(), "n1", Change::Plan { at_ms: 10, task: Task::Pause });
+    let state = must(&state, "n1", Change::Plan { at_ms: 15, task: Task::Resume });
+    for (at_ms, for_ms, is_met) in
+        [(Some(10), Some(5), true), (Some(10), Some(6), false), (Some(11), None, false), (None, None, false)]
+    {
+        assert_eq!(Goal::Task { task: &Task::Pause, at_ms, for_ms }.met_by(&state).is_some(), is_met);
+    }
+}
+
+#[test]
+fn a_primary_that_is_down_or_about_to_change_does_not_meet_a_switchover() {
+    let (state, n1, n2) = (three(), node("n1"), node("n2"));
+    let goal = |to, is_writable| Goal::Switchover { to: Some(to), at_ms: None, is_writable };
+    assert!(goal(&n1, true).met_by(&state).is_some());
+    assert_eq!(goal(&n1, false).met_by(&state), None);
+    let pending = must(&state, "n1", Change::Switchover { to: Some(n2.clone()), at_ms: None });
+    assert_eq!(goal(&n1, true).met_by(&pending), None);
+    assert!(goal(&n2, true).met_by(&pending).is_some());
+}
