@@ -256,7 +256,8 @@ impl Controller {
         leading.term = term;
         leading.checkpointed = self.local.checkpointed == term;
         leading.rule_in_force = self.local.proof.filter(|p| p.term == term).map_or(0, |p| p.sub);
-        leading.writable = self.local.vows.resigned < term && leading.rule_in_force != 0;
+        leading.writable =
+            self.local.vows.resigned < term && leading.rule_in_force != 0 && self.local.awaited_standbys == 0;
         leading.handing_over = self.running == Some(Action::HandOver { term });
         Some(leading)
     }

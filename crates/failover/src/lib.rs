@@ -23,6 +23,7 @@
 //! | `replication` | synchronous standbys; following, rewinding and re-cloning |
 //! | `lease`, `vip` | read leases; who may hold the virtual IP |
 //! | `verdict`, `state` | the output and the input of a decision |
+//! | [`founding`] | which of several empty hosts creates the cluster |
 //!
 //! [`rds`] stands apart: it makes the same decisions for instances that Amazon RDS runs.
 //!
@@ -34,6 +35,7 @@ extern crate alloc;
 mod controller;
 mod decide;
 pub mod election;
+pub mod founding;
 pub mod lease;
 mod operations;
 pub mod rds;

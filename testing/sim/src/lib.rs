@@ -17,6 +17,7 @@
 //!
 //! | layer | contents |
 //! |---|---|
+//! | `founding` | a separate simulation of the founding rule, run as a unit test |
 //! | `generate` | random scenarios |
 //! | `scenario` | the interpreter and the shrinker |
 //! | `event_loop` | dispatches each event |
@@ -31,6 +32,8 @@ mod actor;
 mod base;
 mod event_loop;
 mod fault;
+#[cfg(test)]
+mod founding;
 mod generate;
 mod invariant;
 mod scenario;

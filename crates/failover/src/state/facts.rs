@@ -27,6 +27,8 @@ pub struct LocalState {
     pub level: u32,
     /// Its version, for people.
     pub build: String,
+    /// The standbys that a cluster founded here still waits for before it is writable; otherwise 0.
+    pub awaited_standbys: u32,
     /// What we are.
     pub kind: Kind,
     /// What we promised, as it is on disk.
@@ -118,6 +120,7 @@ impl LocalState {
             boot,
             level: FIRST_LEVEL,
             build: String::new(),
+            awaited_standbys: 0,
             kind,
             vows,
             server: None,
@@ -207,6 +210,9 @@ impl LocalState {
 
     /// Forgets what a newer agreed state makes void.
     pub(crate) fn agreed(&mut self, before: &ClusterState, state: &ClusterState) {
+        if self.awaited_standbys > 0 && crate::founding::acks_awaited(state, self.awaited_standbys) == 0 {
+            self.awaited_standbys = 0;
+        }
         let standing = state.members.get(&self.node).map(|m| &m.state);
         if standing != Some(&MemberState::Clone) {
             self.rebuilt_by = None;
