@@ -17,3 +17,10 @@ pub fn check_address(address: &str) -> Result<(), &'static str> {
     }
     port.parse::<u16>().map(|_| ()).map_err(|_| "the port must be a number from 0 to 65535")
 }
+
+/// The address on which a listener accepts connections to every address of this host.
+#[must_use]
+pub fn wildcard_address() -> &'static str {
+    // An IPv6 socket also accepts IPv4 connections.
+    if std::net::TcpListener::bind("[::]:0").is_ok() { "::" } else { "0.0.0.0" }
+}

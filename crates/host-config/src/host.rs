@@ -3,6 +3,8 @@
 //! Everything that concerns the whole cluster is agreed, not configured; a few
 //! values here are only used by the node that makes the cluster.
 
+pub(crate) mod declaration;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -39,6 +41,16 @@ pub struct HostConfig {
     /// Limits: list of `host:port`.
     #[serde(default)]
     pub join: Vec<String>,
+    /// Hosts that create the cluster together, and that a host with an empty `data_dir` asks for admission.
+    /// Limits: list of up to 16 `host` or `host:port`, in the same order on all seeds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub seeds: Vec<String>,
+    /// File with the secret that admits a host as a member. Required with `seeds`.
+    /// Limits: at least 16 bytes.
+    pub secret_file: Option<PathBuf>,
+    /// File with the secret that admits a standalone proxy.
+    /// Limits: at least 16 bytes, different from the secret in `secret_file`.
+    pub proxy_secret_file: Option<PathBuf>,
     /// File whose existence allows this host to create the cluster. It is removed afterward.
     pub bootstrap: Option<PathBuf>,
     /// Initial durability mode of a cluster that this host creates.
@@ -267,6 +279,9 @@ pub enum ConfigError {
         /// What and where.
         why: String,
     },
+    /// A configuration with seeds, which may come from variables, is incomplete or invalid.
+    #[error("TAN0060: invalid declaration: {0}. Nothing was started or changed")]
+    Declaration(String),
 }
 
 impl ConfigError {
@@ -284,11 +299,14 @@ impl ConfigError {
 }
 
 impl HostConfig {
-    /// Reads and checks a file.
+    /// Reads and checks a file, or a declaration in the file and the environment.
     ///
     /// # Errors
-    /// `Unreadable` or `Wrong`, in one sentence.
+    /// `Unreadable`, `Wrong` or `Declaration`, in one sentence.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        if let Some(declared) = declaration::load(path)? {
+            return Ok(declared);
+        }
         let text = text_file::read(path).map_err(|e| ConfigError::unreadable(path, &e))?;
         let wrong = |why: String| ConfigError::wrong(path, why);
         let config: Self = toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;

@@ -3,6 +3,8 @@
 //! [`HostConfig`] is the parsed and validated TOML file. [`mod@file`] writes that file with comments, as `tanist init` and
 //! `tanist join` do, and [`address_book`] stores the last known addresses of the other members beside it. Settings
 //! that apply to the whole cluster are part of the cluster state, not of this crate.
+//!
+//! A configuration with `seeds` is a declaration: its keys have defaults and may come from environment variables.
 #![forbid(unsafe_code)]
 
 mod access;
@@ -10,16 +12,21 @@ mod address;
 pub mod address_book;
 pub mod file;
 mod host;
+mod installed;
 #[cfg(test)]
 mod reference;
 pub mod replica;
+mod seeds;
 pub mod store;
+mod variables;
 mod virtual_ip;
 
 pub use access::{ApiAccess, PostgresTls};
-pub use address::check_address;
+pub use address::{check_address, wildcard_address};
+pub use host::declaration::{DEFAULT_PATH, cluster_name};
 pub use host::{
     ConfigError, Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles,
     check_unit, host_port, split_addresses, wal_max_mb,
 };
+pub use installed::find_postgres;
 pub use virtual_ip::{VipAddress, VirtualIp};

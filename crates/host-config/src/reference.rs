@@ -11,6 +11,9 @@ Each host has a TOML file, by default `/etc/tanist/tanist.toml`, which `tanist i
 writes. Unknown keys are an error. The [cluster settings](cluster-settings.md) and most \
 [proxy settings](proxy-settings.md) are stored in the cluster state instead.
 
+A host with `seeds` is [declared](../handbook/declare-a-cluster.md). Of the required keys it needs only `cluster`, \
+and it reads each key `a.b_c` also from the variable `TANIST_A_B_C`.
+
 | Applies | How to apply a change |
 |---|---|
 | reload | Run `systemctl reload tanist`. PostgreSQL and the proxy keep running. |
@@ -30,6 +33,7 @@ fn applies(path: &str) -> &'static str {
         ("", "cluster" | "name" | "kind" | "data_dir") | ("store", "kind" | "prefix") => "fixed",
         ("", "bootstrap" | "durability" | "zone" | "priority") | ("member", _) => "creation",
         ("", "address") | ("postgres", "port") => "rejoin",
+        ("", "seeds" | "secret_file" | "proxy_secret_file") => "reload; restart for a variable",
         ("listen", _) => "reload; rejoin for a new port",
         ("postgres_tls", "ca") | ("postgres" | "proxy" | "tls" | "virtual_ip", _) => "restart",
         ("", "join" | "token_file" | "allow_drills" | "traces" | "wal_max_mb")

@@ -1,0 +1,66 @@
+//! Reads host keys from environment variables: the key `a.b_c` is the variable `TANIST_A_B_C`.
+//!
+//! The names and types come from the schema, so other variables with the same prefix are never looked at.
+
+use schemars::JsonSchema;
+use schemars::generate::SchemaSettings;
+use serde_json::Value as Schema;
+use toml::{Table, Value};
+
+/// Returns the value of a variable.
+pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The keys of `T` that the environment sets.
+pub(crate) fn read<T: JsonSchema>(environment: Environment<'_>) -> Result<Table, String> {
+    let generator = SchemaSettings::default().with(|s| s.inline_subschemas = true).into_generator();
+    section("TANIST", &generator.into_root_schema_for::<T>().to_value(), environment)
+}
+
+/// Adds the keys of `defaults` that `table` lacks, at any depth.
+pub(crate) fn fill(table: &mut Table, defaults: Table) {
+    for (key, default) in defaults {
+        match (table.get_mut(&key), default) {
+            (Some(Value::Table(inner)), Value::Table(defaults)) => fill(inner, defaults),
+            (Some(_), _) => {}
+            (None, default) => drop(table.insert(key, default)),
+        }
+    }
+}
+
+fn section(prefix: &str, schema: &Schema, environment: Environment<'_>) -> Result<Table, String> {
+    let mut table = Table::new();
+    for (key, field) in schema["properties"].as_object().into_iter().flatten() {
+        let name = format!("{prefix}_{}", key.to_ascii_uppercase());
+        if field.get("properties").is_some() {
+            let inner = section(&name, field, environment)?;
+            if !inner.is_empty() {
+                table.insert(key.clone(), Value::Table(inner));
+            }
+        } else if let Some(text) = environment(&name).filter(|text| is_set(text)) {
+            let value = parse(text.trim(), field).map_err(|expected| format!("{name} must be {expected}"))?;
+            table.insert(key.clone(), value);
+        }
+    }
+    Ok(table)
+}
+
+/// For a Service named `tanist-postgres`, Kubernetes sets `TANIST_POSTGRES_PORT=tcp://...`.
+fn is_set(text: &str) -> bool {
+    !text.trim().is_empty() && !["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme))
+}
+
+fn parse(text: &str, schema: &Schema) -> Result<Value, &'static str> {
+    let as_toml = || format!("value = {text}").parse::<Table>().ok()?.remove("value");
+    // An optional key has a list of two types.
+    match schema["type"].as_str().or_else(|| schema["type"][0].as_str()) {
+        Some("boolean") => text.parse().map(Value::Boolean).map_err(|_| "true or false"),
+        Some("integer") => text.parse().map(Value::Integer).map_err(|_| "an integer"),
+        Some("object") => as_toml().filter(Value::is_table).ok_or("a TOML table, such as {name = \"value\"}"),
+        Some("array") => Ok(as_toml().filter(Value::is_array).unwrap_or_else(|| {
+            Value::Array(
+                text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(Value::from).collect(),
+            )
+        })),
+        Some(_) | None => Ok(Value::from(text)),
+    }
+}
