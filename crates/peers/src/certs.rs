@@ -139,6 +139,16 @@ impl CertificateAuthority {
         Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 
+    /// Like `issue_to_proxy`, for the key in a certificate request. Returns the certificate in PEM.
+    ///
+    /// # Errors
+    /// `Material` if the request is invalid.
+    pub fn answer_proxy(&self, proxy: &NodeId, request: &str) -> Result<String, PeersError> {
+        let request = CertificateSigningRequestParams::from_pem(request).map_err(material_error)?;
+        let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
+        self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &request.public_key)
+    }
+
     fn sign(
         &self,
         who: &NodeId,

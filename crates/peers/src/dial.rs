@@ -21,7 +21,7 @@ pub type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
 pub(crate) async fn connect(identity: &Identity, address: &str) -> Result<(TlsStream, NodeId), PeersError> {
     let gone = |e: std::io::Error| unreachable_at(address, e);
-    let socket = TcpStream::connect(address).await.map_err(gone)?;
+    let socket = crate::dns::connect(address).await.map_err(gone)?;
     tune(&socket);
     let (stream, who) = handshake(TlsConnector::from(identity.client.clone()), socket, address).await?;
     who.map(|who| (stream, who))

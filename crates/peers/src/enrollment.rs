@@ -21,21 +21,21 @@ use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::server::TlsStream;
 
 use crate::certs::COMMON_NAME;
 use crate::dial::CONNECT_LIMIT;
 use crate::error::{PeersError, material_error, unreachable_at};
-use crate::identity::WELCOME;
+use crate::identity::{SHARED_SECRET, WELCOME};
 use crate::trust_store::{CaFingerprint, ca_fingerprint};
 
 /// Longest question. A request for a certificate has some 500 bytes.
 pub const REQUEST_BYTES_MAX: u64 = 8 << 10;
-/// Longest answer.
-pub const ANSWER_BYTES_MAX: u64 = 64 << 10;
+/// Longest answer. One for a proxy includes the proxy settings.
+pub const ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// Longest that a question and its answer may take: the store is asked meanwhile.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Who may ask at a time.
@@ -43,11 +43,21 @@ const PENDING_JOINS_MAX: usize = 4;
 /// Each place is free again only after so long: at most eight questions a second.
 pub const REST: Duration = Duration::from_millis(500);
 
+/// The separate limit for hosts and proxies with a shared secret, which poll.
+const PENDING_POLLS_MAX: usize = 64;
+/// The exporter label of RFC 9266.
+const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+
+/// A value that only the two ends of one TLS session know.
+pub type ChannelBinding = [u8; 32];
+
 /// A question, and where its answer goes.
 #[derive(Debug)]
 pub struct PendingJoin {
     /// What it asks.
     pub question: Bytes,
+    /// Set if the host authenticates with a shared secret instead of a join token.
+    pub binding: Option<ChannelBinding>,
     /// For the answer.
     pub answer: oneshot::Sender<Bytes>,
 }
@@ -56,20 +66,33 @@ pub struct PendingJoin {
 #[derive(Clone)]
 pub(crate) struct JoinQueue {
     places: Arc<Semaphore>,
+    poll_places: Arc<Semaphore>,
     joins: mpsc::Sender<PendingJoin>,
 }
 
 impl JoinQueue {
     pub fn open() -> (Self, mpsc::Receiver<PendingJoin>) {
         let (joins, asked) = mpsc::channel(PENDING_JOINS_MAX);
-        (Self { places: Arc::new(Semaphore::new(PENDING_JOINS_MAX)), joins }, asked)
+        let [places, poll_places] =
+            [PENDING_JOINS_MAX, PENDING_POLLS_MAX].map(|max| Arc::new(Semaphore::new(max)));
+        (Self { places, poll_places, joins }, asked)
     }
 
     /// Serves one, if there is a place.
-    pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
+    pub async fn serve(
+        &self,
+        stream: TlsStream<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<(), PeersError> {
+        let binding = stream
+            .get_ref()
+            .1
+            .export_keying_material([0_u8; 32], BINDING_LABEL, None)
+            .map_err(material_error)?;
+        let binding = (stream.get_ref().1.alpn_protocol() == Some(SHARED_SECRET)).then_some(binding);
+        let places = if binding.is_some() { &self.poll_places } else { &self.places };
         let full = |_| PeersError::BadFrame("too many concurrent join requests");
-        let place = self.places.clone().try_acquire_owned().map_err(full)?;
-        let served = timeout(JOIN_TIMEOUT, self.answer(stream)).await;
+        let place = places.clone().try_acquire_owned().map_err(full)?;
+        let served = timeout(JOIN_TIMEOUT, self.answer(stream, binding)).await;
         tokio::spawn(async move {
             sleep(REST).await;
             drop(place);
@@ -77,12 +100,16 @@ impl JoinQueue {
         served.unwrap_or_else(|_| Err(PeersError::Timeout("a joining host".into())))
     }
 
-    async fn answer(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
+    async fn answer(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        binding: Option<ChannelBinding>,
+    ) -> Result<(), PeersError> {
         let gone = |e: std::io::Error| unreachable_at("a joining host", e);
         let question = read(&mut stream, REQUEST_BYTES_MAX).await.map_err(gone)?;
         let (answer, answered) = oneshot::channel();
         let nobody = || unreachable_at("this host", "join requests are not being served");
-        self.joins.send(PendingJoin { question, answer }).await.map_err(|_| nobody())?;
+        self.joins.send(PendingJoin { question, binding, answer }).await.map_err(|_| nobody())?;
         let answer = answered.await.map_err(|_| nobody())?;
         write(&mut stream, &answer).await.map_err(gone)?;
         stream.shutdown().await.map_err(gone)
@@ -111,23 +138,39 @@ async fn read(from: &mut (impl AsyncRead + Unpin), bytes_max: u64) -> std::io::R
 /// `Unreachable`, `Timeout`, `OtherAuthority`.
 pub async fn ask(address: &str, authority: &CaFingerprint, question: &[u8]) -> Result<Bytes, PeersError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let known = Arc::new(FingerprintVerifier { fingerprint: authority.clone(), provider: provider.clone() });
+    let known = Arc::new(FingerprintVerifier { fingerprint: authority.clone(), provider });
+    exchange(address, known, WELCOME, |_| question.to_vec()).await.map(|(_, answer)| answer)
+}
+
+/// Sends one request without a client certificate.
+pub(crate) async fn exchange(
+    address: &str,
+    verifier: Arc<dyn ServerCertVerifier>,
+    protocol: &[u8],
+    question: impl FnOnce(&ChannelBinding) -> Vec<u8>,
+) -> Result<(ChannelBinding, Bytes), PeersError> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(material_error)?
         .dangerous()
-        .with_custom_certificate_verifier(known)
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
-    config.alpn_protocols = vec![WELCOME.to_vec()];
+    config.alpn_protocols = vec![protocol.to_vec()];
     let late = |_| PeersError::Timeout(address.to_string());
     let gone = |e: std::io::Error| unreachable_at(address, e);
-    let socket = timeout(CONNECT_LIMIT, TcpStream::connect(address)).await.map_err(late)?.map_err(gone)?;
+    let socket = timeout(CONNECT_LIMIT, crate::dns::connect(address)).await.map_err(late)?.map_err(gone)?;
     let asking = async {
         let name = ServerName::try_from(COMMON_NAME).map_err(material_error)?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         let mut stream = connected.map_err(|e| crate::error::of_handshake(address, e))?;
-        write(&mut stream, question).await.map_err(gone)?;
-        read(&mut stream, ANSWER_BYTES_MAX).await.map_err(gone)
+        let binding = stream
+            .get_ref()
+            .1
+            .export_keying_material([0_u8; 32], BINDING_LABEL, None)
+            .map_err(material_error)?;
+        write(&mut stream, &question(&binding)).await.map_err(gone)?;
+        read(&mut stream, ANSWER_BYTES_MAX).await.map(|answer| (binding, answer)).map_err(gone)
     };
     timeout(JOIN_TIMEOUT, asking).await.map_err(late)?
 }

@@ -18,6 +18,8 @@ use crate::trust_store::{self, milliseconds};
 
 /// The protocol that a host without a certificate asks for (ALPN).
 pub(crate) const WELCOME: &[u8] = b"tanist-welcome/1";
+/// The same for a host that has a shared secret instead of a join token.
+pub(crate) const SHARED_SECRET: &[u8] = b"tanist-secret/1";
 
 /// Whose a certificate is, and so what its bearer may say.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
@@ -76,7 +78,7 @@ impl Identity {
         believers.session_storage = Arc::new(NoServerSessionStorage {});
         let mut welcome =
             server()?.with_no_client_auth().with_cert_resolver(Arc::new(ChainResolver(newest.clone())));
-        welcome.alpn_protocols = vec![WELCOME.to_vec()];
+        welcome.alpn_protocols = vec![WELCOME.to_vec(), SHARED_SECRET.to_vec()];
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(material_error)?

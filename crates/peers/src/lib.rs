@@ -8,7 +8,8 @@
 //! Who watches where clients may go has a connection of its own as well, and a
 //! proxy may do nothing else.
 //!
-//! A host that has no certificate yet may ask one question, with a token.
+//! A host that has no certificate yet may ask one question, with a token or, through [`unverified`], a
+//! shared secret.
 //!
 //! Who speaks is read from the certificate, never from what is said.
 //!
@@ -23,6 +24,7 @@ pub mod certs;
 pub mod clock;
 mod connection;
 mod dial;
+pub mod dns;
 pub mod enrollment;
 mod error;
 pub mod frame;
@@ -36,6 +38,7 @@ pub mod subscription;
 mod throttled_log;
 mod transport;
 mod trust_store;
+pub mod unverified;
 
 pub use admission::{Admission, ConnectionPermit};
 pub use dial::TlsStream;

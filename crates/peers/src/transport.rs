@@ -21,7 +21,7 @@ use crate::dial::{CONNECT_LIMIT, connect, tune};
 use crate::enrollment::{JoinQueue, PendingJoin};
 use crate::error::{PeersError, of_handshake, unreachable_at};
 use crate::frame::{self, Frame, FrameKind};
-use crate::identity::{Identity, Principal, WELCOME, bearer_of};
+use crate::identity::{Identity, Principal, SHARED_SECRET, WELCOME, bearer_of};
 use crate::metered::{MeteredStream, established, limit_handshake};
 use crate::subscribers::Subscribers;
 use crate::throttled_log;
@@ -232,7 +232,8 @@ async fn receive(
     inbound: &InboundChannels,
 ) -> std::io::Result<Option<tokio_rustls::server::TlsStream<MeteredStream<TcpStream>>>> {
     let begun = LazyConfigAcceptor::new(Acceptor::default(), limit_handshake(socket)).await?;
-    let is_guest = begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == WELCOME));
+    let is_guest =
+        begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == WELCOME || p == SHARED_SECRET));
     if !is_guest {
         return begun.into_stream(inbound.identity.server.clone()).await.map(established).map(Some);
     }

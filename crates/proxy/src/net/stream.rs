@@ -37,6 +37,16 @@ pub async fn dial(address: &str) -> io::Result<Stream> {
     Ok(Stream::Tcp(socket))
 }
 
+/// Like `dial`, but uses the member's last known address while DNS is down.
+pub async fn dial_member(address: &str) -> io::Result<Stream> {
+    if unix_path(address).is_some() {
+        return dial(address).await;
+    }
+    let socket = peers::dns::connect(address).await?;
+    tune(&socket)?;
+    Ok(Stream::Tcp(socket))
+}
+
 /// Small messages go at once. Within a host there is no congestion to control: what does least will do, where the
 /// kernel lets us choose (with bbr, say, 1.5 % of a busy proxy's time went there).
 pub fn tune(socket: &TcpStream) -> io::Result<()> {

@@ -245,7 +245,7 @@ fn check_files(config: &Config) -> Result<(), String> {
 
 fn reason(error: FileError) -> String {
     match error {
-        FileError::Unreadable { why, .. } | FileError::Wrong { why, .. } => why,
+        FileError::Unreadable { why, .. } | FileError::Wrong { why, .. } | FileError::Declaration(why) => why,
     }
 }
 

@@ -39,7 +39,13 @@ impl Dialer {
     /// # Errors
     /// The socket's error, or one that wraps `Rejected`.
     pub async fn connect(&self, address: &str, with_tls: bool) -> io::Result<Stream> {
-        let mut socket = match stream::dial(address).await? {
+        // An address from an earlier lookup is used only where the server must show a cluster certificate.
+        let dialed = if self.cluster_tls.is_some() && self.config.rds.is_none() {
+            stream::dial_member(address).await?
+        } else {
+            stream::dial(address).await?
+        };
+        let mut socket = match dialed {
             Stream::Tcp(socket) => socket,
             // PostgreSQL offers no TLS on Unix sockets.
             other => return Ok(other),

@@ -175,7 +175,7 @@ impl HbaSource {
 
 /// The local address of the route to `agent`. Connecting a UDP socket sends nothing.
 async fn source_address(agent: &str) -> Option<IpAddr> {
-    tokio::net::lookup_host(agent).await.ok()?.find_map(|to| {
+    peers::dns::resolve(agent).await.ok()?.into_iter().find_map(|to| {
         let any: IpAddr =
             if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = std::net::UdpSocket::bind((any, 0)).ok()?;

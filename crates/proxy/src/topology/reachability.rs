@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 
 use api::routes::RouteRole;
 use route::merge::MergedRoutes;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// An agent that was heard less long ago is not asked after: it has missed one push at most.
@@ -86,7 +85,7 @@ pub fn standbys(merged: &MergedRoutes) -> impl Iterator<Item = (Rc<str>, bool)> 
 
 /// Whether anything comes back: that nobody listens is an answer as well.
 pub async fn answers(address: &str) -> bool {
-    match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+    match timeout(PROBE_TIMEOUT, peers::dns::connect(address)).await {
         Ok(Ok(_)) => true,
         Ok(Err(why)) => why.kind() == io::ErrorKind::ConnectionRefused,
         Err(_) => false,
