@@ -3,6 +3,7 @@
 pub(crate) mod admit;
 pub(crate) mod bootstrap;
 pub(crate) mod etcd_access;
+pub(crate) mod first_commit;
 pub(crate) mod follow;
 pub(crate) mod force_new_store;
 pub(crate) mod join;

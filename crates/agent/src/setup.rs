@@ -1,4 +1,4 @@
-//! What the command line does on a host without a running agent: init, join, adopt, release, check.
+//! Sets up and releases a host: init, join, adopt, release, check, and enrollment through seeds.
 
 pub mod host;
 pub mod preflight;

@@ -27,14 +27,14 @@ use crate::base::cluster_view::ClusterView;
 use crate::base::durable_state::DurableState;
 use crate::base::error::StartError;
 use crate::base::member_lock::MemberLock;
-use crate::base::paths::{self, guard_socket, owner, server_dir, wal_dir};
+use crate::base::paths::{guard_socket, owner, server_dir, wal_dir};
 use crate::base::random::random_number;
 use crate::base::snapshot::SharedSnapshot;
 use crate::dispatch::calls::Dispatcher;
 use crate::dispatch::listener;
 use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
-use crate::membership::{admit, removal};
+use crate::membership::{admit, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
 use crate::monitor::{overrides, probes, stamp};
 use crate::run::{Agent, Channels};
@@ -43,6 +43,7 @@ use crate::security::secrets::{SecretManager, SecretStore};
 use crate::security::server_tls::{self, own_identity};
 use crate::settings;
 use crate::settings::proxy::{self, ProxySettingsCheck};
+use crate::setup::host::declared;
 use crate::standby_cluster::StandbyCluster;
 use crate::telemetry::{incidents, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
@@ -71,10 +72,12 @@ pub async fn run(
     runtime: Handle,
     check_proxy: ProxySettingsCheck,
 ) -> Result<(), StartError> {
+    let (guard, mut news) = Guard::connect(&guard_socket(&config)).await?;
+    let mut liveness = declared::liveness::serve(&config).await?;
+    declared::enroll(&config, &guard, &mut news, &runtime).await?;
     let identity = own_identity(&config)?;
     let secret_store = Arc::new(SecretStore::open(&config)?);
     let wal = wal_witness(&config, &identity, &secret_store.keyring);
-    let (guard, news) = Guard::connect(&guard_socket(&config)).await?;
     let local = Arc::new(local_server(&config, guard, &secret_store.keyring)?);
     let (guard_tx, guard_rx) = watch::channel(None);
     keep_deadline(local.clone(), guard_rx)?;
@@ -82,7 +85,6 @@ pub async fn run(
     let (subscribers, asks) = Subscribers::open();
     let wiring = peers::PeersConfig { identity: identity.clone(), listen, subscribers: subscribers.clone() };
     let (peers, incoming) = Peers::start(wiring).await?;
-    std::fs::create_dir_all(paths::store_dir(&config)).map_err(|e| StartError::Store(e.to_string()))?;
     let (events_tx, events) = mpsc::unbounded_channel();
     let shared = Arc::new(SharedSnapshot::default());
     shared.set_subscribers(subscribers.clone());
@@ -102,14 +104,12 @@ pub async fn run(
     tokio::spawn(handler.listen(news, again.clone()));
     tokio::spawn(probes::read_store(store.clone(), read.clone(), events_tx.clone()));
     tokio::spawn(probes::probe_leader(view.clone(), look.clone(), events_tx.clone()));
-    let disk = match config.kind {
-        Kind::Data => watch_server(&config, &local, (&view, &shared), (&events_tx, &again), &runtime),
-        Kind::Witness | Kind::WalWitness => Arc::default(),
-    };
+    let disk = watch_server(&config, &local, (&view, &shared), (&events_tx, &again), &runtime);
     if let Some(wal) = &wal {
         let (wal, view, shared) = (wal.clone(), view.clone(), shared.clone());
         runtime.spawn(retention::probe(wal, view, shared, events_tx.clone(), again.clone()));
     }
+    liveness.shutdown().await;
     http::serve(&config, shared.clone(), store.clone(), dispatcher, peers.clone()).await?;
     let context = ActionContext {
         local,
@@ -139,7 +139,12 @@ pub async fn run(
 /// What we know of ourselves at the start.
 fn facts(config: &HostConfig, durable_state: &DurableState) -> LocalState {
     let facts = LocalState::new(config.name.clone(), random_number(), config.kind, durable_state.current());
-    LocalState { level: build::level(), build: build::version(), ..facts }
+    LocalState {
+        level: build::level(),
+        build: build::version(),
+        awaited_standbys: first_commit::awaited_standbys(config),
+        ..facts
+    }
 }
 
 /// What other agents may ask of this host.
@@ -192,8 +197,11 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
 fn spawn_membership_tasks(dispatcher: &Dispatcher, store: &Store) {
     let Dispatcher { local, certificates, runtime, .. } = dispatcher;
     let CertificateManager { config, peers, shared, .. } = &**certificates;
+    declared::forget_pledge(config, runtime);
+    first_commit::hold(config, local.clone(), store, runtime);
     if let Some(guests) = peers.take_join_requests() {
-        tokio::spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone()));
+        let major = (config.kind == Kind::Data).then(|| local.site().programs.version.major());
+        runtime.spawn(admit::serve(guests, config.clone(), store.clone(), shared.clone(), major));
     }
     runtime.spawn(rds_observer::observe(config.name.clone(), store.clone(), shared.clone()));
     // It reads whom to ask from a disk that may hang.
@@ -214,6 +222,9 @@ fn watch_server(
     (events, again): (&mpsc::UnboundedSender<ControllerEvent>, &Arc<Notify>),
     runtime: &Handle,
 ) -> Arc<DiskWatch> {
+    if config.kind != Kind::Data {
+        return Arc::default();
+    }
     let known = (view.clone(), shared.clone());
     runtime.spawn(probes::probe(local.clone(), known, events.clone(), again.clone()));
     overrides::watch(local.clone(), runtime.clone());

@@ -9,7 +9,7 @@ use host_config::{HostConfig, split_addresses};
 use playground::LocalCluster;
 
 /// The default path of a host's configuration.
-pub const CONFIG: &str = "/etc/tanist/tanist.toml";
+pub const CONFIG: &str = host_config::DEFAULT_PATH;
 /// The agent to use when nothing else specifies one.
 pub const DEFAULT: &str = "http://127.0.0.1:8008";
 
@@ -85,7 +85,9 @@ fn agents(host: &HostConfig) -> Vec<String> {
     let port = host.listen.api.rsplit_once(':').map_or("8008", |(_, port)| port);
     let others = host.join.iter().filter_map(|a| a.rsplit_once(':')).map(|(h, _)| format!("{h}:{port}"));
     let own = split_addresses(&host.listen.api).next().unwrap_or_default();
-    let own = own.replace("[::]", "[::1]").replace("0.0.0.0", "127.0.0.1");
+    // A container can often listen on [::] although it has no IPv6 loopback address.
+    let loopback = if host.is_declared() { "127.0.0.1" } else { "[::1]" };
+    let own = own.replace("[::]", loopback).replace("0.0.0.0", "127.0.0.1");
     each_once(std::iter::once(own).chain(known).chain(others).map(|a| format!("http://{a}")))
 }
 

@@ -6,9 +6,13 @@
 //!      then the token is used up, for everybody at once
 //!   ◀── certificate, authorities, passwords, the API's token, where the others are
 //! ```
-//! Only a member that has the authority's key can answer: every one with a database.
+//! Only a member that has the authority's key can answer: every one with a database. `by_secret` admits
+//! declared hosts, which have no token.
 //!
 //! Never logs what it is shown, or what it gives.
+
+mod by_secret;
+pub(crate) mod shared_secret;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +31,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use self::by_secret::SecretAdmission;
+use self::shared_secret::ProvenRequest;
 use super::etcd_access::EtcdAccess;
 use super::join::is_reachable;
 use crate::base::paths::server_dir;
@@ -85,10 +91,20 @@ pub(crate) async fn serve(
     config: HostConfig,
     store: Store,
     shared: Arc<SharedSnapshot>,
+    major: Option<u32>,
 ) {
-    while let Some(PendingJoin { question, answer }) = requests.recv().await {
+    while let Some(PendingJoin { question, binding, answer }) = requests.recv().await {
         let (config, store, shared) = (config.clone(), store.clone(), shared.clone());
         tokio::spawn(async move {
+            if let Some(binding) = binding {
+                let admission = SecretAdmission { config: &config, store: &store, shared: &shared, major };
+                let response = match ProvenRequest::verify(&config, binding, &question) {
+                    Some(proven) => admission.respond(&proven).await,
+                    None => Bytes::new(),
+                };
+                let _ = answer.send(response);
+                return;
+            }
             let said = match serde_json::from_slice::<AdmitRequest>(&question) {
                 Ok(asked) => admit_host(&config, &store, &shared, &asked).await,
                 Err(_) => Err("TAN0604: could not parse the join request; check that both hosts run the \

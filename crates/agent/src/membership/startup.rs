@@ -27,6 +27,7 @@ pub(crate) async fn open_or_join(
     guard: &Guard,
 ) -> Result<OpenedStore, StartError> {
     let dir = paths::store_dir(config);
+    std::fs::create_dir_all(&dir).map_err(|e| StartError::Store(e.to_string()))?;
     // Each wait for the disk lets other tasks go on: the guard kills an agent that is silent for a second.
     block_in_place(|| force_new_store::settle(&dir)).map_err(StartError::Store)?;
     let (state_file, retired) = (dir.join("vows"), RetiredStore::of(&dir));

@@ -9,6 +9,7 @@
 //! of an earlier life is ever written over.
 
 pub mod adopt;
+pub mod declared;
 mod etcd;
 mod join;
 mod layout;
@@ -27,9 +28,10 @@ use os::durable;
 use peers::TrustStore;
 use peers::certs::{self, CertificateAuthority};
 use postgres::secrets::Password;
-use postgres::{NodeDir, Programs, RunAs, Secrets};
+use postgres::{Programs, RunAs, Secrets};
 
 use crate::base::paths;
+use crate::membership::admit::AdmitGrant;
 use crate::membership::etcd_access::EtcdAccess;
 use crate::security::{secrets, token};
 
@@ -77,6 +79,9 @@ pub enum HostError {
     /// A member said no.
     #[error("{0}. Nothing was changed on this host")]
     Refused(String),
+    /// A declared host cannot create or join its cluster. The message has an error code.
+    #[error("{0}")]
+    Declared(String),
     /// No programs.
     #[error(
         "TAN0039: could not find a PostgreSQL installation. Install PostgreSQL, or specify its binary \
@@ -155,6 +160,28 @@ pub(crate) struct SharedFiles {
     etcd: Option<EtcdAccess>,
 }
 
+impl SharedFiles {
+    /// Those of a new cluster, and the certificate and key of its first member.
+    fn generate(config: &HostConfig) -> Result<(Self, String, String), HostError> {
+        let authority = CertificateAuthority::create(&config.cluster)?;
+        let own = authority.issue(&config.name, std::slice::from_ref(&config.address))?;
+        let files = Self {
+            authorities: TrustStore::parse(authority.certificate(), authority.key())?,
+            secrets: Secrets::generate()?,
+            api_token: Password::generate()?.reveal().to_string(),
+            etcd: None,
+        };
+        Ok((files, own.certificate, own.key))
+    }
+
+    /// Those that a member has sent, and the new member's certificate.
+    fn granted(grant: AdmitGrant) -> Result<(Self, String), HostError> {
+        let secrets = Secrets::revealed(&grant.passwords)?;
+        let authorities = TrustStore::parse(&grant.authorities, &grant.keys)?;
+        Ok((Self { authorities, secrets, api_token: grant.api_token, etcd: grant.etcd }, grant.certificate))
+    }
+}
+
 /// A new cluster of one; where its configuration is.
 ///
 /// # Errors
@@ -220,15 +247,8 @@ fn create_cluster(
     config.store = etcd.as_ref().map(|e| e.configured(&layout.dir));
     drop(bind_ports(&config, taken)?);
     etcd::must_have_room(layout.store.as_ref(), cluster)?;
-    let authority = CertificateAuthority::create(cluster)?;
-    let (key, request) = certs::request(name)?;
-    let certificate = authority.answer(name, std::slice::from_ref(&layout.address), &request)?;
-    let files = SharedFiles {
-        authorities: TrustStore::parse(authority.certificate(), authority.key())?,
-        secrets: Secrets::generate()?,
-        api_token: Password::generate()?.reveal().to_string(),
-        etcd,
-    };
+    let (files, certificate, key) = SharedFiles::generate(&config)?;
+    let files = SharedFiles { etcd, ..files };
     settle(&config, &layout.dir, &files, (&certificate, &key), first)
 }
 
@@ -240,25 +260,40 @@ fn settle(
     (certificate, key): (&str, &str),
     first: &[u8],
 ) -> Result<PathBuf, HostError> {
-    let (server, own) = (paths::owner(config)?, RunAs::current());
+    // Fails before anything is written if the user of PostgreSQL does not exist.
+    paths::owner(config)?;
+    let own = RunAs::current();
     durable::make_dir(dir, 0o755, own)?;
-    let home = NodeDir::new(&config.data_dir)?;
-    home.create(server)?;
-    // Of a life that ended while secrets were being replaced: it would come before the new ones.
-    durable::remove(&secrets::between(config))?;
-    files.secrets.store(&home.secrets(), server)?;
-    files.authorities.save(&config.tls.ca)?;
-    certs::save_pair(&config.tls.cert, &config.tls.key, certificate, key)?;
+    save_credentials(config, files, (certificate, key))?;
     if let Some(etcd) = &files.etcd {
         etcd.write(dir)?;
     }
-    durable::replace(&config.token_file, format!("{}\n", files.api_token).as_bytes(), own)?;
     if let Some(bootstrap) = &config.bootstrap {
         durable::replace(bootstrap, first, own)?;
     }
     let path = dir.join(CONFIG);
     durable::replace(&path, file::text(config).as_bytes(), own)?;
     Ok(path)
+}
+
+fn save_credentials(
+    config: &HostConfig,
+    files: &SharedFiles,
+    (certificate, key): (&str, &str),
+) -> Result<(), HostError> {
+    let server = paths::owner(config)?;
+    let home = paths::server_dir(config)?;
+    home.create(server)?;
+    // Of a life that ended while secrets were being replaced: it would come before the new ones.
+    durable::remove(&secrets::between(config))?;
+    files.secrets.store(&home.secrets(), server)?;
+    files.authorities.save(&config.tls.ca)?;
+    certs::save_pair(&config.tls.cert, &config.tls.key, certificate, key)?;
+    // A declared token file may be read-only.
+    if !text_file::read_token(&config.token_file).is_ok_and(|token| token == files.api_token) {
+        durable::replace(&config.token_file, format!("{}\n", files.api_token).as_bytes(), RunAs::current())?;
+    }
+    Ok(())
 }
 
 /// Listens wherever the host will: so that it is known beforehand that it can, and that

@@ -9,7 +9,7 @@ use cluster::command::Kind;
 use host_config::{HostConfig, host_port, split_addresses};
 use postgres::{Programs, Secrets};
 
-use super::host::HostError;
+use super::host::{HostError, declared};
 use crate::base::error::StartError;
 use crate::base::paths::server_dir;
 use crate::base::{build, level};
@@ -43,7 +43,10 @@ pub enum PreflightError {
 /// # Errors
 /// The first thing that is wrong.
 pub fn check(config: &HostConfig) -> Result<(), PreflightError> {
-    files(config)?;
+    declared::check(config)?;
+    if !declared::must_enroll(config) {
+        files(config)?;
+    }
     let (agreed, own) = (level::noted(config), build::level());
     if agreed > own {
         return Err(PreflightError::Outdated { agreed, own });

@@ -1,11 +1,14 @@
 //! `proxy`: the front door, on a database host or alone on an application's.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use agent::host::declared;
 use anyhow::Result;
+use tokio::signal::unix::{SignalKind, signal};
 
+use crate::client::CONFIG;
 use crate::globals::Globals;
 use crate::logging::log_to_stderr;
 
@@ -14,27 +17,54 @@ const POLL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Configuration file, in TOML or, if its name ends in .ini, in PgBouncer's format.
+    /// Configuration file, in TOML or, if its name ends in .ini, in PgBouncer's format. Without it, the proxy
+    /// enrolls in $TANIST_CLUSTER through $TANIST_SEEDS, with the secret in $TANIST_PROXY_SECRET_FILE.
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
     /// Read the file as a member's host configuration.
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, requires = "config")]
     host: bool,
 }
 
 /// Serves clients until it is told to stop.
 pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    let Some(file) = &args.config else { return run_declared() };
     log_to_stderr();
     let config = match args.host {
         true => {
-            let host = host_config::HostConfig::load(&args.config)?;
+            let host = host_config::HostConfig::load(file)?;
             wait_until_settings_are_known(&host);
-            proxy::member::load(host, &args.config)?
+            proxy::member::load(host, file)?
         }
-        false => proxy::Config::load(&args.config)?,
+        false => proxy::Config::load(file)?,
     };
     proxy::run(config)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Enrolls through the seeds, then runs like the proxy of a member.
+fn run_declared() -> Result<ExitCode> {
+    let host = host_config::HostConfig::load_for_proxy()?;
+    crate::logging::configure("proxy", &host.log);
+    log_to_stderr();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    if runtime.block_on(enroll(&host))? {
+        runtime.spawn(declared::proxy::keep_enrolled(host.clone()));
+        proxy::run(proxy::member::load(host, Path::new(CONFIG))?)?;
+    }
+    // A DNS lookup in progress must not delay the exit.
+    runtime.shutdown_background();
+    Ok(ExitCode::SUCCESS)
+}
+
+/// False if a signal ended the wait. As PID 1, a process receives only the signals that it handles.
+async fn enroll(host: &host_config::HostConfig) -> Result<bool> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    tokio::select! {
+        enrolled = declared::proxy::enroll(host) => Ok(enrolled.map(|()| true)?),
+        _ = terminate.recv() => Ok(false),
+        _ = interrupt.recv() => Ok(false),
+    }
 }
 
 fn wait_until_settings_are_known(host: &host_config::HostConfig) {

@@ -14,7 +14,7 @@ use crate::globals::Globals;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Host configuration file (TOML).
+    /// Host configuration file (TOML). The default file need not exist if $TANIST_SEEDS is set.
     #[arg(long, value_name = "FILE", default_value = CONFIG)]
     pub config: PathBuf,
     /// Check that this version can run with the configuration, then exit.
@@ -29,8 +29,12 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         agent::preflight::check(&config)?;
         return Ok(ExitCode::SUCCESS);
     }
+    agent::host::declared::check(&config)?;
     let program = own_program()?.display().to_string();
-    let file = args.config.canonicalize()?.display().to_string();
+    // A declaration may have no file, or be mounted through a link whose target is replaced.
+    let file =
+        if config.is_declared() { std::path::absolute(&args.config) } else { args.config.canonicalize() };
+    let file = file?.display().to_string();
     let socket = agent::guard_socket(&config);
     std::fs::create_dir_all(&config.data_dir)?;
     if let Some(dir) = socket.parent() {

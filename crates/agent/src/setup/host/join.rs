@@ -6,7 +6,6 @@ use cluster::NodeId;
 use cluster::command::{Addresses, Kind};
 use host_config::HostConfig;
 use peers::{PeersError, TrustStore, certs, enrollment};
-use postgres::Secrets;
 use wal::control_file::ControlFile;
 
 use super::{CONFIG, HostError, HostLayout, SharedFiles, bind_free_ports, bind_ports, settle};
@@ -48,10 +47,8 @@ pub(super) async fn join_beside(
     let mut config = layout.config(&token.cluster, &token.name, grant.kind)?;
     config.join = grant.agents.clone();
     config.store = grant.etcd.as_ref().map(|e| e.configured(&layout.dir));
-    let secrets = Secrets::revealed(&grant.passwords)?;
-    let authorities = TrustStore::parse(&grant.authorities, &grant.keys)?;
-    let files = SharedFiles { authorities, secrets, api_token: grant.api_token, etcd: grant.etcd };
-    let path = settle(&config, &layout.dir, &files, (&grant.certificate, &key), b"")?;
+    let (files, certificate) = SharedFiles::granted(grant)?;
+    let path = settle(&config, &layout.dir, &files, (&certificate, &key), b"")?;
     Ok((config, path))
 }
 

@@ -1,6 +1,6 @@
 //! Where a new member will be: folders, addresses, ports; and the configuration that follows.
 
-use std::net::{IpAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 use cluster::command::Kind;
@@ -56,13 +56,6 @@ pub struct HostLayout {
     pub store: Option<StoreSection>,
 }
 
-/// On every address of the host.
-fn everywhere() -> String {
-    // One socket of version six takes both; hosts without it are rare.
-    let six = TcpListener::bind("[::]:0").is_ok();
-    if six { "::".to_string() } else { "0.0.0.0".to_string() }
-}
-
 fn is_everywhere(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
@@ -96,7 +89,7 @@ impl HostLayout {
         let at = host_port(&self.address, self.ports.peers);
         host_config::check_address(&at).map_err(|why| failed(why.to_string()))?;
         at.to_socket_addrs().map_err(|e| failed(e.to_string()))?;
-        Ok(vec![everywhere()])
+        Ok(vec![host_config::wildcard_address().to_string()])
     }
 
     /// The configuration of a host at this place.
@@ -138,6 +131,9 @@ impl HostLayout {
             data_dir: self.data_dir.clone(),
             address: self.address.clone(),
             join: Vec::new(),
+            seeds: Vec::new(),
+            secret_file: None,
+            proxy_secret_file: None,
             bootstrap: None,
             durability: Durability::default(),
             token_file: tls("token"),
@@ -170,8 +166,8 @@ pub(super) fn listened_on(config: &HostConfig) -> Vec<String> {
     let proxy =
         config.proxy.iter().flat_map(|p| p.listen.iter().flat_map(|h| [(h, p.write_port), (h, p.read_port)]));
     all.extend(server.chain(proxy).map(|(host, port)| {
-        let host = if host == "*" { everywhere() } else { host.clone() };
-        host_port(&host, port)
+        let host = if host == "*" { host_config::wildcard_address() } else { host.as_str() };
+        host_port(host, port)
     }));
     all
 }

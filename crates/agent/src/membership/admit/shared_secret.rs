@@ -1,0 +1,165 @@
+//! Requests to seeds, and the mutual proof of a shared secret that authenticates them.
+//!
+//! A message is an HMAC-SHA-256 followed by JSON. The MAC covers the direction, the TLS session and the JSON, so
+//! a message cannot be replayed, relayed or reflected. The secret is never sent, and a request contains nothing
+//! confidential. A request with a wrong MAC gets an empty response.
+
+use std::path::{Path, PathBuf};
+
+use api::settings::proxy::ProxySettings;
+use bytes::Bytes;
+use cluster::NodeId;
+use failover::founding::{Applicant, Declaration, PledgeRequest};
+use hmac::{Hmac, Mac};
+use host_config::HostConfig;
+use peers::enrollment::ChannelBinding;
+use peers::{PeersError, unverified};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::Sha256;
+
+use super::AdmitRequest;
+
+const SECRET_BYTES_MIN: usize = 16;
+const MAC_BYTES: usize = 32;
+const REQUEST: &[u8] = b"tanist request\0";
+const RESPONSE: &[u8] = b"tanist response\0";
+
+/// The response to each is a `Result` with an error message.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum SeedRequest {
+    /// The seed's state, after it has pledged if it can: an `Applicant`, or `None` from a member.
+    Query(Option<PledgeRequest>),
+    /// Admission as a member: an `AdmitGrant`.
+    Admit { applicant: Box<Applicant>, request: Box<AdmitRequest> },
+    /// Enrollment of a standalone proxy with this certificate request: a `ProxyGrant`.
+    Proxy { cluster: String, name: NodeId, request: String },
+}
+
+/// All that the proxy secret gives access to.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProxyGrant {
+    pub certificate: String,
+    pub authorities: String,
+    pub settings: ProxySettings,
+    /// False if the member has no quorum, so that its copy may be stale.
+    pub is_current: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("it has a different secret, or none")]
+    WrongSecret,
+    /// A message with an error code.
+    #[error("{0}")]
+    Refused(String),
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct SharedSecret(Vec<u8>);
+
+impl SharedSecret {
+    /// The file is read at each use, so that it can be replaced without a restart.
+    pub fn read(file: &Path) -> Result<Self, String> {
+        let unusable = |why: String| {
+            format!(
+                "TAN0061: could not use secret file '{}': {why}. Create it with 'openssl rand -hex 32' and copy \
+                 it to every host",
+                file.display()
+            )
+        };
+        let bytes = text_file::read_bytes(file, text_file::BYTES_MAX).map_err(|e| unusable(e.to_string()))?;
+        let secret = bytes.trim_ascii();
+        if secret.len() < SECRET_BYTES_MIN {
+            return Err(unusable(format!("it is shorter than {SECRET_BYTES_MIN} bytes")));
+        }
+        Ok(Self(secret.to_vec()))
+    }
+
+    fn mac(&self, direction: &[u8], binding: &ChannelBinding, body: &[u8]) -> Hmac<Sha256> {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC accepts a key of any length");
+        mac.chain_update(direction).chain_update(binding).chain_update(body)
+    }
+
+    fn sign(&self, direction: &[u8], binding: &ChannelBinding, value: &impl Serialize) -> Vec<u8> {
+        let body = serde_json::to_vec(value).unwrap_or_default();
+        self.mac(direction, binding, &body).finalize().into_bytes().into_iter().chain(body).collect()
+    }
+
+    fn verify<'a>(&self, direction: &[u8], binding: &ChannelBinding, message: &'a [u8]) -> Option<&'a [u8]> {
+        let (mac, body) = message.split_at_checked(MAC_BYTES)?;
+        self.mac(direction, binding, body).verify_slice(mac).is_ok().then_some(body)
+    }
+}
+
+impl SeedRequest {
+    fn secret_file<'a>(&self, config: &'a HostConfig) -> Option<&'a PathBuf> {
+        match self {
+            Self::Query(_) | Self::Admit { .. } => config.secret_file.as_ref(),
+            Self::Proxy { .. } => config.proxy_secret_file.as_ref(),
+        }
+    }
+
+    pub async fn send<T: DeserializeOwned>(&self, config: &HostConfig, seed: &str) -> Result<T, AskError> {
+        let file = self.secret_file(config).ok_or(AskError::WrongSecret)?;
+        let secret = SharedSecret::read(file).map_err(AskError::Refused)?;
+        let (binding, response) =
+            match unverified::ask(seed, |binding| secret.sign(REQUEST, binding, self)).await {
+                Ok(answered) => answered,
+                Err(PeersError::Unreachable { why, .. }) => return Err(AskError::Unreachable(why)),
+                Err(PeersError::Timeout(_)) => return Err(AskError::Unreachable("timed out".into())),
+                Err(why) => return Err(AskError::Unreachable(why.to_string())),
+            };
+        let body = secret.verify(RESPONSE, &binding, &response).ok_or(AskError::WrongSecret)?;
+        // The parser's message might quote a credential.
+        let unreadable = |_| AskError::Unreachable("this version cannot parse its response".into());
+        serde_json::from_slice::<Result<T, String>>(body).map_err(unreadable)?.map_err(AskError::Refused)
+    }
+}
+
+/// A request whose sender has proved the secret that this kind of request needs.
+pub(crate) struct ProvenRequest {
+    pub request: SeedRequest,
+    secret: SharedSecret,
+    binding: ChannelBinding,
+}
+
+impl ProvenRequest {
+    pub fn verify(config: &HostConfig, binding: ChannelBinding, message: &[u8]) -> Option<Self> {
+        let request: SeedRequest = serde_json::from_slice(message.get(MAC_BYTES..)?).ok()?;
+        let secret = SharedSecret::read(request.secret_file(config)?).ok()?;
+        secret.verify(REQUEST, &binding, message)?;
+        Some(Self { request, secret, binding })
+    }
+
+    pub fn respond<T: Serialize>(&self, response: &Result<T, String>) -> Bytes {
+        self.secret.sign(RESPONSE, &self.binding, response).into()
+    }
+}
+
+/// The declaration of a host that has this major version of PostgreSQL.
+pub(crate) fn declaration(config: &HostConfig, major: Option<u32>) -> Declaration {
+    let (cluster, seeds) = (config.cluster.clone(), config.seeds.clone());
+    Declaration { cluster, seeds, uses_etcd: config.etcd().is_some(), major }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proof_holds_for_one_secret_direction_session_and_body() {
+        let secret = SharedSecret(b"one".to_vec());
+        let mut message = secret.sign(REQUEST, &[1; 32], &7);
+        assert_eq!(secret.verify(REQUEST, &[1; 32], &message), Some(b"7".as_slice()));
+        assert_eq!(SharedSecret(b"two".to_vec()).verify(REQUEST, &[1; 32], &message), None);
+        assert_eq!(secret.verify(RESPONSE, &[1; 32], &message), None);
+        assert_eq!(secret.verify(REQUEST, &[2; 32], &message), None);
+        assert_eq!(secret.verify(REQUEST, &[1; 32], b""), None);
+        message.push(b'0');
+        assert_eq!(secret.verify(REQUEST, &[1; 32], &message), None);
+    }
+}

@@ -1,0 +1,48 @@
+//! Holds back client commits in a cluster that was founded from seeds, until its declared durability applies.
+//!
+//! The first term opens before any standby has a copy. A file on the founder records how many standbys are to
+//! come, and is removed once enough of them are synchronous.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use failover::founding::acks_awaited;
+use host_config::HostConfig;
+use os::durable;
+use postgres::LocalServer;
+use store::Store;
+use tokio::runtime::Handle;
+
+pub(crate) fn file(config: &HostConfig) -> PathBuf {
+    config.data_dir.join("awaited-standbys")
+}
+
+/// The number in the file; 0 without one.
+pub(crate) fn awaited_standbys(config: &HostConfig) -> u32 {
+    std::fs::read_to_string(file(config)).map_or(0, |text| text.trim().parse().unwrap_or(1))
+}
+
+/// Must be called before the first action.
+pub(crate) fn hold(config: &HostConfig, local: Arc<LocalServer>, store: &Store, runtime: &Handle) {
+    let (standbys, file, mut state) = (awaited_standbys(config), file(config), store.watch());
+    if standbys == 0 {
+        return;
+    }
+    local.sync.require_acks(acks_awaited(&store.state(), standbys));
+    runtime.spawn(async move {
+        loop {
+            let acks = acks_awaited(&state.borrow_and_update(), standbys);
+            local.sync.require_acks(acks);
+            if acks == 0 {
+                break;
+            }
+            if state.changed().await.is_err() {
+                return;
+            }
+        }
+        tracing::info!("the new cluster has reached its declared durability");
+        if let Err(why) = durable::remove(&file) {
+            tracing::warn!(%why, "commits will wait for a standby again after the next restart");
+        }
+    });
+}

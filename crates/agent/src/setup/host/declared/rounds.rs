@@ -1,0 +1,158 @@
+//! The I/O around `failover::founding`: queries the seeds, responds to their queries, and stores the pledge.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use failover::founding::{Applicant, Founding, FoundingRecord, FoundingStep, PledgeRequest, SeedReply};
+use host_config::HostConfig;
+use os::{RunAs, durable};
+use peers::{PendingJoin, certs, unverified};
+use postgres::layout::is_vacant;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use wal::control_file::ControlFile;
+
+use super::wait_log::WaitLog;
+use super::{HostError, check, credentials, major, record_file};
+use crate::base::paths;
+use crate::base::random::random_number;
+use crate::membership::admit::AdmitRequest;
+use crate::membership::admit::shared_secret::{AskError, ProvenRequest, SeedRequest, declaration};
+use crate::membership::retired_store::was_retired;
+use crate::setup::host::bind_free_ports;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// A seed that takes longer counts as unreachable in this round.
+const QUERY_LIMIT: Duration = Duration::from_secs(3);
+
+/// Returns when this host may create the cluster or has been admitted, and has released the peer port.
+pub(super) async fn run(config: HostConfig) -> Result<(), HostError> {
+    check(&config)?;
+    let me = applicant(&config)?;
+    let (mut listeners, requests) = unverified::listen(&config.listen.peers).await?;
+    tracing::info!(name = %me.name, is_seed = me.seed.is_some(), seeds = %config.seeds.join(","), "contacting the seeds");
+    listeners.spawn(respond(config.clone(), me.clone(), requests));
+    let ended = take_rounds(&config, &me).await;
+    listeners.shutdown().await;
+    ended
+}
+
+fn applicant(config: &HostConfig) -> Result<Applicant, HostError> {
+    let file = record_file(config);
+    let damaged = |_| {
+        let file = file.display();
+        HostError::Declared(format!(
+            "TAN0069: the pledge in '{file}' is damaged. If no cluster exists, remove the file"
+        ))
+    };
+    let record = match durable::read_if_there(&file)? {
+        Some(bytes) => serde_json::from_slice(&bytes).map_err(damaged)?,
+        None => FoundingRecord { disk: random_number(), pledged_to: None },
+    };
+    // A record that was read may not have been flushed before a crash.
+    flush(config, record)?;
+    let has_files = [paths::pgdata(config), paths::wal_dir(config)].iter().any(|dir| !is_vacant(dir));
+    Ok(Applicant {
+        name: config.name.clone(),
+        kind: config.kind,
+        seed: config.seed_position(),
+        declaration: declaration(config, major(config)?),
+        has_data: has_files || was_retired(&paths::store_dir(config)),
+        record,
+    })
+}
+
+fn flush(config: &HostConfig, record: FoundingRecord) -> os::Result<()> {
+    durable::replace(&record_file(config), &serde_json::to_vec(&record).unwrap_or_default(), RunAs::current())
+}
+
+/// Serves one request at a time, so that two founders cannot both get the pledge.
+async fn respond(config: HostConfig, mut me: Applicant, mut requests: mpsc::Receiver<PendingJoin>) {
+    while let Some(PendingJoin { question, binding, answer }) = requests.recv().await {
+        let proven = binding.and_then(|binding| ProvenRequest::verify(&config, binding, &question));
+        let response = proven
+            .map_or_else(Bytes::new, |proven| proven.respond(&reply(&config, &mut me, &proven.request)));
+        let _ = answer.send(response);
+    }
+}
+
+fn reply(config: &HostConfig, me: &mut Applicant, request: &SeedRequest) -> Result<Applicant, String> {
+    let SeedRequest::Query(pledge) = request else {
+        return Err("TAN0063: it is not a member of a cluster yet".into());
+    };
+    if let Some(record) = pledge.as_ref().and_then(|request| me.pledge(request)) {
+        flush(config, record).map_err(|why| why.to_string())?;
+        me.record = record;
+        tracing::info!("pledged to the first seed");
+    }
+    Ok(me.clone())
+}
+
+async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostError> {
+    let (mut founding, mut log) = (Founding::default(), WaitLog::default());
+    loop {
+        let is_second_round = founding.request().is_some();
+        let replies = query_all(config, founding.request()).await;
+        match founding.next(me, &replies) {
+            FoundingStep::Wait(obstacles) => {
+                for (at, obstacle) in obstacles {
+                    log.obstacle(&config.seeds[at], &obstacle);
+                }
+            }
+            FoundingStep::RequestPledges if is_second_round => {}
+            FoundingStep::RequestPledges => continue,
+            FoundingStep::Found(standbys) => {
+                tracing::info!("all seeds have pledged; creating the cluster");
+                return credentials::create(config, standbys);
+            }
+            FoundingStep::Join(members) => {
+                let (key, request) = admission_request(config, me)?;
+                // The member checks that it can reach the port of PostgreSQL.
+                let _ports = bind_free_ports(&HostConfig { proxy: None, ..config.clone() });
+                for at in members {
+                    match request.send(config, &config.seeds[at]).await {
+                        Ok(grant) => return credentials::store(config, grant, &key),
+                        Err(why) => log.failure(&config.seeds[at], why),
+                    }
+                }
+            }
+        }
+        sleep(ROUND_INTERVAL).await;
+    }
+}
+
+async fn query_all(config: &HostConfig, pledge: Option<&PledgeRequest>) -> Vec<SeedReply> {
+    let (mut queries, mut replies) = (Vec::new(), Vec::new());
+    for seed in &config.seeds {
+        queries.push(tokio::spawn(query(config.clone(), seed.clone(), SeedRequest::Query(pledge.cloned()))));
+    }
+    for query in queries {
+        replies.push(query.await.unwrap_or_else(|why| SeedReply::Unreachable(why.to_string())));
+    }
+    replies
+}
+
+async fn query(config: HostConfig, seed: String, request: SeedRequest) -> SeedReply {
+    match timeout(QUERY_LIMIT, request.send::<Option<Applicant>>(&config, &seed)).await {
+        Ok(Ok(applicant)) => applicant.map_or(SeedReply::Member, SeedReply::Waiting),
+        Ok(Err(AskError::WrongSecret)) => SeedReply::WrongSecret,
+        Ok(Err(AskError::Unreachable(why) | AskError::Refused(why))) => SeedReply::Unreachable(why),
+        Err(_) => SeedReply::Unreachable("timed out".into()),
+    }
+}
+
+/// A new private key, and the request to be admitted with it.
+fn admission_request(config: &HostConfig, me: &Applicant) -> Result<(String, SeedRequest), HostError> {
+    let (key, request) = certs::request(&config.name)?;
+    let request = AdmitRequest {
+        cluster: config.cluster.clone(),
+        name: config.name.clone(),
+        secret: Vec::new(),
+        request,
+        addresses: config.addresses(),
+        renews: false,
+        zone: config.zone.clone(),
+        brings: ControlFile::read(&paths::pgdata(config)).map_or(0, |found| found.sysid),
+    };
+    Ok((key, SeedRequest::Admit { applicant: Box::new(me.clone()), request: Box::new(request) }))
+}
