@@ -12,7 +12,7 @@
 //!           ├── agent      (says when to start, signal, kill; arms the deadline)
 //!           └── proxy      (where the host has one; started again when it dies)
 //! ```
-//! No async runtime, no thread but the one that writes the log and the one that holds a virtual address, no TLS; of files it touches its lock, its socket,
+//! No async runtime, no threads but those for the logs and for a virtual address, no TLS; of files it touches its lock, its socket,
 //! /proc, the server's cgroup and, at a start, what that needs: the log, a stale
 //! `postmaster.pid`. Where drills are allowed it also does what `fault` says.
 //! Never decides whether the server should run.
@@ -67,6 +67,8 @@ use vip::{VipConfig, VipHandle};
 pub use agent::{FIRST_REQUEST_TIMEOUT, SILENCE_TIMEOUT};
 pub use error::GuardError;
 pub use lock::LOCK_FILE;
+pub use server::log_file::ServerLog;
+pub use server::socket_link::SocketLink;
 
 /// The loop looks at everything at least this often.
 const TURN: Duration = Duration::from_millis(100);
@@ -96,6 +98,10 @@ pub struct GuardConfig {
     pub floating: Option<VipConfig>,
     /// The unit in which the server runs; without one it is our child.
     pub unit: Option<unit::Unit>,
+    /// PostgreSQL's log, which the guard rotates and may forward.
+    pub server_log: Option<ServerLog>,
+    /// A link to PostgreSQL's socket, which exists from the server's start until the guard exits.
+    pub socket_link: Option<SocketLink>,
 }
 
 struct Guard {
@@ -106,6 +112,7 @@ struct Guard {
     server: ServerSupervisor,
     addresses: VipHandle,
     pgdata: PathBuf,
+    socket_link: Option<SocketLink>,
     faults: FaultInjector,
     turned: Instant,
     deadline_ms: Option<u64>,
@@ -150,6 +157,7 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         server,
         addresses,
         pgdata: config.pgdata,
+        socket_link: config.socket_link,
         faults: FaultInjector::new(config.allow_drills),
         turned: Instant::now(),
         deadline_ms: inherited.deadline_ms,
@@ -164,7 +172,12 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     if inherited.guard == 0 {
         // A server of a guard that was killed may have outlived it.
         let _ = guard.kill_server();
+        // Pids repeat in a container, and a single-user backend may run before the first start.
+        tree::remove_stale_pid_file(&guard.pgdata);
+    } else if inherited.postmaster.is_some() {
+        guard.socket_link.iter().for_each(SocketLink::create);
     }
+    let log_thread = config.server_log.map(ServerLog::start);
     let mut notify = notify::SystemdNotifier::from_environment();
     while !guard.turn() {
         if let Some(notify) = &mut notify {
@@ -174,6 +187,10 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     guard.faults.end();
     guard.addresses.end();
     guard.server.leave();
+    guard.socket_link.iter().for_each(SocketLink::remove);
+    if let Some(thread) = log_thread {
+        thread.finish();
+    }
     let _ = std::fs::remove_file(&config.socket);
     log::wait_until_written();
     Ok(())
@@ -351,6 +368,8 @@ impl Guard {
             match signal {
                 None | Some(Signal::SIGCHLD) => {}
                 Some(Signal::SIGUSR2) => self.reexec_due |= self.trial.begin(),
+                // A container receives SIGHUP as a request to reload.
+                Some(Signal::SIGHUP) if std::process::id() == 1 => self.reexec_due |= self.trial.begin(),
                 Some(_) if self.draining.is_some() || self.ending.is_some() => self.end(true),
                 Some(Signal::SIGTERM) => self.draining = Some(Drain::new(Instant::now())),
                 Some(_) => self.end(false),
@@ -440,6 +459,7 @@ impl Guard {
             }
             GuardCommand::Start(start) => {
                 let pid = self.server.start(&start)?;
+                self.socket_link.iter().for_each(SocketLink::create);
                 // Nothing was left of the one before: this one is not to be struck.
                 self.is_killed();
                 return Ok(GuardResponse::Started(pid));

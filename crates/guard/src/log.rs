@@ -1,4 +1,4 @@
-//! What the guard says to people: lines on stderr that are dropped rather than
+//! What the guard says to people: lines on stderr or stdout that are dropped rather than
 //! waited for.
 //!
 //! A full disk, a reader that is gone or one that has stopped reading must not
@@ -7,25 +7,31 @@
 //! hangs keeps whoever writes to it in a sleep that nothing ends, though the file
 //! says that it takes more: so a thread writes, which does nothing else.
 
+mod json;
+
 use std::borrow::Cow;
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, SigmaskHow};
 
+pub use json::JsonEntry;
+
 /// Lines that wait for a log which takes none at the moment; more are dropped.
 const LINES_MAX: usize = 512;
 /// Longest that the end of a process waits for its last lines.
 const LAST_LINES_LIMIT: Duration = Duration::from_millis(500);
 /// Room on the stack of who writes: a line is on the heap.
-const STACK_BYTES: usize = 128 * 1024;
+pub(crate) const STACK_BYTES: usize = 128 * 1024;
 /// Lines that were handed over and are not written yet.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
+static STDOUT: AtomicBool = AtomicBool::new(false);
+static JSON: AtomicBool = AtomicBool::new(false);
 
 /// Longest line: a pipe that is writable takes this much without waiting (PIPE_BUF).
 pub const LINE_BYTES_MAX: usize = 4096;
@@ -39,11 +45,46 @@ macro_rules! say {
 }
 pub(super) use say;
 
-pub(super) fn write(words: &str) {
+/// Sets the destination and the format of this process's log.
+pub fn configure(stdout: bool, json: bool) {
+    STDOUT.store(stdout, Ordering::Relaxed);
+    JSON.store(json, Ordering::Relaxed);
+}
+
+/// Whether the log goes to stdout instead of stderr.
+#[must_use]
+pub fn is_stdout() -> bool {
+    STDOUT.load(Ordering::Relaxed)
+}
+
+/// Whether log lines are JSON.
+#[must_use]
+pub fn is_json() -> bool {
+    JSON.load(Ordering::Relaxed)
+}
+
+/// Logs a message of the guard. One that starts with an error code is an error.
+pub fn write(words: &str) {
+    let level = if words.starts_with("TAN") { "error" } else { "info" };
+    write_entry(JsonEntry { level, source: "guard", message: words.to_string(), ..JsonEntry::default() });
+}
+
+/// Whether a line of PostgreSQL may be queued. Half of the queue is reserved for the guard's own lines.
+pub(crate) fn has_room() -> bool {
+    WAITING.load(Ordering::Relaxed) < LINES_MAX / 2
+}
+
+/// Logs an entry in the configured format. As text, it consists of the source and the message.
+pub fn write_entry(entry: JsonEntry<'_>) {
     // The guard says little, and all of it is worth a notice.
     let priority = if is_journal() { "<5>" } else { "" };
+    let line = if is_json() {
+        entry.into_line()
+    } else {
+        format!("{priority}{}: {}\n", entry.source, entry.message)
+    };
     // What can't be written is lost; there is nobody to tell.
-    let _ = LossyStderr.write(format!("{priority}guard: {words}\n").as_bytes());
+    let _ = LossyLog.write(line.as_bytes());
 }
 
 /// Whether stderr is the journal: systemd names its device and inode, as the variable outlives a redirection.
@@ -56,12 +97,12 @@ pub fn is_journal() -> bool {
     *IS.get_or_init(|| std::env::var("JOURNAL_STREAM").is_ok_and(is_stderr))
 }
 
-/// Stderr, for whoever must not stand still because a log does: what it does not
+/// The log, for whoever must not stand still because a log does: what it does not
 /// take at once is dropped.
 #[derive(Clone, Copy, Debug)]
-pub struct LossyStderr;
+pub struct LossyLog;
 
-impl Write for LossyStderr {
+impl Write for LossyLog {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         if let Some(writer) = writer() {
             WAITING.fetch_add(1, Ordering::Relaxed);
@@ -104,8 +145,23 @@ fn writer() -> Option<&'static SyncSender<Vec<u8>>> {
 
 fn put_all(lines: &Receiver<Vec<u8>>) {
     for line in lines {
-        put(&line);
+        if is_stdout() {
+            put_on_stdout(&line);
+        } else {
+            put(&line);
+        }
         WAITING.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Waits for the reader, so that a burst is not lost; the queue then fills and drops. It takes no lock, and
+/// a pipe accepts the line whole, so the lines of several processes do not mix.
+fn put_on_stdout(mut line: &[u8]) {
+    let stdout = std::io::stdout();
+    while !line.is_empty() {
+        let _ = poll(&mut [PollFd::new(stdout.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+        let Ok(written @ 1..) = rustix::io::write(&stdout, line) else { return };
+        line = &line[written..];
     }
 }
 

@@ -11,6 +11,9 @@
 //!
 //! Never decides whether the server should run.
 
+pub(crate) mod log_file;
+pub(crate) mod socket_link;
+
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -131,6 +131,8 @@ fn play_guard(dir: &Path) -> ! {
         allow_drills: std::env::var("TANIST_TEST_DRILLS").is_ok(),
         floating: std::env::var("TANIST_TEST_FLOATING").ok().map(|_| make_floating()),
         unit: None,
+        server_log: None,
+        socket_link: None,
     };
     let ended = guard::run(config);
     if let Err(why) = &ended {
