@@ -120,8 +120,12 @@ fn remove_if_there(path: &Path) -> Result<bool> {
 /// `File`.
 pub fn make_dir(path: &Path, mode: u32, owner: RunAs) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path).map_err(Error::file("create", path))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))
-        .map_err(Error::file("set permissions of", path))?;
+    match fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
+        // The root of a container's volume belongs to root and is writable through its group. That suffices
+        // for a directory that is not private.
+        Err(e) if e.kind() == ErrorKind::PermissionDenied && mode & 0o007 != 0 => {}
+        result => result.map_err(Error::file("set permissions of", path))?,
+    }
     owner.own(path)
 }
 

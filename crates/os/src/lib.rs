@@ -2,6 +2,7 @@
 //!
 //! [`durable`] changes small files so that a power loss leaves either the old or the new content.
 //! [`RunAs`] is the user that owns those files and runs PostgreSQL. Both fail with an [`Error`].
+//! [`private`] keeps files with secrets from other users.
 //! [`sync`] has a mutex that ignores poisoning, [`is_loopback`] classifies an address, [`last_lines`] summarises
 //! the output of a failed child process, and [`Fault`] lists what a drill can inject on a host.
 #![forbid(unsafe_code)]
@@ -10,6 +11,7 @@ pub mod durable;
 mod error;
 mod fault;
 mod net;
+pub mod private;
 mod process;
 pub mod sync;
 mod user;

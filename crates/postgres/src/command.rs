@@ -17,17 +17,33 @@ use os::{RunAs, last_lines};
 
 use crate::error::{Error, Result};
 
-/// The whole environment of every program and of the postmaster. A stable
+/// The fixed environment of every program and of the postmaster. A stable
 /// language, so that messages read alike on every host; no `PG*`, `HOME` or
 /// `LD_*` that would let something else decide how it connects.
 pub const ENVIRONMENT: [(&str, &str); 4] =
     [("PATH", "/usr/local/bin:/usr/bin:/bin"), ("LC_ALL", "C"), ("LANG", "C"), ("TZ", "UTC")];
 
+/// The variables with which `nss_wrapper` names a user ID that has no passwd entry.
+const NSS_WRAPPER: [&str; 3] = ["LD_PRELOAD", "NSS_WRAPPER_PASSWD", "NSS_WRAPPER_GROUP"];
+
+/// `ENVIRONMENT`, and the variables of `nss_wrapper` if this process has all of them.
+#[must_use]
+pub fn environment() -> Vec<(String, String)> {
+    environment_with(|name| std::env::var(name).ok())
+}
+
+fn environment_with(own: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
+    let wrapper: Option<Vec<_>> =
+        NSS_WRAPPER.into_iter().map(|name| Some((name.to_string(), own(name)?))).collect();
+    let fixed = ENVIRONMENT.map(|(name, value)| (name.to_string(), value.to_string()));
+    fixed.into_iter().chain(wrapper.unwrap_or_default()).collect()
+}
+
 /// A command of that user with that environment and no input.
 #[must_use]
 pub fn command(program: &Path, args: &[String], run_as: RunAs, cwd: &Path) -> Command {
     let mut command = Command::new(program);
-    command.args(args).env_clear().envs(ENVIRONMENT).current_dir(cwd).stdin(Stdio::null());
+    command.args(args).env_clear().envs(environment()).current_dir(cwd).stdin(Stdio::null());
     run_as.apply(&mut command);
     command
 }
@@ -75,4 +91,16 @@ pub fn output_text(output: &Output) -> String {
     let all: Vec<String> =
         text.lines().filter_map(said).map(|s| s.trim_end_matches('.').to_string()).collect();
     if all.is_empty() { last_lines(output) } else { all.join(". ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preloaded_library_is_inherited_only_with_nss_wrapper() {
+        let preload = ("LD_PRELOAD".to_string(), String::new());
+        assert!(environment_with(|_| Some(String::new())).contains(&preload));
+        assert!(!environment_with(|name| (name == "LD_PRELOAD").then(String::new)).contains(&preload));
+    }
 }

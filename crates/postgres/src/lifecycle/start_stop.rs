@@ -16,7 +16,7 @@ use wal::fetch::StagedWal;
 use wal::{WalPosition, timelines};
 
 use crate::blocking::off_loop;
-use crate::command::ENVIRONMENT;
+use crate::command::environment;
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
@@ -128,7 +128,7 @@ impl Lifecycle {
             let mut argv =
                 vec![self.pg.site.programs.path("postgres").display().to_string(), "-D".into(), pgdata];
             argv.extend(ON_COMMAND_LINE.iter().flat_map(|(k, v)| ["-c".to_string(), format!("{k}={v}")]));
-            let env = ENVIRONMENT.iter().map(|(k, v)| ((*k).to_string(), (*v).to_string())).collect();
+            let env = environment();
             let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
             self.pg.site.guard.start(StartRequest { argv, env, log, run_as }).await?;
         }
