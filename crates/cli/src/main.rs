@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `commands` | One file for each command |
 //! | `top`, `patroni` | The terminal dashboard; translation of Patroni's configuration |
-//! | `globals`, `args`, `setup`, `leader_change`, `link_file` | Flags and steps that commands share |
+//! | `globals`, `args`, `setup`, `leader_change`, `link_file`, `local_host` | Flags and steps that commands share |
 //! | `client`, `output`, `logging` | Finding the agents; text for the user; logs |
 
 mod args;
@@ -21,6 +21,7 @@ mod fixtures;
 mod globals;
 mod leader_change;
 mod link_file;
+mod local_host;
 mod logging;
 mod output;
 mod patroni;
@@ -30,8 +31,10 @@ mod top;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    commands::parse().run().unwrap_or_else(|why| {
-        eprintln!("error {why:#}");
+    let code = commands::parse().run().unwrap_or_else(|why| {
+        logging::fatal(&why);
         ExitCode::from(1)
-    })
+    });
+    guard::log::wait_until_written();
+    code
 }

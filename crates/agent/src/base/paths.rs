@@ -32,7 +32,10 @@ pub fn store_dir(config: &HostConfig) -> std::path::PathBuf {
 }
 
 /// The folder of our server, and where its socket is.
-pub(crate) fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error> {
+///
+/// # Errors
+/// The path of the socket is too long.
+pub fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error> {
     match config.postgres.as_ref().and_then(|p| p.socket_dir.as_ref()) {
         Some(sockets) => NodeDir::with_sockets(&config.data_dir, sockets),
         None => NodeDir::new(&config.data_dir),

@@ -12,8 +12,11 @@ use super::Cli;
 /// The headings of the top-level help, each with its commands in display order.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Setup", &["init", "adopt", "join", "release"]),
-    ("Monitoring", &["status", "history", "doctor", "top"]),
-    ("Operations", &["switchover", "restart", "reload", "maintenance", "pause", "resume", "schedule"]),
+    ("Monitoring", &["status", "history", "doctor", "top", "logs", "health"]),
+    (
+        "Operations",
+        &["psql", "switchover", "restart", "reload", "maintenance", "pause", "resume", "schedule"],
+    ),
     ("Configuration", &["settings", "member", "certs"]),
     ("Recovery", &["failover", "reinit", "site", "force-new-store"]),
     ("Services", &["run", "witness", "proxy", "steer"]),

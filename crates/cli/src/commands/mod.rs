@@ -16,11 +16,13 @@ mod drill;
 mod export;
 mod failover;
 mod force_new_store;
+mod health;
 mod help;
 mod history;
 mod import;
 mod init;
 mod join;
+mod logs;
 mod maintenance;
 mod man;
 mod member;
@@ -28,6 +30,7 @@ mod pause;
 mod playground;
 mod postmaster;
 mod proxy;
+mod psql;
 mod rds;
 mod reinit;
 mod release;
@@ -122,6 +125,16 @@ commands! {
     Doctor => doctor in block_on,
     /// Show cluster events and their causes.
     History => history in block_on,
+    /// Show the logs of this host's agent and PostgreSQL.
+    ///
+    /// With --json, print where the logs are instead.
+    Logs => logs,
+    /// Run a health check on this host, and exit with 1 if it fails.
+    Health => health in block_on,
+    /// Open a psql session on the primary, as the superuser.
+    ///
+    /// Run it on any member, as the user that runs Tanist. The exit status is that of psql.
+    Psql => psql in block_on,
     /// Monitor the cluster in a live terminal dashboard.
     Top => top in block_on,
     /// Run a sample HTTP application for load tests with ab, wrk or k6.
