@@ -49,7 +49,7 @@ mod wal_transfer;
 mod wal_witness;
 
 pub use base::error::StartError;
-pub use base::paths::{guard_socket, pgdata};
+pub use base::paths::{guard_socket, pgdata, server_dir};
 pub use membership::join::{JoinRequest, JoinResponse};
 pub use security::token;
 pub use setup::{host, preflight};

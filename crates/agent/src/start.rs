@@ -34,7 +34,7 @@ use crate::dispatch::calls::Dispatcher;
 use crate::dispatch::listener;
 use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
-use crate::membership::{admit, first_commit, removal};
+use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
 use crate::monitor::{overrides, probes, stamp};
 use crate::run::{Agent, Channels};
@@ -51,7 +51,8 @@ use crate::wal_witness::retention;
 use crate::{http, rds_observer};
 
 /// The guard is told the deadline, and a thread of its own keeps it too, which no runtime that stands still holds up.
-fn keep_deadline(local: Arc<LocalServer>, deadline: watch::Receiver<Option<Time>>) -> Result<(), StartError> {
+fn keep_deadline(local: Arc<LocalServer>) -> Result<watch::Sender<Option<Time>>, StartError> {
+    let (sender, deadline) = watch::channel(None);
     tokio::spawn(probes::arm(local.clone(), deadline));
     let keep = move || agent_deadline::keep(&local.site().guard, &local.site().dir.pgdata());
     let thread = std::thread::Builder::new().name("deadline".into()).spawn(keep);
@@ -59,7 +60,7 @@ fn keep_deadline(local: Arc<LocalServer>, deadline: watch::Receiver<Option<Time>
         deed: "start the agent's deadline thread",
         why: e.to_string(),
     };
-    thread.map(drop).map_err(|e| failed(e).into())
+    thread.map(|_| sender).map_err(|e| failed(e).into())
 }
 
 /// Runs the agent of this host until it is killed. `runtime` runs what may wait
@@ -79,8 +80,8 @@ pub async fn run(
     let secret_store = Arc::new(SecretStore::open(&config)?);
     let wal = wal_witness(&config, &identity, &secret_store.keyring);
     let local = Arc::new(local_server(&config, guard, &secret_store.keyring)?);
-    let (guard_tx, guard_rx) = watch::channel(None);
-    keep_deadline(local.clone(), guard_rx)?;
+    let guard_tx = keep_deadline(local.clone())?;
+    let initdb = bootstrap::prepare(&config, &local, &runtime).await?;
     let listen = config.listen.peers.clone();
     let (subscribers, asks) = Subscribers::open();
     let wiring = peers::PeersConfig { identity: identity.clone(), listen, subscribers: subscribers.clone() };
@@ -120,6 +121,7 @@ pub async fn run(
         durable_state,
         hooks: HookRunner::begin(&config, &store),
         replica: Arc::new(archive::replica_methods(&config.replica)),
+        initdb,
         disk,
         vips: VipLeaseSender::begin(&config, &guard),
         store: store.clone(),

@@ -7,6 +7,7 @@ use agent::host::existing::{self, Origin};
 use agent::host::{HostLayout, Ports, unit};
 use anyhow::{Context, Result, anyhow};
 use cluster::NodeId;
+pub use host_config::cluster_name;
 use host_config::store::{StoreKind, StoreSection};
 use serde_json::{Value, json};
 
@@ -94,16 +95,6 @@ pub struct HostArgs {
     /// Read-write port of the proxy; the read-only port is one higher.
     #[arg(long, default_value_t = Ports::default().write, value_parser = clap::value_parser!(u16).range(1..))]
     proxy_port: u16,
-}
-
-/// It stands in certificates, in keys of an etcd and in paths of the API.
-pub fn cluster_name(text: &str) -> Result<String, String> {
-    let plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
-    let good = plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.len() <= 63;
-    good.then(|| text.to_string()).ok_or(
-        "expected up to 63 letters, digits, hyphens, dots and underscores, starting with a letter or digit"
-            .to_string(),
-    )
 }
 
 impl HostArgs {

@@ -80,9 +80,15 @@ pub fn text(config: &HostConfig) -> String {
         let keys = [("interface", value(&v.interface)), ("addresses", value(&v.addresses))];
         section("Virtual IPs that this host holds while it is the primary.", "virtual_ip", &keys);
     }
-    out + &unusual("Access control and TLS for the API.", "api", &config.api)
+    out + &optional_sections(config)
+}
+
+fn optional_sections(config: &HostConfig) -> String {
+    unusual("Access control and TLS for the API.", "api", &config.api)
         + &unusual("Your own certificate on PostgreSQL's port.", "postgres_tls", &config.postgres_tls)
+        + &unusual("Used only when this host creates the cluster.", "first_start", &config.first_start)
         + &unusual("Commands that run when the member's role changes.", "hooks", &config.hooks)
+        + &unusual("Destination, format and rotation of the logs.", "log", &config.log)
         + &unusual("How this member is cloned, and how it reads the WAL archive.", "replica", &config.replica)
 }
 
@@ -148,9 +154,11 @@ mod tests {
             allow_drills: false,
             traces: None,
             hooks: Hooks::default(),
+            log: crate::log::LogSection { stdout: true, ..Default::default() },
             replica: crate::replica::ReplicaSection::default(),
             zone: "a".into(),
             priority: 0,
+            first_start: crate::FirstStart::default(),
             wal_max_mb: crate::host::wal_max_mb(),
             listen: ListenAddresses {
                 api: "[fd00::1]:8008, 127.0.0.1:8008".into(),

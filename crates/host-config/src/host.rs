@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{ApiAccess, PostgresTls};
 use crate::address::check_address;
+use crate::first_start::FirstStart;
+use crate::log::LogSection;
 use crate::replica::ReplicaSection;
 use crate::store::{self, StoreSection};
 use crate::virtual_ip::VirtualIp;
@@ -96,12 +98,18 @@ pub struct HostConfig {
     /// Commands that run when the member's role changes.
     #[serde(default)]
     pub hooks: Hooks,
+    /// Destination, format and rotation of the logs.
+    #[serde(default, skip_serializing_if = "LogSection::is_default")]
+    pub log: LogSection,
     /// How this member is cloned, and how it reads the WAL archive.
     #[serde(default, skip_serializing_if = "ReplicaSection::is_default")]
     pub replica: ReplicaSection,
     /// Virtual IPs that this host holds while it is the primary. PostgreSQL or the proxy must listen on all
     /// addresses.
     pub virtual_ip: Option<VirtualIp>,
+    /// The initial database and settings. Only the host that creates the cluster uses them, and only once.
+    #[serde(default, skip_serializing_if = "FirstStart::is_default")]
+    pub first_start: FirstStart,
     /// The other initial members of a cluster that this host creates, one section for each.
     #[serde(default, rename = "member")]
     pub members: Vec<InitialMember>,
@@ -333,6 +341,8 @@ impl HostConfig {
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
         }
         self.hooks.check()?;
+        self.log.check()?;
+        self.first_start.check().map_err(|why| format!("first_start.{why}"))?;
         if let Some(tls) = &self.postgres_tls {
             tls.check().map_err(|why| format!("[postgres_tls]: {why}"))?;
         }

@@ -11,8 +11,10 @@ mod access;
 mod address;
 pub mod address_book;
 pub mod file;
+mod first_start;
 mod host;
 mod installed;
+mod log;
 #[cfg(test)]
 mod reference;
 pub mod replica;
@@ -23,10 +25,12 @@ mod virtual_ip;
 
 pub use access::{ApiAccess, PostgresTls};
 pub use address::{check_address, wildcard_address};
+pub use first_start::FirstStart;
 pub use host::declaration::{DEFAULT_PATH, cluster_name};
 pub use host::{
     ConfigError, Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles,
     check_unit, host_port, split_addresses, wal_max_mb,
 };
 pub use installed::find_postgres;
+pub use log::{LogFormat, LogSection};
 pub use virtual_ip::{VipAddress, VirtualIp};

@@ -31,13 +31,14 @@ const HEADER: &str = "\n| Key | Meaning | Default | Limits | Applies |\n|---|---
 fn applies(path: &str) -> &'static str {
     match path.split_once('.').unwrap_or(("", path)) {
         ("", "cluster" | "name" | "kind" | "data_dir") | ("store", "kind" | "prefix") => "fixed",
-        ("", "bootstrap" | "durability" | "zone" | "priority") | ("member", _) => "creation",
+        ("", "bootstrap" | "durability" | "zone" | "priority") | ("first_start" | "member", _) => "creation",
         ("", "address") | ("postgres", "port") => "rejoin",
         ("", "seeds" | "secret_file" | "proxy_secret_file") => "reload; restart for a variable",
+        ("log", "stdout" | "format") => "reload; restart for the proxy",
         ("listen", _) => "reload; rejoin for a new port",
         ("postgres_tls", "ca") | ("postgres" | "proxy" | "tls" | "virtual_ip", _) => "restart",
         ("", "join" | "token_file" | "allow_drills" | "traces" | "wal_max_mb")
-        | ("api" | "hooks" | "postgres_tls" | "replica" | "store", _) => "reload",
+        | ("api" | "hooks" | "log" | "postgres_tls" | "replica" | "store", _) => "reload",
         _ => panic!("the reference does not say when {path} applies"),
     }
 }

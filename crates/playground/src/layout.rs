@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
+pub use host_config::find_postgres;
 use host_config::store::{self, StoreSection};
 use serde::{Deserialize, Serialize};
 
@@ -262,49 +263,4 @@ pub fn free_port() -> std::io::Result<u16> {
         }
     }
     Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "no port between 20000 and 32000 is free"))
-}
-
-/// The directory with the programs of the newest PostgreSQL that is installed in a usual place.
-#[must_use]
-pub fn find_postgres() -> Option<PathBuf> {
-    find_postgres_below(Path::new("/"))
-}
-
-fn find_postgres_below(root: &Path) -> Option<PathBuf> {
-    // Each is followed by the major version: SUSE, the PGDG's RPMs, Debian.
-    let versioned = [("usr/lib", "postgresql"), ("usr", "pgsql-"), ("usr/lib/postgresql", "")];
-    let installed = versioned.into_iter().flat_map(|(parent, prefix)| {
-        std::fs::read_dir(root.join(parent)).into_iter().flatten().flatten().filter_map(move |entry| {
-            let major = entry.file_name().to_str()?.strip_prefix(prefix)?.parse::<u32>().ok()?;
-            Some((major, entry.path().join("bin")))
-        })
-    });
-    let has_server = |bin: &PathBuf| bin.join("initdb").exists();
-    let newest = installed.filter(|(_, bin)| has_server(bin)).max_by_key(|(major, _)| *major);
-    let unversioned = ["usr/bin", "usr/local/pgsql/bin"].map(|bin| root.join(bin));
-    newest.map(|(_, bin)| bin).or_else(|| unversioned.into_iter().find(has_server))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn postgresql_is_found_where_distributions_install_it() {
-        let root = tempfile::tempdir().unwrap();
-        assert_eq!(find_postgres_below(root.path()), None);
-        // Each is preferred to those before it.
-        for bin in [
-            "usr/bin",
-            "usr/pgsql-14/bin",
-            "usr/lib/postgresql/15/bin",
-            "usr/lib/postgresql16/bin",
-            "usr/pgsql-17/bin",
-        ] {
-            let bin = root.path().join(bin);
-            std::fs::create_dir_all(&bin).unwrap();
-            std::fs::write(bin.join("initdb"), "").unwrap();
-            assert_eq!(find_postgres_below(root.path()), Some(bin));
-        }
-    }
 }

@@ -59,6 +59,9 @@ pub enum Error {
     /// `initdb` on a directory that is there already.
     #[error("TAN0406: could not initialize data directory {}: it already exists", .0.display())]
     DirectoryExists(PathBuf),
+    /// The database of a new cluster cannot be created as declared.
+    #[error("TAN0075: could not create the database: {0}. Check [first_start] and restart Tanist")]
+    FirstStart(String),
     /// A program ended badly.
     #[error("TAN0407: {program} failed: {why}")]
     ProgramFailed {
@@ -296,6 +299,7 @@ impl Error {
             | Self::WrongMajor { .. }
             | Self::WrongSystem { .. }
             | Self::DirectoryExists(_)
+            | Self::FirstStart(_)
             | Self::ProgramFailed { .. }
             | Self::BadCopy(_)
             | Self::Archive { .. }

@@ -51,7 +51,7 @@ pub use observe::probe::{ProbeResult, Prober};
 pub use observe::{diagnostics, stats, unlogged};
 pub use os::RunAs;
 pub use programs::Programs;
-pub use rebuild::{CloneParams, Rebuilder};
+pub use rebuild::{CloneParams, InitdbOptions, Rebuilder};
 pub use replication::failover_slots::FailoverSlots;
 pub use replication::pacing::Pacer;
 pub use replication::slot_copies::{LogicalSlot, SlotCopies};

@@ -75,8 +75,13 @@ impl ClusterView {
     pub fn name_upstream(&self, mut probe: ProbeResult) -> ProbeResult {
         let Some(from) = &probe.upstream else { return probe };
         let state = self.state();
-        let listens =
-            |m: &Member| m.has_membership() && split_address(&m.addresses.postgres).is_ok_and(|a| a == *from);
+        let is_upstream = |address: &str| split_address(address).is_ok_and(|a| a == *from);
+        // While DNS is down, the server is given an IP address.
+        let resolves =
+            |address: &str| peers::dns::last_known(address).iter().any(|a| is_upstream(&a.to_string()));
+        let listens = |m: &Member| {
+            m.has_membership() && (is_upstream(&m.addresses.postgres) || resolves(&m.addresses.postgres))
+        };
         probe.server.upstream = state.members.iter().find(|(_, m)| listens(m)).map(|(n, _)| n.clone());
         probe
     }

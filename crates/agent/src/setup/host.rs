@@ -11,6 +11,7 @@
 pub mod adopt;
 pub mod declared;
 mod etcd;
+pub mod existing;
 mod join;
 mod layout;
 pub mod release;

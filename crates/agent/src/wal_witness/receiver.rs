@@ -16,7 +16,6 @@ use postgres::sql::SSL_REQUEST;
 use postgres::witness::{DuplexStream, WalReceiver, WitnessUpstream, init_store};
 use postgres::{Error, Keyring, Result, RunAs, split_address};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use wal::WalPosition;
 use wal::witness::WitnessStore;
@@ -212,7 +211,7 @@ pub(crate) type WalConnection = Box<dyn DuplexStream + Send>;
 pub(crate) async fn connect(identity: Identity, leader: MemberId, address: String) -> Result<WalConnection> {
     let gone = |e: std::io::Error| Error::Unreachable(format!("{address}: {e}"));
     let (host, _) = split_address(&address)?;
-    let mut socket = TcpStream::connect(&address).await.map_err(gone)?;
+    let mut socket = peers::dns::connect(&address).await.map_err(gone)?;
     let _ = socket.set_nodelay(true);
     if is_loopback(&host) {
         return Ok(Box::new(socket));

@@ -8,11 +8,12 @@ use tokio::runtime::{Builder, Runtime};
 
 pub use super::run::Args;
 use crate::globals::Globals;
-use crate::logging::log_to_guard;
+use crate::logging::{self, log_to_guard};
 
 pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     log_to_guard();
     let config = HostConfig::load(&args.config)?;
+    logging::configure("agent", &config.log);
     // Heartbeats keep to one thread, which costs least at rest; what may wait
     // for a disk or a server runs on others and never delays them.
     // Two of them, so that a blocking action delays neither the probe nor the next action.

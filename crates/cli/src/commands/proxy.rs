@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::CONFIG;
 use crate::globals::Globals;
-use crate::logging::log_to_stderr;
+use crate::logging::{self, log_to_stderr};
 
 /// Interval at which the proxy of a host that is joining looks for the cluster's settings.
 const POLL: Duration = Duration::from_millis(50);
@@ -33,10 +33,14 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let config = match args.host {
         true => {
             let host = host_config::HostConfig::load(file)?;
+            logging::configure("proxy", &host.log);
             wait_until_settings_are_known(&host);
             proxy::member::load(host, file)?
         }
-        false => proxy::Config::load(file)?,
+        false => {
+            logging::configure("proxy", &logging::from_environment()?);
+            proxy::Config::load(file)?
+        }
     };
     proxy::run(config)?;
     Ok(ExitCode::SUCCESS)
@@ -45,6 +49,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
 /// Enrolls through the seeds, then runs like the proxy of a member.
 fn run_declared() -> Result<ExitCode> {
     let host = host_config::HostConfig::load_for_proxy()?;
+    logging::configure("proxy", &host.log);
     crate::logging::configure("proxy", &host.log);
     log_to_stderr();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;

@@ -11,6 +11,7 @@ use host_config::HostConfig;
 
 use crate::client::CONFIG;
 use crate::globals::Globals;
+use crate::{local_host, logging};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -29,6 +30,8 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         agent::preflight::check(&config)?;
         return Ok(ExitCode::SUCCESS);
     }
+    logging::configure("guard", &config.log);
+    local_host::prepare(&config)?;
     agent::host::declared::check(&config)?;
     let program = own_program()?.display().to_string();
     // A declaration may have no file, or be mounted through a link whose target is replaced.
@@ -41,8 +44,8 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         std::fs::create_dir_all(dir)?;
     }
     if config.durability == cluster::Durability::QuorumRelaxed {
-        eprintln!(
-            "durability quorum-relaxed: commits may be acknowledged without replication while the standbys are unavailable"
+        guard::log::write(
+            "durability quorum-relaxed: commits may be acknowledged without replication while the standbys are unavailable",
         );
     }
     let command = |words: &[&str]| -> Vec<String> {
@@ -59,8 +62,21 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         addresses: v.addresses.iter().map(|net| net.0).collect(),
     });
     let unit = unit(&config);
+    let (server_log, socket_link) = (local_host::server_log(&config), local_host::socket_link(&config));
     let HostConfig { data_dir: dir, allow_drills, .. } = config;
-    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, trial, allow_drills, floating, unit })?;
+    guard::run(GuardConfig {
+        dir,
+        socket,
+        pgdata,
+        agent,
+        proxy,
+        trial,
+        allow_drills,
+        floating,
+        unit,
+        server_log,
+        socket_link,
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 

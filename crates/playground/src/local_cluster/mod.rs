@@ -128,6 +128,12 @@ impl LocalCluster {
         Ok(LocalCluster { plan })
     }
 
+    /// Whether the directory of the cluster does not exist, as after a wipe.
+    #[must_use]
+    pub fn is_absent(dir: &Path) -> bool {
+        matches!(actual_dir(dir).try_exists(), Ok(false))
+    }
+
     /// Takes away what was made for a cluster in `dir` before there was one: its
     /// making was broken off. Whether there was any.
     ///

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cluster::{Lsn, MemberId, SyncRule};
 use os::sync::Mutex;
 
-use crate::config::{write_nobody, write_rule};
+use crate::config::{NOBODY, write_nobody, write_rule};
 use crate::error::{Error, Result};
 use crate::instance::{Instance, POLL};
 use crate::layout::NodeDir;
@@ -49,11 +49,25 @@ pub struct SyncStandbys {
     settings: Arc<ConfigManager>,
     /// The rule that the server must run with.
     in_force: Mutex<Option<AppliedRule>>,
+    acks_min: Mutex<u32>,
 }
 
 impl SyncStandbys {
     pub(crate) fn new(pg: Arc<Instance>, settings: Arc<ConfigManager>) -> Self {
-        Self { pg, settings, in_force: Mutex::default() }
+        Self { pg, settings, in_force: Mutex::default(), acks_min: Mutex::default() }
+    }
+
+    /// Makes client commits wait under any rule with fewer acknowledgments than `acks`.
+    pub fn require_acks(&self, acks: u32) {
+        *self.acks_min.lock() = acks;
+    }
+
+    fn suffices(&self, rule: &SyncRule) -> bool {
+        rule.acks() >= *self.acks_min.lock()
+    }
+
+    fn setting(&self, rule: &SyncRule) -> String {
+        if self.suffices(rule) { rule.to_setting() } else { NOBODY.to_string() }
     }
 
     /// C6: a record that k members of the rule have flushed. Gives its end.
@@ -108,7 +122,11 @@ impl SyncStandbys {
     /// writes an older rule over this one.
     pub(crate) fn write_names(&self, dir: &NodeDir, rule: Option<&SyncRule>) -> Result<bool> {
         *self.in_force.lock() = None;
-        match rule {
+        self.write_file(dir, rule)
+    }
+
+    fn write_file(&self, dir: &NodeDir, rule: Option<&SyncRule>) -> Result<bool> {
+        match rule.filter(|rule| self.suffices(rule)) {
             Some(rule) => write_rule(dir, rule, self.pg.differences(), self.pg.site.run_as),
             None => write_nobody(dir, self.pg.site.run_as),
         }
@@ -122,7 +140,7 @@ impl SyncStandbys {
     /// then. `before` is `in_force` as of before the server was asked: a rule that changed meanwhile is no finding.
     pub(crate) async fn keep_in_force(&self, before: Option<AppliedRule>, found: &str) -> Option<Error> {
         let before = before?;
-        let overridden = found != before.rule.to_setting();
+        let overridden = found != self.setting(&before.rule);
         self.in_force.lock().as_mut().filter(|now| **now == before)?.overridden = overridden;
         if !overridden {
             return None;
@@ -140,14 +158,14 @@ impl SyncStandbys {
     /// Reloads also where no file differs: the edit may have been undone without a reload.
     async fn rewrite_files(&self) -> Result<()> {
         if let Some(now) = &*self.in_force.lock() {
-            write_rule(&self.pg.site.dir, &now.rule, self.pg.differences(), self.pg.site.run_as)?;
+            self.write_file(&self.pg.site.dir, Some(&now.rule))?;
         }
         self.settings.keep_configured(true).await
     }
 
     /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
     pub(crate) async fn put_in_force(&self, rule: &SyncRule) -> Result<()> {
-        let names = rule.to_setting();
+        let names = self.setting(rule);
         have_slots_of(&self.pg, rule).await?;
         self.write_names(&self.pg.site.dir, Some(rule))?;
         // Also when the file says so already: whoever wrote it may have died before it signalled.

@@ -7,7 +7,7 @@
 
 pub mod pending;
 pub mod roles;
-mod trial_start;
+pub(crate) mod trial_start;
 pub mod validate;
 
 use std::sync::Arc;

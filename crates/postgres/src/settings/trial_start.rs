@@ -7,7 +7,7 @@
 //! Never listens on a port, and never writes into the logs of the server that runs.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -39,9 +39,13 @@ const APART: [(&str, &str); 6] = [
 ];
 const CONTROL_FILE: &str = "global/pg_control";
 
-/// Why a server would not start with `all`, which are named in lower case.
-pub async fn try_to_start(pg: &Instance, all: &BTreeMap<String, String>) -> Result<Option<String>> {
-    let (folder, pgdata, owner) = (pg.site.dir.dir().join("tried"), pg.site.dir.pgdata(), pg.site.run_as);
+/// Why the server of `pgdata` would not start with `all`, which are named in lower case.
+pub async fn try_to_start(
+    pg: &Instance,
+    pgdata: PathBuf,
+    all: &BTreeMap<String, String>,
+) -> Result<Option<String>> {
+    let (folder, owner) = (pg.site.dir.dir().join("tried"), pg.site.run_as);
     let major = pg.site.programs.version.major();
     // Files are named from the data directory.
     let file = |name: &'static str| Some((name, pgdata.join(all.get(name).filter(|v| !v.is_empty())?)));

@@ -87,7 +87,7 @@ impl ConfigManager {
         }
         let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
         if !changed.is_empty() && validation.refused.is_empty() {
-            let why = try_to_start(&self.pg, &all).await?;
+            let why = try_to_start(&self.pg, self.pg.site.dir.pgdata(), &all).await?;
             let why =
                 why.map(|why| format!("TAN0409: PostgreSQL could not start with these settings: {why}"));
             validation.refused.extend(why);

@@ -22,6 +22,7 @@ const ENVIRONMENT: &str = "\
 | `TANIST_API` | Default for `--api` |
 | `TANIST_TOKEN_FILE` | Default for `--token-file` |
 | `TANIST_API_CA_FILE` | Default for `--api-ca-file` |
+| `TANIST_CLUSTER`, `TANIST_SEEDS` and others | The host settings of a declared host; `a.b_c` is `TANIST_A_B_C` |
 | `TANIST_LOG` | Log filter of the agent, `proxy`, `steer` and `cloudwatch`, such as `warn` or `info,store=debug`; the default is `info` |
 | `PGPASSWORD` | Database password for `drill` and `app`, if the URL contains none |
 | `VISUAL`, `EDITOR` | Editor for `settings edit`, in this order; the default is `vi` |
