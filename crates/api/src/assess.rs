@@ -9,7 +9,7 @@ mod standby;
 
 use std::collections::BTreeMap;
 
-use cluster::command::{Kind, Member, MemberState};
+use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::health::{Stalls, missing_wal};
 use cluster::rds::Observers;
 use cluster::rds::step::FleetChange;
@@ -175,7 +175,7 @@ fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) ->
     }
 }
 
-/// Why the current term is led as it is: its newest telling event.
+/// Why the current term began, and any data loss. The text holds both during and after the change.
 #[must_use]
 pub fn why(state: &ClusterState) -> String {
     use cluster::Reason as R;
@@ -188,12 +188,26 @@ pub fn why(state: &ClusterState) -> String {
                 | FleetChange::Elect { .. }
         )
     };
-    let telling = |r: &R| {
-        matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. } | R::Standby(_))
-            || matches!(r, R::Rds(step) if over_rds(step))
+    let elected = state.ctl.leader.as_ref().filter(|_| state.ctl.phase != Phase::Revoking).map(|m| &m.node);
+    let describe = |reason: &R| match reason {
+        R::TermBegan { trigger, old_leader: Some(old) } => {
+            Some(match (matches!(trigger, Trigger::HandedOver { .. }), elected == Some(old)) {
+                (true, false) => format!("switchover from {old}"),
+                (true, true) => format!("restart of {old} in place"),
+                (false, false) => format!("failover from {old}: {trigger}"),
+                (false, true) => format!("{old} re-elected: {trigger}"),
+            })
+        }
+        R::TermBegan { trigger, old_leader: None } => Some(format!("election: {trigger}")),
+        R::MayBeLost { leader, beyond, .. } => {
+            Some(format!("commits on {leader} after {beyond} may be lost"))
+        }
+        R::Claimed { leader, .. } => Some(format!("cluster created on {leader}")),
+        R::Refounded { .. } | R::Standby(_) => Some(reason.to_string()),
+        R::Rds(step) => over_rds(step).then(|| reason.to_string()),
+        _ => None,
     };
-    let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
-    mine.map(|e| &e.reason).join("; ")
+    state.history.iter().filter(|e| e.term == state.ctl.term).filter_map(|e| describe(&e.reason)).join("; ")
 }
 
 fn member(

@@ -34,7 +34,7 @@ pub fn healthy() -> Status {
         phase: "open".into(),
         leader: Some("n2".into()),
         since_ms: BEGAN,
-        why: format!("{SWITCHOVER}; {ELECTED}"),
+        why: "switchover from n1".to_string(),
         writable: true,
         durability: "quorum".into(),
         sync: SyncStatus { names: vec!["n1".into(), "n3".into()], acks: 1 },

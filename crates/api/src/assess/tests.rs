@@ -31,6 +31,27 @@ fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)
 }
 
 #[test]
+fn the_reason_has_only_the_cause_and_the_data_loss() {
+    use cluster::Reason;
+    let (mut state, _) = led(&[]);
+    let trigger = Trigger::Resigned { leader: id("n2"), term: Term(0), killed_because: None };
+    for reason in [
+        Reason::TermBegan { trigger, old_leader: Some(id("n2").node) },
+        Reason::MayBeLost { leader: id("n2").node, beyond: Lsn(1), time_ms: 300 },
+        Reason::Paused,
+    ] {
+        let event =
+            cluster::state::HistoryEvent { at_ms: 0, revision: 1, term: Term(1), by: id("n1").node, reason };
+        state.history.push_back(event);
+    }
+    assert_eq!(why(&state), "failover from n2: PostgreSQL exited on n2; commits on n2 after 0/1 may be lost");
+    state.ctl.leader = Some(id("n2"));
+    assert!(why(&state).starts_with("n2 re-elected"));
+    state.ctl.phase = Phase::Revoking;
+    assert!(why(&state).starts_with("failover from n2"));
+}
+
+#[test]
 fn where_an_etcd_agrees_no_majority_of_members_is_needed() {
     let replies = [("n2", 10), ("n3", 10)];
     let etcd = EtcdStatus::default();
