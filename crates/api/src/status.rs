@@ -126,7 +126,8 @@ pub struct MemberStatus {
     /// Progress of a long operation, such as a base backup.
     pub progress: Option<String>,
     /// Membership state: `registered`, `rebuild` (being rewound or cloned), `catch-up`, `voter` (caught up),
-    /// `quarantined` or `written-off` (declared lost). RDS instances may be `wanted`, `deposed` or `orphan`.
+    /// `quarantined` or `written-off` (declared lost). RDS instances may be `wanted` (not yet created),
+    /// `deposed` (a former primary) or `orphan` (a read replica of a former primary).
     pub standing: String,
     /// The member's current error, if any.
     pub trouble: Option<String>,

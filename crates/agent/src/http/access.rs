@@ -179,7 +179,9 @@ fn unauthorized(role: AccessRole, needed: AccessRole, has_token: bool) -> Respon
         _ => "this request requires the cluster's token",
     };
     let token = if needed == AccessRole::Reader { "read-only" } else { "cluster's" };
-    let advice = format!("Specify the {token} token with --token-file FILE or $TANIST_TOKEN_FILE");
+    let advice = format!(
+        "Specify the {token} token with --token-file FILE or $TANIST_TOKEN_FILE, or in the HTTP header 'Authorization: Bearer TOKEN'"
+    );
     let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, &advice);
     if needed == AccessRole::Reader {
         // Makes a browser ask for the token.

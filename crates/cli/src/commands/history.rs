@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(clap::Args)]
 pub struct Args {
     /// Show only events after this revision.
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, value_name = "REVISION", value_parser = revision)]
     since: Option<u64>,
     /// Keep printing new events; with --json, print one event per line.
     #[arg(long, short)]
@@ -51,6 +51,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         // Agents that are away for a while are no reason to stop: that is when people follow.
         entries = client.history_since(since).await.unwrap_or_default();
     }
+}
+
+fn revision(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_| "expected a revision number, as shown by 'tanist history --json'")
 }
 
 /// What was printed last: headings are printed once.

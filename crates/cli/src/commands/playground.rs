@@ -122,6 +122,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             }
             if globals.json {
                 output::print(&serde_json::json!({ "down": true, "wiped": wipe }).to_string());
+            } else {
+                let data = if *wipe { "deleted" } else { "kept" };
+                output::print(&format!("The playground is stopped, and its data was {data}."));
             }
         }
     }

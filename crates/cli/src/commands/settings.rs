@@ -84,7 +84,7 @@ enum HbaCommand {
     /// Allow or refuse password logins by clients that match no rule.
     CatchAll {
         /// Use 'on' to allow these logins, or 'off' to refuse them.
-        #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+        #[arg(action = clap::ArgAction::Set, value_parser = on_or_off)]
         #[arg(value_name = "on|off", hide_possible_values = true)]
         on: bool,
         #[command(flatten)]
@@ -167,6 +167,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn on_or_off(text: &str) -> Result<bool, &'static str> {
+    settings::value::boolean(text).ok_or("expected 'on' or 'off'")
 }
 
 fn show(now: &SettingsDocument) {
@@ -301,6 +305,7 @@ fn diff(now: &SettingsDocument, with: Option<&str>, json: bool) -> Result<ExitCo
         Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
         Some((file, Err(_))) => now.settings.all_differences(&editor::read(file, now)?),
     };
+    let changes: Vec<String> = changes.iter().map(|line| cluster::redact::reworded(line)).collect();
     if changes.iter().any(|line| line.contains(api::settings::HIDDEN)) {
         eprintln!(
             "note: one side was read without the cluster's token, so its hidden values appear as changes"

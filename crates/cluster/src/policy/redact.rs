@@ -17,10 +17,27 @@ pub fn is_secret_rule(line: &str) -> bool {
     ["passwd", "secret", "password=", "ldapurl"].iter().any(|word| line.contains(word))
 }
 
+/// A line of `Settings::differences` as it is displayed, secrets included. The lines themselves are part of the
+/// replicated state, so every version must produce the same text.
+#[must_use]
+pub fn reworded(line: &str) -> String {
+    match line.split_once(": ") {
+        Some((file @ ("pg_hba" | "pg_ident"), change)) => match change.split_once(' ') {
+            Some(("with", rule)) => format!("{file}: added {rule}"),
+            Some(("without", rule)) => format!("{file}: removed {rule}"),
+            _ => line.to_string(),
+        },
+        Some((key @ "timing.suspicion_ms", change)) => format!("failure_detection_ms ({key}): {change}"),
+        _ => line.to_string(),
+    }
+}
+
 /// A line of `Settings::differences` without its secrets. The store keeps such lines whole, also those that older
 /// versions wrote, so they are redacted when they are shown.
 #[must_use]
 pub fn difference(line: &str) -> String {
+    let shown = reworded(line);
+    let line = shown.as_str();
     let Some((name, change)) = line.split_once(": ") else { return line.to_string() };
     match change.split_once('\'') {
         Some((verb, rule)) if name == "pg_hba" && is_secret_rule(rule) => {
@@ -54,13 +71,14 @@ mod tests {
             ("archive_command: unset to 'put hunter2'", "archive_command: set (value not shown)"),
             ("s3.key: 'hunter2' to 'hunter3'", "s3.key: changed (value not shown)"),
             ("s3.key: 'hunter2' to unset", "s3.key: unset (value not shown)"),
-            ("pg_hba: without 'host a a a ldap LdapBindPasswd=x'", "pg_hba: without a rule (not shown)"),
+            ("pg_hba: without 'host a a a ldap LdapBindPasswd=x'", "pg_hba: removed a rule (not shown)"),
+            ("pg_hba: with 'local a a password'", "pg_hba: added 'local a a password'"),
+            ("pg_ident: without 'a b c'", "pg_ident: removed 'a b c'"),
+            ("timing.suspicion_ms: 1 ms to 2 ms", "failure_detection_ms (timing.suspicion_ms): 1 ms to 2 ms"),
         ] {
             assert_eq!(difference(line), shown);
         }
-        for line in
-            ["work_mem: unset to '8MB'", "timing.kill_ms: 1 ms to 2 ms", "pg_hba: with 'local a a password'"]
-        {
+        for line in ["work_mem: unset to '8MB'", "timing.kill_ms: 1 ms to 2 ms", "pg_hba: in another order"] {
             assert_eq!(difference(line), line);
         }
     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ::proxy::member::check_types;
-use api::settings::{self, proxy, value};
+use api::settings::{self, FAILURE_DETECTION, proxy, value};
 use api::times;
 use cluster::Settings;
 
@@ -29,6 +29,9 @@ fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, Str
     if is_new && name.starts_with("proxy.") {
         return assign_to_proxy(wanted, written, text).map(|()| None);
     }
+    if is_new && resembles_failure_detection(&name) {
+        return Err(format!("unrecognized setting '{name}'; did you mean '{FAILURE_DETECTION}'?"));
+    }
     let custom =
         name.split_once('.').filter(|(prefix, _)| is_new && !["timing", "parameters"].contains(prefix));
     if let Some(meant) = custom.and_then(|(prefix, rest)| near_miss(prefix, rest)) {
@@ -41,6 +44,10 @@ fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, Str
     Ok(custom.map(|_| {
         format!("{name} is not a Tanist setting. It is passed to PostgreSQL as a parameter of an extension or application.")
     }))
+}
+
+fn resembles_failure_detection(name: &str) -> bool {
+    !name.contains('.') && (1..=4).contains(&strsim::osa_distance(name, FAILURE_DETECTION))
 }
 
 /// The key of Tanist's that `prefix.rest` resembles.
@@ -113,6 +120,7 @@ mod tests {
             ("tls.required", "proxy.tls.required"),
             ("database.shop.pool_size", "proxy.database.shop.pool_size"),
             ("tanist.acks", "acks"),
+            ("failure_detection", FAILURE_DETECTION),
         ] {
             let why = assign(&mut settings, &format!("{typed}=1")).unwrap_err();
             assert!(why.contains(&format!("did you mean '{meant}'")), "{why}");
