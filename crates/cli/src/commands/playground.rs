@@ -123,6 +123,9 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 output::print(
                     &serde_json::json!({ "down": true, "wiped": wipe, "changed": changed }).to_string(),
                 );
+            } else {
+                let data = if *wipe { "deleted" } else { "kept" };
+                output::print(&format!("The playground is stopped, and its data was {data}."));
             }
         }
     }
