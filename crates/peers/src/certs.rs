@@ -145,13 +145,14 @@ impl CertificateAuthority {
     /// `Material` if the request is invalid.
     pub fn answer_proxy(&self, proxy: &NodeId, request: &str) -> Result<String, PeersError> {
         let request = CertificateSigningRequestParams::from_pem(request).map_err(material_error)?;
-        let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
-        self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &request.public_key)
+        // The proxy chooses its name, and a `cert` rule in pg_hba.conf reads the common name as a role.
+        let name = format!("{proxy}{PROXY_SUFFIX}");
+        self.sign(&name, vec![name.clone()], vec![ExtendedKeyUsagePurpose::ClientAuth], &request.public_key)
     }
 
     fn sign(
         &self,
-        who: &NodeId,
+        who: &impl std::fmt::Display,
         names: Vec<String>,
         uses: Vec<ExtendedKeyUsagePurpose>,
         key: &impl PublicKeyData,

@@ -260,6 +260,16 @@ mod tests {
     use crate::certs::CertificateAuthority;
 
     #[test]
+    fn an_enrolled_proxy_cannot_choose_a_role_as_its_common_name() {
+        let name = NodeId::new("postgres").unwrap();
+        let (_, request) = crate::certs::request(&name).unwrap();
+        let text = CertificateAuthority::create("shop").unwrap().answer_proxy(&name, &request).unwrap();
+        let (_, pem) = x509_parser::pem::parse_x509_pem(text.as_bytes()).unwrap();
+        assert_eq!(pem.parse_x509().unwrap().subject().to_string(), "CN=postgres.proxy.tanist");
+        assert_eq!(bearer_of(&CertificateDer::from(pem.contents)), Some(Principal::Proxy(name)));
+    }
+
+    #[test]
     fn a_certificate_tells_when_it_ends() {
         let dir = tempfile::tempdir().unwrap();
         CertificateAuthority::create("x").unwrap().save(dir.path()).unwrap();
