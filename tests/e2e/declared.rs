@@ -209,6 +209,8 @@ fn bad_input_founds_nothing() {
         }
         assert!(hosts.tanist(0, &["run", "--check"]).status.success());
         assert!(!hosts.data_dir(0).exists());
+        let undeclared = [("TANIST_CLUSTER", ""), ("TANIST_SEEDS", "")];
+        assert_eq!(hosts.command(0, &undeclared).arg("proxy").output().unwrap().status.code(), Some(2));
         hosts.start(0, &[]);
         hosts.start(1, &[]);
         hosts.wait_until_logged(0, &format!("{}:{PEERS_PORT}: TAN0063", hosts.address(2))).await;
@@ -217,7 +219,7 @@ fn bad_input_founds_nothing() {
         for (name, value, code) in [
             ("TANIST_SECRET_FILE", other.as_str(), "TAN0064"),
             ("TANIST_SEEDS", reordered.as_str(), "TAN0065"),
-            ("TANIST_POSTGRES_BIN_DIR", other_major.as_str(), "TAN0065"),
+            ("TANIST_POSTGRES_BIN_DIR", other_major.as_str(), "TAN0065: it has PostgreSQL"),
             ("TANIST_NAME", "db1", "TAN0066"),
         ] {
             hosts.start(2, &[(name, value)]);
@@ -247,10 +249,15 @@ fn the_first_commit_waits_for_a_standby_and_outlives_a_wipe_of_the_first_seed() 
         let mut hosts = Hosts::new("declared-wipe").await;
         // With another cluster's token, these two pledge but cannot join.
         let token = hosts.dir.join("secret").display().to_string();
-        hosts.start(0, &[]);
+        hosts.start(0, &[("TANIST_FIRST_START_PARAMETERS", "{work_mem = '9 megs'}")]);
         for host in [1, 2] {
             hosts.start(host, &[("TANIST_TOKEN_FILE", token.as_str())]);
         }
+        // The mistake is found after the pledges, and can still be corrected.
+        hosts.wait_until_logged(0, "TAN0075").await;
+        hosts.signal(0, Signal::SIGINT);
+        let rule = ("TANIST_FIRST_START_HBA", "host a,b all all reject");
+        hosts.start(0, &[("TANIST_FIRST_START_PARAMETERS", "{work_mem = '9MB'}"), rule]);
         wait_until(|| hosts.holds(0, "SELECT NOT pg_is_in_recovery()"), "a primary").await;
         let mut commit = hosts.psql(0, "CREATE TABLE kept AS SELECT true").spawn().unwrap();
         let waits =
@@ -262,7 +269,11 @@ fn the_first_commit_waits_for_a_standby_and_outlives_a_wipe_of_the_first_seed() 
             hosts.start(host, &[]);
         }
         hosts.wait_until_formed().await;
+        wait_until(|| hosts.holds(0, "TABLE kept"), "the commit").await;
         assert!(commit.wait().unwrap().success());
+        let declared = "SELECT DISTINCT current_setting('work_mem') = '9MB' FROM pg_hba_file_rules WHERE database = '{a,b}'";
+        wait_until(|| hosts.holds(1, declared), "the initial settings on a standby").await;
+        wait_until(|| !hosts.has(0, "awaited-standbys"), "the permanent end of the hold").await;
         hosts.signal(1, Signal::SIGKILL);
         hosts.signal(2, Signal::SIGKILL);
         hosts.wipe(0);

@@ -37,7 +37,10 @@ fn section(prefix: &str, schema: &Schema, environment: Environment<'_>) -> Resul
                 table.insert(key.clone(), Value::Table(inner));
             }
         } else if let Some(text) = environment(&name).filter(|text| is_set(text)) {
-            let value = parse(text.trim(), field).map_err(|expected| format!("{name} must be {expected}"))?;
+            // A rule of pg_hba.conf may contain commas.
+            let separator = if key == "hba" { '\n' } else { ',' };
+            let value = parse(text.trim(), field, separator)
+                .map_err(|expected| format!("{name} must be {expected}"))?;
             table.insert(key.clone(), value);
         }
     }
@@ -49,18 +52,23 @@ fn is_set(text: &str) -> bool {
     !text.trim().is_empty() && !["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme))
 }
 
-fn parse(text: &str, schema: &Schema) -> Result<Value, &'static str> {
+fn parse(text: &str, schema: &Schema, separator: char) -> Result<Value, &'static str> {
     let as_toml = || format!("value = {text}").parse::<Table>().ok()?.remove("value");
     // An optional key has a list of two types.
     match schema["type"].as_str().or_else(|| schema["type"][0].as_str()) {
         Some("boolean") => text.parse().map(Value::Boolean).map_err(|_| "true or false"),
         Some("integer") => text.parse().map(Value::Integer).map_err(|_| "an integer"),
         Some("object") => as_toml().filter(Value::is_table).ok_or("a TOML table, such as {name = \"value\"}"),
-        Some("array") => Ok(as_toml().filter(Value::is_array).unwrap_or_else(|| {
-            Value::Array(
-                text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(Value::from).collect(),
-            )
-        })),
+        Some("array") => as_toml().filter(Value::is_array).map_or_else(|| split(text, separator), Ok),
         Some(_) | None => Ok(Value::from(text)),
     }
+}
+
+fn split(text: &str, separator: char) -> Result<Value, &'static str> {
+    // A bracket without a quote after it begins an IPv6 address.
+    if text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with(['"', '\''])) {
+        return Err("a valid TOML array, such as ['a', 'b']");
+    }
+    let items = text.split(separator).map(str::trim).filter(|item| !item.is_empty());
+    Ok(Value::Array(items.map(Value::from).collect()))
 }

@@ -48,9 +48,12 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
 
 /// Enrolls through the seeds, then runs like the proxy of a member.
 fn run_declared() -> Result<ExitCode> {
-    let host = host_config::HostConfig::load_for_proxy()?;
+    let Some(host) = host_config::HostConfig::load_for_proxy()? else {
+        let usage =
+            "specify --config <FILE>, or set TANIST_CLUSTER, TANIST_SEEDS and TANIST_PROXY_SECRET_FILE\n";
+        clap::Error::raw(clap::error::ErrorKind::MissingRequiredArgument, usage).exit()
+    };
     logging::configure("proxy", &host.log);
-    crate::logging::configure("proxy", &host.log);
     log_to_stderr();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     if runtime.block_on(enroll(&host))? {

@@ -65,13 +65,17 @@ pub fn cluster_name(text: &str) -> Result<String, String> {
 impl HostConfig {
     /// Reads the declaration of a standalone proxy. The result has the address of the first seed, which takes the
     /// place of the local agent, and a directory of its own, so that it can share `data_dir` with a member.
+    /// Returns `None` if there is no declaration.
     ///
     /// # Errors
-    /// There is no declaration, or it is invalid.
-    pub fn load_for_proxy() -> Result<Self, ConfigError> {
-        let missing = "specify --config, or set TANIST_CLUSTER, TANIST_SEEDS and TANIST_PROXY_SECRET_FILE";
-        let table = read(Path::new(DEFAULT_PATH), &variable)?.ok_or_else(|| missing.to_string());
-        table.and_then(|table| complete_proxy(table, &host_name())).map_err(ConfigError::Declaration)
+    /// The declaration is unreadable or invalid.
+    pub fn load_for_proxy() -> Result<Option<Self>, ConfigError> {
+        let table = match read(Path::new(DEFAULT_PATH), &variable) {
+            // On a member, the file may be readable only by root.
+            Err(ConfigError::Unreadable { .. }) if !has_variables(&variable) => None,
+            table => table?,
+        };
+        table.map(|table| complete_proxy(table, &host_name()).map_err(ConfigError::Declaration)).transpose()
     }
 
     /// Whether this host creates or joins its cluster through seeds.
@@ -97,6 +101,10 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+fn has_variables(environment: Environment<'_>) -> bool {
+    ["TANIST_CLUSTER", "TANIST_SEEDS"].into_iter().any(|name| environment(name).is_some())
+}
+
 fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_ascii_lowercase()
 }
@@ -109,9 +117,7 @@ fn read(path: &Path, environment: Environment<'_>) -> Result<Option<Table>, Conf
     };
     let file =
         text.parse::<Table>().map_err(|e| ConfigError::wrong(path, text_file::toml_error(&text, &e)))?;
-    let has_variables =
-        ["TANIST_CLUSTER", "TANIST_SEEDS"].into_iter().any(|name| environment(name).is_some());
-    let is_declared = file.contains_key("seeds") || (has_variables && !file.contains_key("tls"));
+    let is_declared = file.contains_key("seeds") || (has_variables(environment) && !file.contains_key("tls"));
     if !is_declared {
         return Ok(None);
     }
@@ -258,6 +264,8 @@ mod tests {
     fn variables_of_every_type_override_the_file() {
         let variables = [
             ("TANIST_ZONE", "1"),
+            ("TANIST_FIRST_START_HBA", "host a,b all all reject\nhost c all all reject"),
+            ("TANIST_FIRST_START_PARAMETERS", "{max_connections = 80}"),
             ("TANIST_PROXY_ENABLED", "false"),
             ("TANIST_REPLICA_LIMIT_S", "7"),
             ("TANIST_REPLICA_TABLESPACES", "{fast = '/ssd'}"),
@@ -267,6 +275,8 @@ mod tests {
         assert_eq!((config.zone.as_str(), config.priority, config.replica.limit_s), ("1", 3, Some(7)));
         assert_eq!(config.replica.tablespaces["fast"], "/ssd");
         assert_eq!(config.hooks.pre_promote, ["/bin/fence", "a,b"]);
+        assert_eq!(config.first_start.hba, ["host a,b all all reject", "host c all all reject"]);
+        assert_eq!(config.first_start.parameters["max_connections"], "80");
         assert!(!config.proxy.unwrap().enabled);
     }
 
@@ -291,6 +301,7 @@ mod tests {
             ("TANIST_SEEDS", "db1,db1:8009", "db1:8009"),
             ("TANIST_SEEDS", "db1 db2", "db1 db2"),
             ("TANIST_SECRET_FILE", "", "TANIST_SECRET_FILE"),
+            ("TANIST_HOOKS_PRE_PROMOTE", "['/bin/fence', 'a'", "TANIST_HOOKS_PRE_PROMOTE"),
             ("TANIST_NAME", "1db", "TANIST_NAME"),
             ("TANIST_ADDRESS", "db2:5432", "TANIST_ADDRESS"),
             ("TANIST_DATA_DIR", "data", "data_dir"),
