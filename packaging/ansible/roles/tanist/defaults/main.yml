@@ -1,0 +1,17 @@
+# docs/handbook/ansible.md describes these variables.
+# tanist_cluster, tanist_seeds and tanist_secret are required.
+
+tanist_name: "{{ ansible_facts.hostname | lower }}"
+tanist_address: "{{ inventory_hostname }}"
+tanist_config: {}
+tanist_settings: {}
+
+tanist_proxy_secret: ""
+tanist_app_password: ""
+
+tanist_package: tanist
+tanist_package_file: ""
+tanist_postgresql_packages: "{{ ['postgresql'] if ansible_facts.pkg_mgr == 'apt' else ['postgresql-server'] }}"
+
+tanist_allow_downtime: false
+tanist_wait_seconds: 600

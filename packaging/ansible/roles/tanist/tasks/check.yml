@@ -1,0 +1,55 @@
+# Changes nothing.
+
+- name: Check the required variables
+  ansible.builtin.assert:
+    that:
+      - tanist_cluster | default('') | length > 0
+      - tanist_seeds | default([]) | length > 0 and tanist_seeds is not string
+      - tanist_secret | default('') | string | trim | length >= 16
+      - tanist_secret != tanist_proxy_secret
+    fail_msg: >-
+      Set tanist_cluster, the list tanist_seeds, and a tanist_secret that has at least 16 characters
+      and differs from tanist_proxy_secret.
+    quiet: true
+
+- name: Check that the play has one cluster
+  ansible.builtin.assert:
+    that: ansible_play_batch | map('extract', hostvars) | map(attribute='tanist_cluster', default='') | unique | length == 1
+    fail_msg: The hosts have different values of tanist_cluster. Use one play for each cluster.
+    quiet: true
+  run_once: true
+
+- name: Gather missing facts
+  ansible.builtin.setup:
+    gather_subset: min
+  when: ansible_facts.pkg_mgr is undefined or ansible_facts.hostname is undefined
+
+- name: Read the existing declaration
+  ansible.builtin.slurp:
+    src: /etc/tanist/tanist.toml
+  register: _tanist_old_file
+  failed_when: _tanist_old_file.content is undefined and 'not found' not in _tanist_old_file.msg
+
+- name: Check that this role wrote it
+  ansible.builtin.assert:
+    that: _tanist_old_file.content is undefined or _tanist_old_declaration.startswith(_tanist_header)
+    fail_msg: >-
+      /etc/tanist/tanist.toml was not written by this role. Nothing was changed; remove the host from the play.
+    quiet: true
+
+- name: Look for the state of a member
+  ansible.builtin.stat:
+    path: "{{ _tanist_old_keys.data_dir | default(tanist_config.data_dir) | default('/var/lib/tanist') }}/store"
+  register: _tanist_state
+
+- name: Check that the member keeps its identity
+  ansible.builtin.assert:
+    that: not (_tanist_has_state and _tanist_old_keys) or _tanist_old_keys == _tanist_declaration | tanist_fixed_keys
+    fail_msg: "An existing member must keep these values: {{ _tanist_old_keys | to_json }}. Nothing was changed."
+    quiet: true
+
+- name: Read the state of the service
+  ansible.builtin.systemd:
+    name: tanist
+  register: _tanist_unit
+  when: _tanist_has_state

@@ -1,0 +1,45 @@
+- name: Deploy Tanist
+  any_errors_fatal: true
+  block:
+    - name: Check the variables and the host
+      ansible.builtin.import_tasks: check.yml
+
+    - name: Create the configuration directory
+      ansible.builtin.file:
+        path: /etc/tanist
+        state: directory
+        mode: "0755"
+
+    # The agent reads a secret at each use, so a new one needs no restart.
+    - name: Write the secrets
+      ansible.builtin.copy:
+        content: "{{ item.value }}\n"
+        dest: /etc/tanist/{{ item.key }}
+        owner: root
+        mode: "0600"
+      loop: "{{ _tanist_secrets | dict2items | selectattr('value') | list }}"
+      no_log: true
+      diff: false
+
+    - name: Upload the package
+      ansible.builtin.copy:
+        src: "{{ tanist_package_file }}"
+        dest: "{{ _tanist_package_copy | dirname }}/"
+        mode: "0644"
+      when: tanist_package_file | length > 0
+      register: _tanist_upload
+      diff: false
+
+    - name: Start new and stopped members together
+      ansible.builtin.include_tasks: start.yml
+      when: not _tanist_is_running
+
+    - name: Update running members
+      ansible.builtin.import_tasks: rolling.yml
+
+    - name: Wait for the cluster
+      ansible.builtin.import_tasks: wait.yml
+
+    - name: Manage the cluster settings
+      ansible.builtin.include_tasks: settings.yml
+      when: tanist_settings | length > 0 and (_tanist_is_running or not ansible_check_mode)

@@ -1,0 +1,35 @@
+# Values that the role derives from its variables.
+
+_tanist_header: "# Managed by the Ansible role tanist."
+_tanist_package_copy: "/var/cache/tanist/{{ tanist_package_file | basename }}"
+_tanist_retries: "{{ tanist_wait_seconds | int // 2 + 1 }}"
+
+_tanist_secrets:
+  secret: "{{ tanist_secret | string }}"
+  proxy-secret: "{{ tanist_proxy_secret | string }}"
+  app.password: "{{ tanist_app_password | string }}"
+
+_tanist_key_layers:
+  - kind: data
+    data_dir: /var/lib/tanist
+  - "{{ tanist_config }}"
+  - cluster: "{{ tanist_cluster }}"
+    seeds: "{{ tanist_seeds }}"
+    name: "{{ tanist_name }}"
+    address: "{{ tanist_address }}"
+    secret_file: /etc/tanist/secret
+  - "{{ {'proxy_secret_file': '/etc/tanist/proxy-secret'} if tanist_proxy_secret else {} }}"
+  - "{{ {'first_start': {'password_file': '/etc/tanist/app.password'}} if tanist_app_password else {} }}"
+
+_tanist_declaration: |
+  {{ _tanist_header }}
+  {{ _tanist_key_layers | combine(recursive=true) | tanist_toml }}
+
+_tanist_old_declaration: "{{ _tanist_old_file.content | default('') | b64decode }}"
+_tanist_old_keys: "{{ _tanist_old_declaration | tanist_fixed_keys }}"
+
+# A host that still waits for its seeds has no state. It can be restarted at any time.
+_tanist_has_state: "{{ _tanist_state.stat.exists }}"
+_tanist_is_running: "{{ _tanist_has_state and _tanist_unit.status.ActiveState in ['active', 'reloading'] }}"
+
+_tanist_outcome: "{{ _tanist_edit.stdout | from_json }}"
