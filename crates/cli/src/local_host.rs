@@ -1,5 +1,6 @@
 //! The member on this host: finds its configuration for a command, and prepares the host for its guard.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
@@ -27,13 +28,25 @@ impl HostArgs {
             let cluster = LocalCluster::open(Path::new("./playground")).ok()?;
             Some(cluster.plan.node_dir(cluster.plan.nodes.first()?).join("tanist.toml"))
         };
-        let file = self.config.clone().or_else(of_playground).unwrap_or_else(|| CONFIG.into());
+        let found = self.config.clone().or_else(of_playground);
+        // The file names the psql to run and the passwords to send.
+        let is_foreign = std::fs::symlink_metadata("./playground")
+            .is_ok_and(|metadata| ![0, RunAs::current().uid].contains(&metadata.uid()));
+        ensure!(
+            !(is_foreign && self.config.is_none() && found.is_some()),
+            "TAN0085: './playground' belongs to another user. Change to another directory, or specify --config"
+        );
+        let file = found.unwrap_or_else(|| CONFIG.into());
         Ok(HostConfig::load(&file)?)
     }
 }
 
 /// Checks the user and repairs file modes, both of which a container runtime may have chosen.
 pub fn prepare(host: &HostConfig) -> Result<()> {
+    // A failed user lookup must not end a guard whose server is running.
+    if guard::is_reexecuted() {
+        return Ok(());
+    }
     let user = RunAs::current();
     ensure!(
         host.postgres.is_none() || user.name().is_some(),

@@ -40,3 +40,11 @@ fn a_primary_that_is_down_or_about_to_change_does_not_meet_a_switchover() {
     assert_eq!(goal(&n1, true).met_by(&pending), None);
     assert!(goal(&n2, true).met_by(&pending).is_some());
 }
+
+#[test]
+fn a_pause_that_will_end_does_not_meet_an_indefinite_one() {
+    let goal = Goal::Task { task: &Task::Pause, at_ms: None, for_ms: None };
+    let paused = must(&three(), "n1", Change::Pause);
+    assert!(goal.met_by(&paused).is_some());
+    assert_eq!(goal.met_by(&must(&paused, "n1", Change::Plan { at_ms: 15, task: Task::Resume })), None);
+}

@@ -130,6 +130,12 @@ struct Guard {
     trial: ReexecCheck,
 }
 
+/// Whether this process was already a guard before its last `exec`, so that a server may be running under it.
+#[must_use]
+pub fn is_reexecuted() -> bool {
+    InheritedState::from_before().guard != 0
+}
+
 /// Guards until it is told to end by a signal.
 ///
 /// # Errors

@@ -2,7 +2,8 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
@@ -26,29 +27,37 @@ pub fn memory_file(bytes: &[u8]) -> io::Result<File> {
 /// and libpq reject. It acts only if `sentinel`, a directory that is always private, has become
 /// group-writable, so the modes that an operator chose are otherwise kept.
 pub fn revoke_group_access(dir: &Path, sentinel: &Path) {
-    if fs::metadata(sentinel).is_ok_and(|metadata| metadata.permissions().mode() & 0o020 != 0) {
-        revoke_below(dir, sentinel, DEPTH_MAX);
+    let Ok(sentinel) = open(sentinel) else { return };
+    if let Ok(metadata) = sentinel.metadata()
+        && metadata.mode() & 0o020 != 0
+    {
+        revoke_below(dir, (metadata.dev(), metadata.ino()), DEPTH_MAX);
         // Last, so that an interrupted run is repeated.
-        let _ = revoke(sentinel);
+        let _ = revoke(&sentinel);
     }
 }
 
-fn revoke_below(dir: &Path, sentinel: &Path, depth: u32) {
+/// Skips links, sockets and files of other users. Whoever needs their mode reports it.
+fn revoke_below(dir: &Path, sentinel: (u64, u64), depth: u32) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if depth > 1 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            revoke_below(&path, sentinel, depth - 1);
+        let Ok(file) = open(&entry.path()) else { continue };
+        let Ok(metadata) = file.metadata() else { continue };
+        if depth > 1 && metadata.is_dir() {
+            // By descriptor, because the server's user could replace the directory with a link.
+            revoke_below(Path::new(&format!("/proc/self/fd/{}", file.as_raw_fd())), sentinel, depth - 1);
         }
-        if path != sentinel {
-            // It fails for links, sockets and files of other users. Whoever needs the mode reports it.
-            let _ = revoke(&path);
+        if (metadata.dev(), metadata.ino()) != sentinel {
+            let _ = revoke(&file);
         }
     }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(O_NOFOLLOW | O_NONBLOCK).open(path)
 }
 
 /// Leaves the group only the access that all users have.
-fn revoke(path: &Path) -> io::Result<()> {
-    let file = File::options().read(true).custom_flags(O_NOFOLLOW | O_NONBLOCK).open(path)?;
+fn revoke(file: &File) -> io::Result<()> {
     let mode = file.metadata()?.permissions().mode();
     file.set_permissions(Permissions::from_mode(mode & (0o707 | ((mode & 0o007) << 3))))
 }
@@ -56,7 +65,6 @@ fn revoke(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::fd::AsRawFd as _;
 
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().permissions().mode() & 0o7777

@@ -38,7 +38,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return output::finish(globals.json, &json!({ "said": said, "changed": true }), &format!("{said}."));
     }
     let origin = Origin::Join(&token, args.pgdata.as_deref());
-    if let Some((document, text)) = args.host.repeated(&token.cluster, &token.name, None, origin)? {
+    // A new token asks for a new membership, which the files of a removed member do not provide.
+    let record = args.host.dir.join("join-token.sha256");
+    if let Some((document, text)) = args.host.repeated(&token.cluster, &token.name, None, origin)?
+        && std::fs::read_to_string(&record).is_ok_and(|used| used == token.sha256())
+    {
         return output::finish(globals.json, &document, &text);
     }
     let layout = args.host.layout(args.pgdata.as_deref())?;
@@ -51,6 +55,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         }
         None => host::join(&layout, &token).await?,
     };
+    // The host has joined even if this fails; a repetition is then refused.
+    let _ = os::durable::replace(&record, token.sha256().as_bytes(), os::RunAs::current());
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let text = format!(

@@ -67,7 +67,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             return Err(release.undo("no other member confirms that this host is still the primary").into());
         }
         if let Some(server) = &release.server {
+            // PostgreSQL is down, so it is started even if the marker cannot be written.
+            let _ = std::fs::write(unfinished(&config), "");
             server.begin().await?;
+            let _ = std::fs::remove_file(unfinished(&config));
         }
     }
     let server = release.server.as_ref();
@@ -86,11 +89,17 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Marks a release that has not put PostgreSQL back in service.
+fn unfinished(config: &Path) -> PathBuf {
+    config.with_extension("toml.releasing")
+}
+
 /// Whether an earlier run retired the configuration and moved the database away.
 fn was_released(config: &Path, to: Option<&Path>) -> bool {
     let retired = config.with_extension("toml.released");
     !config.exists()
         && retired.exists()
+        && !unfinished(config).exists()
         && HostConfig::load(&retired).is_ok_and(|host| !agent::pgdata(&host).exists())
         && to.is_none_or(|to| to.join("PG_VERSION").exists())
 }

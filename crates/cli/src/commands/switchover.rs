@@ -39,7 +39,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let body = SwitchoverBody { to: args.to.clone(), at_ms: args.when.at, dry_run: args.dry_run };
     let done = client.call(endpoints::switchover(&body).idempotent()).await?;
     // The same switchover may already be in progress, and is then waited for.
-    let is_primary = !done.changed && before.leader.as_deref() == args.to.as_ref().map(NodeId::as_str);
+    let is_primary =
+        !done.changed && args.to.as_ref().is_some_and(|to| before.leader.as_deref() == Some(to.as_str()));
     if is_primary || args.dry_run || args.no_wait || args.when.at.is_some() {
         return print_done(&done, globals.json);
     }

@@ -135,12 +135,8 @@ fn in_effect(state: &ClusterState, task: &Task, for_ms: Option<u64>) -> Option<S
                 .then(|| format!("{node} is not in maintenance"))
         }
     }?;
-    match task.end() {
-        // The duration counts from now, so it asks for a different end than any earlier request.
-        Some(_) if for_ms.is_some() => None,
-        Some(end) if is_scheduled(&end) => Some(format!("{message}; 'tanist schedule' shows when this ends")),
-        Some(_) | None => Some(message),
-    }
+    // A duration counts from now, so it asks for a new end. A request without one asks for no end.
+    task.end().is_none_or(|end| for_ms.is_none() && !is_scheduled(&end)).then_some(message)
 }
 
 fn switched(

@@ -60,10 +60,9 @@ impl ServerLog {
     /// Call it after the guard's signals are blocked, because the thread inherits the mask.
     pub(crate) fn start(self) -> LogThread {
         let ((stop, stopped), (running, done)) = (channel(), channel());
-        let follower = Follower { offset: size(&self.path), rotated_offset: None };
         let thread = std::thread::Builder::new().name("server-log".into()).stack_size(log::STACK_BYTES);
         let started = thread.spawn(move || {
-            self.owner.with_its_rights(|| self.watch(follower, &stopped));
+            self.owner.with_its_rights(|| self.watch(&stopped));
             drop(running);
         });
         if let Err(why) = started {
@@ -72,7 +71,8 @@ impl ServerLog {
         LogThread { stop, done }
     }
 
-    fn watch(&self, mut follower: Follower, stopped: &Receiver<()>) {
+    fn watch(&self, stopped: &Receiver<()>) {
+        let mut follower = Follower { offset: size(&self.path), rotated_offset: None };
         let idle = if self.forward { FORWARD_INTERVAL } else { ROTATE_INTERVAL };
         let (mut interval, mut rotate_from) = (idle, Instant::now());
         loop {
