@@ -1,0 +1,26 @@
+# Adds Tanist to a base image. Copy the `tanist` binary into this directory first.
+#
+# The base provides the PostgreSQL server and clients, a shell, and nss_wrapper for user IDs without a passwd entry.
+ARG BASE_IMAGE=postgres:17-bookworm
+FROM ${BASE_IMAGE}
+
+USER 0
+COPY tanist tanist-entrypoint /usr/bin/
+# New volumes inherit these owners. Group 0 is the group of a user ID that the image does not know.
+RUN tanist --version && psql --version \
+    && install -d -o 999 -g 0 -m 770 /var/lib/tanist /secrets/member /secrets/proxy
+
+ENV TANIST_LOG_STDOUT=true \
+    TMPDIR=/dev/shm \
+    PGDATA=/var/lib/tanist/pgdata \
+    PGHOST=/var/lib/tanist/run \
+    PGUSER=postgres
+USER 999:999
+WORKDIR /
+VOLUME /var/lib/tanist
+EXPOSE 5432 6432 6433 8008 8009
+# The base may set SIGINT, which skips the switchover.
+STOPSIGNAL SIGTERM
+HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["tanist", "health", "liveness"]
+ENTRYPOINT ["tanist-entrypoint"]
+CMD ["run"]
