@@ -29,7 +29,7 @@ docs: ## regenerate the pages of docs/reference that come from the source code
 storm: ## run randomized simulations (SEEDS=1..5001)
 	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
-soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy workloads (WORKLOADS=1..10001), slow guides
+soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy workloads (WORKLOADS=1..10001), slow guides, containers
 	@tools/soak $(or $(HOURS),1)
 	@tools/install test
 	@tools/conformance
@@ -41,6 +41,8 @@ soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy
 	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: operations:: worst::
 	@cargo build --locked --quiet --package tanist
 	@tools/handbook --soak
+	@tools/install containers
+	@tools/containers
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@tools/rds --soak
 

@@ -1,0 +1,31 @@
+# shellcheck shell=bash
+# Read before each block of a guide: stand-ins for Docker and Kubernetes, and the state of the previous block.
+
+wait_until_printed() { until grep --quiet --regexp "$1" <<<"$("${@:2}" 2>&1)"; do sleep 0.5; done; }
+
+docker() {
+  case $1 in
+    build) buildah build --format docker --pull-never "${@:2}" ;;
+    compose) DOCKER_HOST=unix:///run/podman.sock docker-compose --progress quiet "${@:2}" ;;
+    *) echo "no stand-in for docker $*" >&2 && return 1 ;;
+  esac
+}
+
+kubectl() {
+  case $* in
+    "create secret generic "*" --from-file "*) cp -r "$6" "$STAGE/secret-$4" ;;
+    "exec "*" -- "*) podman exec "$2" "${@:4}" ;;
+    *) echo "no stand-in for kubectl $*" >&2 && return 1 ;;
+  esac
+}
+
+# The test starts the pods after the block. The IDs are unknown to the image.
+helm() {
+  [ "$1" = install ] || { echo "no stand-in for helm $*" >&2 && return 1; }
+  command helm template "${@:2}" --set podSecurityContext.runAsUser=1000650000,podSecurityContext.fsGroup=4242 \
+    >"$STAGE/manifests.yaml"
+}
+
+# shellcheck disable=SC1091
+[ ! -e "$STAGE/exported" ] || { . "$STAGE/exported" && cd "$PWD"; } || exit
+trap 'export -p >"$STAGE/exported"' EXIT
