@@ -32,7 +32,10 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     }
     logging::configure("guard", &config.log);
     local_host::prepare(&config)?;
-    agent::host::declared::check(&config)?;
+    // A re-executed guard has a running server, which its exit would stop.
+    if !guard::is_reexecuted() {
+        agent::host::declared::check(&config)?;
+    }
     let program = own_program()?.display().to_string();
     // A declaration may have no file, or be mounted through a link whose target is replaced.
     let file =
