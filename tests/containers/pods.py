@@ -168,6 +168,7 @@ def fail_over_without_dns(release: Release) -> None:
     primary.remove()
     wait_until("a standby is promoted", lambda: (now := status(standby))["writable"] and now["leader"] != name)
     release.check_rows()
+    assert "TAN0421" not in run("podman", "logs", standby.name), "the election waited for a name lookup"
     release.network.dns_is_down = False
     primary.start()
 

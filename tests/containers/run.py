@@ -33,7 +33,9 @@ def check_compose() -> None:
             for container in attempt("podman", "ps", "--quiet", "--filter=health=starting").stdout.split():
                 attempt("podman", "healthcheck", "run", container)
 
-    service = subprocess.Popen(["podman", "--log-level=error", "system", "service", "--time=0", "unix:///run/podman.sock"])
+    # Its log only complains that systemd is absent. Compose prints the errors of requests.
+    command = ["podman", "system", "service", "--time=0", "unix:///run/podman.sock"]
+    service = subprocess.Popen(command, stderr=subprocess.DEVNULL)
     threading.Thread(target=run_health_checks).start()
     try:
         wait_until("Podman listens", Path("/run/podman.sock").exists)
