@@ -23,6 +23,7 @@
     - name: Read the cluster status
       ansible.builtin.command: tanist status --json
       register: _tanist_status
+      check_mode: false
       changed_when: false
       failed_when: false
 

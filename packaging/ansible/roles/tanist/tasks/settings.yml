@@ -10,7 +10,9 @@
       register: _tanist_edit
       check_mode: false
       # A dry run lists its changes, but always reports `changed: false`.
-      changed_when: _tanist_edit.rc == 0 and (_tanist_outcome.changed or _tanist_outcome.changes | length > 0)
+      changed_when:
+        - _tanist_edit.rc == 0
+        - _tanist_outcome.changed or _tanist_outcome.changes | length > 0
       failed_when: false
       no_log: true
 
