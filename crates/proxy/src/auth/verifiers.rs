@@ -19,6 +19,8 @@ pub const CACHE_TTL: Duration = Duration::from_secs(5);
 const HELD_MAX: usize = 256;
 /// Between two questions while nobody can answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an agent may be silent before the next one is queried as well.
+const NEXT_AGENT_AFTER: Duration = Duration::from_millis(300);
 /// Users that are kept at a time.
 const USERS_MAX: usize = 10_000;
 
@@ -49,18 +51,26 @@ impl VerifierCache {
             return Ok(secret.clone());
         }
         let mut why = "no agent is configured".to_string();
-        for agent in &self.agents {
-            match fetch_verifier(&self.identity, agent, user).await {
+        let (mut agents, mut requests) = (self.agents.iter().cloned(), tokio::task::JoinSet::new());
+        loop {
+            if let Some(agent) = agents.next() {
+                let (identity, user) = (self.identity.clone(), user.to_string());
+                requests.spawn(async move { fetch_verifier(&identity, &agent, &user).await });
+            }
+            let Ok(next) = tokio::time::timeout(NEXT_AGENT_AFTER, requests.join_next()).await else {
+                continue;
+            };
+            let Some(reply) = next else { return Err(why) };
+            match reply.unwrap_or_else(|e| Err(e.to_string())) {
                 Ok(answer) => {
                     let verifier = answer.and_then(|text| Verifier::parse(&text).ok());
                     let secret = verifier.map(Secret::Scram);
                     self.keep(user, secret.clone());
                     return Ok(secret);
                 }
-                Err(e) => why = e.to_string(),
+                Err(e) => why = e,
             }
         }
-        Err(why)
     }
 
     /// The same, and while no server can be asked it waits for one, up to `limit` in all: a client that
