@@ -122,6 +122,7 @@ pub async fn run(
         hooks: HookRunner::begin(&config, &store),
         replica: Arc::new(archive::replica_methods(&config.replica)),
         initdb,
+        resolves_upstream: config.is_declared(),
         disk,
         vips: VipLeaseSender::begin(&config, &guard),
         store: store.clone(),

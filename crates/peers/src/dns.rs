@@ -56,10 +56,15 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(refresh(address).await.unwrap_or_else(|| last_known(address)))
 }
 
-/// The address to give to a program that does its own lookup: `address` itself unless DNS is down.
+/// The address to give to PostgreSQL. A WAL receiver cannot be stopped during a lookup, which would delay a
+/// failover, so it gets a name only if DNS works and there are several addresses to try.
 pub async fn resolvable(address: String) -> String {
     let Some(known) = last_known(&address).first().copied() else { return address };
-    if refresh(&address).await.is_some() { address } else { known.to_string() }
+    match refresh(&address).await.as_deref() {
+        Some([only]) => only.to_string(),
+        Some(_) => address,
+        None => known.to_string(),
+    }
 }
 
 /// The result of the last successful lookup of the host in `host:port`.

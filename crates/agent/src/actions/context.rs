@@ -42,6 +42,8 @@ pub struct ActionContext {
     pub replica: Arc<ReplicaMethods>,
     /// How the database is created, if this host creates the cluster.
     pub initdb: Arc<InitdbOptions>,
+    /// Whether `primary_conninfo` gets an IP address. Only on declared hosts, since others' monitoring may expect a name.
+    pub resolves_upstream: bool,
     /// Addresses that this host has while it leads.
     pub vips: VipLeaseSender,
     /// The store, to validate a promotion.

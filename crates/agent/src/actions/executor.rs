@@ -319,9 +319,14 @@ impl ActionContext {
         Ok(())
     }
 
+    async fn upstream_address(&self, upstream: &MemberId) -> Result<String> {
+        let address = self.view.postgres_address(upstream)?;
+        Ok(if self.resolves_upstream { peers::dns::resolvable(address).await } else { address })
+    }
+
     async fn follow(&self, term: Term, leader: &MemberId) -> Result<()> {
         self.promise_to_follow(term)?;
-        let address = peers::dns::resolvable(self.view.postgres_address(leader)?).await;
+        let address = self.upstream_address(leader).await?;
         // The first time in a term the stream has not been tried, and a failover waits for us.
         let again = self.replica.has_archive() && self.local.follower.follows_in(term);
         self.local.follower.follow(term, &address).await?;
@@ -332,7 +337,7 @@ impl ActionContext {
     }
 
     async fn rebuild(&self, leader: &MemberId, how: RebuildMethod) -> Result<()> {
-        let address = peers::dns::resolvable(self.view.postgres_address(leader)?).await;
+        let address = self.upstream_address(leader).await?;
         let (rebuilder, progress) = (&self.local.rebuilder, |p| self.report_progress(p));
         let work = async {
             match how {
