@@ -41,12 +41,15 @@ def fixed_keys(declaration: str) -> dict[str, str]:
     return {key: json.loads(value) for key, value in pairs}
 
 
-def initial_settings(config: Document) -> dict[str, Any]:
+def initial_settings(config: Document, wanted: Document) -> dict[str, Any]:
     """The cluster settings that a declaration implies. A settings file that omitted them would reset them."""
     keys = {**config, **config.get("first_start", {})}
     settings = {key: keys[key] for key in ("durability", "failure_detection_ms", "hba", "parameters") if key in keys}
     if keys.get("wal_segment_mb") == 64:
         settings["parameters"] = {"min_wal_size": "128MB", **settings.get("parameters", {})}
+    # A file without this section leaves the proxy settings as they are.
+    if "proxy" in wanted:
+        settings["proxy"] = {"pool": {"resolve_autocommit": True}}
     return settings
 
 

@@ -6,7 +6,9 @@
     - name: Apply the cluster settings
       ansible.builtin.command:
         cmd: tanist settings edit /dev/stdin --json {{ '--dry-run' if ansible_check_mode else '' }}
-        stdin: "{{ tanist_config | tanist_initial_settings | combine(tanist_settings, recursive=true) | tanist_toml }}"
+        stdin: >-
+          {{ tanist_config | tanist_initial_settings(tanist_settings)
+             | combine(tanist_settings, recursive=true) | tanist_toml }}
       register: _tanist_edit
       check_mode: false
       # A dry run lists its changes, but always reports `changed: false`.
