@@ -1,10 +1,15 @@
 //! Opens the store when the agent starts, joining the cluster first if necessary.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
+use cluster::NodeId;
 use guard::client::Client as Guard;
 use host_config::HostConfig;
+use os::durable;
 use peers::Peers;
+use postgres::RunAs;
 use store::Store;
 use store::embedded::{DiskError, RaftInbox, RaftStartMode};
 use store::record::CompatibilityError;
@@ -17,6 +22,10 @@ use crate::base::durable_state::{self, DurableState};
 use crate::base::error::StartError;
 use crate::base::paths;
 use crate::base::random::random_number;
+
+/// The other members at the time of joining. A member that restarts before it has received the cluster state needs
+/// their addresses to reply to the Raft leader, which otherwise never sends that state.
+const INITIAL_PEERS: &str = "initial-peers.json";
 
 type OpenedStore = (Store, Option<RaftInbox>, Arc<DurableState>);
 
@@ -46,7 +55,9 @@ pub(crate) async fn open_or_join(
             if retired.life > 0 && member.incarnation == retired.life {
                 retired.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
             }
-            peers.set_peers(&others(&state, &config.name, &[]));
+            let members = others(&state, &config.name, &[]);
+            block_in_place(|| save_initial_peers(&dir, &members)).map_err(StartError::Store)?;
+            peers.set_peers(&members);
             told = Some(state);
             RaftStartMode::Join(member.raft_id)
         }
@@ -59,12 +70,26 @@ pub(crate) async fn open_or_join(
         Ok(opened) => opened,
         Err(why) => return Err(out_of_service(guard, why).await),
     };
+    if !store.state().exists()
+        && let Some(members) = block_in_place(|| initial_peers(&dir))
+    {
+        peers.set_peers(&members);
+    }
     block_in_place(|| RetiredStore::forget(&dir));
     if bootstrap::makes_cluster(config) {
         let (config, store) = (config.clone(), store.clone());
         tokio::spawn(async move { bootstrap::claim(&config, &store).await });
     }
     Ok((store, inbox, durable_state))
+}
+
+fn save_initial_peers(dir: &Path, members: &BTreeMap<NodeId, String>) -> Result<(), String> {
+    let json = serde_json::to_vec(members).map_err(|e| e.to_string())?;
+    durable::replace(&dir.join(INITIAL_PEERS), &json, RunAs::current()).map_err(|e| e.to_string())
+}
+
+fn initial_peers(dir: &Path) -> Option<BTreeMap<NodeId, String>> {
+    serde_json::from_slice(&std::fs::read(dir.join(INITIAL_PEERS)).ok()?).ok()
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.
