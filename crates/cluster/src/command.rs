@@ -143,7 +143,7 @@ pub enum Change {
         /// The newest term to whose leader it ever attached (O-8).
         attached: Term,
         /// How its data directory was just rebuilt. It only goes into the history, so it needs no level.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         rebuilt: Option<RebuildMethod>,
     },
     /// An operator wants a member's directory made anew.

@@ -100,7 +100,7 @@ pub enum Reason {
         /// In one word.
         state: String,
         /// How its data directory was just rebuilt; `None` if it was not, or if that is unknown.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         rebuilt: Option<RebuildMethod>,
     },
     /// An operator wants a directory made anew.
