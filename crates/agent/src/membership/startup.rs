@@ -1,31 +1,22 @@
 //! Opens the store when the agent starts, joining the cluster first if necessary.
 
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
-use cluster::NodeId;
 use guard::client::Client as Guard;
-use host_config::HostConfig;
-use os::durable;
+use host_config::{HostConfig, address_book};
 use peers::Peers;
-use postgres::RunAs;
 use store::Store;
 use store::embedded::{DiskError, RaftInbox, RaftStartMode};
 use store::record::CompatibilityError;
 use tokio::task::block_in_place;
 
-use super::follow::others;
+use super::follow::{others, remember};
 use super::retired_store::RetiredStore;
 use super::{bootstrap, force_new_store, join, open_store};
 use crate::base::durable_state::{self, DurableState};
 use crate::base::error::StartError;
 use crate::base::paths;
 use crate::base::random::random_number;
-
-/// The other members at the time of joining. A member that restarts before it has received the cluster state needs
-/// their addresses to reply to the Raft leader, which otherwise never sends that state.
-const INITIAL_PEERS: &str = "initial-peers.json";
 
 type OpenedStore = (Store, Option<RaftInbox>, Arc<DurableState>);
 
@@ -55,9 +46,8 @@ pub(crate) async fn open_or_join(
             if retired.life > 0 && member.incarnation == retired.life {
                 retired.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
             }
-            let members = others(&state, &config.name, &[]);
-            block_in_place(|| save_initial_peers(&dir, &members)).map_err(StartError::Store)?;
-            peers.set_peers(&members);
+            peers.set_peers(&others(&state, &config.name, &[]));
+            remember(config, &mut config.address_book(), address_book::of(&state, &config.name)).await;
             told = Some(state);
             RaftStartMode::Join(member.raft_id)
         }
@@ -70,10 +60,9 @@ pub(crate) async fn open_or_join(
         Ok(opened) => opened,
         Err(why) => return Err(out_of_service(guard, why).await),
     };
-    if !store.state().exists()
-        && let Some(members) = block_in_place(|| initial_peers(&dir))
-    {
-        peers.set_peers(&members);
+    // The Raft leader sends the cluster state only to a member that can reply to it.
+    if start == RaftStartMode::Again && !store.state().exists() {
+        peers.set_peers(&config.address_book().into_iter().map(|(name, at)| (name, at.peers)).collect());
     }
     block_in_place(|| RetiredStore::forget(&dir));
     if bootstrap::makes_cluster(config) {
@@ -81,15 +70,6 @@ pub(crate) async fn open_or_join(
         tokio::spawn(async move { bootstrap::claim(&config, &store).await });
     }
     Ok((store, inbox, durable_state))
-}
-
-fn save_initial_peers(dir: &Path, members: &BTreeMap<NodeId, String>) -> Result<(), String> {
-    let json = serde_json::to_vec(members).map_err(|e| e.to_string())?;
-    durable::replace(&dir.join(INITIAL_PEERS), &json, RunAs::current()).map_err(|e| e.to_string())
-}
-
-fn initial_peers(dir: &Path) -> Option<BTreeMap<NodeId, String>> {
-    serde_json::from_slice(&std::fs::read(dir.join(INITIAL_PEERS)).ok()?).ok()
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.
