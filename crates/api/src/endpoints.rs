@@ -107,7 +107,6 @@ pub const IDEMPOTENT: &str = "idempotent=true";
 
 impl<T> Call<T> {
     /// Asks for `changed: false` instead of an error if the cluster is already in the requested state.
-    #[must_use]
     pub fn idempotent(mut self) -> Call<T> {
         self.target.push(if self.target.contains('?') { '&' } else { '?' });
         self.target.push_str(IDEMPOTENT);
