@@ -1,6 +1,6 @@
 # Adds Tanist to a base image. Copy the `tanist` binary into this directory first.
 #
-# The base provides the PostgreSQL server and clients, a shell, and nss_wrapper for user IDs without a passwd entry.
+# The base provides the PostgreSQL server and clients, bash, and nss_wrapper for user IDs without a passwd entry.
 ARG BASE_IMAGE=postgres:17-bookworm
 FROM ${BASE_IMAGE}
 
