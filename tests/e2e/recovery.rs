@@ -129,7 +129,7 @@ fn a_standby_that_accepts_no_login_is_promoted() {
         cluster.next_term(term).await;
         let promoted =
             std::fs::read_to_string(cluster.stage.plan.node_dir(&cluster.leader().await).join("tanist.log"));
-        assert!(promoted.unwrap().contains("promoting without"), "the server accepted a login after all");
+        assert!(promoted.unwrap().contains("promoting it without"), "the server accepted a login after all");
         cluster.end().await;
     });
 }
