@@ -60,7 +60,7 @@ pub(crate) fn others(state: &ClusterState, me: &NodeId, voters: &[u64]) -> BTree
 }
 
 /// For a start on which our store is gone, or knows nobody any more who is there.
-pub(super) async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook) {
+async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook) {
     if *book == now {
         return;
     }

@@ -1,22 +1,29 @@
 //! Opens the store when the agent starts, joining the cluster first if necessary.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
+use cluster::NodeId;
 use guard::client::Client as Guard;
-use host_config::{HostConfig, address_book};
+use host_config::HostConfig;
+use os::{RunAs, durable};
 use peers::Peers;
 use store::Store;
 use store::embedded::{DiskError, RaftInbox, RaftStartMode};
 use store::record::CompatibilityError;
 use tokio::task::block_in_place;
 
-use super::follow::{others, remember};
+use super::follow::others;
 use super::retired_store::RetiredStore;
 use super::{bootstrap, force_new_store, join, open_store};
 use crate::base::durable_state::{self, DurableState};
 use crate::base::error::StartError;
 use crate::base::paths;
 use crate::base::random::random_number;
+
+/// The other members at the time of joining. The address book is no substitute: its directory may be read-only.
+const INITIAL_PEERS: &str = "initial-peers.json";
 
 type OpenedStore = (Store, Option<RaftInbox>, Arc<DurableState>);
 
@@ -46,8 +53,10 @@ pub(crate) async fn open_or_join(
             if retired.life > 0 && member.incarnation == retired.life {
                 retired.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
             }
-            peers.set_peers(&others(&state, &config.name, &[]));
-            remember(config, &mut config.address_book(), address_book::of(&state, &config.name)).await;
+            let members = others(&state, &config.name, &[]);
+            let text = serde_json::to_vec(&members).unwrap_or_default();
+            block_in_place(|| durable::replace(&dir.join(INITIAL_PEERS), &text, RunAs::current()))?;
+            peers.set_peers(&members);
             told = Some(state);
             RaftStartMode::Join(member.raft_id)
         }
@@ -62,7 +71,7 @@ pub(crate) async fn open_or_join(
     };
     // The Raft leader sends the cluster state only to a member that can reply to it.
     if start == RaftStartMode::Again && !store.state().exists() {
-        peers.set_peers(&config.address_book().into_iter().map(|(name, at)| (name, at.peers)).collect());
+        peers.set_peers(&block_in_place(|| initial_peers(&dir))?);
     }
     block_in_place(|| RetiredStore::forget(&dir));
     if bootstrap::makes_cluster(config) {
@@ -83,6 +92,11 @@ pub(crate) async fn leave_cluster(
     let why = out_of_service(guard, why.into()).await;
     let anew = if restored { RetiredStore::retire_for_rejoin(config, &store.state()) } else { Ok(()) };
     anew.map_or_else(StartError::Store, |()| why)
+}
+
+fn initial_peers(dir: &Path) -> os::Result<BTreeMap<NodeId, String>> {
+    let text = durable::read_if_there(&dir.join(INITIAL_PEERS))?.unwrap_or_default();
+    Ok(serde_json::from_slice(&text).unwrap_or_default())
 }
 
 /// A node whose build may not take part has no server either: it would acknowledge
