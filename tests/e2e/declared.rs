@@ -295,6 +295,8 @@ fn soak_a_kill_at_each_step_of_founding_leaves_one_cluster() {
         let steps = [(0, None), (1, None)].into_iter().chain(founder.map(|file| (0, Some(file))));
         for (victim, file) in steps.chain(joiner.map(|file| (1, Some(file)))) {
             let mut hosts = Hosts::new("declared-kill").await;
+            // A member must not depend on its address book, which cannot be written here.
+            fs::create_dir_all(hosts.data_dir(1).join("tls/members.json")).unwrap();
             hosts.start_seeds();
             let is_reached =
                 || file.map_or_else(|| hosts.has_pledged(victim), |file| hosts.has(victim, file));
@@ -327,6 +329,59 @@ fn soak_two_wiped_seeds_do_not_outvote_the_one_with_the_data() {
         hosts.wait_until_all_have_the_row().await;
         hosts.wait_until_formed().await;
     });
+}
+
+#[test]
+fn soak_wiped_seeds_recover_from_a_member_that_is_not_a_seed() {
+    run_test(async {
+        let mut hosts = wipe_the_seeds_beside_a_member("declared-all").await;
+        // The last seed is held back, so that the outcome does not depend on timing.
+        hosts.start(0, &[]);
+        hosts.start(1, &[]);
+        hosts.wait_until_logged(0, "TAN0068").await;
+        hosts.start(2, &[]);
+        hosts.wait_until_logged(0, &format!("{}:{PEERS_PORT}: TAN0068", hosts.address(2))).await;
+        let seeds = format!("{},{}:{PEERS_PORT}", hosts.seeds([0, 1, 2]), hosts.address(3));
+        for host in 0..3 {
+            hosts.signal(host, Signal::SIGINT);
+            assert!(!hosts.has_pledged(host) && !hosts.has(host, "tls"));
+            hosts.start(host, &[("TANIST_SEEDS", seeds.as_str())]);
+        }
+        let force =
+            || hosts.tanist(3, &["force-new-store", "--dead", "db0,db1,db2", "--yes"]).status.success();
+        wait_until(force, "a new state store").await;
+        hosts.wait_until_all_have_the_row().await;
+    });
+}
+
+#[test]
+fn soak_a_member_that_was_down_keeps_its_data_beside_a_new_cluster() {
+    run_test(async {
+        let mut hosts = wipe_the_seeds_beside_a_member("declared-new").await;
+        hosts.signal(3, Signal::SIGINT);
+        let control = hosts.data_dir(3).join("pgdata/global/pg_control");
+        let before = fs::read(&control).unwrap();
+        hosts.start_seeds();
+        hosts.wait_until_formed().await;
+        // Only without its state store does it request admission to the new cluster.
+        fs::remove_dir_all(hosts.data_dir(3).join("store")).unwrap();
+        hosts.start(3, &[]);
+        hosts.wait_until_logged(3, "TAN0071").await;
+        assert_eq!(fs::read(&control).unwrap(), before);
+    });
+}
+
+async fn wipe_the_seeds_beside_a_member(name: &str) -> Hosts {
+    let mut hosts = Hosts::new(name).await;
+    hosts.form_and_write().await;
+    hosts.start(3, &[]);
+    wait_until(|| hosts.holds(3, "TABLE kept"), "a fourth member").await;
+    let is_voter = |status: Status| status.members.iter().any(|m| m.name == "db3" && m.standing == "voter");
+    wait_until(|| hosts.status(3).is_some_and(is_voter), "a fourth voter").await;
+    for host in [2, 1, 0] {
+        hosts.wipe(host);
+    }
+    hosts
 }
 
 #[test]

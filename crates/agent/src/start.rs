@@ -201,6 +201,7 @@ fn spawn_membership_tasks(dispatcher: &Dispatcher, store: &Store) {
     let Dispatcher { local, certificates, runtime, .. } = dispatcher;
     let CertificateManager { config, peers, shared, .. } = &**certificates;
     declared::forget_pledge(config, runtime);
+    runtime.spawn(declared::objection::run(config.clone(), shared.clone()));
     first_commit::hold(config, local.clone(), store, runtime);
     if let Some(guests) = peers.take_join_requests() {
         let major = (config.kind == Kind::Data).then(|| local.site().programs.version.major());

@@ -90,6 +90,8 @@ pub struct Applicant {
     pub declaration: Declaration,
     /// Whether it has a database, WAL or a former state store.
     pub has_data: bool,
+    /// A member outside the seeds that has reported to this process that the cluster exists.
+    pub objector: Option<NodeId>,
     /// Its persistent state.
     pub record: FoundingRecord,
 }
@@ -107,7 +109,7 @@ impl Applicant {
     #[must_use]
     pub fn pledge(&self, request: &PledgeRequest) -> Option<FoundingRecord> {
         let is_addressed = *request.disks.get(self.seed?)? == self.record.disk;
-        let is_free = !self.has_data && self.record.pledged_to.is_none();
+        let is_free = !self.has_data && self.objector.is_none() && self.record.pledged_to.is_none();
         let agrees = self.declaration.difference(&request.declaration).is_none();
         let pledged = FoundingRecord { pledged_to: request.disks.first().copied(), ..self.record };
         (is_addressed && is_free && agrees).then_some(pledged)
@@ -142,6 +144,8 @@ pub enum Obstacle {
     OtherHost(NodeId),
     /// It has data.
     HasData,
+    /// It knows that this member, which is not a seed, has data.
+    DataElsewhere(NodeId),
     /// It pledged to a disk other than the one that the first seed has now.
     PledgedElsewhere,
 }
@@ -246,6 +250,9 @@ fn obstacle(me: &Applicant, replies: &[SeedReply], at: usize) -> Option<Obstacle
     if seed.has_data {
         return Some(Obstacle::HasData);
     }
+    if let Some(member) = &seed.objector {
+        return Some(Obstacle::DataElsewhere(member.clone()));
+    }
     let founder = waiting(&replies[0])?.record.disk;
     (seed.record.pledged_to? != founder).then_some(Obstacle::PledgedElsewhere)
 }
@@ -265,6 +272,7 @@ mod tests {
             seed: Some(n.into()),
             declaration: declaration.clone(),
             has_data: false,
+            objector: None,
             record: FoundingRecord { disk: n.into(), pledged_to: None },
         })
     }
@@ -285,6 +293,18 @@ mod tests {
         assert_eq!(seeds[2].record.pledged_to, None);
         assert_eq!(round(&mut founding, &mut seeds), FoundingStep::Found(2));
         assert_eq!(round(&mut Founding::default(), &mut seeds), FoundingStep::RequestPledges);
+    }
+
+    #[test]
+    fn an_objection_between_the_rounds_prevents_the_founding() {
+        let (mut founding, mut seeds, member) = (Founding::default(), seeds(), NodeId::new("db3").unwrap());
+        assert_eq!(round(&mut founding, &mut seeds), FoundingStep::RequestPledges);
+        seeds[2].objector = Some(member.clone());
+        assert_eq!(
+            round(&mut founding, &mut seeds),
+            FoundingStep::Wait(vec![(2, Obstacle::DataElsewhere(member))])
+        );
+        assert_eq!(seeds[2].record.pledged_to, None);
     }
 
     #[test]

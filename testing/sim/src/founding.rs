@@ -71,6 +71,7 @@ impl Run {
                 seed: Some(at),
                 declaration: declaration.clone(),
                 has_data: false,
+                objector: None,
                 record: FoundingRecord { disk: rng.draw(), pledged_to: None },
             };
             Host { applicant, cluster: None, process: None }

@@ -84,6 +84,13 @@ impl HostConfig {
         !self.seeds.is_empty()
     }
 
+    /// Whether `seeds` has an entry for the member with this name and peer address.
+    #[must_use]
+    pub fn is_seed(&self, name: &str, peers: &str) -> bool {
+        let host = peers.rsplit_once(':').map_or(peers, |(host, _)| host).trim_matches(['[', ']']);
+        seeds::position(&self.seeds, name, host, port_of(peers)).is_some()
+    }
+
     /// The position of this host in `seeds`.
     #[must_use]
     pub fn seed_position(&self) -> Option<usize> {

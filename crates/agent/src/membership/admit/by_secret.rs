@@ -33,7 +33,7 @@ pub(super) struct SecretAdmission<'a> {
 impl SecretAdmission<'_> {
     pub async fn respond(&self, proven: &ProvenRequest) -> Bytes {
         match &proven.request {
-            SeedRequest::Query(_) => proven.respond(&Ok(None::<Applicant>)),
+            SeedRequest::Query(_) | SeedRequest::Objection { .. } => proven.respond(&Ok(None::<Applicant>)),
             SeedRequest::Admit { applicant, request } => {
                 proven.respond(&self.admit(applicant, request).await)
             }

@@ -31,6 +31,8 @@ const RESPONSE: &[u8] = b"tanist response\0";
 pub(crate) enum SeedRequest {
     /// The seed's state, after it has pledged if it can: an `Applicant`, or `None` from a member.
     Query(Option<PledgeRequest>),
+    /// A member that is not a seed has data, so no cluster may be created. The response is that of `Query`.
+    Objection { cluster: String, name: NodeId },
     /// Admission as a member: an `AdmitGrant`.
     Admit { applicant: Box<Applicant>, request: Box<AdmitRequest> },
     /// Enrollment of a standalone proxy with this certificate request: a `ProxyGrant`.
@@ -98,7 +100,7 @@ impl SharedSecret {
 impl SeedRequest {
     fn secret_file<'a>(&self, config: &'a HostConfig) -> Option<&'a PathBuf> {
         match self {
-            Self::Query(_) | Self::Admit { .. } => config.secret_file.as_ref(),
+            Self::Query(_) | Self::Objection { .. } | Self::Admit { .. } => config.secret_file.as_ref(),
             Self::Proxy { .. } => config.proxy_secret_file.as_ref(),
         }
     }

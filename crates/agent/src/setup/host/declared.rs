@@ -5,6 +5,7 @@
 
 mod credentials;
 pub(crate) mod liveness;
+pub(crate) mod objection;
 pub mod proxy;
 mod rounds;
 mod wait_log;

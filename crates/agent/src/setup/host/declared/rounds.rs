@@ -1,6 +1,6 @@
 //! The I/O around `failover::founding`: queries the seeds, responds to their queries, and stores the pledge.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use failover::founding::{Applicant, Founding, FoundingRecord, FoundingStep, PledgeRequest, SeedReply};
@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use wal::control_file::ControlFile;
 
+use super::objection::OBJECTION_PERIOD;
 use super::wait_log::WaitLog;
 use super::{HostError, check, credentials, major, record_file};
 use crate::base::paths;
@@ -58,6 +59,7 @@ fn applicant(config: &HostConfig) -> Result<Applicant, HostError> {
         seed: config.seed_position(),
         declaration: declaration(config, major(config)?),
         has_data: has_files || was_retired(&paths::store_dir(config)),
+        objector: None,
         record,
     })
 }
@@ -77,6 +79,13 @@ async fn respond(config: HostConfig, mut me: Applicant, mut requests: mpsc::Rece
 }
 
 fn reply(config: &HostConfig, me: &mut Applicant, request: &SeedRequest) -> Result<Applicant, String> {
+    if let SeedRequest::Objection { cluster, name } = request
+        && *cluster == config.cluster
+    {
+        // It never expires: a member that falls silent still has its data.
+        me.objector.get_or_insert_with(|| name.clone());
+        return Ok(me.clone());
+    }
     let SeedRequest::Query(pledge) = request else {
         return Err("TAN0063: it is not a member of a cluster yet".into());
     };
@@ -90,6 +99,7 @@ fn reply(config: &HostConfig, me: &mut Applicant, request: &SeedRequest) -> Resu
 
 async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostError> {
     let (mut founding, mut log) = (Founding::default(), WaitLog::default());
+    let started = Instant::now();
     loop {
         let is_second_round = founding.request().is_some();
         let replies = query_all(config, founding.request()).await;
@@ -98,6 +108,9 @@ async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostErro
                 for (at, obstacle) in obstacles {
                     log.obstacle(&config.seeds[at], &obstacle);
                 }
+            }
+            FoundingStep::RequestPledges if started.elapsed() < OBJECTION_PERIOD => {
+                founding = Founding::default()
             }
             FoundingStep::RequestPledges if is_second_round => {}
             FoundingStep::RequestPledges => continue,

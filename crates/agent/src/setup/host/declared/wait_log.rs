@@ -35,6 +35,10 @@ impl WaitLog {
                  member of its cluster, or move the data away"
                     .into()
             }
+            Obstacle::DataElsewhere(name) => format!(
+                "TAN0068: member {name} still has this cluster's data, so no new cluster is created. Add its \
+                 address to the seeds and restart this host"
+            ),
             Obstacle::PledgedElsewhere => {
                 "TAN0069: it pledged to a first seed that has since been replaced. If no \
                  cluster exists, remove founding.json from its data directory and restart it"

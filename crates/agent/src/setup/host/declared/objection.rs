@@ -1,0 +1,46 @@
+//! Keeps seeds that have all lost their disks from creating an empty cluster beside this member's data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use host_config::HostConfig;
+use tokio::time::{sleep, timeout};
+
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
+use crate::membership::admit::shared_secret::SeedRequest;
+use crate::membership::join::{REACHABLE_MS, is_reachable};
+
+/// How long the first seed listens before it requests pledges. A member must miss the seeds and then reach one.
+pub(super) const OBJECTION_PERIOD: Duration = Duration::from_millis(REACHABLE_MS + 2_000);
+const SEND_INTERVAL: Duration = Duration::from_millis(500);
+/// Also limits the number of requests in progress.
+const SEND_LIMIT: Duration = Duration::from_secs(3);
+
+/// Runs until the agent exits. A seed has nothing to do, because the other seeds query it.
+pub(crate) async fn run(config: HostConfig, shared: Arc<SharedSnapshot>) {
+    if !config.is_declared() || config.seed_position().is_some() || !config.kind.keeps_wal() {
+        return;
+    }
+    loop {
+        if !hears_a_seed(&config, &shared.aged()) {
+            for seed in &config.seeds {
+                tokio::spawn(timeout(SEND_LIMIT, send(config.clone(), seed.clone())));
+            }
+        }
+        sleep(SEND_INTERVAL).await;
+    }
+}
+
+fn hears_a_seed(config: &HostConfig, snapshot: &Snapshot) -> bool {
+    let mut members = snapshot.state.members.iter();
+    members.any(|(name, member)| {
+        config.is_seed(name.as_str(), &member.addresses.peers) && is_reachable(snapshot, name)
+    })
+}
+
+async fn send(config: HostConfig, seed: String) {
+    let request = SeedRequest::Objection { cluster: config.cluster.clone(), name: config.name.clone() };
+    if let Err(why) = request.send::<serde::de::IgnoredAny>(&config, &seed).await {
+        tracing::debug!(%seed, %why, "could not tell a seed that the cluster exists");
+    }
+}
