@@ -19,8 +19,6 @@ pub const CACHE_TTL: Duration = Duration::from_secs(5);
 const HELD_MAX: usize = 256;
 /// Between two questions while nobody can answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long an agent may be silent before the next one is queried as well.
-const NEXT_AGENT_AFTER: Duration = Duration::from_millis(300);
 /// Users that are kept at a time.
 const USERS_MAX: usize = 10_000;
 
@@ -50,27 +48,16 @@ impl VerifierCache {
         {
             return Ok(secret.clone());
         }
-        let mut why = "no agent is configured".to_string();
-        let (mut agents, mut requests) = (self.agents.iter().cloned(), tokio::task::JoinSet::new());
-        loop {
-            if let Some(agent) = agents.next() {
-                let (identity, user) = (self.identity.clone(), user.to_string());
-                requests.spawn(async move { fetch_verifier(&identity, &agent, &user).await });
-            }
-            let Ok(next) = tokio::time::timeout(NEXT_AGENT_AFTER, requests.join_next()).await else {
-                continue;
-            };
-            let Some(reply) = next else { return Err(why) };
-            match reply.unwrap_or_else(|e| Err(e.to_string())) {
-                Ok(answer) => {
-                    let verifier = answer.and_then(|text| Verifier::parse(&text).ok());
-                    let secret = verifier.map(Secret::Scram);
-                    self.keep(user, secret.clone());
-                    return Ok(secret);
-                }
-                Err(e) => why = e,
-            }
-        }
+        let requests = self
+            .agents
+            .iter()
+            .map(|agent| fetch_verifier(self.identity.clone(), agent.clone(), user.to_string()))
+            .collect();
+        let answer = peers::first_success(requests).await;
+        let answer = answer.map_err(|why| why.unwrap_or_else(|| "no agent is configured".to_string()))?;
+        let secret = answer.and_then(|text| Verifier::parse(&text).ok()).map(Secret::Scram);
+        self.keep(user, secret.clone());
+        Ok(secret)
     }
 
     /// The same, and while no server can be asked it waits for one, up to `limit` in all: a client that
@@ -111,12 +98,11 @@ impl VerifierCache {
 
 /// The verifier of a user, as one agent knows it; `None` if there is none.
 async fn fetch_verifier(
-    identity: &peers::Identity,
-    agent: &str,
-    user: &str,
+    identity: peers::Identity,
+    agent: String,
+    user: String,
 ) -> Result<Option<String>, String> {
-    let name = bytes::Bytes::copy_from_slice(user.as_bytes());
-    let answer = peers::ask_verifier(identity, agent, name).await.map_err(|e| e.to_string())?;
+    let answer = peers::ask_verifier(&identity, &agent, user.into()).await.map_err(|e| e.to_string())?;
     match VerifierLookup::from_bytes(&answer) {
         Some(VerifierLookup::Scram(text)) => Ok(Some(text)),
         Some(VerifierLookup::Nobody) => Ok(None),

@@ -120,14 +120,14 @@ impl HbaSource {
     /// Those of `conditions` that hold. Waits until a server answers; the caller sets the deadline.
     pub(crate) async fn evaluate(&self, conditions: BTreeSet<HbaCondition>) -> BTreeSet<HbaCondition> {
         let ask = async |_permit| {
-            let request = HbaRequest::Evaluate(conditions.iter().cloned().collect());
             loop {
-                for agent in self.agents_by_recency() {
-                    let results = self.call_agent::<Vec<bool>>(&agent, &request).await;
-                    if let Some(results) = results.filter(|results| results.len() == conditions.len()) {
-                        let holding = conditions.iter().zip(results).filter(|(_, holds)| *holds);
-                        return holding.map(|(condition, _)| condition.clone()).collect();
-                    }
+                let requests = self
+                    .agents_by_recency()
+                    .into_iter()
+                    .map(|agent| evaluate_at(self.identity.clone(), agent, conditions.clone()))
+                    .collect();
+                if let Ok(holding) = peers::first_success(requests).await {
+                    return holding;
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -162,15 +162,34 @@ impl HbaSource {
     }
 
     async fn fetch(&self, agent: &str) -> Option<HbaSnapshot> {
-        let rules = self.call_agent(agent, &HbaRequest::Rules).await?;
+        let rules = call_agent(&self.identity, agent, &HbaRequest::Rules).await?;
         Some(HbaSnapshot { rules, own_address: source_address(agent).await? })
     }
+}
 
-    async fn call_agent<T: DeserializeOwned>(&self, agent: &str, request: &HbaRequest) -> Option<T> {
-        let response = peers::ask_verifier(&self.identity, agent, request.to_bytes().into()).await;
-        let log = |why: &_| tracing::debug!(agent, %why, "could not request the pg_hba.conf rules");
-        HbaRequest::response(&response.inspect_err(log).ok()?)
-    }
+async fn evaluate_at(
+    identity: Identity,
+    agent: String,
+    conditions: BTreeSet<HbaCondition>,
+) -> Result<BTreeSet<HbaCondition>, ()> {
+    let request = HbaRequest::Evaluate(conditions.iter().cloned().collect());
+    let results = call_agent::<Vec<bool>>(&identity, &agent, &request).await;
+    let results = results.filter(|results| results.len() == conditions.len()).ok_or(())?;
+    Ok(conditions
+        .into_iter()
+        .zip(results)
+        .filter_map(|(condition, holds)| holds.then_some(condition))
+        .collect())
+}
+
+async fn call_agent<T: DeserializeOwned>(
+    identity: &Identity,
+    agent: &str,
+    request: &HbaRequest,
+) -> Option<T> {
+    let response = peers::ask_verifier(identity, agent, request.to_bytes().into()).await;
+    let log = |why: &_| tracing::debug!(agent, %why, "could not request the pg_hba.conf rules");
+    HbaRequest::response(&response.inspect_err(log).ok()?)
 }
 
 /// The local address of the route to `agent`. Connecting a UDP socket sends nothing.
