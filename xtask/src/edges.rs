@@ -16,7 +16,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("text-file", &[]),
     ("os", &[]),
     ("host-config", &["text-file", "cluster", "reference-page"]),
-    ("api", &["host-config", "route", "os", "text-file", "cluster", "reference-page"]),
+    ("api", &["host-config", "peers", "route", "os", "text-file", "cluster", "reference-page"]),
     ("peers", &["os", "text-file", "cluster"]),
     ("guard", &["os"]),
     ("wal", &["os", "cluster"]),

@@ -13,9 +13,17 @@ pub const CONFIG: &str = host_config::DEFAULT_PATH;
 /// The agent to use when nothing else specifies one.
 pub const DEFAULT: &str = "http://127.0.0.1:8008";
 
+/// Where commands look for a playground.
+pub const PLAYGROUND: &str = "./playground";
+
+/// The playground that commands address in preference to this host's cluster.
+pub fn local_playground() -> Option<LocalCluster> {
+    LocalCluster::open(Path::new(PLAYGROUND)).ok()
+}
+
 /// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
 pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&Path>) -> Result<Client> {
-    let playground = LocalCluster::open(Path::new("./playground")).ok().map(|cluster| cluster.client());
+    let playground = local_playground().map(|cluster| cluster.client());
     // A user who cannot read the file needs no more than the default.
     let host = HostConfig::load(Path::new(CONFIG)).ok();
     let named = api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());

@@ -7,9 +7,8 @@ use anyhow::{Result, ensure};
 use guard::{ServerLog, SocketLink};
 use host_config::HostConfig;
 use os::RunAs;
-use playground::LocalCluster;
 
-use crate::client::CONFIG;
+use crate::client::{CONFIG, PLAYGROUND, local_playground};
 
 /// Where the clients of Debian, Red Hat and SUSE look for the socket.
 const DEFAULT_SOCKET_DIR: &str = "/var/run/postgresql";
@@ -25,12 +24,12 @@ impl HostArgs {
     /// Uses the same order as the search for agents, so that all commands address one cluster.
     pub fn load(&self) -> Result<HostConfig> {
         let of_playground = || {
-            let cluster = LocalCluster::open(Path::new("./playground")).ok()?;
+            let cluster = local_playground()?;
             Some(cluster.plan.node_dir(cluster.plan.nodes.first()?).join("tanist.toml"))
         };
         let found = self.config.clone().or_else(of_playground);
         // The file names the psql to run and the passwords to send.
-        let is_foreign = std::fs::symlink_metadata("./playground")
+        let is_foreign = std::fs::symlink_metadata(PLAYGROUND)
             .is_ok_and(|metadata| ![0, RunAs::current().uid].contains(&metadata.uid()));
         ensure!(
             !(is_foreign && self.config.is_none() && found.is_some()),

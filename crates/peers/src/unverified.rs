@@ -93,8 +93,9 @@ async fn accept(listener: TcpListener, config: Arc<ServerConfig>, queue: JoinQue
     }
 }
 
+/// Accepts any certificate: the connection is then safe from eavesdropping, but not from impersonation.
 #[derive(Debug)]
-struct AnyCertificate;
+pub struct AnyCertificate;
 
 impl ServerCertVerifier for AnyCertificate {
     fn verify_server_cert(

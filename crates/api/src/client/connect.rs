@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use host_config::HostConfig;
 use hyper::Uri;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use peers::unverified::AnyCertificate;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -124,13 +124,12 @@ impl AgentAddress {
 
     fn connector(&self, trust: &TlsTrust) -> Result<TlsConnector, ConnectError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let unverified = Arc::new(AcceptAnyCertificate(provider.signature_verification_algorithms));
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| ConnectError::Untrusted(error.to_string()))?;
         let builder = if self.https || matches!(trust, TlsTrust::Verify(_) | TlsTrust::Require(_)) {
             builder.with_root_certificates(roots(trust)?)
         } else {
-            builder.dangerous().with_custom_certificate_verifier(unverified)
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate))
         };
         Ok(TlsConnector::from(Arc::new(builder.with_no_client_auth())))
     }
@@ -170,45 +169,6 @@ async fn handshake(
         None => ConnectError::Unreachable,
     };
     Ok(Box::new(connector.connect(name, socket).await.map_err(failure)?))
-}
-
-/// Accepts any certificate: the connection is then safe from eavesdropping, but not from impersonation.
-#[derive(Debug)]
-struct AcceptAnyCertificate(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
 }
 
 #[cfg(test)]
