@@ -49,12 +49,18 @@ fn repeated_commands_change_nothing_and_conflicts_are_refused() {
             &format!("certs proxy app --to {dir}/app"),
             &format!("maintenance {standby} on"),
             &format!("maintenance {standby} off"),
+            &format!("maintenance {standby} on --for 1h"),
+            &format!("maintenance {standby} off"),
+            &format!("site link west --output {dir}/west"),
             "pause",
         ] {
             assert_eq!(run(&cluster, line), Ok(true), "{line}");
             wait_until_unchanged(&cluster, line).await;
         }
+        assert_eq!(run(&cluster, &format!("site link west --renew --output {dir}/renewed")), Ok(true));
+        let outdated = format!("site link west --output {dir}/west");
         for (line, code) in [
+            (outdated.as_str(), "TAN0092"),
             ("pause --for 1h", "TAN0122"),
             ("member remove n9", "TAN0112"),
             ("member add n2 127.0.0.1:1", "TAN0114"),

@@ -113,6 +113,8 @@ pub enum StandbyCall {
     Keep(String),
     /// Look at this source now, with this password: a `SourceProbe`.
     Look(Box<Source>, String),
+    /// Asks the primary whether the role of a link has this password.
+    HasPassword { role: String, password: String },
     /// Of the leader: whether it made the role of a link.
     Role {
         role: String,

@@ -115,6 +115,10 @@ impl StandbyCluster {
                 access.discard();
                 Ok(json!(look))
             }
+            StandbyCall::HasPassword { role, password } => {
+                let password = Password::new(&password).map_err(text)?;
+                local.roles.link_has_password(&role, password).await.map(Value::Bool).map_err(text)
+            }
             StandbyCall::Role { role, verifier, renew } => {
                 let made = local.roles.make_link_role(&role, &verifier, renew).await.map_err(text)?;
                 // Or a failover could take the role back after the link was given out.

@@ -43,7 +43,7 @@ impl StandbyLink {
 }
 
 /// Request body of `POST /v1/site/link`, which returns a `StandbyLink`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, derive_more::Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkBody {
     /// Name of the standby cluster.
@@ -52,6 +52,10 @@ pub struct LinkBody {
     pub proxies: Vec<String>,
     /// Replace the existing link for that standby cluster.
     pub renew: bool,
+    /// Password of the existing link. If set, that link is verified and returned, and nothing is changed.
+    #[debug(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub existing_password: Option<String>,
 }
 
 /// Request body of `POST /v1/site/follow`.

@@ -42,6 +42,15 @@ fn a_primary_that_is_down_or_about_to_change_does_not_meet_a_switchover() {
 }
 
 #[test]
+fn a_pause_with_a_duration_is_met_only_by_the_same_duration() {
+    let goal = |for_ms| Goal::Task { task: &Task::Pause, at_ms: None, for_ms: Some(for_ms) };
+    let planned = must(&three(), "n1", Change::Plan { at_ms: 59_998, task: Task::Resume });
+    assert_eq!(goal(60_000).met_by(&planned), None);
+    let paused = must(&planned, "n1", Change::Pause);
+    assert_eq!([59_000, 60_000, 61_000].map(|ms| goal(ms).met_by(&paused).is_some()), [false, true, false]);
+}
+
+#[test]
 fn a_pause_that_will_end_does_not_meet_an_indefinite_one() {
     let goal = Goal::Task { task: &Task::Pause, at_ms: None, for_ms: None };
     let paused = must(&three(), "n1", Change::Pause);

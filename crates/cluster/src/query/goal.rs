@@ -15,6 +15,9 @@ use crate::standby_cluster::{Source, StandbyPhase};
 use crate::state::{ClusterState, Phase};
 use crate::types::NodeId;
 
+/// An agent reads its clock once for the end of a period, and again for the history entry.
+const DURATION_TOLERANCE_MS: u64 = 500;
+
 /// The state that a request asks for.
 #[derive(Clone, Copy)]
 pub enum Goal<'a> {
@@ -135,8 +138,16 @@ fn in_effect(state: &ClusterState, task: &Task, for_ms: Option<u64>) -> Option<S
                 .then(|| format!("{node} is not in maintenance"))
         }
     }?;
-    // A duration counts from now, so it asks for a new end. A request without one asks for no end.
-    task.end().is_none_or(|end| for_ms.is_none() && !is_scheduled(&end)).then_some(message)
+    let Some(end) = task.end() else { return Some(message) };
+    // A request without a duration asks for no end.
+    let Some(for_ms) = for_ms else { return (!is_scheduled(&end)).then_some(message) };
+    let next = state.plans.iter().filter(|plan| plan.task == end).min_by_key(|plan| plan.at_ms)?;
+    let planned = state
+        .history
+        .iter()
+        .find(|event| matches!(&event.reason, Reason::Planned(plan) if plan.id == next.id))?;
+    (planned.at_ms.saturating_add(for_ms).abs_diff(next.at_ms) <= DURATION_TOLERANCE_MS)
+        .then(|| format!("{message}; the scheduled end (ID {}) was not postponed", next.id))
 }
 
 fn switched(

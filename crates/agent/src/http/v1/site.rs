@@ -48,6 +48,9 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Http
     if api.config.kind != Kind::Data {
         return Err(no_link("this member is a witness; run the command on a member with a database"));
     }
+    if asked.renew && asked.existing_password.is_some() {
+        return Err(no_link("renew and existing_password cannot be used together"));
+    }
     let (role, password) = match state.standby() {
         // It can make no role; the one that it follows by is in its copy too.
         Some(f) if asked.renew || asked.name != f.source.cluster => {
@@ -63,7 +66,11 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Http
         ),
         None => (
             format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
-            Password::generate().map_err(no_link)?,
+            asked
+                .existing_password
+                .as_deref()
+                .map_or_else(Password::generate, Password::new)
+                .map_err(no_link)?,
         ),
     };
     if !roles::is_of_a_link(&role) {
@@ -73,6 +80,12 @@ pub(crate) async fn link_site(api: ApiState, request: Request<LinkBody>) -> Http
     if state.standby().is_none() {
         let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
         let leader = &leader.ok_or_else(|| no_link("the cluster has no primary"))?.node;
+        if let Some(password) = asked.existing_password {
+            let check = PeerCall::Standby(StandbyCall::HasPassword { role, password });
+            let is_valid =
+                api.dispatcher.call_member::<bool>(&state, leader, &check).await.map_err(no_link)?;
+            return is_valid.then_some(link).ok_or_else(|| no_link("no link of that name has this password"));
+        }
         let make =
             PeerCall::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
         if !api.dispatcher.call_member::<bool>(&state, leader, &make).await.map_err(no_link)? {

@@ -225,6 +225,13 @@ pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Rd
         let named = InstanceId::parse(to, &id.region);
         let replica =
             now.replicas.iter().find(|r| **r == named).or_else(|| now.replicas.iter().find(|r| r.name == to));
+        // A promoted replica is no longer listed. A plan that has begun sends no request.
+        if replica.is_none() && named != *id && was_promoted(aws, &named).await {
+            let repeated = promote(aws, &named).await?;
+            if repeated.is_begun {
+                return Ok(repeated);
+            }
+        }
         return promote(aws, replica.ok_or_else(|| unfit(format!("{to} is not a read replica of {id}")))?)
             .await;
     }

@@ -74,15 +74,36 @@ pub struct PromoteArgs {
 pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool) -> Result<ExitCode> {
     let more =
         args.proxy_ca.as_ref().map(|ca| text_file::read(ca).map_err(|e| unusable(ca, e))).transpose()?;
-    // First the file: a password that can't be written down must not replace one that works.
     let path = &args.output;
+    let body = LinkBody {
+        name: args.name.clone(),
+        proxies: args.proxy.clone(),
+        renew: args.renew,
+        existing_password: None,
+    };
+    if !args.renew && path.is_file() {
+        let existing = read_link(path)?;
+        if existing.source.cluster != status.cluster {
+            return Err(unusable(path, "it contains a link to another cluster"));
+        }
+        let body = LinkBody { existing_password: Some(existing.password), ..body };
+        let current = client.call(endpoints::link_site(&body)).await;
+        let mut current =
+            current.map_err(|e| unusable(path, format!("it exists and could not be verified ({e})")))?;
+        current.source.authority.extend(more);
+        if current.source != existing.source {
+            return Err(unusable(path, "it contains a different link; use --renew with a new file"));
+        }
+        let said = format!("{} already contains the link for '{}'", path.display(), args.name);
+        return print_done(&CommandOutcome { said, term: status.term, dry_run: false, changed: false }, json);
+    }
+    // First the file: a password that can't be written down must not replace one that works.
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)
         .map_err(|e| unusable(path, e))?;
-    let body = LinkBody { name: args.name.clone(), proxies: args.proxy.clone(), renew: args.renew };
     let made = client.call(endpoints::link_site(&body)).await;
     let mut link = made.inspect_err(|_| drop(std::fs::remove_file(path)))?;
     link.source.authority.extend(more);
