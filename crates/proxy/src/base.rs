@@ -1,6 +1,7 @@
 //! Small building blocks that every other layer may use.
 
 pub(crate) mod control;
+pub(crate) mod hedged;
 pub(crate) mod mailbox;
 pub(crate) mod stats;
 

@@ -12,6 +12,7 @@ use api::verifier::VerifierLookup;
 use wire::scram::Verifier;
 
 use super::password::Secret;
+use crate::base::hedged::first_success;
 
 /// How long an answer is believed.
 pub const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ impl VerifierCache {
             .iter()
             .map(|agent| fetch_verifier(self.identity.clone(), agent.clone(), user.to_string()))
             .collect();
-        let answer = peers::first_success(requests).await;
+        let answer = first_success(requests).await;
         let answer = answer.map_err(|why| why.unwrap_or_else(|| "no agent is configured".to_string()))?;
         let secret = answer.and_then(|text| Verifier::parse(&text).ok()).map(Secret::Scram);
         self.keep(user, secret.clone());

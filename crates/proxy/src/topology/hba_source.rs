@@ -11,6 +11,8 @@ use peers::Identity;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 
+use crate::base::hedged::first_success;
+
 /// Delay before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(200);
 /// How long a role membership or a host name is cached.
@@ -126,7 +128,7 @@ impl HbaSource {
                     .into_iter()
                     .map(|agent| evaluate_at(self.identity.clone(), agent, conditions.clone()))
                     .collect();
-                if let Ok(holding) = peers::first_success(requests).await {
+                if let Ok(holding) = first_success(requests).await {
                     return holding;
                 }
                 tokio::time::sleep(RETRY).await;
