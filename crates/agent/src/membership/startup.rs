@@ -71,7 +71,7 @@ pub(crate) async fn open_or_join(
     };
     // The Raft leader sends the cluster state only to a member that can reply to it.
     if start == RaftStartMode::Again && !store.state().exists() {
-        peers.set_peers(&block_in_place(|| initial_peers(&dir))?);
+        peers.set_peers(&block_in_place(|| initial_peers(config, &dir))?);
     }
     block_in_place(|| RetiredStore::forget(&dir));
     if bootstrap::makes_cluster(config) {
@@ -94,9 +94,11 @@ pub(crate) async fn leave_cluster(
     anew.map_or_else(StartError::Store, |()| why)
 }
 
-fn initial_peers(dir: &Path) -> os::Result<BTreeMap<NodeId, String>> {
+/// A member that joined with an older version has only the address book.
+fn initial_peers(config: &HostConfig, dir: &Path) -> os::Result<BTreeMap<NodeId, String>> {
     let text = durable::read_if_there(&dir.join(INITIAL_PEERS))?.unwrap_or_default();
-    Ok(serde_json::from_slice(&text).unwrap_or_default())
+    let from_book = |_| config.address_book().into_iter().map(|(name, at)| (name, at.peers)).collect();
+    Ok(serde_json::from_slice(&text).unwrap_or_else(from_book))
 }
 
 /// A node whose build may not take part has no server either: it would acknowledge
