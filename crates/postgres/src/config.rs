@@ -3,7 +3,8 @@
 //! ```text
 //! postgresql.conf          the distribution's and the operator's text, and as its LAST line:
 //!   tanist.conf            defaults, cluster-wide parameters, then what Tanist insists on
-//!     tanist.upstream.conf primary_conninfo and its kin (on PostgreSQL 11: recovery.conf)
+//!     pgsql_tmp.tanist.conf  addresses, TLS and archiving; base backups omit it
+//!       tanist.upstream.conf primary_conninfo and its kin (on PostgreSQL 11: recovery.conf)
 //!     tanist.sync.conf     synchronous_standby_names, and whom logical slots wait for
 //! postgresql.auto.conf     ALTER SYSTEM; read after all that, so our names are taken out of it
 //! ```
@@ -13,8 +14,13 @@
 //! one were missing, PostgreSQL would keep its old values, where the built-in
 //! default of `synchronous_standby_names` would release every waiting commit.
 //!
+//! Only the file that base backups omit is optional, so that a copy starts, and
+//! neither streams nor archives. If a member loses it, the rule stays in force,
+//! the command line keeps TLS on, and the agent writes the file again.
+//!
 //! Never decides who follows whom.
 
+pub mod copied;
 pub mod hba;
 pub(crate) mod host;
 pub(crate) mod include;
@@ -30,7 +36,7 @@ use host::HostCapabilities;
 use os::{RunAs, durable};
 
 use crate::error::{Error, Result};
-use crate::layout::{MAIN_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
+use crate::layout::{MAIN_CONF, MEMBER_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
 use crate::quote::setting_line;
 use crate::version::VersionFeatures;
 
@@ -40,6 +46,10 @@ pub use wal::StandbyMinimums;
 /// A name that no standby has: with it in force, no commit is acknowledged,
 /// and `sync_standbys_defined` is true before the server is promoted (C-9).
 pub const NOBODY: &str = "ANY 1 (\"tanist_nobody\")";
+
+const HEADER: &str = "# Written by Tanist before every start and on every change: edits are lost.\n";
+/// The title by which `copied` finds the cluster's parameters in a backup. It cannot be reworded.
+const CLUSTER_SECTION: &str = "cluster-wide parameters";
 
 /// Certificates for connections from beyond this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,26 +137,59 @@ impl ServerConfig {
         host: HostCapabilities,
         standby: bool,
     ) -> String {
-        let mut text =
-            String::from("# Written by Tanist before every start and on every change: edits are lost.\n");
+        let mut text = String::from(HEADER);
         for (title, lines) in self.sections(dir, features, host) {
             text.push_str(&format!("\n# {title}\n"));
-            text.extend(lines.iter().map(|(name, value)| setting_line(name, value)));
+            let portable = lines.iter().filter(|(name, _)| !parameters::is_member_only(name));
+            text.extend(portable.map(|(name, value)| setting_line(name, value)));
         }
         if standby {
             text.push_str("\n# while this server is a standby\n");
             text.extend(parameters::IN_RECOVERY.map(|(name, value)| setting_line(name, value)));
         }
-        text.push('\n');
+        text.push_str("\n# addresses, TLS, archiving and the upstream server, which base backups omit\n");
         if features.standby_signal {
-            text.push_str(&format!("include '{UPSTREAM_CONF}'\n"));
+            // Without the next file, no earlier line may supply a source of WAL.
+            text.extend(["primary_conninfo", "restore_command"].map(|name| setting_line(name, "")));
         }
+        text.push_str(&format!("include_if_exists '{MEMBER_CONF}'\n"));
         // Last, so that whatever overrides the rule stands in a file that a leader may write anew.
         text.push_str(&format!("include '{SYNC_CONF}'\n"));
         text
     }
 
-    /// The settings of `tanist.conf` that hold in every role, by who says so; of two with one name the later counts.
+    /// The text of `MEMBER_CONF`.
+    fn render_member(&self, dir: &NodeDir, features: &VersionFeatures) -> String {
+        let all = self.in_force(dir, features);
+        let own = all.iter().filter(|(name, _)| parameters::is_member_only(name));
+        let mut text = format!("{HEADER}# Do not remove this file. Its name keeps it out of base backups.\n");
+        text.extend(own.map(|(name, value)| setting_line(name, value)));
+        if features.standby_signal {
+            text.push_str(&format!("include '{UPSTREAM_CONF}'\n"));
+        }
+        text
+    }
+
+    /// Writes `MEMBER_CONF`. Returns whether it changed.
+    pub(crate) fn install_member(
+        &self,
+        dir: &NodeDir,
+        features: &VersionFeatures,
+        owner: RunAs,
+    ) -> Result<bool> {
+        let text = self.render_member(dir, features);
+        Ok(durable::replace_if_other(&dir.conf(MEMBER_CONF), text.as_bytes(), owner)?)
+    }
+
+    /// The postmaster's options for the settings that no file may change. With `ssl` among them, a reload
+    /// that finds no certificates keeps the loaded ones.
+    #[must_use]
+    pub fn command_line(&self) -> Vec<String> {
+        let all = parameters::ON_COMMAND_LINE.into_iter().chain(self.tls.is_some().then_some(("ssl", "on")));
+        all.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]).collect()
+    }
+
+    /// The settings of `tanist.conf` and `MEMBER_CONF` that hold in every role, by who says so; of two with one name the later counts.
     #[must_use]
     pub fn sections(
         &self,
@@ -159,7 +202,7 @@ impl ServerConfig {
         let clusters = self.parameters.clone().into_iter().collect();
         [
             ("defaults", parameters::defaults(self, features, host)),
-            ("cluster-wide parameters", clusters),
+            (CLUSTER_SECTION, clusters),
             ("settings managed by Tanist", owned),
         ]
     }
@@ -190,7 +233,9 @@ impl ServerConfig {
         self.check()?;
         let standby = !upstream::is_promoted(dir, features);
         let text = self.render(dir, features, HostCapabilities::of(&dir.pgdata()), standby);
-        let mut changed = durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
+        // First, because the `tanist.conf` of an earlier release holds these settings itself.
+        let mut changed = self.install_member(dir, features, owner)?;
+        changed |= durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
         changed |= self.install_access(dir, features, owner)?;
         // Last, so that postgresql.conf never includes a file that is not there yet.
         changed |= include::include_ours_last(dir, owner)?;
@@ -265,9 +310,8 @@ pub(crate) mod tests {
             let text =
                 config.render(&dir, row, HostCapabilities { copy_on_write: false, syncfs_tells: true }, true);
             let user = text.find(r"application_name = 'it''s \\ here'").unwrap();
-            assert!(user < text.find("restart_after_crash = 'off'").unwrap());
+            assert!(user < text.find("fsync = 'on'").unwrap());
             assert!(text.ends_with("include 'tanist.sync.conf'\n"));
-            assert_eq!(text.contains("include 'tanist.upstream.conf'"), row.major >= 12);
             assert_eq!(text.contains("wal_keep_size"), row.major >= 13, "{}", row.major);
             assert_eq!(text.contains("wal_keep_segments"), row.major < 13, "{}", row.major);
             let syncfs = "recovery_init_sync_method = 'syncfs'";
@@ -283,6 +327,24 @@ pub(crate) mod tests {
                 asked.render(&dir, row, HostCapabilities { copy_on_write: false, syncfs_tells: true }, true);
             let users = text.find("recovery_init_sync_method = 'fsync'").unwrap();
             assert!(text.find(syncfs).is_none_or(|ours| ours < users), "the user's wins");
+        }
+    }
+
+    #[test]
+    fn a_base_backup_has_no_address_certificate_archive_or_upstream() {
+        let (mut config, dir) = (config(), NodeDir::new("/n1").unwrap());
+        assert!(!config.command_line().join(" ").contains("ssl"));
+        config.tls = Some(ServerTlsFiles { cert: "/n1/a".into(), key: "/n1/b".into(), ca: "/n1/c".into() });
+        config.parameters.insert("Archive_Command".into(), "push %p".into());
+        assert!(config.command_line().join(" ").ends_with("-c ssl=on"));
+        for row in &TABLE {
+            let copied = config.render(&dir, row, HostCapabilities::default(), true);
+            let member = config.render_member(&dir, row);
+            for word in ["n1", "127.0.0.1", "5501", "ssl = 'on'", "push %p"] {
+                assert!(member.contains(word) && !copied.contains(word), "{word}");
+            }
+            assert!(!copied.contains(UPSTREAM_CONF));
+            assert_eq!(member.contains("include 'tanist.upstream.conf'"), row.major >= 12);
         }
     }
 

@@ -25,6 +25,9 @@ pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// The settings that stay as they are while the server runs.
 pub const MAIN_CONF: &str = "tanist.conf";
+/// The settings that a copy of the data directory must not have. `pg_basebackup` and pgBackRest omit every
+/// file whose name begins with `pgsql_tmp`, and PostgreSQL removes such files only in subdirectories.
+pub const MEMBER_CONF: &str = "pgsql_tmp.tanist.conf";
 /// What goes with the commit rule: `synchronous_standby_names`, `synchronized_standby_slots`.
 pub const SYNC_CONF: &str = "tanist.sync.conf";
 /// `primary_conninfo` and its kin, and nothing else.

@@ -38,6 +38,8 @@ pub const LINE_BYTES_MAX: usize = 1000;
 /// Most lines of the cluster's in one file.
 pub const LINES_MAX: usize = 200;
 const TOO_LARGE: &str = "the file is limited to 200 lines of 1000 bytes each";
+/// How both generated files begin.
+const HEADER: &str = "# Written by Tanist: edits are lost.";
 /// Our map of operating-system users.
 const MAP: &str = "tanist";
 /// Replaces the catch-all. A proxy has applied the rules to its client's address, and proves with a
@@ -258,7 +260,7 @@ pub fn objection(kind: &str, databases: &[String], users: &[String], method: &st
 /// The text of `pg_ident.conf`; `lines` are the cluster's.
 #[must_use]
 pub fn map(local_users: &[String], lines: &[String]) -> String {
-    let mut text = String::from("# Written by Tanist: edits are lost.\n");
+    let mut text = format!("{HEADER}\n");
     for user in local_users {
         text.push_str(&format!("{MAP}  \"{user}\"  {AGENT}\n{MAP}  \"{user}\"  {SUPERUSER}\n"));
     }
@@ -270,7 +272,29 @@ pub fn map(local_users: &[String], lines: &[String]) -> String {
 #[must_use]
 pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> String {
     let all = sections(encrypted, local_users_nameless, lines).into_iter().flat_map(|s| s.1).join("\n");
-    format!("# Written by Tanist: edits are lost. First match wins.\n{all}\n")
+    format!("{HEADER} First match wins.\n{all}\n")
+}
+
+/// Reduces the lines of a generated file to those of the cluster, and any that were added by hand.
+pub fn remove_built_in<T>(file: AuthFileKind, lines: &mut Vec<T>, text: impl Fn(&T) -> &str) {
+    lines.retain(|line| !text(line).starts_with(HEADER));
+    if file == AuthFileKind::Ident {
+        lines.retain(|line| text(line).split_whitespace().next() != Some(MAP));
+        return;
+    }
+    let variants = [(false, false), (false, true), (true, false), (true, true)]
+        .map(|(encrypted, nameless)| sections(encrypted, nameless, &[]).map(|(_, rules)| rules));
+    // A catch-all that is not last stays, because it hides the rules after it.
+    let catch_all = variants.iter().find_map(|[_, _, last]| {
+        let start = lines.len().checked_sub(last.len())?;
+        lines[start..].iter().zip(last).all(|(line, rule)| text(line) == rule.as_str()).then_some(start)
+    });
+    if let Some(start) = catch_all {
+        lines.truncate(start);
+    }
+    let mut built_in = vec![PROXIES.to_string(), for_version_11(PROXIES)];
+    built_in.extend(variants.into_iter().flat_map(|[first, _, _]| first));
+    lines.retain(|line| !built_in.iter().any(|rule| rule.as_str() == text(line)));
 }
 
 /// The text of `rules` in the syntax of PostgreSQL 11, which has no name for `clientcert=1`.

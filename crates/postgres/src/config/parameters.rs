@@ -204,6 +204,35 @@ const RESERVED: [&str; 35] = [
     NOTICE,
 ];
 
+/// Settings that must not travel with a base backup, whoever sets them. They are written to `MEMBER_CONF`.
+/// A running member must remain safe if one of them returns to its default for a moment.
+const MEMBER_ONLY: [&str; 15] = [
+    // A copy must not write to the cluster's archive.
+    "archive_cleanup_command",
+    "archive_command",
+    "archive_library",
+    "archive_mode",
+    "recovery_end_command",
+    // The member's name, addresses and files.
+    "cluster_name",
+    "listen_addresses",
+    "port",
+    "ssl",
+    "ssl_ca_file",
+    "ssl_cert_file",
+    "ssl_key_file",
+    "unix_socket_directories",
+    // Useful only with an agent.
+    "allow_alter_system",
+    "restart_after_crash",
+];
+
+/// Whether `name` is kept out of base backups.
+#[must_use]
+pub fn is_member_only(name: &str) -> bool {
+    MEMBER_ONLY.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+}
+
 /// Whether only Tanist may set `name`.
 #[must_use]
 pub fn is_owned(name: &str) -> bool {

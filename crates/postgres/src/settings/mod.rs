@@ -14,11 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use os::durable;
+
 use crate::blocking::off_loop;
 use crate::config::include;
 use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
+use crate::layout::{MAIN_CONF, MEMBER_CONF};
 use crate::settings::pending::PendingRestart;
 
 /// A file that stays the same for so long is whole: half of one must not be put in its place.
@@ -125,7 +128,27 @@ impl ConfigManager {
         }
         let stripped = self.reload_if_owed().await?;
         self.keep_include_last().await?;
+        self.restore_member_file().await?;
         Ok(self.reload_if_owed().await? || stripped)
+    }
+
+    /// PostgreSQL does not fail a reload when this file is missing, so it is written again at once.
+    async fn restore_member_file(&self) -> Result<()> {
+        let dir = &self.pg.site.dir;
+        // The `tanist.conf` of an earlier release does not include it.
+        if dir.conf(MEMBER_CONF).exists()
+            || !durable::text_if_there(&dir.conf(MAIN_CONF))?.contains(MEMBER_CONF)
+        {
+            return Ok(());
+        }
+        let busy = || Error::NotReady("the configuration files are being written".to_string());
+        let _held = self.files.try_lock().map_err(|_| busy())?;
+        if self.pg.is_running().await? {
+            tracing::warn!("{MEMBER_CONF} was removed from the data directory; writing it again");
+            self.pg.config().install_member(dir, self.pg.differences(), self.pg.site.run_as)?;
+            self.owe_reload();
+        }
+        Ok(())
     }
 
     /// A server that is down gets it with its start, and its directory may be half made.

@@ -198,7 +198,12 @@ pub fn adopt(
     first: &Settings,
 ) -> Result<PathBuf, HostError> {
     if running.standby {
-        let why = "the server is a standby; adopt its primary first, then join this host with --pgdata";
+        let why = if running.is_copy() {
+            "the server is in recovery; if it is a base backup of a member, stop it, remove standby.signal, \
+             empty tanist.sync.conf and start it again"
+        } else {
+            "the server is a standby; adopt its primary first, then join this host with --pgdata"
+        };
         return Err(no(&running.pgdata, why));
     }
     running.check(layout)?;

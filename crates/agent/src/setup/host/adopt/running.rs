@@ -5,9 +5,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use cluster::policy::CATCH_ALL_OFF;
 use cluster::{Settings, redact};
 use postgres::RunAs;
+use postgres::config::copied::CopiedSettings;
 use postgres::config::{hba, parameters};
+use postgres::layout::MAIN_CONF;
 use postgres::quote::conninfo;
 use postgres::unlogged::{self, UnloggedReport};
 use serde::Deserialize;
@@ -32,7 +35,8 @@ const FACTS_QUERY: &str = "SELECT json_build_object(
     'hba_file', current_setting('hba_file'),
     'ident_file', current_setting('ident_file'),
     'broken_rule', (SELECT coalesce(to_jsonb(r) ->> 'file_name', current_setting('hba_file')) || ', line ' || line_number
-        FROM pg_hba_file_rules r WHERE error IS NOT NULL LIMIT 1),
+        FROM pg_hba_file_rules r WHERE error IS NOT NULL ORDER BY error LIKE 'hostssl record cannot match%', line_number LIMIT 1),
+    'lacks_only_tls', (SELECT coalesce(bool_and(error LIKE 'hostssl record cannot match%'), false) FROM pg_hba_file_rules),
     'settings', (SELECT coalesce(json_object_agg(name, value), '{}') FROM (
         SELECT DISTINCT ON (lower(name)) lower(name) AS name, value FROM (
             SELECT name, setting AS value, seqno FROM pg_file_settings WHERE applied
@@ -87,6 +91,8 @@ pub struct RunningServer {
     pub(super) ident_file: PathBuf,
     /// The file and line of the first rule that PostgreSQL refuses.
     broken_rule: Option<String>,
+    /// The only fault of the rules is that `hostssl` cannot match while `ssl` is off.
+    lacks_only_tls: bool,
     settings: BTreeMap<String, String>,
 }
 
@@ -163,6 +169,12 @@ impl RunningServer {
         }
     }
 
+    /// Whether the data directory comes from a member, and still uses the generated rules.
+    pub(super) fn is_copy(&self) -> bool {
+        self.pgdata.join(MAIN_CONF).exists()
+            && fs::canonicalize(&self.hba_file).is_ok_and(|file| file == self.pgdata.join("pg_hba.conf"))
+    }
+
     pub(super) fn ask(&self, question: &str) -> Result<String, String> {
         self.ask_in("postgres", question)
     }
@@ -180,10 +192,19 @@ impl RunningServer {
     /// `NotToTake`, where rules of `pg_hba.conf` would let in who is kept out now.
     pub fn first_settings(&self) -> Result<(Settings, Vec<String>), HostError> {
         let (mut first, mut left) = (Settings::default(), Vec::new());
+        let copied = if self.is_copy() { CopiedSettings::read(&self.pgdata)? } else { None };
         for (name, value) in &self.settings {
             if parameters::is_owned(name) || ITS_OWN.contains(&name.as_str()) {
                 continue;
             }
+            if copied.is_some() && parameters::is_member_only(name) {
+                left.push(format!("{name}: a copy must not write to the WAL archive of its source"));
+                continue;
+            }
+            let Some(value) = copied.as_ref().map_or(Some(value), |copied| copied.carried(name, value))
+            else {
+                continue;
+            };
             match parameters::check(name, value) {
                 Ok(()) => drop(first.parameters.insert(name.clone(), value.clone())),
                 Err(why) => left.push(format!("{name} = {value}: {why}")),
@@ -210,10 +231,15 @@ impl RunningServer {
     ) -> Result<Vec<String>, HostError> {
         let no = |why: String| no(&self.pgdata, why);
         let name = path.display();
-        if let Some(place) = &self.broken_rule {
+        // A copy has no certificates until it is adopted.
+        let is_expected = self.lacks_only_tls && self.is_copy();
+        if let Some(place) = self.broken_rule.as_ref().filter(|_| !is_expected) {
             return Err(no(format!("{place} is invalid: 'SELECT * FROM pg_hba_file_rules' shows why")));
         }
-        let expanded = hba::read_expanded(path).map_err(no)?;
+        let mut expanded = hba::read_expanded(path).map_err(no)?;
+        if self.is_copy() {
+            hba::remove_built_in(file, &mut expanded.lines, |(_, line)| line.as_str());
+        }
         for other in expanded.files.iter().skip(1).collect::<BTreeSet<_>>() {
             let other = other.display();
             left.push(format!("the reference to {other}; its present content is copied into the rules"));
@@ -253,10 +279,16 @@ impl RunningServer {
                 data_dir.join("run").display(),
                 self.sockets
             ),
-            "Clients that match no pg_hba.conf rule will be able to log in with a password; run \
-             'tanist settings hba catch-all off' to reject them."
-                .to_string(),
         ];
+        if !fs::read_to_string(&self.hba_file)
+            .is_ok_and(|text| text.lines().any(|line| line == CATCH_ALL_OFF))
+        {
+            all.push(
+                "Clients that match no pg_hba.conf rule will be able to log in with a password; run \
+                 'tanist settings hba catch-all off' to reject them."
+                    .to_string(),
+            );
+        }
         if !ours.is_empty() {
             all.push(format!("Tanist manages these parameters: {}.", ours.join(", ")));
         }

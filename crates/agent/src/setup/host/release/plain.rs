@@ -13,7 +13,7 @@ use guard::unit::drop_in;
 use host_config::{HostConfig, PostgresSection};
 use os::durable;
 use postgres::config::parameters::IN_RECOVERY;
-use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
+use postgres::layout::{MAIN_CONF, MEMBER_CONF, SYNC_CONF, UPSTREAM_CONF};
 use postgres::quote::{conninfo, literal, setting_line};
 use postgres::sql::SqlConnection;
 use postgres::{NodeDir, Programs, RunAs};
@@ -273,7 +273,7 @@ impl UnmanagedServer {
         }
         // In this order: a directory without `tanist.conf` is fit to be started (TAN0844).
         let mut stale = Vec::from_iter((!self.facts.standby).then_some("standby.signal"));
-        stale.extend([MAIN_CONF, SYNC_CONF, UPSTREAM_CONF]);
+        stale.extend([MAIN_CONF, MEMBER_CONF, SYNC_CONF, UPSTREAM_CONF]);
         if self.instance.is_some() {
             // Debian's psql reads the port there, for any user.
             for name in ["postgresql.conf", "start.conf"] {
