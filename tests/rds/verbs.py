@@ -36,6 +36,7 @@ def a_replica_is_made_watched_promoted_and_deleted(stage):
     stage.refuses("rds failover shop --yes", "cannot be undone: far.")
     tanist("rds failover shop --to near --dry-run", "Warning: near runs a different major version")
     tanist("rds failover shop --to far --yes", "far in us-west-2 is now a standalone primary")
+    assert not tanist("rds failover shop --to arn:aws:rds:us-west-2:123456789012:db:far --yes --json")["changed"]
     assert fake.sql("far", "UPDATE kept SET n = n + 1 RETURNING n") == [(8,)]
     assert not tanist(f"rds replica promote far --region {FAR} --json")["ordered"]
     assert not tanist(f"rds replica promote far --region {FAR} --no-wait --json")["changed"]

@@ -191,6 +191,18 @@ impl Roles {
         self.pg.sql().await
     }
 
+    /// Whether `role` is the role of a link and has this password.
+    ///
+    /// # Errors
+    /// The server could not be queried.
+    pub async fn link_has_password(&self, role: &str, password: Password) -> Result<bool> {
+        if !roles::is_of_a_link(role) {
+            return Ok(false);
+        }
+        let sql = self.pg.sql().await?;
+        made(password, verifier(&sql, role).await?).await
+    }
+
     /// On a leader: makes the role of a link, or with `renew` gives it a new password. `false`: it is there
     /// already, and stays as it is.
     ///
