@@ -3,12 +3,14 @@
 //!
 //! A thread that sleeps in the kernel until PostgreSQL renames a file in the
 //! data directory, which is how it writes `postgresql.auto.conf`, or somebody writes either file.
+//! It also restores `MEMBER_CONF` when that file is removed.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use postgres::layout::MEMBER_CONF;
 use postgres::{Error, LocalServer};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
@@ -22,9 +24,10 @@ const LOOK_BLIND: Duration = Duration::from_millis(200);
 /// Starts the thread; it ends with the agent.
 pub fn watch(local: Arc<LocalServer>, runtime: Handle) {
     let watching = move || {
-        let files = ["postgresql.auto.conf", "postgresql.conf"].map(|name| local.site().dir.conf(name));
+        let files =
+            ["postgresql.auto.conf", "postgresql.conf", MEMBER_CONF].map(|name| local.site().dir.conf(name));
         let look = || files.each_ref().map(|file| written_at(file));
-        let mut seen = [None; 2];
+        let mut seen = [None; 3];
         loop {
             // The watch comes before the look, so nothing falls between the two.
             let pgdata = local.site().dir.pgdata();
@@ -61,14 +64,15 @@ fn written_at(path: &Path) -> Option<(u64, u64, SystemTime)> {
     Some((found.ino(), found.len(), found.modified().ok()?))
 }
 
-/// A watch on the renames and new files in one directory, and on files that an editor may write in place.
+/// A watch on the renamed, new and removed files in one directory, and on files that an editor may write in place.
 struct FileWatch(rustix::fd::OwnedFd);
 
 impl FileWatch {
     fn begin(dir: &Path, files: &[impl AsRef<Path>]) -> Option<Self> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let renames = WatchFlags::MOVED_TO | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
-        inotify::add_watch(&fd, dir, renames | WatchFlags::CREATE).ok()?;
+        let removals = WatchFlags::DELETE | WatchFlags::MOVED_FROM;
+        inotify::add_watch(&fd, dir, renames | WatchFlags::CREATE | removals).ok()?;
         // Where there is none yet, the directory tells when it comes.
         for file in files {
             let _ = inotify::add_watch(&fd, file.as_ref(), WatchFlags::CLOSE_WRITE);

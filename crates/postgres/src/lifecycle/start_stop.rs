@@ -17,7 +17,6 @@ use wal::{WalPosition, timelines};
 
 use crate::blocking::off_loop;
 use crate::command::environment;
-use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
 use crate::instance::{FailureTracker, Instance, LastSeen, POLL, WalScanner};
@@ -127,7 +126,7 @@ impl Lifecycle {
             let pgdata = self.pg.site.dir.pgdata().display().to_string();
             let mut argv =
                 vec![self.pg.site.programs.path("postgres").display().to_string(), "-D".into(), pgdata];
-            argv.extend(ON_COMMAND_LINE.iter().flat_map(|(k, v)| ["-c".to_string(), format!("{k}={v}")]));
+            argv.extend(self.pg.config().command_line());
             let env = environment();
             let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
             self.pg.site.guard.start(StartRequest { argv, env, log, run_as }).await?;
