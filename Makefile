@@ -2,7 +2,7 @@
 # The longer scripts are in tools/.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo check test docs storm soak faults bench bench-proxy install deb release
+.PHONY: help demo check test docs storm soak faults bench bench-proxy install deb dist release
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -29,7 +29,7 @@ docs: ## regenerate the pages of docs/reference that come from the source code
 storm: ## run randomized simulations (SEEDS=1..5001)
 	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
-soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy workloads (WORKLOADS=1..10001), slow guides, containers
+soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy workloads (WORKLOADS=1..10001), slow guides, containers, packages
 	@tools/soak $(or $(HOURS),1)
 	@tools/install test
 	@tools/conformance
@@ -45,6 +45,9 @@ soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy
 	@tools/containers
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@tools/rds --soak
+	@$(MAKE) --no-print-directory dist
+	@tools/oldest-glibc
+	@tools/handbook --dist --jobs 1
 
 bench: ## measure failovers against Patroni (hours; BENCH="--help" lists options)
 	@tools/install bench
@@ -66,6 +69,10 @@ install: release ## install the binary in $(PREFIX)/bin
 
 deb: release ## build a package for Debian and Ubuntu
 	@tools/deb $(BINARY) $(dir $(BINARY))
+
+dist: ## build a tarball, a .deb and an .rpm for glibc 2.28 or later, in target/dist
+	@tools/install dist
+	@tools/dist
 
 release: ## build the optimized binary; PGO=1 adds profile-guided optimization and takes twice as long
 	@tools/release $(if $(PGO),--profile-guided)
