@@ -5,6 +5,7 @@
 //! state and the command, refuses instead of panicking, and changes nothing
 //! when it refuses.
 
+mod backup;
 mod election;
 mod eligibility;
 mod invitation;
@@ -18,6 +19,7 @@ mod standby_cluster;
 mod sync_rule;
 mod trigger;
 
+use crate::backup::BackupSettings;
 use crate::command::{Change, Command, StandbyChange};
 use crate::history::HistoryEvent;
 use crate::history::reason::Reason;
@@ -57,6 +59,7 @@ impl ClusterState {
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts, rds } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
+                backup::follow_settings(self, c, &BackupSettings::default());
                 if let Some(fleet) = rds {
                     return rds::claim(self, c, fleet);
                 }
@@ -105,6 +108,7 @@ impl ClusterState {
             Change::Raise { level } => operations::raise(self, c, *level),
             Change::Contest { rival } => operations::contest(self, c, *rival),
             Change::Record(incident) => operations::record(self, c, incident),
+            Change::Backup(change) => backup::step(self, c, change),
         }
     }
 

@@ -7,6 +7,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::{BACKUP_LEVEL, BackupChange};
 use crate::fleet::{self, Fleet};
 use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::plan::Task;
@@ -267,6 +268,14 @@ pub enum Change {
     },
     /// Write the beginning or the end of an incident into the history.
     Record(Incident),
+    /// Request, claim or complete a backup or a restore test.
+    Backup(Box<BackupChange>),
+}
+
+impl From<BackupChange> for Change {
+    fn from(change: BackupChange) -> Self {
+        Self::Backup(Box::new(change))
+    }
 }
 
 impl Change {
@@ -284,6 +293,9 @@ impl Change {
     pub fn level(&self) -> u32 {
         if let Self::SetSettings { settings, .. } = self {
             return settings.level().unwrap_or(FIRST_LEVEL);
+        }
+        if matches!(self, Self::Backup(_)) {
+            return BACKUP_LEVEL;
         }
         if matches!(self, Self::Record(_)) { INCIDENT_LEVEL } else { FIRST_LEVEL }
     }

@@ -23,6 +23,7 @@
 //! | `standby_cluster`, `fleet`, `plan` | the state of standby clusters, of RDS instances and of scheduled tasks |
 //! | `protocol` | synchronous standby rules, elections, timeline histories, each member's persistent state |
 //! | `member`, `policy` | members and cluster-wide settings |
+//! | `backup` | backup settings, the repository address, and runs |
 //! | `types`, `mutant` | value types; deliberate bugs that test the simulator |
 //!
 //! This crate reads no clock, does no I/O, and does not decide what a node does next.
@@ -32,6 +33,7 @@ extern crate alloc;
 
 mod action;
 mod apply;
+pub mod backup;
 pub mod command;
 mod fleet;
 mod history;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, VariantNames};
 
 pub use self::detection::DetectionOutOfRange;
+use crate::backup::{BACKUP_LEVEL, BackupSettings};
 use crate::mutant::{Mutant, on};
 
 /// Where a commit must be flushed before it is acknowledged.
@@ -82,6 +83,8 @@ pub struct Settings {
     /// Limits: 32 kB; no passwords.
     // Always serialized, so that a request from an older client can be told from one that clears them.
     pub proxy: BTreeMap<String, String>,
+    /// Backups, WAL archiving and restore tests. A request that omits this key leaves them unchanged.
+    pub backup: BackupSettings,
 }
 
 impl Default for Settings {
@@ -97,6 +100,7 @@ impl Default for Settings {
             across_zones: false,
             clone_rate_mb: 100,
             proxy: BTreeMap::new(),
+            backup: BackupSettings::default(),
         }
     }
 }
@@ -174,6 +178,9 @@ impl Settings {
     /// the fields that it does not know.
     #[must_use]
     pub fn level(&self) -> Option<u32> {
+        if self.backup != BackupSettings::default() {
+            return Some(BACKUP_LEVEL);
+        }
         // An older build refuses a rule with a word that begins with '@', even in quotes or in its comment.
         let rules = self.hba.iter().chain(&self.ident).filter(|line| !line.trim_start().starts_with('#'));
         let mut words = rules.flat_map(|line| line.split([' ', '\t', ',']));
@@ -195,6 +202,7 @@ impl Settings {
         if self.clone_rate_mb > CLONE_RATE_MAX_MB {
             return Err("clone_rate_mb must be between 1 and 1024, or 0 for no limit");
         }
+        self.backup.check(&self.parameters)?;
         self.timing.check()
     }
 }

@@ -179,6 +179,12 @@ pub enum CommandRefusal {
         /// What is agreed.
         agreed: u32,
     },
+    /// No backup repository is set.
+    #[error("backups are not enabled; run 'tanist settings set backup.repository=...' first")]
+    BackupsOff,
+    /// The change refers to an attempt that is not the current one.
+    #[error("run {0} of a backup or restore test has ended or was reassigned")]
+    StaleRun(u64),
 }
 
 impl CommandRefusal {
@@ -222,6 +228,8 @@ impl CommandRefusal {
             Self::OtherDatabase { .. } => "TAN0191",
             Self::TooNew { .. } => "TAN0130",
             Self::Contested { .. } => "TAN0140",
+            Self::BackupsOff => "TAN1001",
+            Self::StaleRun(_) => "TAN1002",
         }
     }
 }

@@ -297,6 +297,21 @@ pub struct LeaderReport {
     /// All WAL before this position has been archived; `None` if archiving is off or it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<Lsn>,
+    /// Present while the running server archives to the backup repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archiving: Option<Box<ArchiveReport>>,
+}
+
+/// The progress of WAL archiving on the primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ArchiveReport {
+    /// When this server last archived a file, in Unix milliseconds.
+    pub last_ms: Option<u64>,
+    /// Whether the last attempt failed.
+    pub failing: bool,
+    /// The size of the completed segments that wait to be archived.
+    pub pending_bytes: u64,
 }
 
 impl LeaderReport {

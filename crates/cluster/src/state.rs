@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::Backups;
 use crate::fleet::Fleet;
 use crate::history::incident::Incident;
 use crate::history::reason::Reason;
@@ -35,7 +36,7 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// What this build understands of what others may ask for. A change that an older build
 /// would judge otherwise, or not at all, has a level, and is refused below it; the leader
 /// raises the agreed level (`Raise`) once every member reports one as high.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 /// The level of the first release, on which every cluster is claimed.
 pub const FIRST_LEVEL: u32 = 1;
 
@@ -91,6 +92,8 @@ pub struct ClusterState {
     pub level: u32,
     /// The servers, where Amazon runs them; there are no rules and no elections then.
     pub rds: Option<Box<Fleet>>,
+    /// Backups and restore tests.
+    pub backups: Box<Backups>,
     /// The last events, oldest first.
     pub history: VecDeque<HistoryEvent>,
 }

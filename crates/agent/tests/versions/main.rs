@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
+mod backups;
 mod over_rds;
 mod samples;
 

@@ -63,6 +63,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
     all.extend(asks().into_iter().map(|ask| said("to the guard", &NumberedRequest { number: 3, ask })));
     all.extend(told().iter().map(|event| said("from the guard", event)));
     all.extend(crate::over_rds::all());
+    all.extend(crate::backups::all());
     all
 }
 

@@ -83,6 +83,9 @@ impl ClusterState {
         self.sub_next = self.sub_next.saturating_add(apart);
         self.raft_id_next = self.raft_id_next.saturating_add(apart);
         self.tli_next = self.tli_next.saturating_add(timelines);
+        if !self.backups.stanza.is_empty() {
+            self.backups.last_run = self.backups.last_run.saturating_add(apart);
+        }
     }
 
     /// Every life of theirs that a rule still speaks of, and the present one. Without a seat

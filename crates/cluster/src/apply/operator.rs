@@ -5,7 +5,7 @@ use alloc::string::ToString;
 
 use super::eligibility::check_eligible;
 use super::operations::has_zones;
-use super::plans;
+use super::{backup, plans};
 use crate::command::Command;
 use crate::history::reason::Reason;
 use crate::member::{Kind, Member, MemberState};
@@ -148,6 +148,7 @@ pub(super) fn settings(
         s.old_settings.pop_front();
     }
     let old = core::mem::replace(&mut s.settings, settings.clone());
+    backup::follow_settings(s, c, &old.backup);
     let (since, until_ms, by) = (s.settings_since, c.at_ms, c.by.clone());
     s.old_settings.push_back(OldSettings { since, until_ms, by, settings: old });
     s.settings_since = s.revision;

@@ -23,6 +23,9 @@ pub(super) fn admits(change: &Change) -> bool {
 
 /// Term 1 is open at once: the primary was there before us.
 pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<()> {
+    if s.settings.backup.is_enabled() {
+        return Err(CommandRefusal::OverRds);
+    }
     fleet.policy.check().map_err(CommandRefusal::BadSettings)?;
     s.settings.durability = crate::policy::Durability::Async;
     s.rds = Some(Box::new(fleet.clone()));

@@ -10,6 +10,7 @@ use core::fmt;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::BackupEvent;
 use crate::fleet::step::FleetChange;
 use crate::history::incident::Incident;
 use crate::member::Tags;
@@ -202,6 +203,8 @@ pub enum Reason {
     },
     /// An outage or the loss of a standby began or ended.
     Incident(Incident),
+    /// A backup or a restore test ended, or the backup chain broke.
+    Backup(Box<BackupEvent>),
 }
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
@@ -299,13 +302,9 @@ impl fmt::Display for Reason {
             Self::RestartCancelled { nodes, why } => restart_cancelled(f, nodes, why.as_deref()),
             Self::ReloadAsked => f.write_str("configuration reload requested on all members"),
             Self::Planned(plan) => write!(f, "operation {} scheduled: {}", plan.id, plan.task),
-            Self::Unplanned { plan, outcome: Some(how) } => {
-                write!(f, "scheduled operation: {}: {how}", plan.task)
-            }
-            Self::Unplanned { plan, outcome: None } => {
-                write!(f, "scheduled operation canceled: {}", plan.task)
-            }
+            Self::Unplanned { plan, outcome } => unplanned(f, plan, outcome.as_deref()),
             Self::Incident(incident) => incident.fmt(f),
+            Self::Backup(event) => event.fmt(f),
             Self::Standby(event) => event.fmt(f),
             Self::Invited(n) => write!(f, "one-time join token issued for {n}"),
             Self::Redeemed(n) => write!(f, "{n} used its one-time join token"),
@@ -357,6 +356,13 @@ fn restart_cancelled(f: &mut fmt::Formatter<'_>, nodes: &[NodeId], why: Option<&
     match why {
         Some(why) => write!(f, "aborted: {why}"),
         None => f.write_str("canceled"),
+    }
+}
+
+fn unplanned(f: &mut fmt::Formatter<'_>, plan: &ScheduledTask, outcome: Option<&str>) -> fmt::Result {
+    match outcome {
+        Some(how) => write!(f, "scheduled operation: {}: {how}", plan.task),
+        None => write!(f, "scheduled operation canceled: {}", plan.task),
     }
 }
 

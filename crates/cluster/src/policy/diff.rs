@@ -41,6 +41,9 @@ impl Settings {
         for ((name, old), (_, new)) in self.timing.named().into_iter().zip(new.timing.named()) {
             tell(name, format!("{old} ms"), format!("{new} ms"));
         }
+        for ((name, old), (_, new)) in self.backup.named().into_iter().zip(new.backup.named()) {
+            tell(name, old, new);
+        }
         let names: BTreeSet<&String> = self.parameters.keys().chain(new.parameters.keys()).collect();
         for name in names {
             let value = |s: &Self| s.parameters.get(name).map_or("unset".to_string(), |v| format!("'{v}'"));

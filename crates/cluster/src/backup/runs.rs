@@ -1,0 +1,264 @@
+//! Backups and restore tests in the cluster state: what is requested, who runs it, and how the last one ended.
+//!
+//! This is only a summary. The repository decides what can be restored.
+
+use alloc::string::String;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Lsn, NodeId, Term, Timeline};
+
+/// The backup state of a cluster. It has its default value until backups are first enabled.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backups {
+    /// The pgBackRest stanza. It never changes, and differs from that of any copy of the cluster.
+    pub stanza: String,
+    /// When the current repository was set, in Unix milliseconds.
+    pub since_ms: u64,
+    /// The highest run ID so far.
+    pub last_run: u64,
+    /// The runs that take backups.
+    pub backup: JobState,
+    /// The runs that test a restore.
+    pub verify: JobState,
+    /// Why the newest WAL cannot be restored, according to the primary's last look at the repository.
+    pub broken_chain: Option<String>,
+    /// The number of consecutive backups that were taken while the chain was broken.
+    pub repairs: u32,
+}
+
+/// A kind of run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "kebab-case")]
+pub enum Job {
+    /// A backup.
+    #[display("backup")]
+    Backup,
+    /// A restore test.
+    #[display("restore test")]
+    Verify,
+}
+
+/// The runs of one job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobState {
+    /// The run that is in progress or waits to be claimed.
+    pub run: Option<Run>,
+    /// A run that was requested after `run` had started.
+    pub queued: Option<Run>,
+    /// The last successful run.
+    pub last_success: Option<Success>,
+    /// The last failed attempt, unless a run has succeeded since.
+    pub last_failure: Option<Failure>,
+    /// Failed attempts since the last success or request. They determine the backoff.
+    pub failures: u32,
+}
+
+/// One backup or restore test, across all attempts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Run {
+    /// Unique within the stanza.
+    pub id: u64,
+    /// Whether an operator requested it.
+    pub requested: bool,
+    /// Whether an operator requested a full backup.
+    pub full: bool,
+    /// How often it was claimed.
+    pub attempt: u32,
+    /// How many attempts failed, not counting interrupted ones.
+    pub failures: u32,
+    /// The latest attempt, unless it failed. It is void once its term has ended.
+    pub claim: Option<Claim>,
+}
+
+/// The assignment of an attempt to one agent process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The term in which the primary made the claim.
+    pub term: Term,
+    /// The member that does the work.
+    pub runner: NodeId,
+    /// `Report::boot` of its agent.
+    pub boot: u64,
+    /// When the claim was made, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The target of a restore test.
+    pub marker: Option<Marker>,
+}
+
+/// A committed transaction followed by a restore point, both archived.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    /// The transaction, as `txid_current()` returns it.
+    pub xid: u64,
+    /// The name of the restore point.
+    pub name: String,
+    /// Its position.
+    pub lsn: Lsn,
+    /// Its timeline.
+    pub timeline: Timeline,
+}
+
+/// The result of a successful run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Success {
+    /// The ID of the run.
+    pub run: u64,
+    /// The member that completed it.
+    pub runner: NodeId,
+    /// The backup that was taken or restored.
+    pub label: String,
+    /// When it ended, in Unix milliseconds.
+    pub at_ms: u64,
+    /// How long the backup or the restore took.
+    pub duration_ms: u64,
+}
+
+/// A failed attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The ID of the run.
+    pub run: u64,
+    /// The member on which it failed.
+    pub runner: NodeId,
+    /// When, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The error, beginning with its code.
+    pub why: String,
+}
+
+/// The progress of a run, for a client that follows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome<'a> {
+    /// It waits for its first or next attempt.
+    Waiting,
+    /// An attempt is in progress.
+    Running(&'a Claim),
+    /// This run or a later one succeeded.
+    Succeeded(&'a Success),
+    /// Its last attempt failed.
+    Failed(&'a Failure),
+    /// The repository was changed or unset.
+    Canceled,
+}
+
+/// A change of the backup state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupChange {
+    /// An operator requests a run. Requests share a run until it starts; see [`JobState::newest_run`].
+    Request {
+        /// The job.
+        job: Job,
+        /// Whether the backup must be full.
+        full: bool,
+    },
+    /// The primary starts an attempt.
+    Claim {
+        /// The job.
+        job: Job,
+        /// The run, from [`Backups::next_attempt`].
+        run: u64,
+        /// The attempt, from [`Backups::next_attempt`].
+        attempt: u32,
+        /// Who does the work.
+        claim: Claim,
+    },
+    /// The runner completed an attempt.
+    Finish {
+        /// The job.
+        job: Job,
+        /// The attempt.
+        attempt: u32,
+        /// The result.
+        success: Success,
+    },
+    /// An attempt failed.
+    Fail {
+        /// The job.
+        job: Job,
+        /// The run.
+        run: u64,
+        /// The attempt.
+        attempt: u32,
+        /// The error, beginning with its code. It can be read without the API token.
+        why: String,
+    },
+    /// The primary found the chain of backups and WAL broken, or intact again.
+    Chain {
+        /// The primary's term.
+        term: Term,
+        /// The run of the last successful backup before the repository was read.
+        after_run: u64,
+        /// What is wrong.
+        broken: Option<String>,
+    },
+}
+
+/// An entry in the history. Routine successes and repeated failures are omitted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "kebab-case")]
+pub enum BackupEvent {
+    /// A run succeeded.
+    #[display("{_0} completed on {}: {}", _1.runner, _1.label)]
+    Succeeded(Job, Success),
+    /// An attempt failed.
+    #[display("{_0} failed on {}: {}", _1.runner, _1.why)]
+    Failed(Job, Failure),
+    /// The newest WAL cannot be restored.
+    #[display("backup chain broken: {_0}")]
+    ChainBroken(String),
+}
+
+impl Backups {
+    /// The runs of `job`.
+    #[must_use]
+    pub fn job(&self, job: Job) -> &JobState {
+        match job {
+            Job::Backup => &self.backup,
+            Job::Verify => &self.verify,
+        }
+    }
+
+    /// The run and the attempt that the next claim must name.
+    #[must_use]
+    pub fn next_attempt(&self, job: Job) -> (u64, u32) {
+        let new = (self.last_run.saturating_add(1), 1);
+        self.job(job).run.as_ref().map_or(new, |run| (run.id, run.attempt.saturating_add(1)))
+    }
+
+    /// The progress of run `id` in the current `term`. A run that this copy of the state has not seen yet is waiting.
+    #[must_use]
+    pub fn outcome(&self, job: Job, id: u64, term: Term) -> Outcome<'_> {
+        let runs = self.job(job);
+        if let Some(run) = runs.run.iter().chain(&runs.queued).find(|run| run.id == id) {
+            return run
+                .claim
+                .as_ref()
+                .filter(|claim| claim.term == term)
+                .map_or(Outcome::Waiting, Outcome::Running);
+        }
+        let succeeded =
+            runs.last_success.as_ref().filter(|success| success.run >= id).map(Outcome::Succeeded);
+        let failed = runs.last_failure.as_ref().filter(|failure| failure.run >= id).map(Outcome::Failed);
+        succeeded.or(failed).unwrap_or(if id > self.last_run { Outcome::Waiting } else { Outcome::Canceled })
+    }
+
+    pub(crate) fn job_mut(&mut self, job: Job) -> &mut JobState {
+        match job {
+            Job::Backup => &mut self.backup,
+            Job::Verify => &mut self.verify,
+        }
+    }
+}
+
+impl JobState {
+    /// The newest unfinished run. In the state that results from a request, it is the one that serves it.
+    #[must_use]
+    pub fn newest_run(&self) -> Option<&Run> {
+        self.queued.as_ref().or(self.run.as_ref())
+    }
+}

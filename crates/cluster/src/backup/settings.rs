@@ -1,0 +1,192 @@
+//! The cluster-wide backup settings and their limits.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::repository::{Repository, is_plain_path};
+
+const DAY_S: u64 = 86_400;
+const INTERVAL_S_MIN: u64 = 10;
+const INTERVAL_S_MAX: u64 = 366 * DAY_S;
+const KEEP_FULL_MAX: u32 = 1000;
+const PROCESSES_MAX: u32 = 64;
+
+/// Backups, WAL archiving and restore tests with pgBackRest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct BackupSettings {
+    /// Where backups and archived WAL are stored. Backups are off if this is empty.
+    /// Limits: an absolute directory that all data members share, or `s3://BUCKET/PREFIX` with the optional
+    /// query parameters `region`, `endpoint`, `uri_style` and `ca_file`; no credentials.
+    pub repository: String,
+    /// A private file on every data member that sets `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
+    /// `AWS_SESSION_TOKEN`. If this is empty, S3 is accessed with the instance role.
+    /// Limits: an absolute path.
+    pub credentials_file: String,
+    /// Interval between scheduled backups, in seconds.
+    /// Limits: 10 seconds to 366 days, or 0 for manual backups only.
+    pub interval_s: u64,
+    /// Time of day in UTC from which all backup intervals are counted. Weekly intervals begin on Sunday.
+    /// Limits: `HH:MM`.
+    pub start_time: String,
+    /// Interval between full backups, in seconds. The backups in between are differential.
+    /// Limits: 10 seconds to 366 days, or 0 to make every backup full.
+    pub full_interval_s: u64,
+    /// Number of usable full backups to keep, with their differential backups and WAL.
+    /// Limits: 1 to 1000.
+    pub keep_full: u32,
+    /// Interval between scheduled restore tests, in seconds.
+    /// Limits: 10 seconds to 366 days, or 0 for manual tests only.
+    pub verify_interval_s: u64,
+    /// Directory under which a restore test creates its temporary copy. If this is empty, the copy is created
+    /// beside the data directory.
+    /// Limits: an absolute path.
+    pub verify_dir: String,
+    /// Number of pgBackRest processes that compress and transfer files.
+    /// Limits: 1 to 64.
+    pub processes: u32,
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        Self {
+            repository: String::new(),
+            credentials_file: String::new(),
+            interval_s: DAY_S,
+            start_time: "02:00".into(),
+            full_interval_s: 7 * DAY_S,
+            keep_full: 2,
+            verify_interval_s: 7 * DAY_S,
+            verify_dir: String::new(),
+            processes: 1,
+        }
+    }
+}
+
+impl BackupSettings {
+    /// Whether a repository is set.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        !self.repository.is_empty()
+    }
+
+    /// The parsed repository; `None` if backups are off or the address is invalid.
+    #[must_use]
+    pub fn repository(&self) -> Option<Repository> {
+        self.repository.parse().ok()
+    }
+
+    /// `start_time` in seconds after midnight; `None` if it is invalid.
+    #[must_use]
+    pub fn start_s(&self) -> Option<u64> {
+        let number = |text: &str, limit: u64| {
+            let digits = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
+            text.parse::<u64>().ok().filter(|number| digits && *number < limit)
+        };
+        let (hour, minute) = self.start_time.split_once(':')?;
+        Some(number(hour, 24)? * 3600 + number(minute, 60)? * 60)
+    }
+
+    /// Validates these settings together with the cluster's PostgreSQL `parameters`.
+    pub(crate) fn check(&self, parameters: &BTreeMap<String, String>) -> Result<(), &'static str> {
+        if self.is_enabled() {
+            self.repository.parse::<Repository>().map_err(|bad| bad.0)?;
+            if parameters.iter().any(|(name, value)| conflicts(name, value)) {
+                return Err("backup.repository makes Tanist manage WAL archiving; unset the parameters \
+                     archive_command, archive_library and archive_mode");
+            }
+        }
+        let path = |path: &str| path.is_empty() || is_plain_path(path);
+        let interval = |seconds: u64| seconds == 0 || (INTERVAL_S_MIN..=INTERVAL_S_MAX).contains(&seconds);
+        let rules = [
+            (path(&self.credentials_file), "backup.credentials_file must be an absolute path without '..'"),
+            (path(&self.verify_dir), "backup.verify_dir must be an absolute path below /, without '..'"),
+            (interval(self.interval_s), "backup.interval_s must be 0, or between 10 seconds and 366 days"),
+            (
+                interval(self.full_interval_s),
+                "backup.full_interval_s must be 0, or between 10 seconds and 366 days",
+            ),
+            (
+                interval(self.verify_interval_s),
+                "backup.verify_interval_s must be 0, or between 10 seconds and 366 days",
+            ),
+            (self.start_s().is_some(), "backup.start_time must be a time of day in UTC, such as 02:00"),
+            ((1..=KEEP_FULL_MAX).contains(&self.keep_full), "backup.keep_full must be between 1 and 1000"),
+            ((1..=PROCESSES_MAX).contains(&self.processes), "backup.processes must be between 1 and 64"),
+        ];
+        rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, why)| Err(why))
+    }
+
+    /// Every key with its value as the history shows it.
+    #[must_use]
+    pub fn named(&self) -> [(&'static str, String); 9] {
+        // Single quotes mark the value of a PostgreSQL parameter, which is redacted if its name has a dot.
+        let text = |value: &str| if value.is_empty() { "unset".to_string() } else { format!("\"{value}\"") };
+        // A preview can show an address that has not been validated, and may contain credentials.
+        let invalid = self.is_enabled() && self.repository().is_none();
+        [
+            ("backup.repository", if invalid { "(invalid)".to_string() } else { text(&self.repository) }),
+            ("backup.credentials_file", text(&self.credentials_file)),
+            ("backup.interval_s", self.interval_s.to_string()),
+            ("backup.start_time", text(&self.start_time)),
+            ("backup.full_interval_s", self.full_interval_s.to_string()),
+            ("backup.keep_full", self.keep_full.to_string()),
+            ("backup.verify_interval_s", self.verify_interval_s.to_string()),
+            ("backup.verify_dir", text(&self.verify_dir)),
+            ("backup.processes", self.processes.to_string()),
+        ]
+    }
+}
+
+fn conflicts(name: &str, value: &str) -> bool {
+    let value = value.trim().to_ascii_lowercase();
+    match name.to_ascii_lowercase().as_str() {
+        "archive_command" | "archive_library" => !value.is_empty(),
+        "archive_mode" => !matches!(value.as_str(), "on" | "true" | "yes" | "1"),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_value_is_refused_by_its_key() {
+        let spoilers: [fn(&mut BackupSettings); 8] = [
+            |s| s.credentials_file = "relative".into(),
+            |s| s.interval_s = 9,
+            |s| s.start_time = "24:00".into(),
+            |s| s.full_interval_s = u64::MAX,
+            |s| s.keep_full = 0,
+            |s| s.verify_interval_s = 1,
+            |s| s.verify_dir = "/".into(),
+            |s| s.processes = 65,
+        ];
+        for (spoil, (key, _)) in spoilers.iter().zip(&BackupSettings::default().named()[1..]) {
+            let mut settings = BackupSettings::default();
+            spoil(&mut settings);
+            assert!(settings.check(&BTreeMap::new()).unwrap_err().contains(key), "{key}");
+        }
+    }
+
+    #[test]
+    fn other_archiving_conflicts_only_with_a_repository() {
+        let enabled = BackupSettings { repository: "/backups".into(), ..BackupSettings::default() };
+        for (name, value, allowed) in [
+            ("archive_command", "true", false),
+            ("Archive_Library", "basic_archive", false),
+            ("archive_mode", "always", false),
+            ("archive_mode", "ON", true),
+            ("archive_timeout", "10", true),
+        ] {
+            let parameters = BTreeMap::from([(name.into(), value.into())]);
+            assert_eq!(enabled.check(&parameters).is_ok(), allowed, "{name}");
+            assert_eq!(BackupSettings::default().check(&parameters), Ok(()));
+        }
+    }
+}
