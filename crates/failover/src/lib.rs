@@ -26,12 +26,14 @@
 //! | [`founding`] | which of several empty hosts creates the cluster |
 //!
 //! [`rds`] stands apart: it makes the same decisions for instances that Amazon RDS runs.
+//! So does [`backup`], which schedules backups and plans restores.
 //!
 //! This crate reads no clock and does no I/O. `ClusterState::apply` validates every command again.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
 
+pub mod backup;
 mod controller;
 mod decide;
 pub mod election;

@@ -1,0 +1,17 @@
+//! Decisions about backups: when and where a run starts, what a repository can restore, and how.
+//!
+//! The agent's backup task calls these functions. No failover decision depends on them.
+
+mod catalog;
+mod coverage;
+mod plan;
+mod schedule;
+#[cfg(test)]
+mod tests;
+mod timestamp;
+
+pub use catalog::{Backup, Catalog, Commit, SegmentRange};
+pub use coverage::{BackupStatus, Coverage, Gap, Window};
+pub use plan::{PlanError, RestorePlan, Target};
+pub use schedule::{BackupStep, Due, Scheduler, backup_step, chain_change, due_ms};
+pub use timestamp::Timestamp;

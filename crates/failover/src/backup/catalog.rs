@@ -1,0 +1,123 @@
+//! The contents of a repository, as the driver of pgBackRest reads them.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use cluster::{Lineage, Lsn, Timeline};
+
+use super::timestamp::Timestamp;
+
+/// The backups and archived WAL of one database in one stanza. No list needs to be sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    /// The size of a WAL segment.
+    pub segment_bytes: u64,
+    /// The completed backups.
+    pub backups: Vec<Backup>,
+    /// The complete segments in the archive, without `.partial` files.
+    pub segments: Vec<SegmentRange>,
+    /// The timeline history files in the archive.
+    pub histories: Vec<Lineage>,
+    /// The last commit of each window, where it was searched for and found.
+    pub commits: Vec<Commit>,
+}
+
+/// A completed backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backup {
+    /// The name that pgBackRest gave it.
+    pub label: String,
+    /// Whether it depends on no other backup.
+    pub full: bool,
+    /// The timeline on which it was taken.
+    pub timeline: Timeline,
+    /// Where its recovery starts.
+    pub start_lsn: Lsn,
+    /// Where its recovery becomes consistent.
+    pub stop_lsn: Lsn,
+    /// When it started, in Unix milliseconds.
+    pub started_ms: u64,
+    /// When it ended, in Unix milliseconds. pgBackRest rounds this down to a second.
+    pub stopped_ms: u64,
+    /// The size of the restored data directory.
+    pub database_bytes: u64,
+    /// The space that it adds to the repository.
+    pub repository_bytes: u64,
+    /// The `Run::id` with which it is annotated.
+    pub run: Option<u64>,
+}
+
+/// Consecutive segments of one timeline. A segment's number is its first LSN divided by the segment size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentRange {
+    /// The timeline in the file names.
+    pub timeline: Timeline,
+    /// The number of the first segment.
+    pub first: u64,
+    /// The number of the last segment, inclusive.
+    pub last: u64,
+}
+
+/// A commit or abort record, at which recovery to a time can stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Commit {
+    /// The timeline in the name of the segment that holds it.
+    pub timeline: Timeline,
+    /// The start of the record.
+    pub lsn: Lsn,
+    /// The time in the record.
+    pub at: Timestamp,
+}
+
+impl Catalog {
+    /// Adds an archived segment. Segments that are added in order share a range.
+    pub fn add_segment(&mut self, timeline: Timeline, number: u64) {
+        match self.segments.last_mut() {
+            Some(range) if range.timeline == timeline && range.last.checked_add(1) == Some(number) => {
+                range.last = number;
+            }
+            Some(_) | None => self.segments.push(SegmentRange { timeline, first: number, last: number }),
+        }
+    }
+
+    /// The history of `timeline`, by default of the highest one with archived WAL. A history file alone does not
+    /// count, because skipped timelines have one too. Without a history file, no ancestors are known.
+    #[must_use]
+    pub fn lineage(&self, timeline: Option<Timeline>) -> Lineage {
+        let timeline = timeline.or_else(|| self.timelines().max()).unwrap_or_default();
+        self.history(timeline).cloned().unwrap_or(Lineage { ancestors: Vec::new(), timeline })
+    }
+
+    /// The file name of a segment.
+    #[must_use]
+    pub fn segment_name(&self, timeline: Timeline, number: u64) -> String {
+        let start = self.start_of(number).0;
+        format!("{:08X}{:08X}{:08X}", timeline.0, start >> 32, self.segment_of(Lsn(start & 0xFFFF_FFFF)))
+    }
+
+    /// The timelines that have WAL or a backup, with repetitions.
+    pub(super) fn timelines(&self) -> impl Iterator<Item = Timeline> {
+        self.segments
+            .iter()
+            .map(|range| range.timeline)
+            .chain(self.backups.iter().map(|backup| backup.timeline))
+    }
+
+    pub(super) fn history(&self, timeline: Timeline) -> Option<&Lineage> {
+        self.histories.iter().find(|history| history.timeline == timeline)
+    }
+
+    pub(super) fn segment_of(&self, lsn: Lsn) -> u64 {
+        lsn.0 / self.segment_bytes.max(1)
+    }
+
+    pub(super) fn start_of(&self, number: u64) -> Lsn {
+        Lsn(number.saturating_mul(self.segment_bytes))
+    }
+
+    /// The timeline whose file recovery reads. A segment with a switch point belongs to the newer timeline.
+    pub(super) fn file_timeline(&self, lineage: &Lineage, number: u64) -> Timeline {
+        lineage.owner_of(Lsn(self.start_of(number.saturating_add(1)).0.saturating_sub(1)))
+    }
+}

@@ -1,0 +1,240 @@
+//! Chooses the backup and the timeline for a restore target, or explains why the target cannot be reached.
+
+use alloc::string::{String, ToString};
+use core::str::FromStr;
+
+use cluster::{Lineage, Lsn, Timeline};
+use derive_more::Display;
+
+use super::catalog::{Backup, Catalog};
+use super::coverage::{BackupStatus, Coverage, Window, consistent_at, history_name};
+use super::timestamp::Timestamp;
+
+/// PostgreSQL's limit for the name of a restore point.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Where recovery stops. `Display` gives the value of the corresponding PostgreSQL parameter.
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
+pub enum Target {
+    /// At the end of the archive.
+    #[display("latest")]
+    Latest,
+    /// After the last commit at or before this time.
+    Time(Timestamp),
+    /// At this WAL position.
+    Lsn(Lsn),
+    /// At the restore point of this name.
+    Name(String),
+    /// As soon as the backup with this label is consistent.
+    Backup(String),
+}
+
+/// How to reach a target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestorePlan {
+    /// The backup to restore.
+    pub backup: Backup,
+    /// Where recovery stops.
+    pub target: Target,
+    /// The timeline to recover along. If it is the backup's, its history file may be absent: use `current`.
+    pub timeline: Timeline,
+    /// The window that contains the backup and the target.
+    pub window: Window,
+}
+
+/// Why a restore cannot be planned.
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
+pub enum PlanError {
+    /// The text is not a target.
+    #[display(
+        "invalid restore target {_0:?}: expected a time such as '2026-03-01 14:30:00+01', an LSN, a backup \
+         label, the name of a restore point, or 'latest'"
+    )]
+    BadTarget(String),
+    /// A time lacks its zone.
+    #[display("restore target '{_0}' has no time zone; append one, as in '{_0}+00' for UTC")]
+    NoTimeZone(String),
+    /// There is nothing to start from.
+    #[display("the repository has no usable backup; run 'tanist backup list' to see its contents")]
+    NoBackup,
+    /// No backup has this label.
+    #[display("backup '{_0}' does not exist; run 'tanist backup list' to see the labels")]
+    NoSuchBackup(String),
+    /// The target precedes this time or position.
+    #[display(
+        "the restore target is before {_0}, the earliest point that can be restored; choose a later target"
+    )]
+    TooEarly(String),
+    /// The target does not precede this time or position.
+    #[display(
+        "the restore target is not before {_0}, where the archive ends; choose an earlier target or 'latest'"
+    )]
+    TooLate(String),
+    /// Recovery would stop at this missing file.
+    #[display(
+        "the restore target cannot be reached because WAL file {_0} is missing from the archive; run \
+         'tanist backup list' and choose a target in one of the windows"
+    )]
+    MissingWal(String),
+    /// The backup with this label and timeline is not in the history that was chosen.
+    #[display("backup '{_0}' is on an abandoned timeline; use --timeline {_1} to restore it anyway")]
+    Abandoned(String, Timeline),
+    /// The repository does not know the timeline.
+    #[display("timeline {_0} does not exist in the repository; omit --timeline to use the newest one")]
+    NoSuchTimeline(Timeline),
+}
+
+impl core::error::Error for PlanError {}
+
+impl PlanError {
+    /// The error code.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::BadTarget(_) | Self::NoTimeZone(_) => "TAN1003",
+            Self::NoBackup | Self::NoSuchBackup(_) => "TAN1004",
+            Self::TooEarly(_) | Self::TooLate(_) => "TAN1005",
+            Self::MissingWal(_) => "TAN1006",
+            Self::Abandoned(..) | Self::NoSuchTimeline(_) => "TAN1007",
+        }
+    }
+}
+
+impl FromStr for Target {
+    type Err = PlanError;
+
+    fn from_str(text: &str) -> Result<Self, PlanError> {
+        let text = text.trim();
+        if text.eq_ignore_ascii_case("latest") {
+            Ok(Self::Latest)
+        } else if let Some(time) = Timestamp::parse(text) {
+            Ok(Self::Time(time))
+        } else if Timestamp::parse(&alloc::format!("{text}Z")).is_some() {
+            Err(PlanError::NoTimeZone(text.into()))
+        } else if let Ok(lsn) = text.parse() {
+            Ok(Self::Lsn(lsn))
+        } else if !is_name(text) {
+            Err(PlanError::BadTarget(text.into()))
+        } else if is_label(text) {
+            Ok(Self::Backup(text.into()))
+        } else {
+            Ok(Self::Name(text.into()))
+        }
+    }
+}
+
+/// A mistyped time or LSN must not pass as a restore point, whose absence shows only at the end of recovery.
+fn is_name(text: &str) -> bool {
+    let numeric = text.chars().all(|c| c.is_ascii_digit() || matches!(c, '-' | '.' | ' '));
+    let mistyped = text.starts_with(|c: char| c.is_ascii_digit()) && text.contains([':', '/']);
+    let relative = text.split(' ').any(|word| matches!(word, "now" | "today" | "yesterday" | "ago"));
+    let unquotable = text.contains(|c: char| c.is_control() || matches!(c, '\'' | '\\'));
+    text.len() <= NAME_BYTES_MAX && !(numeric || mistyped || relative || unquotable)
+}
+
+/// Every label begins with that of a full backup, such as `20260301-020000F`.
+fn is_label(text: &str) -> bool {
+    let shape = text.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
+    shape.take(16).eq(*b"00000000-000000F")
+}
+
+impl Catalog {
+    /// Plans a restore along `lineage`, from the backup `label` if one is given.
+    ///
+    /// Only recovery can tell whether a restore point exists, or whether a commit follows a time in a final
+    /// window whose last commit is unknown.
+    ///
+    /// # Errors
+    /// Why the target cannot be reached.
+    pub fn plan(
+        &self,
+        lineage: &Lineage,
+        target: &Target,
+        label: Option<&str>,
+    ) -> Result<RestorePlan, PlanError> {
+        if self.backups.is_empty() {
+            return Err(PlanError::NoBackup);
+        }
+        let has_history = self.history(lineage.timeline).is_some() || !lineage.ancestors.is_empty();
+        if !has_history && !self.timelines().any(|timeline| timeline == lineage.timeline) {
+            return Err(PlanError::NoSuchTimeline(lineage.timeline));
+        }
+        let coverage = self.coverage(lineage);
+        let label = if let Target::Backup(label) = target { Some(label.as_str()) } else { label };
+        let backup = match label {
+            Some(label) => labeled(&coverage, label)?,
+            None if !has_history && self.backups.iter().all(|backup| backup.timeline < lineage.timeline) => {
+                return Err(PlanError::MissingWal(history_name(lineage.timeline)));
+            }
+            None => choose(&coverage, target)?,
+        };
+        let window = coverage.windows.iter().find(|window| backup.stop_lsn <= window.to_lsn);
+        let window = window.ok_or(PlanError::NoBackup)?;
+        check_reach(&coverage, backup, window, target)?;
+        // Given a timeline without WAL, PostgreSQL would read its parent's segment past the switch point.
+        let last = self.file_timeline(lineage, self.segment_of(window.to_lsn).saturating_sub(1));
+        let timeline = if last == backup.timeline { Some(last) } else { self.target_timeline(lineage, last) };
+        let timeline = timeline.ok_or_else(|| PlanError::MissingWal(history_name(last)))?;
+        Ok(RestorePlan { backup: backup.clone(), target: target.clone(), timeline, window: window.clone() })
+    }
+}
+
+fn labeled<'a>(coverage: &'a Coverage, label: &str) -> Result<&'a Backup, PlanError> {
+    match coverage.backups.iter().find(|(backup, _)| backup.label == label) {
+        Some((backup, BackupStatus::Usable)) => Ok(backup),
+        Some((backup, BackupStatus::Abandoned)) => Err(PlanError::Abandoned(label.into(), backup.timeline)),
+        Some((backup, BackupStatus::MissingWal)) => {
+            Err(blocked(coverage, backup).unwrap_or(PlanError::NoBackup))
+        }
+        None => Err(PlanError::NoSuchBackup(label.into())),
+    }
+}
+
+/// The newest usable backup that certainly precedes the target, or else the oldest.
+fn choose<'a>(coverage: &'a Coverage, target: &Target) -> Result<&'a Backup, PlanError> {
+    let precedes = |backup: &&Backup| match target {
+        Target::Latest | Target::Backup(_) => true,
+        Target::Time(time) => consistent_at(backup) <= *time,
+        Target::Lsn(lsn) => backup.stop_lsn <= *lsn,
+        Target::Name(_) => coverage.windows.last().is_some_and(|window| backup.stop_lsn <= window.from_lsn),
+    };
+    let chosen = coverage.usable().rfind(precedes).or_else(|| coverage.usable().next());
+    chosen.ok_or_else(|| {
+        coverage.gaps.first().map_or(PlanError::NoBackup, |gap| PlanError::MissingWal(gap.file.clone()))
+    })
+}
+
+fn check_reach(
+    coverage: &Coverage,
+    backup: &Backup,
+    window: &Window,
+    target: &Target,
+) -> Result<(), PlanError> {
+    let gap = blocked(coverage, backup);
+    let error = match target {
+        Target::Latest => gap,
+        Target::Time(time) if *time < consistent_at(backup) => {
+            Some(PlanError::TooEarly(consistent_at(backup).to_string()))
+        }
+        Target::Time(time) => match window.to {
+            Some(end) if *time < end => None,
+            Some(end) => gap.or_else(|| Some(PlanError::TooLate(end.to_string()))),
+            // Without a known commit, only a later backup in the window shows that the gap is after the target.
+            None => gap.filter(|_| {
+                !coverage
+                    .usable()
+                    .any(|later| later.stop_lsn <= window.to_lsn && time.as_ms() < later.started_ms)
+            }),
+        },
+        Target::Lsn(lsn) if *lsn < backup.stop_lsn => Some(PlanError::TooEarly(backup.stop_lsn.to_string())),
+        Target::Lsn(lsn) if *lsn >= window.to_lsn => {
+            gap.or_else(|| Some(PlanError::TooLate(window.to_lsn.to_string())))
+        }
+        Target::Lsn(_) | Target::Name(_) | Target::Backup(_) => None,
+    };
+    error.map_or(Ok(()), Err)
+}
+
+fn blocked(coverage: &Coverage, backup: &Backup) -> Option<PlanError> {
+    coverage.gap_after(backup).map(|gap| PlanError::MissingWal(gap.file.clone()))
+}

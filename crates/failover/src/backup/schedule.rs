@@ -1,0 +1,241 @@
+//! When a backup or a restore test is due, and which member runs it.
+//!
+//! Time is divided into intervals that begin at `backup.start_time`. A job is due in every interval in which
+//! it has not succeeded, so a missed run is made up once. All answers follow from the cluster state and the
+//! reports, and an agent needs no memory of what it started.
+
+use alloc::collections::BTreeMap;
+
+use cluster::backup::{BACKUP_LEVEL, BackupChange, BackupSettings, Claim, Job, Marker, Run};
+use cluster::report::ServerState;
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId, Report};
+
+use super::catalog::Backup;
+use super::coverage::{BackupStatus, Coverage};
+
+const HOUR_MS: u64 = 3_600_000;
+/// The first Sunday of Unix time.
+const SUNDAY_MS: u64 = 72 * HOUR_MS;
+const BACKOFF_MS_MIN: u64 = 2000;
+const BACKUP_BACKOFF_MS_MAX: u64 = HOUR_MS;
+/// For restore tests and repairs, which copy the whole database each time.
+const COPY_BACKOFF_MS_MAX: u64 = 6 * HOUR_MS;
+/// Interruptions that are retried at once. More suggest that the run itself causes them.
+const PROMPT_ATTEMPTS_MAX: u32 = 5;
+/// A restore test is reassigned when its runner has been unreachable for this long.
+const RUNNER_SILENCE_MS_MAX: u64 = 30_000;
+/// A recorded time further in the future came from a wrong clock, and must not suspend the schedule.
+const CLOCK_SKEW_MS_MAX: u64 = HOUR_MS;
+
+/// What one agent knows.
+#[derive(Clone, Copy, Debug)]
+pub struct Scheduler<'a> {
+    /// The cluster state.
+    pub state: &'a ClusterState,
+    /// The latest report of every member, including this one, with its age in milliseconds.
+    pub reports: &'a BTreeMap<NodeId, (Report, u64)>,
+    /// This member.
+    pub me: &'a NodeId,
+    /// The time in Unix milliseconds.
+    pub now_ms: u64,
+}
+
+/// An attempt that the primary should claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Due {
+    /// The job.
+    pub job: Job,
+    /// The ID of the run.
+    pub run: u64,
+    /// The number of the attempt.
+    pub attempt: u32,
+    claim: Claim,
+    primary: (NodeId, u64),
+}
+
+/// What a claimed backup run has to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupStep<'a> {
+    /// Record this backup, which an earlier attempt completed.
+    Record(&'a Backup),
+    /// Take a full backup.
+    Full,
+    /// Take a differential backup.
+    Differential,
+}
+
+impl Due {
+    /// The change that claims the attempt. Without a marker it goes to the primary, which either takes the backup
+    /// or reports why it could not write the marker.
+    #[must_use]
+    pub fn claim(self, marker: Option<Marker>) -> BackupChange {
+        let Self { job, run, attempt, claim, primary: (runner, boot) } = self;
+        let claim =
+            if marker.is_some() { Claim { marker, ..claim } } else { Claim { runner, boot, ..claim } };
+        BackupChange::Claim { job, run, attempt, claim }
+    }
+}
+
+impl<'a> Scheduler<'a> {
+    /// The run on which this agent should be working. Work on any other run or attempt must stop.
+    #[must_use]
+    pub fn assigned(&self, job: Job) -> Option<(&'a Run, &'a Claim)> {
+        self.running(job).filter(|(_, claim)| claim.runner == *self.me)
+    }
+
+    /// The attempt that this agent should claim now.
+    #[must_use]
+    pub fn due(&self, job: Job) -> Option<Due> {
+        let own =
+            self.reports.get(self.me).map(|(report, _)| report).filter(|_| self.is_archiving_primary())?;
+        let is_due = |job| due_ms(self.state, job, self.now_ms).is_some_and(|due| due <= self.now_ms);
+        let backup_first = job == Job::Verify && (self.running(Job::Backup).is_some() || is_due(Job::Backup));
+        if self.running(job).is_some() || !is_due(job) || backup_first {
+            return None;
+        }
+        let runner = self.test_runner().filter(|_| job == Job::Verify).unwrap_or(own);
+        let (term, at_ms) = (self.state.ctl.term, self.now_ms);
+        let claim =
+            Claim { term, runner: runner.member.node.clone(), boot: runner.boot, at_ms, marker: None };
+        let (run, attempt) = self.state.backups.next_attempt(job);
+        Some(Due { job, run, attempt, claim, primary: (self.me.clone(), own.boot) })
+    }
+
+    /// Whether this member is a writable primary that archives to the repository.
+    #[must_use]
+    pub fn is_archiving_primary(&self) -> bool {
+        let state = self.state;
+        let leading = self.reports.get(self.me).and_then(|(report, _)| report.leading.as_ref());
+        is_active(state)
+            && state.ctl.phase == Phase::Open
+            && state.is_led_by(self.me)
+            && leading.is_some_and(|l| {
+                l.term == state.ctl.term && l.writable && !l.handing_over && l.archiving.is_some()
+            })
+    }
+
+    /// The current run, unless its term has ended or its agent has restarted or disappeared.
+    fn running(&self, job: Job) -> Option<(&'a Run, &'a Claim)> {
+        let run = self.state.backups.job(job).run.as_ref().filter(|_| is_active(self.state))?;
+        let claim = run.claim.as_ref().filter(|claim| claim.term == self.state.ctl.term)?;
+        let is_alive = match self.reports.get(&claim.runner) {
+            Some((report, age_ms)) => report.boot == claim.boot && *age_ms < RUNNER_SILENCE_MS_MAX,
+            None => self.reports.get(self.me).is_some_and(|(own, _)| own.up_ms < RUNNER_SILENCE_MS_MAX),
+        };
+        is_alive.then_some((run, claim))
+    }
+
+    /// A healthy standby without a delay. After a failure, the next one by name takes its turn.
+    fn test_runner(&self) -> Option<&'a Report> {
+        let state = self.state;
+        let healthy = self.reports.values().filter(|(report, age_ms)| {
+            let (member, server) = (state.member(&report.member), report.server.as_ref());
+            *age_ms < state.settings.timing.shrink_ms
+                && member.is_some_and(|m| m.is_data_voter() && !m.maintenance && m.tags.delay_s == 0)
+                && server.is_some_and(|s| {
+                    s.state == ServerState::Standby && s.streaming.is_some() && s.trouble.is_none()
+                })
+        });
+        let failed = state.backups.verify.last_failure.as_ref().map(|failure| &failure.runner);
+        healthy.map(|(report, _)| report).min_by_key(|report| Some(&report.member.node) <= failed)
+    }
+}
+
+/// When the next attempt of `job` may start, in Unix milliseconds and not before `now_ms`, assuming that none is
+/// in progress. `None` if nothing is requested or scheduled.
+#[must_use]
+pub fn due_ms(state: &ClusterState, job: Job, now_ms: u64) -> Option<u64> {
+    if !is_active(state) {
+        return None;
+    }
+    let runs = state.backups.job(job);
+    let limit_ms = if job == Job::Backup { BACKUP_BACKOFF_MS_MAX } else { COPY_BACKOFF_MS_MAX };
+    let after = |at_ms, count| plausible(at_ms, now_ms).saturating_add(backoff_ms(count, limit_ms));
+    let wanted = match &runs.run {
+        Some(Run { attempt, claim: Some(claim), .. }) if *attempt > PROMPT_ATTEMPTS_MAX => {
+            after(claim.at_ms, attempt - PROMPT_ATTEMPTS_MAX)
+        }
+        Some(_) => 0,
+        None => scheduled_ms(state, job, now_ms)?,
+    };
+    let failure = runs.last_failure.as_ref().filter(|_| runs.failures > 0);
+    Some(wanted.max(failure.map_or(0, |failure| after(failure.at_ms, runs.failures))).max(now_ms))
+}
+
+/// Decides what `run` does, given the repository as seen from the primary's timeline.
+#[must_use]
+pub fn backup_step<'a>(
+    coverage: &'a Coverage,
+    run: &Run,
+    settings: &BackupSettings,
+    now_ms: u64,
+) -> BackupStep<'a> {
+    if coverage.broken_chain().is_some() {
+        return BackupStep::Full;
+    }
+    if let Some(done) = coverage.usable().rfind(|backup| backup.run == Some(run.id)) {
+        return BackupStep::Record(done);
+    }
+    // pgBackRest bases a differential backup on the newest full one, even if that is abandoned.
+    let has_base = coverage.backups.iter().rfind(|(backup, _)| backup.full).is_some_and(|(base, status)| {
+        let next = next_interval_ms(settings, settings.full_interval_s, plausible(base.stopped_ms, now_ms));
+        *status == BackupStatus::Usable && next.is_some_and(|next| now_ms < next)
+    });
+    if has_base && !run.full { BackupStep::Differential } else { BackupStep::Full }
+}
+
+/// The change with which the primary records that the chain has broken or healed. `state` must have been read
+/// before the repository. There is no chain before the first backup.
+#[must_use]
+pub fn chain_change(state: &ClusterState, coverage: &Coverage) -> Option<BackupChange> {
+    let (after_run, broken) = (state.backups.backup.last_success.as_ref()?.run, coverage.broken_chain());
+    (broken != state.backups.broken_chain).then_some(BackupChange::Chain {
+        term: state.ctl.term,
+        after_run,
+        broken,
+    })
+}
+
+fn is_active(state: &ClusterState) -> bool {
+    state.settings.backup.is_enabled()
+        && state.level >= BACKUP_LEVEL
+        && state.follows.is_none()
+        && state.contested.is_none()
+}
+
+fn scheduled_ms(state: &ClusterState, job: Job, now_ms: u64) -> Option<u64> {
+    let (settings, backups) = (&state.settings.backup, &state.backups);
+    let last_ms = backups.job(job).last_success.as_ref().map(|success| plausible(success.at_ms, now_ms));
+    let next = |interval_s| match last_ms {
+        Some(last_ms) => next_interval_ms(settings, interval_s, last_ms),
+        None => (interval_s > 0).then_some(0),
+    };
+    match job {
+        Job::Backup if backups.broken_chain.is_some() => {
+            let repair =
+                last_ms.unwrap_or(0).saturating_add(backoff_ms(backups.repairs, COPY_BACKOFF_MS_MAX));
+            Some(next(settings.interval_s)?.min(repair))
+        }
+        Job::Backup => next(settings.interval_s),
+        Job::Verify => next(settings.verify_interval_s).filter(|_| backups.backup.last_success.is_some()),
+    }
+}
+
+/// The start of the first interval after `at_ms`; `None` for an interval of 0.
+fn next_interval_ms(settings: &BackupSettings, interval_s: u64, at_ms: u64) -> Option<u64> {
+    let interval_ms = interval_s.saturating_mul(1000);
+    let offset_ms = (SUNDAY_MS + settings.start_s()? * 1000).checked_rem(interval_ms)?;
+    let elapsed_ms = at_ms.saturating_add(interval_ms - offset_ms) % interval_ms;
+    Some(at_ms.saturating_add(interval_ms - elapsed_ms))
+}
+
+fn backoff_ms(count: u32, limit_ms: u64) -> u64 {
+    count
+        .checked_sub(1)
+        .map_or(0, |steps| BACKOFF_MS_MIN.saturating_mul(3_u64.saturating_pow(steps)).min(limit_ms))
+}
+
+fn plausible(at_ms: u64, now_ms: u64) -> u64 {
+    if at_ms > now_ms.saturating_add(CLOCK_SKEW_MS_MAX) { 0 } else { at_ms }
+}

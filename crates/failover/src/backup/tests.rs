@@ -1,0 +1,4 @@
+//! Tests of the backup decisions.
+
+mod restores;
+mod runs;
