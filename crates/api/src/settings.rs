@@ -312,7 +312,7 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
     let rest = Value::Table(table)
         .try_into()
         .map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
-    let mut settings = Settings { proxy, ..rest };
+    let mut settings = Settings { proxy, backup: now.backup.clone(), ..rest };
     typed.iter().try_for_each(|(name, value)| set(&mut settings, name, value))?;
     if let Some(value) = detection {
         // The keys under `[timing]` are exceptions to the derived values, so they are applied last.

@@ -104,7 +104,9 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         tracing::error!("TAN0052: the adopted data directory is missing; move it to '{}'", pgdata.display());
         tokio::time::sleep(MOVED_AGAIN).await;
     }
-    let linked = link.as_ref().map(|link| link.settings.clone());
+    // A standby cluster must not use the backup repository of its source.
+    let backup = cluster::backup::BackupSettings::default();
+    let linked = link.as_ref().map(|link| cluster::Settings { backup, ..link.settings.clone() });
     let declared = config.first_start.settings().ok().filter(|_| creates_database(config));
     let first = linked.or(declared).unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
     let mut settings = cluster::Settings { durability: config.durability, ..first };

@@ -1,5 +1,6 @@
 //! Generates the reference page of the cluster settings from their doc comments and defaults.
 
+use cluster::backup::BackupSettings;
 use cluster::{Settings, Timing};
 use itertools::Itertools;
 use serde_json::Value;
@@ -37,6 +38,8 @@ fn applies(key: &str) -> &'static str {
         "clone_rate_mb" => "at the next base backup",
         "parameters" => "at once, or after `tanist restart` if PostgreSQL requires a restart",
         "proxy" => "at once or when the proxy restarts, [depending on the key](proxy-settings.md)",
+        "backup.repository" => "at once, or after `tanist restart` if `archive_mode` was off",
+        _ if key.starts_with("backup.") => "at the next backup or restore test",
         _ => panic!("the reference does not say when {key} applies"),
     }
 }
@@ -82,8 +85,13 @@ fn reference_page_is_current() {
     let fields = schema["properties"].as_object().unwrap();
     assert!(KEYS.iter().all(|key| *key == FAILURE_DETECTION || fields.contains_key(*key)));
     let mut page = vec![INTRODUCTION.to_string(), detection_row()];
-    for key in fields.keys().filter(|key| *key != "timing").sorted() {
+    for key in fields.keys().filter(|key| *key != "timing" && *key != "backup").sorted() {
         page.push(format!("{} {} |\n", cells(key, &fields[key]), applies(key)));
+    }
+    let backup = schemars::schema_for!(BackupSettings).to_value();
+    for (key, _) in BackupSettings::default().named() {
+        let field = &backup["properties"][key.trim_start_matches("backup.")];
+        page.push(format!("{} {} |\n", cells(key, field), applies(key)));
     }
     page.push(TIMING.to_string());
     page.extend(timing_rows());

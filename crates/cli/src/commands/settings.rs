@@ -186,6 +186,9 @@ fn show(now: &SettingsDocument) {
 /// An agent of an older version would silently drop the settings that it does not know.
 fn check_level(now: &SettingsDocument, wanted: &Settings) -> Result<()> {
     match wanted.level().filter(|level| *level > now.level) {
+        Some(level @ cluster::backup::BACKUP_LEVEL) => bail!(
+            "TAN0130: backup settings require compatibility level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
+        ),
         Some(level) => bail!(
             "TAN0130: proxy settings, turning off the catch-all, and '@' at the start of a word in a rule require compatibility level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
         ),

@@ -63,8 +63,9 @@ pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> H
     let now = state.settings.clone();
     // Patroni has nothing that stands for these.
     let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
-    let (promotion, proxy) = (now.promotion, now.proxy);
-    let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, ..Settings::default() };
+    let (promotion, proxy, backup) = (now.promotion, now.proxy, now.backup);
+    let kept =
+        Settings { timing, across_zones, clone_rate_mb, promotion, proxy, backup, ..Settings::default() };
     take(api, &bytes, &state, kept).await
 }
 

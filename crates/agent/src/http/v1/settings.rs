@@ -96,9 +96,12 @@ pub(crate) async fn set_settings(
     })?;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
-    // A client that does not know the proxy settings must not clear them.
+    // A client that does not know the proxy or backup settings must not clear them.
     if sent["settings"].get("proxy").is_none() {
         settings.proxy = state.settings.proxy.clone();
+    }
+    if sent["settings"].get("backup").is_none() {
+        settings.backup = state.settings.backup.clone();
     }
     // Settings that were filled in from this agent's state must not overwrite a concurrent change.
     let from = asked.from.or(asked.settings.is_none().then_some(state.settings_since));

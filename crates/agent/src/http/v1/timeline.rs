@@ -84,6 +84,7 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::Planned(_) | R::Unplanned { .. } => ("plan", None),
         R::Incident(Incident { subject: IncidentSubject::Standby(n), .. }) => ("member", Some(n)),
         R::Incident(_) => ("outage", None),
+        R::Backup(_) => ("backup", None),
         R::Raised { .. } => ("level", None),
         R::MayBeLost { leader, .. } => ("loss", Some(leader)),
         R::Refounded { .. } | R::Contested { .. } => ("loss", None),

@@ -246,5 +246,6 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Rds { .. } => "rds",
         Change::Contest { .. } => "contest",
         Change::Record(_) => "record",
+        Change::Backup(_) => "backup",
     }
 }
