@@ -1,6 +1,7 @@
 //! Computes `/v1/status` from the cluster state and the members' reports. Every agent does so in the same way, from
 //! what it knows.
 
+mod backups;
 mod member_problems;
 mod notes;
 mod problems;
@@ -29,6 +30,7 @@ use problems::{
 };
 
 use crate::routes::REPORT_AGE_MS_MAX;
+pub use backups::{add_backups, broken_chain};
 pub use member_problems::of_proxy as proxy_problem;
 
 /// A standby that has replayed all it received and lacks more than this does not know its delay.

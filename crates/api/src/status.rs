@@ -78,6 +78,29 @@ pub struct Status {
     /// The failover policy of an RDS cluster. Members with an empty `api` are its RDS instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rds: Option<Policy>,
+    /// The state of backups; absent if they are off, and in a standby cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupSummary>,
+}
+
+/// The last backup, archived WAL file and proven restore. Times are in Unix milliseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct BackupSummary {
+    /// When the current repository was set.
+    pub since_ms: u64,
+    /// Label of the last successful backup; null before the first.
+    pub last_backup: Option<String>,
+    /// When that backup ended.
+    pub last_backup_ms: Option<u64>,
+    /// When the current primary last archived a WAL file; null if unknown. An idle database archives nothing.
+    pub last_archived_ms: Option<u64>,
+    /// Size of the completed WAL segments that wait to be archived; null if unknown.
+    pub pending_wal_bytes: Option<u64>,
+    /// When the last successful restore test ended; null before the first.
+    pub last_verified_ms: Option<u64>,
+    /// Duration of that test, in milliseconds.
+    pub verify_duration_ms: Option<u64>,
 }
 
 /// Status of the responding agent's connection to etcd.

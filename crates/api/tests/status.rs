@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::Status;
-use api::assess::status;
-use api::assess::status_with;
+use api::assess::{add_backups, status, status_with};
 use api::proxies::ProxyStatus;
+use cluster::backup::{Failure, JobState, Run, Success};
 use cluster::command::{Kind, Member, MemberState};
 use cluster::health::Stalls;
-use cluster::report::{LeaderReport, Progress, Report, ServerReport, ServerState, StandbyProgress};
+use cluster::report::{
+    ArchiveReport, LeaderReport, Progress, Report, ServerReport, ServerState, StandbyProgress,
+};
 use cluster::state::{Leadership, Phase};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term, Time};
 
@@ -268,4 +270,104 @@ fn a_proxy_whose_clients_are_not_served_is_a_problem() {
     assert!(said(ProxyStatus { waiting: 2, wait_ms: 9000, ..well() }).contains("2 of its clients waiting"));
     let cut_off = said(ProxyStatus { trouble: Some("timed out".into()), ..well() });
     assert!(cut_off.starts_with("TAN0676: proxy app") && cut_off.contains("timed out"), "{cut_off}");
+}
+
+const HOUR_MS: u64 = 3_600_000;
+
+impl HealthyCluster {
+    /// The last backup, archived segment and restore test are from hours 1, 2 and 3.
+    fn with_backups() -> HealthyCluster {
+        let mut cluster = HealthyCluster::new();
+        let success =
+            |at_ms| Success { run: 1, runner: node("n1"), label: "F".into(), at_ms, duration_ms: 7 };
+        cluster.state.settings.backup.repository = "/backups".into();
+        cluster.state.backups.backup.last_success = Some(success(HOUR_MS));
+        cluster.state.backups.verify.last_success = Some(success(3 * HOUR_MS));
+        cluster.archive().last_ms = Some(2 * HOUR_MS);
+        cluster
+    }
+
+    fn archive(&mut self) -> &mut ArchiveReport {
+        self.leading().archiving.get_or_insert_default()
+    }
+
+    fn at_hour(&mut self, hour: u64) -> Status {
+        let mut status = self.at(0);
+        add_backups(&mut status, &self.state, &self.reports, hour * HOUR_MS);
+        status
+    }
+
+    fn backup_codes(&mut self, hour: u64) -> String {
+        let status = self.at_hour(hour);
+        assert_eq!(status.why_unhealthy(), None, "backups do not affect health");
+        status.problems.into_iter().map(|p| p.code).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[test]
+fn backup_figures_appear_only_with_a_repository() {
+    let mut plain = HealthyCluster::new();
+    assert_eq!(plain.at_hour(1000), plain.at(0));
+    assert_eq!(serde_json::to_value(plain.at(0)).unwrap().get("backups"), None);
+    let backups = HealthyCluster::with_backups().at_hour(4).backups.unwrap();
+    let times = [backups.last_backup_ms, backups.last_archived_ms, backups.last_verified_ms];
+    assert_eq!(times, [1, 2, 3].map(|hour| Some(hour * HOUR_MS)));
+}
+
+#[test]
+fn only_scheduled_runs_become_overdue() {
+    let mut cluster = HealthyCluster::with_backups();
+    for (hour, codes) in [(0, ""), (37, ""), (38, "TAN1072"), (256, "TAN1072 TAN1074")] {
+        assert_eq!(cluster.backup_codes(hour), codes, "hour {hour}");
+    }
+    cluster.state.backups.backup.last_success = None;
+    assert_eq!(cluster.backup_codes(1000), "TAN1072");
+    cluster.state.settings.backup.interval_s = 0;
+    assert_eq!(cluster.backup_codes(1000), "");
+}
+
+#[test]
+fn archiving_is_a_problem_only_while_wal_waits() {
+    let mut cluster = HealthyCluster::with_backups();
+    for (hour, failing, megabytes, codes) in [
+        (30, false, 0, ""),
+        (30, false, 16, ""),
+        (2, false, 64, ""),
+        (3, false, 64, "TAN1076"),
+        (2, false, 1024, "TAN1076"),
+        (2, true, 16, "TAN1076"),
+    ] {
+        cluster.archive().failing = failing;
+        cluster.archive().pending_bytes = megabytes << 20;
+        assert_eq!(cluster.backup_codes(hour), codes, "hour {hour}, {megabytes} MB");
+    }
+    assert!(problems(&cluster.at_hour(2)).contains("16.0 MB"));
+}
+
+#[test]
+fn a_pending_restart_explains_missing_backups() {
+    let mut cluster = HealthyCluster::with_backups();
+    cluster.server("n2").pending_restart = vec!["archive_mode".into()];
+    assert_eq!(cluster.backup_codes(4), "TAN1070");
+    cluster.leading().archiving = None;
+    assert_eq!(cluster.backup_codes(4), "TAN1070 TAN1076");
+    cluster.server("n1").pending_restart = vec!["archive_mode".into()];
+    assert_eq!(cluster.backup_codes(1000), "TAN1070");
+}
+
+#[test]
+fn failed_runs_are_reported_after_one_retry() {
+    let mut cluster = HealthyCluster::with_backups();
+    let failed = |failures| JobState {
+        run: Some(Run { id: 2, failures, ..Run::default() }),
+        last_failure: Some(Failure { run: 2, runner: node("n1"), at_ms: 0, why: "disk full".into() }),
+        failures,
+        ..JobState::default()
+    };
+    cluster.state.backups.backup = failed(1);
+    assert_eq!(cluster.backup_codes(4), "");
+    cluster.state.backups.backup = failed(2);
+    cluster.state.backups.verify = JobState { run: None, ..failed(3) };
+    cluster.state.backups.broken_chain = Some("a segment is missing".into());
+    assert_eq!(cluster.backup_codes(1000), "TAN1075 TAN1071 TAN1073");
 }

@@ -5,6 +5,7 @@
 //! standbys vanish from its page with its leadership. A test generates docs/reference/metrics.md from
 //! the help texts.
 
+mod backups;
 mod cluster_state;
 mod host;
 mod leader_changes;
@@ -14,6 +15,7 @@ use api::exposition::{MetricsFormat, MetricsPage};
 use api::proxies::ProxyStatus;
 use cluster::command::Kind;
 
+use crate::base::clock;
 use crate::base::snapshot::Snapshot;
 
 /// What the page is made of.
@@ -39,7 +41,9 @@ impl MetricsInput<'_> {
 pub fn page(input: &MetricsInput<'_>, form: MetricsFormat) -> String {
     let labels = [("cluster", input.cluster), ("node", input.stats.node.as_str())];
     let mut page = MetricsPage::new("tanist_", form, &labels);
-    cluster_state::write(&mut page, input);
+    let status = input.snapshot.status();
+    cluster_state::write(&mut page, input, &status);
+    backups::write(&mut page, &status.backups.unwrap_or_default(), clock::unix_ms());
     leader_changes::write(&mut page, &input.snapshot.state);
     host::write(&mut page, input.stats, input.has_server());
     page.end()

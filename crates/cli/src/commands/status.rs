@@ -37,6 +37,9 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
         add(&outlook);
     }
     add(&summary::sync_rule(s));
+    if let Some(backups) = summary::backups(s, clock) {
+        add(&backups);
+    }
     if s.problems.is_empty() {
         out.push("No problems found.".to_string());
     }
@@ -98,5 +101,16 @@ mod tests {
         );
         let ill = render(&one_away(), &Clock::utc(AT), usize::MAX);
         assert!(ill.contains("! n1 is unreachable.\n  Check that its host"), "{ill}");
+    }
+
+    #[test]
+    fn status_shows_backup_ages_only_with_a_repository() {
+        let mut status = healthy();
+        assert!(!render(&status, &Clock::utc(AT), 80).contains("backup"));
+        let backups = status.backups.get_or_insert_default();
+        (backups.last_backup_ms, backups.last_archived_ms) = (Some(AT - 3 * 3_600_000), Some(AT - 12_000));
+        let text = render(&status, &Clock::utc(AT), usize::MAX);
+        let line = "\n  Last backup: 3 h ago. Last archived WAL: 12 s ago. Last proven restore: none.\n";
+        assert!(text.contains(line), "{text}");
     }
 }

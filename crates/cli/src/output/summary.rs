@@ -93,6 +93,20 @@ pub fn sync_rule(s: &Status) -> String {
     format!("Synchronous standbys: {standbys}; durability {}.", s.durability)
 }
 
+/// The ages of the last backup, archived WAL file and proven restore; `None` if backups are off.
+pub fn backups(s: &Status, clock: &Clock) -> Option<String> {
+    let backups = s.backups.as_ref()?;
+    let age = |at_ms: Option<u64>, absent: &str| {
+        at_ms.map_or(absent.to_string(), |at_ms| format!("{} ago", clock.since(at_ms)))
+    };
+    Some(format!(
+        "Last backup: {}. Last archived WAL: {}. Last proven restore: {}.",
+        age(backups.last_backup_ms, "none"),
+        age(backups.last_archived_ms, "unknown"),
+        age(backups.last_verified_ms, "none"),
+    ))
+}
+
 /// What is being done and what is to be done later, a line each.
 pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
     let restarts = (!s.restarts.is_empty())

@@ -122,6 +122,9 @@ fn answers(state: &TopState, status: &Status, width: usize, compaction: u8) -> V
     if let Some(words) = summary::outlook(status) {
         lines.extend(paragraph(&words, width, 2, if at_risk { ALARM } else { PLAIN }));
     }
+    if let Some(words) = summary::backups(status, clock).filter(|_| compaction < 3) {
+        lines.extend(paragraph(&words, width, 2, FAINT));
+    }
     if let Some(d) = state.drill.as_ref().filter(|d| d.verdict.is_none()) {
         let words = format!("Drill {} is running, step {} of {}: {}.", d.plan, d.at, d.of, d.step);
         lines.extend(paragraph(&words, width, 1, ACCENT));

@@ -271,6 +271,9 @@ fn without_measurements(status: &Status) -> Status {
         m.lsn.clear();
         (m.lag_bytes, m.replay_lag_ms) = (None, None);
     }
+    if let Some(backups) = &mut plain.backups {
+        (backups.last_archived_ms, backups.pending_wal_bytes) = (None, None);
+    }
     // Clients come and go; who is held is told at once, and until it is over.
     for p in plain.proxies.iter_mut().filter(|p| p.held == 0) {
         *p = ProxyStatus {

@@ -8,14 +8,12 @@ use api::status::{MemberStatus, Status};
 use super::{MetricsInput, seconds, states};
 use crate::base::snapshot::Snapshot;
 
-pub(super) fn write(page: &mut MetricsPage, input: &MetricsInput<'_>) {
-    let snapshot = input.snapshot;
-    let status = snapshot.status();
+pub(super) fn write(page: &mut MetricsPage, input: &MetricsInput<'_>, status: &Status) {
     page.family("build_info", "gauge", "Always 1. The label gives the agent's version.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
-    control(page, &status, &input.stats.node);
-    outlook(page, &status);
-    members(page, &status, snapshot, &input.stats.node);
+    control(page, status, &input.stats.node);
+    outlook(page, status);
+    members(page, status, input.snapshot, &input.stats.node);
     page.family("problem", "gauge", "1 for each problem that `tanist status` reports, by error code.");
     let codes: std::collections::BTreeSet<&str> = status.problems.iter().map(|p| p.code.as_str()).collect();
     codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::node_stats::{DiskStats, ReplicationStats, ServerStats, SlotStats};
+use api::status::BackupSummary;
+use cluster::backup::Success;
 use cluster::command::{Kind, Member, MemberState, Trigger};
-use cluster::report::{LeaderReport, Report, StandbyProgress};
+use cluster::report::{ArchiveReport, LeaderReport, Report, StandbyProgress};
 use cluster::state::{HistoryEvent, Phase};
 use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, SyncRule, Term, Timeline};
 use itertools::Itertools;
@@ -52,6 +54,11 @@ fn state() -> ClusterState {
     };
     let missed = Trigger::Missed { by: BTreeSet::from([id("n2").node, id("n3").node]), silent_ms: 520 };
     state.history = leader_change(missed).into_iter().enumerate().map(event).collect();
+    let success =
+        Success { run: 1, runner: id("n2").node, label: "F".into(), at_ms: 1_000, duration_ms: 2_500 };
+    state.settings.backup.repository = "/backups".into();
+    state.backups.backup.last_success = Some(success.clone());
+    state.backups.verify.last_success = Some(success);
     state
 }
 
@@ -67,7 +74,9 @@ fn snapshot() -> Snapshot {
         replay_lag_ms: 0,
     };
     let standbys = vec![row(id("n3"))];
-    let leading = LeaderReport { writable: true, end: Lsn(100), standbys, ..LeaderReport::default() };
+    let archiving = Some(Box::new(ArchiveReport { last_ms: Some(1_000), ..ArchiveReport::default() }));
+    let leading =
+        LeaderReport { writable: true, end: Lsn(100), standbys, archiving, ..LeaderReport::default() };
     let own = Report { leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
     let reports = [(own, 0), (Report::first(id("n3")), 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
     Snapshot { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Snapshot::default() }
@@ -114,6 +123,26 @@ fn a_witness_misses_no_server() {
     let state = Arc::make_mut(&mut snapshot.state);
     state.members.get_mut(&NodeId::new("n3").unwrap()).unwrap().kind = Kind::Witness;
     assert_eq!(up(&snapshot), None);
+}
+
+#[test]
+fn backup_ages_are_in_seconds_and_absent_if_unknown() {
+    let samples = |summary: &BackupSummary| {
+        let mut page = MetricsPage::new("", MetricsFormat::Text, &[]);
+        backups::write(&mut page, summary, 10_000);
+        page.end().lines().filter(|line| !line.starts_with('#')).join(", ")
+    };
+    assert_eq!(samples(&BackupSummary::default()), "");
+    let [last_backup_ms, last_archived_ms, last_verified_ms] = [1_000, 11_000, 7_500].map(Some);
+    assert_eq!(
+        samples(&BackupSummary {
+            last_backup_ms,
+            last_archived_ms,
+            last_verified_ms,
+            ..BackupSummary::default()
+        }),
+        "backup_age_seconds 9, backup_archive_age_seconds 0, backup_verify_age_seconds 2.5"
+    );
 }
 
 /// The names of the labels in a family's samples, except those that every metric has.

@@ -1,0 +1,145 @@
+//! The backup figures and problems of `status`. None of these problems affects availability or blocks an operation.
+
+use std::collections::BTreeMap;
+
+use cluster::backup::Job;
+use cluster::report::{ArchiveReport, Report};
+use cluster::{ClusterState, NodeId};
+use itertools::Itertools;
+
+use super::problems::problem;
+use crate::requests::Problem;
+use crate::routes::REPORT_AGE_MS_MAX;
+use crate::status::{BackupSummary, Status};
+use crate::units::{bytes, span};
+
+/// A run may be late by half its interval, and at least by this much.
+const GRACE_MS_MIN: u64 = 600_000;
+/// A backlog of this size is reported even while archiving makes progress.
+const PENDING_BYTES_MAX: u64 = 1 << 30;
+/// A backlog of this size is reported once nothing has been archived for `STALL_MS_MAX`. A single segment would not
+/// do: it is briefly pending whenever writes resume after an idle period.
+const STALLED_BYTES_MAX: u64 = 64 << 20;
+const STALL_MS_MAX: u64 = 300_000;
+
+/// Adds the backup summary and problems as of `now_ms`, in Unix milliseconds, if the cluster takes backups.
+pub fn add_backups(
+    status: &mut Status,
+    state: &ClusterState,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+    now_ms: u64,
+) {
+    if !state.settings.backup.is_enabled() || state.follows.is_some() {
+        return;
+    }
+    let fresh = || reports.values().filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(report, _)| report);
+    let primary = fresh().find(|report| status.leader.as_deref() == Some(report.member.node.as_str()));
+    let archive = primary.and_then(|report| report.leading.as_ref()?.archiving.as_deref());
+    let (backup, test) =
+        (state.backups.backup.last_success.as_ref(), state.backups.verify.last_success.as_ref());
+    status.backups = Some(BackupSummary {
+        since_ms: state.backups.since_ms,
+        last_backup: backup.map(|success| success.label.clone()),
+        last_backup_ms: backup.map(|success| success.at_ms),
+        last_archived_ms: archive.and_then(|archive| archive.last_ms),
+        pending_wal_bytes: archive.map(|archive| archive.pending_bytes),
+        last_verified_ms: test.map(|success| success.at_ms),
+        verify_duration_ms: test.map(|success| success.duration_ms),
+    });
+    let waiting = fresh().filter(|report| needs_restart(report)).map(|report| &report.member.node).join(", ");
+    let is_blocked = archive.is_none() && primary.is_some_and(needs_restart);
+    if !waiting.is_empty() {
+        let effect = if is_blocked { "backups cannot begin" } else { "a failover can stop WAL archiving" };
+        let what = format!("{effect} until PostgreSQL is restarted on {waiting}");
+        status.problems.push(problem("TAN1070", what, "run 'tanist restart' to apply archive_mode"));
+    }
+    if is_blocked {
+        return;
+    }
+    if let Some(primary) = primary.filter(|_| status.writable) {
+        status.problems.extend(archiving(state, &primary.member.node, archive, now_ms));
+    }
+    status.problems.extend(state.backups.broken_chain.as_deref().map(broken_chain));
+    for job in [Job::Backup, Job::Verify] {
+        status.problems.extend(failed(state, job).or_else(|| overdue(state, job, now_ms)));
+    }
+}
+
+/// The problem for a repository whose newest WAL cannot be restored for the reason `why`.
+#[must_use]
+pub fn broken_chain(why: &str) -> Problem {
+    problem(
+        "TAN1075",
+        format!("the backup chain is broken: {why}"),
+        "run 'tanist backup now --full'; 'tanist backup list' shows what can still be restored",
+    )
+}
+
+fn needs_restart(report: &Report) -> bool {
+    report.server.iter().flat_map(|server| &server.pending_restart).any(|name| name == "archive_mode")
+}
+
+/// An idle database archives nothing, so the age of the last archived file counts only while WAL is waiting.
+fn archiving(
+    state: &ClusterState,
+    primary: &NodeId,
+    archive: Option<&ArchiveReport>,
+    now_ms: u64,
+) -> Option<Problem> {
+    let last_ms = archive.and_then(|archive| archive.last_ms).unwrap_or(0);
+    let is_quiet =
+        now_ms.saturating_sub(last_ms.max(state.ctl.since_ms).max(state.backups.since_ms)) > STALL_MS_MAX;
+    let Some(archive) = archive else {
+        let what = format!("{primary} does not archive WAL to the backup repository");
+        let advice = "read its agent's log, and check that nothing overrides archive_mode or archive_command";
+        return is_quiet.then(|| problem("TAN1076", what, advice));
+    };
+    let (fault, advice) = if archive.failing && archive.pending_bytes > 0 {
+        ("is failing", "fix the error in its PostgreSQL log before its disk fills")
+    } else if is_quiet && archive.pending_bytes >= STALLED_BYTES_MAX {
+        ("has stalled", "restore its access to the backup repository before its disk fills")
+    } else if archive.pending_bytes >= PENDING_BYTES_MAX {
+        ("is behind", "watch its free disk space; reduce the write load or speed up the backup repository")
+    } else {
+        return None;
+    };
+    let what =
+        format!("WAL archiving on {primary} {fault}, and {} of WAL is waiting", bytes(archive.pending_bytes));
+    Some(problem("TAN1076", what, advice))
+}
+
+fn failed(state: &ClusterState, job: Job) -> Option<Problem> {
+    let runs = state.backups.job(job);
+    let failure = runs.last_failure.as_ref()?;
+    // Every switchover during a backup fails one attempt.
+    if runs.failures <= 1 && runs.run.as_ref().is_some_and(|run| run.id == failure.run && run.failures == 1) {
+        return None;
+    }
+    let (code, advice) = match job {
+        Job::Backup => ("TAN1071", "fix that error, then run 'tanist backup now'"),
+        Job::Verify => ("TAN1073", "fix that error, then run 'tanist backup verify'"),
+    };
+    Some(problem(code, format!("the last {job} failed on {} ({})", failure.runner, failure.why), advice))
+}
+
+fn overdue(state: &ClusterState, job: Job, now_ms: u64) -> Option<Problem> {
+    let (settings, backups) = (&state.settings.backup, &state.backups);
+    let (code, interval_s, command) = match job {
+        Job::Backup => ("TAN1072", settings.interval_s, "now"),
+        Job::Verify if backups.backup.last_success.is_none() => return None,
+        Job::Verify => ("TAN1074", settings.verify_interval_s, "verify"),
+    };
+    let interval_ms = interval_s.saturating_mul(1000);
+    let age_ms_max = interval_ms.saturating_add((interval_ms / 2).max(GRACE_MS_MIN));
+    let last_ms = backups.job(job).last_success.as_ref().map_or(backups.since_ms, |success| success.at_ms);
+    (interval_s > 0 && now_ms.saturating_sub(last_ms) > age_ms_max).then(|| {
+        let what = format!("no {job} has succeeded for more than {}", span(age_ms_max));
+        let advice = match backups.job(job).run.as_ref().and_then(|run| run.claim.as_ref()) {
+            Some(claim) => {
+                format!("one was started on {}; if it does not finish, read that agent's log", claim.runner)
+            }
+            None => format!("run 'tanist backup {command}'"),
+        };
+        problem(code, what, &advice)
+    })
+}
