@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use api::backups::BackupList;
 use api::diagnostics::{Diagnostics, ServerDiagnostics, ServerSetting, SkippedCheck, shell_word};
 use api::status::{MemberStatus, Status};
 
@@ -28,6 +29,8 @@ pub struct HostFacts {
     pub sent_ms: u64,
     /// When its answer came, by the same clock.
     pub received_ms: u64,
+    /// What it read in the backup repository, or its error; `None` if it was not asked or did not answer.
+    pub repository: Option<Result<BackupList, String>>,
 }
 
 /// A member whose server answered.
@@ -98,6 +101,20 @@ impl ClusterFacts {
     /// The standbys in the status, whether they answered or not.
     pub(crate) fn followers(&self) -> impl Iterator<Item = &MemberStatus> {
         self.status.members.iter().filter(|m| m.role == "standby")
+    }
+
+    /// Whether a backup had succeeded before the members read the repository.
+    pub(crate) fn has_backup(&self) -> bool {
+        self.before.backups.as_ref().is_some_and(|backups| backups.last_backup_ms.is_some())
+    }
+
+    /// The primary's reading of the repository, or else the fullest one, with the member's name. `None` before the
+    /// first backup.
+    pub(crate) fn repository(&self) -> Option<(&str, &BackupList)> {
+        let hosts = self.hosts.iter().filter(|_| self.has_backup());
+        let readings =
+            hosts.filter_map(|(name, host)| Some((name.as_str(), host.repository.as_ref()?.as_ref().ok()?)));
+        readings.max_by_key(|(name, list)| (self.leads(name), list.backups.len()))
     }
 
     /// What members could not find out, and who did not answer at all.

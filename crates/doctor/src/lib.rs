@@ -24,6 +24,7 @@ pub use facts::{ClusterFacts, HostFacts};
 pub use finding::{Finding, Severity};
 
 /// What no agent can find out, and why: said each time, or somebody would rely on it.
+/// Backups are checked if Tanist manages them.
 const UNKNOWABLE: [(&str, &str); 2] = [
     ("backups", "only a test restore can verify a backup"),
     ("whether clients reconnect to a new primary", "client connection strings are not visible to Tanist"),
@@ -69,7 +70,8 @@ fn has_risks(findings: &[Finding]) -> bool {
 #[must_use]
 pub fn examine(facts: &ClusterFacts) -> Diagnosis {
     let (mut findings, mut well, mut unchecked) = (Vec::new(), Vec::new(), facts.unchecked());
-    for check in &check::ALL {
+    let has_repository = facts.before.backups.is_some();
+    for check in check::ALL.iter().chain(check::BACKUPS.iter().filter(|_| has_repository)) {
         if let Some(why) = check.needs.missing(facts) {
             unchecked.push(SkippedCheck { what: check.about.to_string(), why });
             continue;
@@ -83,7 +85,7 @@ pub fn examine(facts: &ClusterFacts) -> Diagnosis {
     // Among equals the order of the checks stays.
     findings.sort_by_key(|f| f.level);
     let unknowable = UNKNOWABLE.map(|(what, why)| SkippedCheck { what: what.into(), why: why.into() });
-    unchecked.extend(unknowable);
+    unchecked.extend(unknowable.into_iter().filter(|skipped| !has_repository || skipped.what != "backups"));
     Diagnosis {
         cluster: facts.status.cluster.clone(),
         leader: facts.status.leader.clone(),

@@ -89,7 +89,7 @@ fn host(name: &str) -> HostFacts {
         logins: logins.collect(),
         ..Diagnostics::default()
     };
-    HostFacts { checkup, sent_ms: 1_000_000, received_ms: 1_000_100 }
+    HostFacts { checkup, sent_ms: 1_000_000, received_ms: 1_000_100, repository: None }
 }
 
 impl ClusterFacts {

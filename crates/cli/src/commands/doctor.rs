@@ -3,9 +3,11 @@
 //!
 //! Asks and prints; what is wrong is for the crate `doctor` to say.
 
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use api::diagnostics::SkippedCheck;
 use api::{Client, ClientError, endpoints};
 use doctor::{ClusterFacts, Diagnosis, Finding, HostFacts, Severity};
 use tokio::task::JoinSet;
@@ -18,6 +20,9 @@ const ATTEMPTS_MAX: u32 = 3;
 const BUSY: &str = "TAN0782";
 /// What an agent says that is older than this command.
 const UNKNOWN: &str = "TAN0614";
+/// The errors of pgBackRest and the repository.
+const REPOSITORY_ERRORS: RangeInclusive<u32> = 1010..=1039;
+const REPOSITORY_TIMEOUT: &str = "TAN1042";
 /// It ran, and something would hurt.
 const EXIT_RISK: u8 = 3;
 
@@ -52,7 +57,14 @@ async fn gather(client: &Client) -> Result<ClusterFacts> {
     let mut asked = JoinSet::new();
     for member in &before.members {
         let (name, agent) = (member.name.clone(), client.only(client.url_of(&member.api)));
-        asked.spawn(async move { (name, ask(&agent).await) });
+        let uses_repository = before.backups.is_some() && !member.role.ends_with("witness");
+        asked.spawn(async move {
+            let mut answer = ask(&agent).await;
+            if let (Ok(host), true) = (&mut answer, uses_repository) {
+                read_repository(&agent, host).await;
+            }
+            (name, answer)
+        });
     }
     let mut facts = ClusterFacts::default();
     while let Some(answer) = asked.join_next().await {
@@ -71,11 +83,32 @@ async fn ask(client: &Client) -> Result<HostFacts, ClientError> {
     loop {
         let sent_ms = now_ms();
         match client.get_public(endpoints::checkup()).await {
-            Ok(checkup) => return Ok(HostFacts { checkup, sent_ms, received_ms: now_ms() }),
+            Ok(checkup) => {
+                return Ok(HostFacts { checkup, sent_ms, received_ms: now_ms(), repository: None });
+            }
             Err(ClientError::Refused(why)) if why.code == BUSY && asks < ATTEMPTS_MAX => asks += 1,
             Err(why) => return Err(why),
         }
     }
+}
+
+async fn read_repository(client: &Client, host: &mut HostFacts) {
+    match client.get_public(endpoints::list_backups()).await {
+        Ok(list) => host.repository = Some(Ok(list)),
+        Err(ClientError::Refused(why)) if is_repository_error(&why.code) => {
+            host.repository = Some(Err(format!("{}: {}", why.code, why.what)));
+        }
+        Err(why) => {
+            host.checkup
+                .unchecked
+                .push(SkippedCheck { what: "the backup repository".into(), why: reason(&why) });
+        }
+    }
+}
+
+fn is_repository_error(code: &str) -> bool {
+    let number = code.trim_start_matches("TAN").parse::<u32>();
+    code == REPOSITORY_TIMEOUT || number.is_ok_and(|number| REPOSITORY_ERRORS.contains(&number))
 }
 
 fn reason(why: &ClientError) -> String {

@@ -10,11 +10,22 @@ pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
             "TAN0612" => (Severity::Harm, "The member cannot be promoted or acknowledge commits."),
             "TAN0613" => (Severity::Danger, "If the primary fails, no standby will be promoted."),
             "TAN0621" => (Severity::Harm, "The member cannot take part in a failover until it has joined."),
+            // Backups do not affect a failover.
+            "TAN1070" | "TAN1071" | "TAN1072" | "TAN1073" | "TAN1074" | "TAN1075" | "TAN1076" => {
+                (Severity::Harm, "")
+            }
             _ => (Severity::Danger, ""),
         };
         Finding::new(&p.code, level, &p.what, then, &p.advice)
     };
-    facts.status.problems.iter().map(finding).collect()
+    // A fresh reading of the repository supersedes the recorded state of the backup chain.
+    facts
+        .status
+        .problems
+        .iter()
+        .filter(|p| p.code != "TAN1075" || facts.repository().is_none())
+        .map(finding)
+        .collect()
 }
 
 /// A leader without an heir.

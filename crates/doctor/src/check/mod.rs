@@ -3,6 +3,7 @@
 
 mod access;
 mod archive;
+mod backups;
 mod certificates;
 mod clocks;
 mod collations;
@@ -34,6 +35,10 @@ pub enum Prerequisite {
     Logins,
     /// The answer of the leader's server.
     Leader,
+    /// A member's attempt to read the backup repository.
+    Repository,
+    /// A completed backup, and a successful reading of the repository.
+    Backup,
 }
 
 impl Prerequisite {
@@ -49,7 +54,16 @@ impl Prerequisite {
             Self::Leader if facts.leader().is_none() => {
                 Some("PostgreSQL on the primary did not respond".to_string())
             }
-            Self::Status | Self::Hosts | Self::Logins | Self::Leader => None,
+            Self::Repository if facts.hosts.values().all(|host| host.repository.is_none()) => {
+                Some("no data member could be checked".to_string())
+            }
+            Self::Backup if !facts.has_backup() => Some("no backup has completed yet".to_string()),
+            Self::Backup if facts.repository().is_none() => {
+                Some("no member could read the repository".to_string())
+            }
+            Self::Status | Self::Hosts | Self::Logins | Self::Leader | Self::Repository | Self::Backup => {
+                None
+            }
         }
     }
 }
@@ -103,4 +117,10 @@ pub const ALL: [Check; 35] = [
     check("agent versions", Prerequisite::Hosts, versions::agents_and_etcd),
     check("settings pending restart", Prerequisite::Hosts, parameters::pending),
     check("proxies", Prerequisite::Leader, proxies::absent),
+];
+
+/// Additional checks for a cluster with a backup repository.
+pub const BACKUPS: [Check; 2] = [
+    check("backup chain", Prerequisite::Backup, backups::chain),
+    check("access to the backup repository", Prerequisite::Repository, backups::access),
 ];
