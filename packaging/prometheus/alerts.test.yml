@@ -153,3 +153,46 @@ tests:
           - { labels: '{alertname="TanistFlapping"}', value: 1 }
           - { labels: '{alertname="TanistAgentLate"}', value: 1 }
           - { labels: '{alertname="TanistCommitsUnknown"}', value: 1 }
+
+  - name: backups that fail, are overdue or wait for a restart
+    interval: 1m
+    input_series:
+      - { series: 'tanist_role{cluster="full",node="n1",role="leader"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="full",node="n1",code="TAN1076"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="full",node="n1",code="TAN1071"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="full",node="n1",code="TAN1073"}', values: '1x60' }
+      - { series: 'tanist_role{cluster="late",node="n1",role="leader"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="late",node="n1",code="TAN1072"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="late",node="n1",code="TAN1074"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="late",node="n1",code="TAN1075"}', values: '1x60' }
+      - { series: 'tanist_role{cluster="new",node="n1",role="leader"}', values: '1x60' }
+      - { series: 'tanist_problem{cluster="new",node="n1",code="TAN1070"}', values: '1x60' }
+    promql_expr_test:
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="TanistArchivingFails",cluster="full"}', value: 1 }
+          - { labels: '{alertname="TanistBackupChainBroken",cluster="late"}', value: 1 }
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 31m
+        exp_samples:
+          - { labels: '{alertname="TanistArchivingFails",cluster="full"}', value: 1 }
+          - { labels: '{alertname="TanistBackupChainBroken",cluster="late"}', value: 1 }
+          - { labels: '{alertname="TanistBackupMissing",cluster="full"}', value: 1 }
+          - { labels: '{alertname="TanistBackupMissing",cluster="late"}', value: 1 }
+          - { labels: '{alertname="TanistBackupMissing",cluster="new"}', value: 1 }
+          - { labels: '{alertname="TanistRestoreUnproven",cluster="full"}', value: 1 }
+          - { labels: '{alertname="TanistRestoreUnproven",cluster="late"}', value: 1 }
+
+  - name: an idle database, a brief archiving failure and the outdated view of a partitioned standby
+    interval: 1m
+    input_series:
+      - { series: 'tanist_role{cluster="shop",node="n1",role="leader"}', values: '1x60' }
+      - { series: 'tanist_backup_archive_age_seconds{cluster="shop",node="n1"}', values: '86400+60x60' }
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN1076"}', values: '1x2 stale' }
+      - { series: 'tanist_role{cluster="shop",node="n2",role="leader"}', values: '0x60' }
+      - { series: 'tanist_problem{cluster="shop",node="n2",code="TAN1072"}', values: '1x60' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2m }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 6m }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 45m }

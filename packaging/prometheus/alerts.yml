@@ -142,3 +142,61 @@ groups:
           description: >-
             The agent's main loop ran late {{ $value | humanize }} times in 10 minutes. Long delays on the
             primary cause a failover. Check the host for competing processes, swapping and CPU steal time.
+
+      # The agents compare the backup ages with the cluster's schedule, so these rules need no thresholds.
+      - alert: TanistArchivingFails
+        expr: >-
+          max by (cluster) (
+            tanist_problem{code="TAN1076"} and on (cluster, node) tanist_role{role="leader"} == 1
+          )
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "WAL archiving of cluster {{ $labels.cluster }} is failing or behind"
+          description: >-
+            Unarchived WAL cannot be restored, and accumulates until the primary's disk is full. Run 'tanist
+            status' for the amount, and read the primary's PostgreSQL log for the error. Never remove files from
+            pg_wal.
+
+      - alert: TanistBackupChainBroken
+        expr: >-
+          max by (cluster) (
+            tanist_problem{code="TAN1075"} and on (cluster, node) tanist_role{role="leader"} == 1
+          )
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Recent commits of cluster {{ $labels.cluster }} cannot be restored from its backups"
+          description: >-
+            The repository lacks a WAL file or a usable backup. Run 'tanist backup now --full'. 'tanist backup
+            list' shows what can still be restored.
+
+      - alert: TanistBackupMissing
+        expr: >-
+          max by (cluster) (
+            tanist_problem{code=~"TAN1070|TAN1071|TAN1072"} and on (cluster, node) tanist_role{role="leader"} == 1
+          )
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Backups of cluster {{ $labels.cluster }} are failing, overdue or waiting for a restart"
+          description: >-
+            Run 'tanist status' for the cause and the age of the last backup. Fix the cause, then run 'tanist
+            backup now'.
+
+      - alert: TanistRestoreUnproven
+        expr: >-
+          max by (cluster) (
+            tanist_problem{code=~"TAN1073|TAN1074"} and on (cluster, node) tanist_role{role="leader"} == 1
+          )
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The restore test of cluster {{ $labels.cluster }} has failed or is overdue"
+          description: >-
+            The backups may not be restorable. Run 'tanist status' for the cause and the age of the last proven
+            restore. Fix the cause, then run 'tanist backup verify'.

@@ -36,12 +36,18 @@ def status(address: str) -> Json:
     }
 
 
+def backups() -> Json:
+    archived_ms = FAILOVER_MS + 7 * HOUR_MS
+    return {"backups": {"last_backup_ms": FAILOVER_MS + 6 * HOUR_MS, "last_archived_ms": archived_ms, "last_verified_ms": None}}
+
+
 def events(older: bool) -> list[Json]:
     rows = [
         (-20 * HOUR_MS, 1, "opened", OLD_PRIMARY, "Cluster created"),
         (0, 2, "failure", OLD_PRIMARY, None),
         (900, 2, "opened", PRIMARY, f"Failover to {PRIMARY}"),
         (2000, 2, "rule", None, None),
+        *([] if older else [(6 * HOUR_MS, 2, "backup", None, "Backup completed")]),
     ]
     return [
         {"at_ms": FAILOVER_MS + ms, "term": term, "revision": n, "by": PRIMARY, "mark": mark, "node": node}
@@ -73,7 +79,7 @@ def window(name: str, step_ms: int, length: int) -> Json:
 
 @contextmanager
 def mock_agent(older: bool) -> Iterator[str]:
-    """Yields the dashboard's URL. With `older`, there are neither summaries nor recorded samples."""
+    """Yields the dashboard's URL. With `older`, there are no summaries, recorded samples or backups."""
     stopped = threading.Event()
 
     class Handler(SimpleHTTPRequestHandler):
@@ -94,7 +100,7 @@ def mock_agent(older: bool) -> Iterator[str]:
         def stream(self) -> None:
             self.begin("text/event-stream")
             self.event("agent", {"node": OLD_PRIMARY, "at_ms": time.time() * 1000, "page": 1})
-            self.event("status", status(self.headers["Host"]))
+            self.event("status", status(self.headers["Host"]) | ({} if older else backups()))
             self.event("history", events(older))
             while not stopped.wait(1):
                 self.event("drill", None)

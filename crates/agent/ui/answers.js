@@ -74,6 +74,21 @@ function rule(s) {
   return `Synchronous standbys: ${who}; durability ${s.durability}.${next}${risk}`;
 }
 
+const BACKUP_AGES = [
+  ["last_backup_ms", "Last backup", "none"],
+  ["last_archived_ms", "Last archived WAL", "unknown"],
+  ["last_verified_ms", "Last proven restore", "none"],
+];
+
+function drawBackups(backups, now) {
+  by("backups").hidden = !backups;
+  keyed(by("backups"), backups ? BACKUP_AGES : [], ([field]) => field, () => el("span"), (node, [field, label, absent]) => {
+    const at = backups[field];
+    say(node, `${label}: ${at ? `${lasted(Math.max(0, now - at))} ago` : absent}.`);
+    set(node, "title", at ? exact(at) : "");
+  });
+}
+
 function drawDrill(drill, now) {
   const at = by("drill");
   at.hidden = !drill;
@@ -122,5 +137,6 @@ export function drawAnswers(state, now) {
   keyed(by("problems"), problems, (p) => p.code + p.what, (p) =>
     el("li", {}, el("b", {}, sentence(p.what)), " ", sentence(p.do), " ", el("code", {}, p.code)),
   );
+  drawBackups(state.status?.backups, now);
   drawDrill(state.drill, now);
 }

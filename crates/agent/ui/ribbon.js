@@ -18,6 +18,7 @@ const MARKS = {
   resumed: ["M-3-4L4 0L-3 4Z", "resumed"],
   "called-off": ["M-4 0H4", "switchover canceled"],
   settings: ["M-3-3H3V3H-3Z", "settings"],
+  backup: ["M0-5V1M-3-2L0 1M3-2L0 1M-4 4H4", "backup"],
   member: ["M0-2.5A2.5 2.5 0 1 1-.01-2.5Z", "member"],
   rule: ["M0-3.5V3.5", "synchronous standbys"],
 };
