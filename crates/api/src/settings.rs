@@ -14,13 +14,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+pub mod backup;
 pub mod proxy;
 pub mod value;
 
 /// The key from which the failure detection timeouts are derived. It is not stored.
 pub const FAILURE_DETECTION: &str = "failure_detection_ms";
 
-/// The top-level keys of the text, apart from `proxy`.
+/// The top-level keys of the text, apart from `backup` and `proxy`.
 pub const KEYS: [&str; 10] = [
     FAILURE_DETECTION,
     "durability",
@@ -58,7 +59,7 @@ pub struct SettingsDocument {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettingsBody {
-    /// The complete new settings. An omitted key other than `proxy` is reset to its default.
+    /// The complete new settings. An omitted key other than `backup` and `proxy` is reset to its default.
     pub settings: Option<Settings>,
     /// Sets `timing.suspicion_ms` and derives the timeouts that depend on it: 500 (the default) to 60000.
     /// Ignored if it equals `suspicion_ms` in a non-default `settings.timing`. To edit
@@ -168,6 +169,7 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
         ));
     }
     all.extend(async_wait_remark(old, new));
+    all.extend(backup::remark(&old.backup, &new.backup));
     if is_logical(&old.parameters) && !is_logical(&new.parameters) {
         all.push("Each server drops its logical slots at its next start.".to_string());
     }
@@ -248,6 +250,8 @@ pub fn to_text(settings: &Settings, since: u64) -> String {
         let mark = if value == usual { "# " } else { "" };
         add(format!("{mark}{name} = {value}"));
     }
+    add("\n# Backups and restore tests. A file without this section leaves them unchanged.".into());
+    add(backup::to_text(&settings.backup));
     add("\n# Settings of the members' own proxies. A file without this section leaves them unchanged.".into());
     add(if settings.proxy.is_empty() { "# [proxy]" } else { "[proxy]" }.to_string());
     text + &proxy::to_text(&settings.proxy)
@@ -268,7 +272,7 @@ pub fn from_text(text: &str) -> Result<Settings, String> {
     from_text_over(text, &Settings::default())
 }
 
-/// Like `from_text`, but a text without a `[proxy]` section keeps the proxy settings of `now`: it may
+/// Like `from_text`, but a text without a `[backup]` or `[proxy]` section keeps those settings of `now`: it may
 /// have been written before there were any.
 ///
 /// # Errors
@@ -280,6 +284,11 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
         None => now.proxy.clone(),
         Some(Value::Table(section)) => proxy::from_table(section)?,
         Some(_) => return Err("'proxy' must be a section: [proxy]".to_string()),
+    };
+    let backup = match table.remove("backup") {
+        None => now.backup.clone(),
+        Some(Value::Table(section)) => backup::from_table(&section)?,
+        Some(_) => return Err("'backup' must be a section: [backup]".to_string()),
     };
     if let Some(other) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
         return Err(format!("unrecognized setting '{other}'; put PostgreSQL parameters under [parameters]"));
@@ -312,7 +321,7 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
     let rest = Value::Table(table)
         .try_into()
         .map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
-    let mut settings = Settings { proxy, backup: now.backup.clone(), ..rest };
+    let mut settings = Settings { proxy, backup, ..rest };
     typed.iter().try_for_each(|(name, value)| set(&mut settings, name, value))?;
     if let Some(value) = detection {
         // The keys under `[timing]` are exceptions to the derived values, so they are applied last.
@@ -364,7 +373,11 @@ pub fn set(settings: &mut Settings, name: &str, text: &str) -> Result<(), String
         // Names of databases and users keep their case.
         return proxy::set(&mut settings.proxy, &written["proxy.".len()..], text);
     }
-    if name == "proxy" || name.starts_with("timing.") && !is_parameter || KEYS.contains(&name.as_str()) {
+    if let Some(key) = name.strip_prefix("backup.").filter(|_| !is_parameter) {
+        return backup::set(&mut settings.backup, key, value::read(&name, text)?.unwrap_or_default().trim());
+    }
+    let is_section = matches!(name.as_str(), "backup" | "proxy");
+    if is_section || name.starts_with("timing.") && !is_parameter || KEYS.contains(&name.as_str()) {
         return set_own(settings, &name, value::read(&name, text)?.unwrap_or_default().trim());
     }
     let name = name.strip_prefix("parameters.").filter(|_| !is_parameter).unwrap_or(&name);
@@ -409,6 +422,10 @@ fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
         "across_zones" if value.is_empty() => settings.across_zones = usual.across_zones,
         "across_zones" => {
             settings.across_zones = value::boolean(value).ok_or_else(|| wrong("true or false"))?
+        }
+        "backup" if value.is_empty() => settings.backup = usual.backup,
+        "backup" => {
+            return Err("backup is a group of settings; set backup.repository to turn backups on".into());
         }
         "proxy" if value.is_empty() => settings.proxy.clear(),
         "proxy" if is("recommended") => settings.proxy = proxy::recommended(),

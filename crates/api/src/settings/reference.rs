@@ -11,7 +11,8 @@ const INTRODUCTION: &str = "# Cluster settings
 
 These settings are stored in the cluster state and apply to every member. \
 [Change them](../handbook/change-settings.md) with `tanist settings set KEY=VALUE`, `tanist settings edit` \
-or `PUT /v1/settings`. An empty value resets a key. See also the [host settings](host-settings.md), the \
+or `PUT /v1/settings`. An empty value resets a key, and `backup=` resets all backup settings. \
+See also the [host settings](host-settings.md), the \
 [proxy settings](proxy-settings.md) and the [PostgreSQL settings](postgresql-settings.md).
 
 | Key | Meaning | Default | Limits | Applies |

@@ -23,7 +23,7 @@ use crate::output::{self, Clock};
 pub enum Args {
     /// Show all cluster settings, in the TOML format that 'edit' and 'diff' read.
     Show,
-    /// Change cluster settings, PostgreSQL parameters or proxy settings.
+    /// Change cluster settings, PostgreSQL parameters, or backup or proxy settings.
     Set {
         /// An assignment or a line of postgresql.conf. An empty value resets the setting.
         #[arg(required = true, value_name = "NAME=VALUE")]
@@ -203,6 +203,7 @@ async fn put(
     change: ChangeArgs,
 ) -> Result<SettingsOutcome, api::ClientError> {
     let warning = upgrade_warning(now, &settings);
+    let has_backups = settings.backup.is_enabled();
     // `failure_detection_ms` is already expanded, so an older agent accepts the request too.
     let body = SettingsBody {
         settings: Some(settings),
@@ -214,6 +215,11 @@ async fn put(
     // An older agent omits `changed`, which then reads as true.
     outcome.changed &= !outcome.dry_run;
     outcome.remarks.extend(warning.map(String::from));
+    if has_backups && outcome.restart.iter().any(|parameter| parameter.name == "archive_mode") {
+        outcome
+            .remarks
+            .push("No backup is taken and no WAL is archived until you run 'tanist restart'.".into());
+    }
     Ok(outcome)
 }
 

@@ -47,6 +47,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
             "[replica]: configure create_replica_methods and recovery_conf instead",
         ),
         (config.proxy.is_some(), "[proxy]: Patroni has no equivalent"),
+        (settings.backup.is_enabled(), "[backup]: set archive_command and schedule pgBackRest yourself"),
         (config.virtual_ip.is_some(), "[virtual_ip]: Patroni has no equivalent"),
         (config.traces.is_some(), "traces: Patroni has no equivalent"),
         (settings.across_zones, "across_zones: Patroni has no equivalent"),

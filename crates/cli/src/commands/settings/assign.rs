@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ::proxy::member::check_types;
-use api::settings::{self, FAILURE_DETECTION, proxy, value};
+use api::settings::{self, FAILURE_DETECTION, backup, proxy, value};
 use api::times;
 use cluster::Settings;
 
@@ -20,7 +20,7 @@ pub fn assign_all(wanted: &mut Settings, assignments: &[String]) -> Result<Vec<S
     ordered.into_iter().filter_map(|text| assign(wanted, text).transpose()).collect()
 }
 
-/// Applies `assignment`. Returns a remark if it creates a custom parameter.
+/// Applies `assignment`. Returns a remark if it creates a custom parameter, or sets one that hides our key.
 fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, String> {
     let (written, text) =
         value::split(assignment).ok_or_else(|| format!("'{assignment}' has no value: write NAME=VALUE"))?;
@@ -32,8 +32,9 @@ fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, Str
     if is_new && resembles_failure_detection(&name) {
         return Err(format!("unrecognized setting '{name}'; did you mean '{FAILURE_DETECTION}'?"));
     }
-    let custom =
-        name.split_once('.').filter(|(prefix, _)| is_new && !["timing", "parameters"].contains(prefix));
+    let custom = name
+        .split_once('.')
+        .filter(|(prefix, _)| is_new && !["backup", "timing", "parameters"].contains(prefix));
     if let Some(meant) = custom.and_then(|(prefix, rest)| near_miss(prefix, rest)) {
         return Err(format!(
             "unrecognized setting '{name}'; did you mean '{meant}'? To set a custom PostgreSQL parameter \
@@ -41,6 +42,11 @@ fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, Str
         ));
     }
     settings::set(wanted, written, text)?;
+    if wanted.parameters.contains_key(&name) && name.strip_prefix("backup.").is_some_and(backup::is_key) {
+        return Ok(Some(format!(
+            "{name} is a custom PostgreSQL parameter in this cluster, so backups are not affected. To change them, use the [backup] section of 'tanist settings edit'."
+        )));
+    }
     Ok(custom.map(|_| {
         format!("{name} is not a Tanist setting. It is passed to PostgreSQL as a parameter of an extension or application.")
     }))
@@ -57,13 +63,16 @@ fn near_miss(prefix: &str, rest: &str) -> Option<String> {
     let (as_timing, as_proxy) = (format!("timing.{rest}"), format!("proxy.{prefix}.{rest}"));
     if distance("timing") <= 1 || is_timing(&as_timing) && (distance("timing") <= 3 || prefix == "timeouts") {
         Some(as_timing)
+    } else if distance("backup") <= 1 && backup::is_key(rest) {
+        Some(format!("backup.{rest}"))
     } else if distance("proxy") <= 1 || prefix == "proxies" {
         Some(format!("proxy.{rest}"))
     } else if prefix == "pool" || is_proxy_key(&format!("{prefix}.{rest}")) {
         Some(as_proxy)
     } else if ["tanist", "settings", "cluster"].contains(&prefix) {
         let section = rest.split('.').next().unwrap_or_default();
-        (section == "proxy" || settings::KEYS.contains(&section)).then(|| rest.to_string())
+        let is_backup = rest.strip_prefix("backup.").is_some_and(backup::is_key);
+        (is_backup || section == "proxy" || settings::KEYS.contains(&section)).then(|| rest.to_string())
     } else {
         None
     }
@@ -119,6 +128,7 @@ mod tests {
             ("auth.kind", "proxy.auth.kind"),
             ("tls.required", "proxy.tls.required"),
             ("database.shop.pool_size", "proxy.database.shop.pool_size"),
+            ("backups.repository", "backup.repository"),
             ("tanist.acks", "acks"),
             ("failure_detection", FAILURE_DETECTION),
         ] {
@@ -129,7 +139,7 @@ mod tests {
         for name in ["pg_stat_statements.max", "auth.jwt_secret", "user.id", "app.heartbeat_ms"] {
             assert!(assign(&mut settings, &format!("{name}=1")).unwrap().is_some(), "{name}");
         }
-        for typed in ["parameters.pool.size=1", "pool.size=2"] {
+        for typed in ["parameters.pool.size=1", "pool.size=2", "backup.keep_full=3"] {
             assert_eq!(assign(&mut settings, typed), Ok(None));
         }
         assert_eq!(settings.parameters["pool.size"], "2");
