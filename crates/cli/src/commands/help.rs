@@ -18,6 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["psql", "switchover", "restart", "reload", "maintenance", "pause", "resume", "schedule"],
     ),
     ("Configuration", &["settings", "member", "certs"]),
+    ("Backups", &["backup", "restore"]),
     ("Recovery", &["failover", "reinit", "site", "force-new-store"]),
     ("Services", &["run", "witness", "proxy", "steer"]),
     ("Integrations", &["import", "export", "rds", "cloudwatch"]),

@@ -7,6 +7,7 @@
 mod adopt;
 mod agent;
 mod app;
+mod backup;
 mod certs;
 mod cloudwatch;
 mod completions;
@@ -36,6 +37,7 @@ mod reinit;
 mod release;
 mod reload;
 mod restart;
+mod restore;
 mod resume;
 mod run;
 mod schedule;
@@ -163,6 +165,13 @@ commands! {
     Schedule => schedule in block_on,
     /// Re-clone the data directory of a standby.
     Reinit => reinit in block_on,
+    /// Take or list backups, or test a restore.
+    ///
+    /// Turn backups on with 'tanist settings set backup.repository=DIRECTORY'.
+    #[command(subcommand)]
+    Backup => backup in block_on,
+    /// Create a cluster on this host from a backup, at a point in time.
+    Restore => restore in block_on,
     /// Show or change cluster settings, PostgreSQL parameters and access rules.
     #[command(subcommand)]
     Settings => settings in block_on,

@@ -41,6 +41,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
         "tanist settings hba add 'host shop app 10.0.0.0/8 scram-sha-256'",
     ),
     ("Reject clients that match no rule", "tanist settings hba catch-all off"),
+    ("Turn backups on", "tanist settings set backup.repository=/mnt/backups"),
     ("Revert the last change", "tanist settings undo"),
     ("Create a join token for a standby", "tanist member add db2"),
     ("Create a join token for a witness", "tanist member add w1 --witness"),
@@ -52,6 +53,26 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ("Remove db3", "tanist member remove db3"),
     ("Renew the certificates of all members", "tanist certs rotate"),
     ("Prepare a standalone proxy", "tanist certs proxy app1 --to /etc/tanist/app1"),
+    ("Take a full backup", "tanist backup now --full"),
+    ("Show what can be restored", "tanist backup list"),
+    (
+        "List the backups of a cluster that is gone",
+        "tanist backup list --repository s3://backups/shop --credentials-file s3.env",
+    ),
+    ("Prove that the newest backup can be restored", "tanist backup verify"),
+    (
+        "Preview a restore of all archived WAL",
+        "tanist restore --repository /mnt/backups --to latest --dry-run",
+    ),
+    (
+        "Inspect the data as of a point in time",
+        "tanist restore --repository /mnt/backups --to 2026-11-24T14:30:00Z --data-dir /srv/rescue --pause",
+    ),
+    ("Discard the paused restore", "tanist restore --cancel --data-dir /srv/rescue"),
+    (
+        "Replace a lost cluster",
+        "tanist restore --repository /mnt/backups --to latest --name db1 --address 10.0.0.1",
+    ),
     ("Force a failover to db2", "tanist failover --to db2"),
     (
         "Preview a failover that gives up the commits that only db1 has",

@@ -1,0 +1,63 @@
+//! Reads a backup repository without a cluster.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow};
+use api::backups::BackupList;
+use backup::Pgbackrest;
+use cluster::backup::Repository;
+use os::RunAs;
+use postgres::Programs;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::output;
+
+/// The temporary configuration contains the credentials, so it is also removed after a signal.
+pub async fn read(address: &Repository, credentials_file: &str, stanza: Option<&str>) -> Result<BackupList> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut hangup = signal(SignalKind::hangup())?;
+    let run_as = RunAs::for_server()?;
+    // The server's user may be unable to enter root's TMPDIR.
+    let parent = if run_as == RunAs::current() { std::env::temp_dir() } else { PathBuf::from("/tmp") };
+    let dir = create_dir(&parent).with_context(|| {
+        format!("TAN1088: could not create a temporary directory in '{}'", parent.display())
+    })?;
+    let pgbackrest = Pgbackrest::new(dir.join("pgbackrest"), "", run_as);
+    let found = tokio::select! {
+        found = read_with(pgbackrest, address, credentials_file, stanza) => Some(found),
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+        _ = hangup.recv() => None,
+    };
+    let _ = fs::remove_dir_all(&dir);
+    found.unwrap_or_else(|| Err(anyhow!("TAN1088: reading the repository was interrupted")))
+}
+
+/// A new directory that other users can pass through, but not change.
+fn create_dir(parent: &Path) -> std::io::Result<PathBuf> {
+    let name = format!("tanist-backup-{}-{}", std::process::id(), output::now_ms());
+    let dir = std::path::absolute(parent.join(name))?;
+    DirBuilder::new().mode(0o700).create(&dir)?;
+    fs::set_permissions(&dir, Permissions::from_mode(0o711))?;
+    Ok(dir)
+}
+
+async fn read_with(
+    mut pgbackrest: Pgbackrest,
+    address: &Repository,
+    credentials_file: &str,
+    stanza: Option<&str>,
+) -> Result<BackupList> {
+    // Reading needs no data directory.
+    pgbackrest.configure(address, credentials_file, &pgbackrest.dir, 1)?;
+    pgbackrest.choose_stanza(stanza).await?;
+    let mut catalog = pgbackrest.catalog().await?;
+    let lineage = catalog.lineage(None);
+    // Without `pg_waldump`, only the time of the last commit is unknown.
+    if let Some(programs) = host_config::find_postgres().and_then(|bin| Programs::find(&bin).ok()) {
+        pgbackrest.find_commits(&mut catalog, &lineage, &programs).await?;
+    }
+    Ok(BackupList::new(address, &pgbackrest.stanza, &catalog.coverage(&lineage)))
+}
