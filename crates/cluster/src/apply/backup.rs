@@ -97,6 +97,11 @@ fn start(
 
 fn finish(s: &mut ClusterState, c: &Command, job: Job, attempt: u32, success: &Success) -> Result<()> {
     let run = take_claimed(s, c, job, (success.run, attempt))?;
+    let mut success = success.clone();
+    // The primary compares this time with its own clock. A standby's clock could repeat or suspend the job.
+    if let Some(claim) = run.claim.as_ref().filter(|_| !s.is_led_by(&c.by)) {
+        success.at_ms = claim.at_ms.saturating_add(success.duration_ms);
+    }
     let repaired = job == Job::Backup && s.backups.broken_chain.take().is_some();
     if job == Job::Backup {
         s.backups.repairs = if repaired { s.backups.repairs.saturating_add(1) } else { 0 };
@@ -106,15 +111,17 @@ fn finish(s: &mut ClusterState, c: &Command, job: Job, attempt: u32, success: &S
     let recovered = runs.last_failure.take().is_some();
     (runs.run, runs.failures) = (runs.queued.take(), 0);
     if run.requested || is_first || recovered || repaired {
-        note(s, c, BackupEvent::Succeeded(job, success.clone()));
+        note(s, c, BackupEvent::Succeeded(job, success));
     }
     Ok(())
 }
 
 fn fail(s: &mut ClusterState, c: &Command, job: Job, attempt: (u64, u32), why: &str) -> Result<()> {
     let mut run = take_claimed(s, c, job, attempt)?;
+    // A runner whose clock is behind must not cancel the backoff.
+    let at_ms = run.claim.as_ref().map_or(c.at_ms, |claim| claim.at_ms.max(c.at_ms));
     (run.claim, run.failures) = (None, run.failures.saturating_add(1));
-    let failure = Failure { run: run.id, runner: c.by.clone(), at_ms: c.at_ms, why: shortened(why) };
+    let failure = Failure { run: run.id, runner: c.by.clone(), at_ms, why: shortened(why) };
     let runs = s.backups.job_mut(job);
     runs.failures = runs.failures.saturating_add(1);
     runs.run = if run.failures < RUN_FAILURES_MAX { Some(run) } else { runs.queued.take() };

@@ -112,7 +112,7 @@ pub struct Success {
     pub runner: NodeId,
     /// The backup that was taken or restored.
     pub label: String,
-    /// When it ended, in Unix milliseconds.
+    /// When it ended, in Unix milliseconds. For a standby, the state records the claim's time plus `duration_ms`.
     pub at_ms: u64,
     /// How long the backup or the restore took.
     pub duration_ms: u64,

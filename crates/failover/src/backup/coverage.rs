@@ -10,7 +10,7 @@ use cluster::{Lineage, Lsn, Timeline};
 use super::catalog::{Backup, Catalog, SegmentRange};
 use super::timestamp::Timestamp;
 
-/// A catalog as seen from one timeline. Every list is ordered oldest first.
+/// A catalog as seen from one timeline. Every list is in WAL order, which no wrong clock can disturb.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// The history that recovery follows.
@@ -78,7 +78,7 @@ impl Catalog {
         };
         let mut backups: Vec<_> =
             self.backups.iter().map(|backup| (backup.clone(), status(backup))).collect();
-        backups.sort_by_key(|(backup, _)| (backup.stopped_ms, backup.stop_lsn));
+        backups.sort_by_key(|(backup, _)| (backup.timeline, backup.stop_lsn));
         let mut coverage = Coverage { lineage: lineage.clone(), backups, ..Coverage::default() };
         coverage.windows = spans.iter().filter_map(|span| self.window(&coverage, span)).collect();
         coverage.gaps = self.gaps(&coverage, &spans);
@@ -132,7 +132,7 @@ impl Catalog {
 
     fn window(&self, coverage: &Coverage, span: &Range<Lsn>) -> Option<Window> {
         let oldest = coverage.usable().find(|backup| covers(span, backup))?;
-        let from = consistent_at(oldest);
+        let from = coverage.usable().filter(|backup| covers(span, backup)).map(consistent_at).min()?;
         let commits = self.commits.iter().filter(|commit| {
             span.contains(&commit.lsn)
                 && commit.timeline == self.file_timeline(&coverage.lineage, self.segment_of(commit.lsn))
@@ -188,9 +188,26 @@ impl Coverage {
     /// pgBackRest counts unusable ones too. `None` if there are fewer, so that nothing may expire.
     #[must_use]
     pub fn retention_full(&self, keep_full: u32) -> Option<u32> {
-        let newest_first = self.backups.iter().rev().filter(|(backup, _)| backup.full);
-        let mut usable = newest_first.zip(1..).filter(|((_, status), _)| *status == BackupStatus::Usable);
-        usable.nth(keep_full.saturating_sub(1) as usize).map(|(_, count)| count)
+        let count = keep_full.max(1) as usize;
+        let mut kept: Vec<_> = self.usable().rev().filter(|backup| backup.full).take(count).collect();
+        if kept.len() < count {
+            return None;
+        }
+        kept.extend(self.usable().next_back());
+        // pgBackRest removes the labels and the WAL that precede the last backup that it counts.
+        let spares_all =
+            |last: &Backup| kept.iter().all(|b| last.label <= b.label && last.start_lsn <= b.start_lsn);
+        let mut counted = self.full_by_label().into_iter().rev().zip(1..);
+        counted
+            .find(|((last, status), _)| *status == BackupStatus::Usable && spares_all(last))
+            .map(|(_, count)| count)
+    }
+
+    /// The full backups in pgBackRest's order. It differs from WAL order if two primaries overlapped.
+    pub(super) fn full_by_label(&self) -> Vec<&(Backup, BackupStatus)> {
+        let mut full: Vec<_> = self.backups.iter().filter(|(backup, _)| backup.full).collect();
+        full.sort_by(|a, b| a.0.label.cmp(&b.0.label));
+        full
     }
 
     /// The first gap that recovery from `backup` meets.

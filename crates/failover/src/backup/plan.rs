@@ -170,12 +170,23 @@ impl Catalog {
         };
         let window = coverage.windows.iter().find(|window| backup.stop_lsn <= window.to_lsn);
         let window = window.ok_or(PlanError::NoBackup)?;
-        check_reach(&coverage, backup, window, target)?;
         // Given a timeline without WAL, PostgreSQL would read its parent's segment past the switch point.
         let last = self.file_timeline(lineage, self.segment_of(window.to_lsn).saturating_sub(1));
+        let gap = blocked(&coverage, backup).or_else(|| self.abandoned_sequel(lineage, window, last));
+        check_reach(&coverage, backup, window, target, gap)?;
         let timeline = if last == backup.timeline { Some(last) } else { self.target_timeline(lineage, last) };
         let timeline = timeline.ok_or_else(|| PlanError::MissingWal(history_name(last)))?;
         Ok(RestorePlan { backup: backup.clone(), target: target.clone(), timeline, window: window.clone() })
+    }
+
+    /// An error if recovery would continue after `window`, which ends on timeline `last`, into WAL that a former
+    /// primary archived and a failover discarded.
+    fn abandoned_sequel(&self, lineage: &Lineage, window: &Window, last: Timeline) -> Option<PlanError> {
+        let next = self.segment_of(window.to_lsn);
+        let mut following = self.segments.iter().filter(|range| (range.first..=range.last).contains(&next));
+        following
+            .any(|range| range.timeline >= last && lineage.contains(range.timeline))
+            .then(|| PlanError::MissingWal(self.segment_name(self.file_timeline(lineage, next), next)))
     }
 }
 
@@ -209,8 +220,8 @@ fn check_reach(
     backup: &Backup,
     window: &Window,
     target: &Target,
+    gap: Option<PlanError>,
 ) -> Result<(), PlanError> {
-    let gap = blocked(coverage, backup);
     let error = match target {
         Target::Latest => gap,
         Target::Time(time) if *time < consistent_at(backup) => {

@@ -137,7 +137,12 @@ impl<'a> Scheduler<'a> {
                     s.state == ServerState::Standby && s.streaming.is_some() && s.trouble.is_none()
                 })
         });
-        let failed = state.backups.verify.last_failure.as_ref().map(|failure| &failure.runner);
+        let failure = state.backups.verify.last_failure.as_ref();
+        // A failure dated in the future causes no backoff, so the next attempt must use the primary's clock.
+        if failure.is_some_and(|failure| plausible(failure.at_ms, self.now_ms) != failure.at_ms) {
+            return None;
+        }
+        let failed = failure.map(|failure| &failure.runner);
         healthy.map(|(report, _)| report).min_by_key(|report| Some(&report.member.node) <= failed)
     }
 }
@@ -178,7 +183,7 @@ pub fn backup_step<'a>(
         return BackupStep::Record(done);
     }
     // pgBackRest bases a differential backup on the newest full one, even if that is abandoned.
-    let has_base = coverage.backups.iter().rfind(|(backup, _)| backup.full).is_some_and(|(base, status)| {
+    let has_base = coverage.full_by_label().last().is_some_and(|(base, status)| {
         let next = next_interval_ms(settings, settings.full_interval_s, plausible(base.stopped_ms, now_ms));
         *status == BackupStatus::Usable && next.is_some_and(|next| now_ms < next)
     });

@@ -142,6 +142,24 @@ fn an_abandoned_backup_is_not_kept_recorded_or_built_upon() {
     assert_eq!(backup_step(&coverage, &run(5), &settings, now_ms), BackupStep::Full);
 }
 
+#[test]
+fn retention_counts_by_label_and_plans_follow_the_wal_whatever_the_clocks_say() {
+    let mut catalog = catalog(&[]);
+    catalog.backups[2].label = "b8".into();
+    let coverage = catalog.coverage(&catalog.lineage(None));
+    assert_eq!(coverage.retention_full(1), Some(2));
+    assert_eq!(backup_step(&coverage, &Run::default(), &BackupSettings::default(), 0), BackupStep::Full);
+    catalog.backups[1].stopped_ms = minute(30).as_ms();
+    assert_eq!(planned(&catalog, None, &Target::Latest), "b7@4");
+    assert_eq!(planned(&catalog, None, &Target::Time(minute(20))), "TAN1005");
+}
+
+#[test]
+fn latest_does_not_continue_into_abandoned_wal() {
+    let catalog = Catalog { backups: vec![backup(2, 1)], ..catalog(&[4, 5, 6, 7, 8, 9]) };
+    assert_eq!(planned(&catalog, Some(4), &Target::Latest), "TAN1006");
+}
+
 /// Every subset of five segments on two timelines, against a replay of one file at a time.
 #[test]
 fn a_plan_exists_exactly_if_replay_reaches_the_target() {

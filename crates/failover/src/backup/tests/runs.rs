@@ -213,6 +213,21 @@ fn a_restore_test_moves_between_standbys_and_falls_back_to_the_primary() {
     assert_eq!(world.claim(Job::Verify), Some(node("n1")));
 }
 
+#[test]
+fn a_standby_with_a_wrong_clock_causes_no_loop() {
+    for (day, succeeds, next) in
+        [(20, true, None), (20, false, None), (29, true, None), (29, false, Some("n1"))]
+    {
+        let mut world = World::new();
+        world.run_next(Job::Backup, true);
+        world.claim(Job::Verify).unwrap();
+        let now_ms = core::mem::replace(&mut world.now_ms, time("2024-01-31 20:00Z") + day * DAY_MS);
+        assert!(world.end(Job::Verify, succeeds));
+        world.now_ms = now_ms;
+        assert_eq!(world.claim(Job::Verify), next.map(node), "{day} {succeeds}");
+    }
+}
+
 /// Every sequence of six claims, results, failovers and agent restarts.
 #[test]
 fn an_interval_gets_exactly_one_backup() {
