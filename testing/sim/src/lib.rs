@@ -17,7 +17,7 @@
 //!
 //! | layer | contents |
 //! |---|---|
-//! | `founding` | a separate simulation of the founding rule, run as a unit test |
+//! | `founding`, `backups` | separate simulations of the founding rule and of backups, run as unit tests |
 //! | `generate` | random scenarios |
 //! | `scenario` | the interpreter and the shrinker |
 //! | `event_loop` | dispatches each event |
@@ -29,6 +29,8 @@
 //! | `base` | time, randomness, disk, network and WAL models, the scenario syntax |
 
 mod actor;
+#[cfg(test)]
+mod backups;
 mod base;
 mod event_loop;
 mod fault;
