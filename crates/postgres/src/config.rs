@@ -62,6 +62,23 @@ pub struct ServerTlsFiles {
     pub ca: PathBuf,
 }
 
+/// What Tanist has the server do with completed WAL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Archiving {
+    /// Backups were never enabled, and archiving is left to the operator.
+    #[default]
+    Unmanaged,
+    /// This `archive_command` sends it to the backup repository.
+    Command(String),
+    /// Backups were turned off. Archiving is off too, unless the cluster's parameters configure it.
+    Stopped,
+}
+
+impl Archiving {
+    /// The `archive_command` of `Stopped`. With an empty one, WAL would accumulate until the next restart.
+    pub const DISCARD: &str = "true backup.repository is not set";
+}
+
 /// What the host's configuration and the cluster's settings say about our server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerConfig {
@@ -83,6 +100,8 @@ pub struct ServerConfig {
     pub members: usize,
     /// Cluster-wide parameters; ours win over them.
     pub parameters: BTreeMap<String, String>,
+    /// WAL archiving for backups.
+    pub archiving: Archiving,
     /// The cluster's lines of `pg_hba.conf`.
     pub hba: Vec<String>,
     /// The cluster's lines of `pg_ident.conf`.
@@ -291,6 +310,26 @@ pub(crate) mod tests {
     pub(crate) fn config() -> ServerConfig {
         let (node, listen) = ("n1".to_string(), vec!["127.0.0.1".to_string()]);
         ServerConfig { node, listen, port: 5501, members: 3, ..ServerConfig::default() }
+    }
+
+    #[test]
+    fn archiving_follows_the_backup_repository_and_stays_out_of_backups() {
+        let (dir, features) = (NodeDir::new("/n1").unwrap(), &TABLE[0]);
+        let values = |config: &ServerConfig| {
+            let all = config.in_force(&dir, features);
+            ["archive_mode", "archive_command", "archive_timeout"]
+                .map(|name| all.get(name).cloned().unwrap_or_default())
+        };
+        let mut config = config();
+        assert_eq!(values(&config), ["", "", ""]);
+        config.archiving = Archiving::Command("push %p".into());
+        assert_eq!(values(&config), ["on", "push %p", "60s"]);
+        assert!(!config.render(&dir, features, HostCapabilities::default(), false).contains("push %p"));
+        config.parameters.insert("archive_command".into(), String::new());
+        config.archiving = Archiving::Stopped;
+        assert_eq!(values(&config), ["off", Archiving::DISCARD, ""]);
+        config.parameters.insert("archive_command".into(), "own %p".into());
+        assert_eq!(values(&config), ["", "own %p", ""]);
     }
 
     #[test]

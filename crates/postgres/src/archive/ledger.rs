@@ -45,6 +45,9 @@ pub(super) struct ArchiveLedger {
     pub own_from: Option<Lsn>,
     /// Inherited files on which `archive_command` failed and which the archiver skips for now.
     pub deferred: BTreeMap<String, DeferredFile>,
+    /// When a primary last advanced the position, in Unix milliseconds. Unlike `pg_stat_archiver`, it survives a failover.
+    #[serde(default)]
+    pub last_ms: Option<u64>,
 }
 
 /// An inherited file that is to be retried.

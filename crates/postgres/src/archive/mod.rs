@@ -16,9 +16,9 @@ mod retry;
 mod status;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
-use cluster::report::{LeaderReport, ServerReport};
+use cluster::report::{ArchiveReport, LeaderReport, ServerReport};
 use cluster::{Lsn, Timeline};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -40,6 +40,21 @@ struct ArchiverState {
     failing: Option<String>,
     /// When deferred segments were last retried, and `failed_count` at that time.
     retried: Option<(Instant, u64)>,
+    /// Known once this agent has taken over the archiving.
+    segment_bytes: u64,
+}
+
+impl ArchiverState {
+    /// For a primary whose WAL ends at `end`.
+    fn report(&self, end: Lsn) -> ArchiveReport {
+        let ledger = self.ledger.as_ref();
+        let behind = ledger.map_or(0, |ledger| end.0.saturating_sub(ledger.archived.lsn.0));
+        ArchiveReport {
+            last_ms: ledger.and_then(|ledger| ledger.last_ms),
+            failing: self.failing.is_some(),
+            pending_bytes: behind.checked_div(self.segment_bytes).unwrap_or(0) * self.segment_bytes,
+        }
+    }
 }
 
 /// Resumes the archiver when dropped.
@@ -92,13 +107,19 @@ impl Archiver {
         Some(ledger.archived)
     }
 
-    /// On a standby: records the primary's position, or forgets it if the primary does not archive.
+    /// On a standby: records the primary's position and its time, or forgets them if the primary does not archive.
     ///
     /// # Errors
     /// `Os`.
-    pub async fn follow_archiving(&self, archived: Option<ArchivePosition>) -> Result<()> {
+    pub async fn follow_archiving(
+        &self,
+        archived: Option<ArchivePosition>,
+        last_ms: Option<u64>,
+    ) -> Result<()> {
         let _turn = self.turn.lock().await;
-        let ledger = archived.map(|archived| ArchiveLedger { archived, own_from: None, deferred: [].into() });
+        let ledger =
+            archived.map(|archived| ArchiveLedger { archived, own_from: None, deferred: [].into(), last_ms });
+        self.state.lock().failing = None;
         if ledger == self.ledger() {
             return Ok(());
         }
@@ -123,6 +144,7 @@ impl Archiver {
     ) -> Result<Option<Lsn>> {
         let _turn = self.turn.lock().await;
         let (wal, own) = (WalDir::of(&self.pg.site.dir, timeline)?, self.ledger());
+        self.state.lock().segment_bytes = wal.form.segment_bytes.into();
         if let Some(own) = own.as_ref().filter(|own| own.is_own(timeline)) {
             self.wake_archiver();
             return Ok(Some(own.archived.lsn));
@@ -149,7 +171,8 @@ impl Archiver {
         let archived = ArchivePosition { timeline, lsn: Lsn(wal.form.segment_start(first)) };
         self.wake_archiver();
         let own_from = Some(Lsn(wal.form.segment_start(first_own)));
-        self.set_ledger(Some(ArchiveLedger { archived, own_from, deferred: [].into() }))?;
+        let last_ms = own.and_then(|ledger| ledger.last_ms);
+        self.set_ledger(Some(ArchiveLedger { archived, own_from, deferred: [].into(), last_ms }))?;
         Ok(known)
     }
 
@@ -166,6 +189,9 @@ impl Archiver {
         let (wal, mut ledger) = (WalDir::of(&self.pg.site.dir, timeline)?, before.clone());
         ledger.deferred.retain(|name, deferred| !deferred.is_retried || wal.has_status(name, "ready"));
         wal.advance(&mut ledger, end);
+        if ledger.archived != before.archived {
+            ledger.last_ms = UNIX_EPOCH.elapsed().ok().and_then(|now| u64::try_from(now.as_millis()).ok());
+        }
         let is_behind = wal.form.segment_of(ledger.archived.lsn.0) < wal.form.segment_of(end.0);
         let is_stuck = is_behind && ledger == before;
         if ledger != before {
@@ -201,6 +227,11 @@ impl Archiver {
         PausedArchiver(pids)
     }
 
+    /// Has the archiver try again without its usual delay. A paused one stays paused.
+    pub fn retry_now(&self) {
+        signal(&self.archivers(), Signal::SIGUSR1);
+    }
+
     /// The position from which this server must retain WAL that PostgreSQL takes for archived.
     pub(crate) fn unarchived_from(&self) -> Option<Lsn> {
         let ledger = self.ledger()?;
@@ -213,7 +244,11 @@ impl Archiver {
         server.warnings.extend(state.gaps.clone());
         let timeline = server.lineage.timeline;
         let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
-        let Some((leading, own)) = leading.zip(own) else { return };
+        let Some(leading) = leading else { return };
+        if let Some(archiving) = &mut leading.archiving {
+            **archiving = state.report(server.end);
+        }
+        let Some(own) = own else { return };
         leading.archived = Some(own.archived.lsn);
         let deferred = own.deferred.iter().find(|(_, deferred)| deferred.is_needed).map(|(name, _)| name);
         let inherited = deferred.map(|name| {

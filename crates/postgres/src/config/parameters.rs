@@ -7,7 +7,7 @@ use cluster::Promotion;
 use cluster::policy::senders_min;
 
 use crate::config::host::HostCapabilities;
-use crate::config::{ServerConfig, StandbyMinimums};
+use crate::config::{Archiving, ServerConfig, StandbyMinimums};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::version::VersionFeatures;
@@ -76,6 +76,12 @@ pub fn defaults(
     } else {
         lines.push(("wal_keep_segments", "32"));
     }
+    if matches!(config.archiving, Archiving::Command(_)) {
+        // Limits how far the repository lags behind a quiet primary.
+        lines.push(("archive_timeout", "60s"));
+    } else if discards_wal(config) {
+        lines.push(("archive_mode", "off"));
+    }
     let floor = limits(&config.floor)
         .map(|(name, default, floor)| (name.to_string(), floor.max(default).to_string()));
     lines.into_iter().map(|(n, v)| (n.to_string(), v.to_string())).chain(floor).collect()
@@ -110,6 +116,12 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
         // Or the leader would clean away what the copies on its standbys still read.
         set("hot_standby_feedback", "on".to_string());
     }
+    if let Archiving::Command(command) = &config.archiving {
+        set("archive_mode", "on".to_string());
+        set("archive_command", command.clone());
+    } else if discards_wal(config) {
+        set("archive_command", Archiving::DISCARD.to_string());
+    }
     match &config.tls {
         None => set("ssl", "off".to_string()),
         Some(tls) => {
@@ -120,6 +132,11 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
         }
     }
     lines
+}
+
+fn discards_wal(config: &ServerConfig) -> bool {
+    let is_set = |name: &str| config.parameters.get(name).is_some_and(|value| !value.trim().is_empty());
+    config.archiving == Archiving::Stopped && !is_set("archive_command") && !is_set("archive_library")
 }
 
 /// The same on every version and host, after `ON_COMMAND_LINE`.

@@ -21,7 +21,7 @@ use wal::control_file::ControlFile;
 use wal::history;
 
 use crate::command::command;
-use crate::config::{ServerConfig, Transport};
+use crate::config::{Archiving, ServerConfig, Transport};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, term_of_passfile};
 use crate::programs::Programs;
@@ -99,6 +99,11 @@ impl Instance {
     pub(crate) fn me(&self) -> Result<MemberId> {
         let me = self.me.lock().clone();
         me.ok_or_else(|| Error::CalledOff("this host is not a cluster member yet".to_string()))
+    }
+
+    /// Whether `command` is the one that archives to the backup repository.
+    pub(crate) fn is_repository_command(&self, command: &str) -> bool {
+        matches!(&self.config.lock().archiving, Archiving::Command(ours) if ours == command)
     }
 
     pub(crate) fn port(&self) -> u16 {

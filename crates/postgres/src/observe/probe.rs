@@ -54,6 +54,7 @@ const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
     (SELECT system_identifier FROM pg_control_system()) AS sysid, \
     current_setting('server_version_num') AS version, \
     current_setting('synchronous_standby_names') AS rule, \
+    current_setting('archive_command') AS archive_command, \
     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END AS flushed, \
     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_lsn()) END AS file, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() END AS received, \
@@ -301,7 +302,11 @@ impl Prober {
         if !self.pg.differences().reply_time {
             self.replies.lock().estimate(&mut standbys, Instant::now());
         }
-        let leading = LeaderReport { end, standbys, waiters, ..LeaderReport::default() };
+        // PostgreSQL shows "(disabled)" while `archive_mode` is off. The archiver fills in the report.
+        let archives =
+            text(row, "archive_command").is_some_and(|command| self.pg.is_repository_command(command));
+        let archiving = archives.then(Box::default);
+        let leading = LeaderReport { end, standbys, waiters, archiving, ..LeaderReport::default() };
         Ok(ProbeResult { server, leading: Some(leading), ..ProbeResult::default() })
     }
 

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::blocking::off_loop;
 use crate::config::hba::AuthFileKind;
-use crate::config::{ServerConfig, StandbyMinimums, hba};
+use crate::config::{Archiving, ServerConfig, StandbyMinimums, hba};
 use crate::error::{Error, Result};
 use crate::programs::promotion;
 use crate::quote::literal;
@@ -60,6 +60,13 @@ const HBA: &str = "SELECT line_number AS line, coalesce(type, '') AS kind, coale
     coalesce(array_to_json(user_name)::text, '[]') AS users, coalesce(auth_method, '') AS method, \
     coalesce(error, '') AS error FROM pg_hba_file_rules";
 const IDENT: &str = "SELECT line_number AS line, coalesce(error, '') AS error FROM pg_ident_file_mappings";
+/// Archive settings outside Tanist's files that would override its own, or that it would silently replace.
+const OTHER_ARCHIVING: &str = "SELECT lower(name) || ' in ' || sourcefile \
+    FROM (SELECT *, sourcefile LIKE '%/postgresql.auto.conf' AS wins FROM pg_file_settings) s \
+    WHERE sourcefile NOT LIKE '%tanist.conf' AND CASE lower(name) \
+    WHEN 'archive_mode' THEN wins AND setting <> 'on' \
+    WHEN 'archive_command' THEN wins OR (applied AND setting <> '') \
+    WHEN 'archive_library' THEN applied AND setting <> '' END";
 
 impl ConfigManager {
     /// Judges the cluster's parameters and lines in `asked`.
@@ -75,7 +82,8 @@ impl ConfigManager {
         }
         let asked = ServerConfig { floor: StandbyMinimums::default(), ..asked };
         let now = self.pg.config();
-        let changed = changed(&now.parameters, &asked.parameters);
+        let mut changed = changed(&now.parameters, &asked.parameters);
+        changed.extend((asked.archiving != now.archiving).then(|| "archive_mode".to_string()));
         let mut validation = Validation::default();
         let mut plain = BTreeMap::new();
         for name in &changed {
@@ -110,6 +118,9 @@ impl ConfigManager {
         }
         if access {
             validation.refused.extend(self.validate_access(&sql, &asked).await?);
+        }
+        if asked.archiving != now.archiving && matches!(asked.archiving, Archiving::Command(_)) {
+            validation.refused.extend(other_archiving(&sql).await?);
         }
         // What waits already is no news, and waits all the same.
         for name in self.pending.known_pending().into_iter().filter(|name| !changed.contains(name)) {
@@ -204,6 +215,14 @@ async fn waiting(sql: &SqlConnection, wanted: &BTreeMap<String, String>) -> Resu
         Some(PendingParameter { name: name.into(), from: from.into(), to: to.clone() })
     };
     Ok(sql.rows("report its startup settings", STARTED_WITH).await?.iter().filter_map(waits).collect())
+}
+
+async fn other_archiving(sql: &SqlConnection) -> Result<Vec<String>> {
+    let found = sql.column("read its configuration files", OTHER_ARCHIVING).await?;
+    Ok(found
+        .iter()
+        .map(|place| format!("TAN1043: backup.repository conflicts with {place}; remove that line"))
+        .collect())
 }
 
 async fn refused_rules(sql: &SqlConnection, file: &str, lines: &[String]) -> Result<Vec<String>> {

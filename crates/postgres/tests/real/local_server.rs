@@ -81,6 +81,7 @@ async fn attach_with_pid(dir: &Path, server: &TestServer, pid: Option<i32>) -> L
     let node = NodeDir::with_sockets(server.dir.clone(), server.dir.clone()).unwrap();
     let config = ServerConfig {
         notice: None,
+        archiving: postgres::config::Archiving::Unmanaged,
         node: "n1".to_string(),
         listen: vec!["127.0.0.1".to_string()],
         port: server.port,
