@@ -22,6 +22,7 @@
 //! | `dispatch`, `setup` | answers to other agents; init, join, adopt and release of a host |
 //! | `actions`, `membership` | the controller's actions; joining and leaving the cluster |
 //! | `security`, `standby_cluster` | certificates and secrets; the link to a source cluster |
+//! | `backups` | archiving, backups and restore tests |
 //! | `telemetry`, `wal_witness` | metrics and traces; the WAL that a witness keeps |
 //! | `rpc`, `wal_transfer` | calls to other agents; WAL from other agents |
 //! | `monitor`, `settings`, `rds_observer` | probes; applying settings; observing RDS |
@@ -30,6 +31,7 @@
 #![forbid(unsafe_code)]
 
 mod actions;
+mod backups;
 mod base;
 mod dispatch;
 mod http;

@@ -3,8 +3,11 @@
 //! Requests and responses are JSON, so that agents of different builds understand each other. An
 //! agent rejects a request that it does not know.
 
+use std::time::Duration;
+
 use api::proxies::ProxyStatus;
 use bytes::Bytes;
+use cluster::backup::{BackupSettings, Job};
 use cluster::standby_cluster::Source;
 use cluster::{NodeId, Settings};
 use peers::Peers;
@@ -68,6 +71,35 @@ pub enum PeerCall {
     SlotNames,
     /// About the data that it stores.
     Storage(StorageCall),
+    /// About backups.
+    Backup(BackupCall),
+}
+
+/// A question about backups.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BackupCall {
+    /// Why a proposed repository cannot be used, with the error code; or `null`.
+    Check {
+        settings: Box<BackupSettings>,
+        /// Names the probe file.
+        token: u64,
+        step: CheckStep,
+    },
+    /// The contents of the repository: a `Result<api::backups::BackupList, String>`.
+    List,
+    /// The `Progress` of the attempt that runs there, or `null`.
+    Progress(Job),
+}
+
+/// A step in checking a repository. The probe file shows whether a directory is shared.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CheckStep {
+    Access,
+    WriteProbe,
+    ReadProbe,
+    RemoveProbe,
 }
 
 /// What is asked of a member about its secrets.
@@ -160,6 +192,23 @@ pub async fn call_agent<T: DeserializeOwned>(
 ) -> Result<T, String> {
     let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
     let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
-    let answer: CallResult = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;
+    read_answer(&answer)
+}
+
+/// As [`call_agent`], for a call that may take up to `limit`.
+pub async fn call_agent_within<T: DeserializeOwned>(
+    peers: &Peers,
+    address: &str,
+    call: &PeerCall,
+    limit: Duration,
+) -> Result<T, String> {
+    let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
+    let (_, answer) =
+        peers.call_within(address, Bytes::from(body), limit).await.map_err(|e| e.to_string())?;
+    read_answer(&answer)
+}
+
+fn read_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<T, String> {
+    let answer: CallResult = serde_json::from_slice(answer).map_err(|e| e.to_string())?;
     serde_json::from_value(answer?).map_err(|e| e.to_string())
 }

@@ -16,12 +16,13 @@ use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::actions::context::ActionContext;
+use crate::actions::context::{ActionContext, ReplicaSources};
 use crate::actions::hooks::HookRunner;
 use crate::actions::routing::RoutePublisher;
 use crate::actions::shutdown::ShutdownHandler;
 use crate::actions::vip::VipLeaseSender;
 use crate::actions::{archive, slot_copies};
+use crate::backups::service::BackupService;
 use crate::base::build;
 use crate::base::cluster_view::ClusterView;
 use crate::base::durable_state::DurableState;
@@ -48,7 +49,7 @@ use crate::standby_cluster::StandbyCluster;
 use crate::telemetry::{incidents, proxy_errors, traces};
 use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
-use crate::{http, rds_observer};
+use crate::{backups, http, rds_observer};
 
 /// The guard is told the deadline, and a thread of its own keeps it too, which no runtime that stands still holds up.
 fn keep_deadline(local: Arc<LocalServer>) -> Result<watch::Sender<Option<Time>>, StartError> {
@@ -91,8 +92,8 @@ pub async fn run(
     shared.set_subscribers(subscribers.clone());
     let (store, inbox, durable_state) = open_or_join(&config, &peers, &local.site().guard).await?;
     let view = ClusterView::new(config.name.clone());
-    let dispatcher =
-        dispatcher(&config, (identity, secret_store), &local, &peers, &shared, &runtime, check_proxy);
+    let (keys, known) = ((identity, secret_store), (&store, &shared));
+    let dispatcher = dispatcher(&config, keys, &local, &peers, known, &runtime, check_proxy);
     spawn_sync_tasks(&dispatcher, &store);
     runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events_tx.clone()));
     stamp::watch(&config, &local, (&store, &shared), &events_tx, &runtime);
@@ -120,7 +121,7 @@ pub async fn run(
         routing: Arc::new(RoutePublisher::new(view.clone(), shared.clone(), subscribers)),
         durable_state,
         hooks: HookRunner::begin(&config, &store),
-        replica: Arc::new(archive::replica_methods(&config.replica)),
+        replica: Arc::new(ReplicaSources::new(archive::replica_methods(&config.replica))),
         initdb,
         resolves_upstream: config.is_declared(),
         disk,
@@ -156,7 +157,7 @@ fn dispatcher(
     (identity, secret_store): (Identity, Arc<SecretStore>),
     local: &Arc<LocalServer>,
     peers: &Peers,
-    shared: &Arc<SharedSnapshot>,
+    (store, shared): (&Store, &Arc<SharedSnapshot>),
     runtime: &Handle,
     check_proxy: ProxySettingsCheck,
 ) -> Dispatcher {
@@ -175,14 +176,21 @@ fn dispatcher(
         peers: peers.clone(),
         shared: shared.clone(),
     };
+    let backups = Arc::new(BackupService::new(
+        config.name.clone(),
+        local.clone(),
+        peers.clone(),
+        shared.clone(),
+        store.clone(),
+    ));
     let (turn, rotation) = (tokio::sync::Mutex::default(), MemberLock::new(ROTATION_LIMIT));
     let certificates =
         CertificateManager { config, identity, peers, local: local.clone(), shared, turn, rotation };
     let (certificates, secrets) = (Arc::new(certificates), Arc::new(secrets));
-    Dispatcher { local, certificates, secrets, standby, runtime: runtime.clone(), check_proxy }
+    Dispatcher { local, certificates, secrets, standby, backups, runtime: runtime.clone(), check_proxy }
 }
 
-/// Starts the tasks that keep certificates, passwords, settings and slots up to date.
+/// Starts the tasks that keep certificates, passwords, settings, slots and backups up to date.
 fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
     let Dispatcher { local, certificates, secrets, runtime, .. } = dispatcher;
     let CertificateManager { config, peers, shared, .. } = &**certificates;
@@ -191,6 +199,7 @@ fn spawn_sync_tasks(dispatcher: &Dispatcher, store: &Store) {
     if config.kind == Kind::Data {
         let me = &config.name;
         runtime.spawn(settings::keep(local.clone(), shared.clone(), store.clone(), me.clone()));
+        runtime.spawn(backups::start(dispatcher.backups.clone()));
         runtime.spawn(proxy::keep(config.clone(), store.clone()));
         runtime.spawn(slot_copies::keep(local.clone(), peers.clone(), shared.clone(), me.clone()));
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::endpoints::{self, Call};
+use crate::endpoints::{self, Call, Endpoint};
 use crate::history::HistoryEntry;
 use crate::requests::Problem;
 use crate::status::Status;
@@ -22,6 +22,8 @@ pub use connect::{TlsTrust, is_loopback};
 
 /// Longest that one agent may take to answer.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The same for a request that may have to wait for the backup repository.
+pub const REPOSITORY_ANSWER_LIMIT: Duration = Duration::from_secs(75);
 /// Longest that connecting and the TLS handshake may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// Once one agent has answered, the others get so long.
@@ -211,6 +213,9 @@ impl Client {
     /// not answer a changing verb, `Refused` with the agent's reason.
     pub async fn call<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
         let changes = call.method != "GET";
+        let endpoint = Endpoint::find(call.method, call.target.split('?').next().unwrap_or_default());
+        let limit =
+            if endpoint.is_some_and(|e| e.reads_repository) { REPOSITORY_ANSWER_LIMIT } else { ANSWER_LIMIT };
         let mut cause = None;
         for url in &self.urls {
             // Nothing has been sent while there is no connection.
@@ -224,7 +229,7 @@ impl Client {
             let request = self.request(&agent, call.method, &call.target, call.body.clone());
             let request = request
                 .map_err(|_| ClientError::Address("a name or the token contains invalid characters"))?;
-            match timeout(ANSWER_LIMIT, exchange(socket, request)).await {
+            match timeout(limit, exchange(socket, request)).await {
                 Ok(Some((MISDIRECTED, answer))) => cause = read::<T>(url, MISDIRECTED, &answer).err(),
                 Ok(Some((status, answer))) => return read(url, status, &answer),
                 Ok(None) | Err(_) if changes => return Err(ClientError::Unknown(url.clone())),

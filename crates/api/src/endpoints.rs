@@ -20,6 +20,7 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
+use crate::backups::{BackupBody, BackupList, BackupRun};
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
@@ -63,6 +64,8 @@ pub struct Endpoint {
     pub over_rds: bool,
     /// Whether the agent briefly holds the request until it has caught up with the cluster. By default it does.
     pub waits: bool,
+    /// Whether the agent may access the backup repository before it responds.
+    pub(crate) reads_repository: bool,
     pub(crate) summary: &'static str,
     pub(crate) query: Option<(&'static str, SchemaFn)>,
     pub(crate) body: Option<SchemaFn>,
@@ -144,6 +147,7 @@ macro_rules! endpoints {
                 access: AccessRole::Admin,
                 over_rds: false,
                 waits: true,
+                reads_repository: false,
                 summary: $summary.trim_ascii(),
                 query: first!($(Some((stringify!($query), SchemaGenerator::subschema_for::<$query_type>)),)? None),
                 body: first!($(Some(SchemaGenerator::subschema_for::<$body>),)? None),
@@ -196,7 +200,7 @@ endpoints! {
     /// Returns the cluster settings.
     show_settings: GET "/v1/settings" -> settings::SettingsDocument { access: Reader };
     /// Replaces the cluster settings.
-    set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome;
+    set_settings: PUT "/v1/settings" (settings::SettingsBody) -> settings::SettingsOutcome { reads_repository: true };
     /// Replaces the failover policy of an RDS cluster.
     set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> CommandOutcome { over_rds: true };
 
@@ -220,6 +224,17 @@ endpoints! {
     cancel_plan: DELETE "/v1/plans/{id}" [id] -> CommandOutcome;
     /// Forces a new state store after a permanent loss of quorum.
     new_store: POST "/v1/store/new" (NewStoreBody) -> CommandOutcome { waits: false };
+
+    /// Reads the backup repository and returns its backups, the periods that can be restored, and any gaps.
+    list_backups: GET "/v1/backups" -> BackupList { access: Reader, reads_repository: true };
+    /// Requests a backup.
+    start_backup: POST "/v1/backups/runs" (BackupBody) -> BackupRun;
+    /// Returns the progress or result of a backup.
+    show_backup_run: GET "/v1/backups/runs/{id}" [id] -> BackupRun { access: Reader };
+    /// Requests a restore test.
+    start_restore_test: POST "/v1/backups/restore-tests" -> BackupRun;
+    /// Returns the progress or result of a restore test.
+    show_restore_test: GET "/v1/backups/restore-tests/{id}" [id] -> BackupRun { access: Reader };
 
     /// Adds a member.
     add_member: POST "/v1/members" (MemberBody) -> CommandOutcome { over_rds: true };

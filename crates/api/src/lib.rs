@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod assess;
+pub mod backups;
 pub mod certificates;
 pub mod client;
 pub mod diagnostics;

@@ -59,7 +59,11 @@ async fn update_position(local: &LocalServer, snapshot: &Snapshot, me: &NodeId) 
     } else if leader == Some(me) {
         local.archiver.track_archiving(timeline, server.end).await
     } else {
-        local.archiver.follow_archiving(leading.archived.map(|lsn| ArchivePosition { timeline, lsn })).await
+        let last_ms = leading.archiving.as_ref().and_then(|archiving| archiving.last_ms);
+        local
+            .archiver
+            .follow_archiving(leading.archived.map(|lsn| ArchivePosition { timeline, lsn }), last_ms)
+            .await
     }
 }
 
@@ -71,7 +75,15 @@ impl ActionContext {
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
         let is_needed = state.member_id(&self.view.me()).is_some_and(|me| state.is_needed(&me));
         let may_discard = may_discard(self.shared.aged().forecast_input(), &self.view.me());
-        CloneParams { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
+        CloneParams {
+            address,
+            timeline,
+            sysid,
+            rate_mb,
+            is_needed,
+            may_discard,
+            replica: self.replica_methods(),
+        }
     }
 
     /// Where the archive does not help, the standby is stranded and copied anew, as without one.
@@ -102,9 +114,12 @@ impl ActionContext {
                 Err(why) => self.local.archiver.note_unknown_gap(timeline, &why),
             }
         } else {
-            self.local.archiver.follow_archiving(None).await?;
+            self.local.archiver.follow_archiving(None, None).await?;
         }
-        let (local, replica, mut agreed) = (self.local.clone(), self.replica.clone(), self.store.watch());
+        // WAL from before the first backup is of no use in the backup repository.
+        let has_backup = state.backups.backup.last_success.is_some();
+        let replica = if has_backup { self.replica_methods() } else { &self.replica.configured };
+        let (local, replica, mut agreed) = (self.local.clone(), replica.clone(), self.store.watch());
         self.runtime.spawn(async move {
             tokio::select! {
                 _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}

@@ -1,6 +1,6 @@
 //! What an action may use, and how it records and reports its progress.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cluster::election_state::RebuildMethod;
 use cluster::report::Progress;
@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::hooks::HookRunner;
 use super::routing::RoutePublisher;
 use super::vip::VipLeaseSender;
+use crate::backups;
 use crate::base::cluster_view::ClusterView;
 use crate::base::durable_state::DurableState;
 use crate::base::snapshot::SharedSnapshot;
@@ -39,7 +40,7 @@ pub struct ActionContext {
     /// Commands of the operator's.
     pub hooks: HookRunner,
     /// How copies are made here, and how the WAL archive is read.
-    pub replica: Arc<ReplicaMethods>,
+    pub replica: Arc<ReplicaSources>,
     /// How the database is created, if this host creates the cluster.
     pub initdb: Arc<InitdbOptions>,
     /// Whether `primary_conninfo` gets an IP address. Only on declared hosts, since others' monitoring may expect a name.
@@ -55,7 +56,31 @@ pub struct ActionContext {
     pub runtime: Handle,
 }
 
+/// The host's `[replica]` section, with and without the backup repository as its WAL archive.
+pub struct ReplicaSources {
+    pub configured: ReplicaMethods,
+    with_repository: OnceLock<ReplicaMethods>,
+}
+
+impl ReplicaSources {
+    pub fn new(configured: ReplicaMethods) -> Self {
+        Self { configured, with_repository: OnceLock::new() }
+    }
+}
+
 impl ActionContext {
+    /// WAL is read from the backup repository, unless the host names its own archive or the WAL is another cluster's.
+    pub(crate) fn replica_methods(&self) -> &ReplicaMethods {
+        let (state, configured) = (self.view.state(), &self.replica.configured);
+        if configured.has_archive() || !state.settings.backup.is_enabled() || state.follows.is_some() {
+            return configured;
+        }
+        self.replica.with_repository.get_or_init(|| ReplicaMethods {
+            pgbackrest: backups::server::pgbackrest(&self.local, &state).command_line(),
+            ..configured.clone()
+        })
+    }
+
     pub(crate) fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<()> {
         self.durable_state.persist(change).map_err(cancelled_error)
     }

@@ -328,7 +328,7 @@ impl ActionContext {
         self.promise_to_follow(term)?;
         let address = self.upstream_address(leader).await?;
         // The first time in a term the stream has not been tried, and a failover waits for us.
-        let again = self.replica.has_archive() && self.local.follower.follows_in(term);
+        let again = self.replica_methods().has_archive() && self.local.follower.follows_in(term);
         self.local.follower.follow(term, &address).await?;
         if again {
             self.catch_up(term, &address).await;

@@ -54,7 +54,7 @@ impl ActionContext {
     }
 
     async fn stream(&self, term: Term, access: &SourceCredentials, address: &str) -> Result<()> {
-        let again = self.replica.has_archive() && self.local.follower.follows_in(term);
+        let again = self.replica_methods().has_archive() && self.local.follower.follows_in(term);
         self.local.follower.follow(term, address).await?;
         if again {
             let order = self.order(address, self.observe_source(access, address).await.ok());

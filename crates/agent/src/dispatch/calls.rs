@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::storage;
+use crate::backups::{self, service::BackupService};
 use crate::membership::force_new_store;
 use crate::rpc::{CallResult, PeerCall, call_agent, to_answer};
 use crate::security::certificates::CertificateManager;
@@ -25,6 +26,7 @@ pub(crate) struct Dispatcher {
     pub certificates: Arc<CertificateManager>,
     pub secrets: Arc<SecretManager>,
     pub standby: StandbyCluster,
+    pub backups: Arc<BackupService>,
     pub runtime: tokio::runtime::Handle,
     pub check_proxy: proxy::ProxySettingsCheck,
 }
@@ -113,6 +115,7 @@ impl Dispatcher {
                 storage::answer(question.clone(), self.local.clone(), &certificates.config, &self.runtime)
                     .await
             }
+            PeerCall::Backup(asked) => backups::calls::answer(self.backups.clone(), asked.clone()).await,
             PeerCall::Settings(settings) => self.validate_settings(settings).await,
             PeerCall::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
@@ -138,6 +141,8 @@ impl Dispatcher {
         let (local, mut asked) = (self.local.clone(), self.local.pg.config());
         asked.parameters = settings.parameters.clone();
         (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
+        asked.archiving =
+            backups::server::archiving(&local, &self.certificates.shared.state(), &settings.backup);
         asked.promotion = settings.promotion;
         // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
         let judged = tokio::spawn(async move { local.settings.validate(asked).await }).await;

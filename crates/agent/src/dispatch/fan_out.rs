@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::backup::BackupSettings;
 use cluster::command::Kind;
 use cluster::policy::is_logical;
 use cluster::{ClusterState, NodeId, Settings};
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 
 use super::calls::Dispatcher;
 use crate::actions::slot_copies::ASK;
+use crate::backups::calls::check_on_members;
 use crate::base::snapshot::{SharedSnapshot, Snapshot};
 use crate::rpc::PeerCall;
 
@@ -60,6 +62,22 @@ pub(crate) async fn validate_on_members(
 }
 
 impl SettingsValidation {
+    /// Adds the members' verdicts on the repository of `settings`. Returns whether any member gave one.
+    pub async fn check_repository(&mut self, dispatcher: &Dispatcher, settings: &BackupSettings) -> bool {
+        // A task of its own removes the probe file even if the client disconnects.
+        let checking = tokio::spawn(check_on_members(dispatcher.backups.clone(), settings.clone()));
+        let verdicts = checking.await.unwrap_or_default();
+        let answered = verdicts.values().any(Result::is_ok);
+        for (node, verdict) in verdicts {
+            match verdict {
+                Ok(None) => {}
+                Ok(Some(why)) => self.refused.entry(why).or_default().push(node),
+                Err(why) => drop(self.unasked.insert(node, why)),
+            }
+        }
+        answered
+    }
+
     fn add(&mut self, node: &NodeId, said: Validation) {
         self.answered += 1;
         for why in said.refused {

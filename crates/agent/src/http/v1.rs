@@ -3,6 +3,7 @@
 //! A handler takes the [`ApiState`], the path parameter if there is one, and a [`Request`] of the declared body. It
 //! returns the declared response, in a [`Reply`] if it sets headers. Any other signature does not compile.
 
+mod backups;
 mod certificates;
 mod diagnostics;
 pub(crate) mod drill;
@@ -32,9 +33,9 @@ use axum::http::request::Parts;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use self::{
-    certificates::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*, new_store::*,
-    operations::*, rds::*, secrets::*, session::*, settings::*, site::*, stats::*, status::*, switchover::*,
-    tags::*,
+    backups::*, certificates::*, diagnostics::*, drill::*, events::*, join_tokens::*, members::*,
+    new_store::*, operations::*, rds::*, secrets::*, session::*, settings::*, site::*, stats::*, status::*,
+    switchover::*, tags::*,
 };
 use super::ApiState;
 use super::reply::{HttpResult, Reply, Request};

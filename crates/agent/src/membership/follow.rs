@@ -13,7 +13,7 @@ use postgres::{LocalServer, RunAs};
 use store::Store;
 
 use crate::base::level;
-use crate::standby_cluster;
+use crate::{backups, standby_cluster};
 
 /// Connections and configuration follow what is agreed.
 pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalServer>, config: HostConfig) {
@@ -28,6 +28,7 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalS
             let mut server = local.pg.config();
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
+            server.archiving = backups::server::archiving(&local, &now, &now.settings.backup);
             server.notice = standby_cluster::notice(&now);
             (server.hba, server.ident) = (now.settings.hba.clone(), now.settings.ident.clone());
             server.promotion = now.settings.promotion;

@@ -21,7 +21,7 @@ use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsValidation, validate_on_members};
 use crate::http::ApiState;
 use crate::http::idempotent::ensure_with;
-use crate::http::reply::{HttpResult, Request, bad_request, conflict, problem, submit};
+use crate::http::reply::{HttpResult, Request, SEE_STATUS, bad_request, conflict, problem, submit};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
@@ -143,9 +143,19 @@ pub(crate) async fn change(
     before
         .apply(&command)
         .map_err(|why| conflict(why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED))?;
-    let validation = validate_on_members(&api.dispatcher, &before, &settings).await;
+    let mut validation = validate_on_members(&api.dispatcher, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
     accepted(&validation, &settings, were_in_force)?;
+    // A repository that has failed must not block changes of other settings.
+    let (old, new) = (&before.settings.backup, &settings.backup);
+    if new.is_enabled() && (old.repository != new.repository || old.credentials_file != new.credentials_file)
+    {
+        if !validation.check_repository(&api.dispatcher, new).await {
+            let what = "no data member could examine the backup repository";
+            return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN1042", what, SEE_STATUS));
+        }
+        accepted(&validation, &settings, were_in_force)?;
+    }
     let after = if dry_run { before.clone() } else { submit(api, change).await? };
     let mut taken =
         SettingsOutcome { proxy_restart, ..taken(&before, &after, &settings, validation, dry_run) };

@@ -1,0 +1,220 @@
+//! What the backup tasks share: their thread, the configured pgBackRest, and the cluster state.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use backup::Pgbackrest;
+use cluster::backup::{BackupChange, Job};
+use cluster::command::Command;
+use cluster::report::{LeaderReport, Progress, ServerState};
+use cluster::state::Phase;
+use cluster::{ClusterState, CommandRefusal, Lineage, NodeId};
+use failover::backup::{Coverage, PlanError, Scheduler};
+use os::sync::Mutex;
+use peers::Peers;
+use postgres::LocalServer;
+use postgres::blocking::off_loop;
+use store::{Store, SubmitError};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::{sleep, timeout};
+
+use super::server;
+use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
+
+const SUBMIT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) type BackupResult<T> = Result<T, BackupError>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error(transparent)]
+    Driver(#[from] backup::Error),
+    #[error(transparent)]
+    Postgres(#[from] postgres::Error),
+    #[error("{}: {}", .0.code(), .0)]
+    Plan(Box<PlanError>),
+    #[error("{}: {}", CommandRefusal::BackupsOff.code(), CommandRefusal::BackupsOff)]
+    Off,
+    #[error("TAN1042: could not examine the backup repository: {0}")]
+    NoAnswer(String),
+    #[error("TAN1044: the attempt could not be completed: {0}")]
+    Incomplete(&'static str),
+}
+
+pub(crate) struct BackupService {
+    pub(super) me: NodeId,
+    pub(super) local: Arc<LocalServer>,
+    pub(super) peers: Peers,
+    pub(super) shared: Arc<SharedSnapshot>,
+    pub(super) store: Store,
+    /// A listing contradicted the recorded state of the chain.
+    pub(super) chain_in_doubt: AtomicBool,
+    /// Listing may need no token, so only one runs at a time.
+    pub(super) listing: tokio::sync::Mutex<()>,
+    /// Held while the directory for a proposed repository is in use.
+    pub(super) checking: tokio::sync::Mutex<()>,
+    configuring: Arc<tokio::sync::Mutex<()>>,
+    preparing: tokio::sync::Mutex<()>,
+    backup_progress: Mutex<Option<Progress>>,
+    test_progress: Mutex<Option<Progress>>,
+}
+
+/// The thread for backups, started at its first use. A file system that hangs must not take one from the actions.
+pub(super) fn runtime() -> &'static Runtime {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    RUNTIME.get_or_init(|| {
+        let built = Builder::new_multi_thread().thread_name("backup").worker_threads(1).enable_all().build();
+        built.expect("backups cannot run without their thread")
+    })
+}
+
+/// The timeline history of the current primary, if it has reported one.
+pub(super) fn primary_lineage(snapshot: &Snapshot) -> Option<Lineage> {
+    let (report, _) = snapshot.reports.get(&snapshot.state.ctl.leader.as_ref()?.node)?;
+    let (server, timeline) = (report.server.as_ref()?, snapshot.state.election()?.tli);
+    (server.state == ServerState::Primary && server.lineage.timeline == timeline)
+        .then(|| server.lineage.clone())
+}
+
+impl BackupService {
+    pub fn new(
+        me: NodeId,
+        local: Arc<LocalServer>,
+        peers: Peers,
+        shared: Arc<SharedSnapshot>,
+        store: Store,
+    ) -> Self {
+        Self {
+            me,
+            local,
+            peers,
+            shared,
+            store,
+            chain_in_doubt: AtomicBool::new(false),
+            listing: tokio::sync::Mutex::default(),
+            checking: tokio::sync::Mutex::default(),
+            configuring: Arc::default(),
+            preparing: tokio::sync::Mutex::default(),
+            backup_progress: Mutex::default(),
+            test_progress: Mutex::default(),
+        }
+    }
+
+    pub(super) fn progress(&self, job: Job) -> &Mutex<Option<Progress>> {
+        match job {
+            Job::Backup => &self.backup_progress,
+            Job::Verify => &self.test_progress,
+        }
+    }
+
+    pub(super) fn scheduler<'a>(&'a self, snapshot: &'a Snapshot) -> Scheduler<'a> {
+        Scheduler {
+            state: &snapshot.state,
+            reports: &snapshot.reports,
+            me: &self.me,
+            now_ms: clock::unix_ms(),
+        }
+    }
+
+    /// This member's report, if it is the primary and has taken over the archiving from its predecessor.
+    pub(super) fn as_primary<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a LeaderReport> {
+        let (state, leading) = (&snapshot.state, snapshot.reports.get(&self.me)?.0.leading.as_ref()?);
+        let leads = state.is_led_by(&self.me) && state.ctl.phase == Phase::Open && state.follows.is_none();
+        (leads && state.contested.is_none() && leading.term == state.ctl.term && leading.checkpointed)
+            .then_some(leading)
+    }
+
+    /// Brings the configuration in line with the newest settings and credentials, or removes it if backups are off.
+    pub(super) async fn configured(&self) -> BackupResult<Pgbackrest> {
+        let turn = self.configuring.clone().lock_owned().await;
+        let (local, state) = (self.local.clone(), self.store.state());
+        off_loop(move || {
+            let _turn = turn;
+            Ok(configure(&local, &state))
+        })
+        .await?
+    }
+
+    /// As `configured`, and ensures that the stanza exists. Only the primary may call this.
+    pub(super) async fn prepared(&self) -> BackupResult<Pgbackrest> {
+        let _turn = self.preparing.lock().await;
+        let pgbackrest = self.configured().await?;
+        pgbackrest.prepare(&self.local.site().dir.pgdata()).await?;
+        self.local.archiver.retry_now();
+        Ok(pgbackrest)
+    }
+
+    /// Reads the repository along the primary's timeline.
+    pub(super) async fn coverage(&self, pgbackrest: &Pgbackrest) -> BackupResult<Coverage> {
+        let lineage = primary_lineage(&self.shared.snapshot());
+        let lineage = lineage.ok_or(BackupError::Incomplete("the primary is not running"))?;
+        Ok(pgbackrest.catalog().await?.coverage(&lineage))
+    }
+
+    /// Submits `change` until the store accepts or refuses it, and returns whether it was accepted. Giving up during
+    /// an outage of the store would only repeat the work that led to the change.
+    pub(super) async fn record(&self, change: BackupChange) -> bool {
+        let command = Command { at_ms: clock::unix_ms(), by: self.me.clone(), change: change.into() };
+        loop {
+            let answer = timeout(SUBMIT_LIMIT, self.store.submit(command.clone())).await;
+            if let Ok(Ok(state)) = &answer {
+                let revision = state.revision;
+                self.wait_until(move |snapshot| snapshot.state.revision >= revision).await;
+                return true;
+            }
+            // A refusal also waits, because it means that the snapshot is out of date.
+            sleep(SUBMIT_RETRY_INTERVAL).await;
+            if let Ok(Err(SubmitError::Refused(why))) = answer {
+                tracing::debug!(%why, "the state store refused a change of the backup state");
+                return false;
+            }
+        }
+    }
+
+    /// Waits for the next round of periodic work. There is none while backups are off.
+    pub(super) async fn next_round(&self) {
+        self.wait_until_stored(|state| state.settings.backup.is_enabled()).await;
+        self.shared.periodic.rest(Duration::ZERO).await;
+    }
+
+    /// Returns when the term or the repository differs from that of `state`.
+    pub(super) async fn wait_until_superseded(&self, state: &ClusterState) {
+        let known = (state.ctl.term, state.backups.since_ms);
+        self.wait_until_stored(move |now| (now.ctl.term, now.backups.since_ms) != known).await;
+    }
+
+    pub(super) async fn wait_until_stored(&self, holds: impl Fn(&ClusterState) -> bool) {
+        let mut states = self.store.watch();
+        while !holds(&self.store.state()) {
+            if states.changed().await.is_err() {
+                // The agent ends with its store.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    pub(super) async fn wait_until(&self, holds: impl Fn(&Snapshot) -> bool) {
+        let mut snapshots = self.shared.snapshots();
+        while !holds(&self.shared.snapshot()) {
+            // The sender lives as long as `self`.
+            let _ = snapshots.changed().await;
+        }
+    }
+}
+
+fn configure(local: &LocalServer, state: &ClusterState) -> BackupResult<Pgbackrest> {
+    let (pgbackrest, settings) = (server::pgbackrest(local, state), &state.settings.backup);
+    let Some(repository) = settings.repository() else {
+        os::durable::remove(&pgbackrest.config_file()).map_err(backup::Error::from)?;
+        return Err(BackupError::Off);
+    };
+    pgbackrest.configure(
+        &repository,
+        &settings.credentials_file,
+        &local.site().dir.pgdata(),
+        settings.processes,
+    )?;
+    Ok(pgbackrest)
+}

@@ -1,0 +1,108 @@
+//! `/v1/backups`: the contents of the repository, and requests for backups and restore tests.
+
+use std::time::Duration;
+
+use api::backups::{BackupBody, BackupList, BackupRun, RunState};
+use axum::http::StatusCode;
+use cluster::backup::{BackupChange, Job};
+use cluster::{ClusterState, CommandRefusal};
+use tokio::time::timeout;
+
+use crate::backups::calls;
+use crate::base::clock::SUBMIT_LIMIT;
+use crate::base::snapshot::Snapshot;
+use crate::http::ApiState;
+use crate::http::reply::{
+    HttpResult, Request, bad_request, conflict, problem, refuse, require_membership, submit,
+};
+
+/// How long the primary may take to report an `archive_command` that was just set.
+const RELOAD_LIMIT: Duration = Duration::from_secs(2);
+const USE_RETURNED_ID: &str = "Use the ID that the request for the run returned";
+
+pub(crate) async fn list_backups(api: ApiState, _: Request) -> HttpResult<BackupList> {
+    require_membership(&api)?;
+    require_repository(&api.store.state())?;
+    calls::list(&api.dispatcher.backups).await.map_err(|why| {
+        let coded = why.split_once(": ").filter(|(code, _)| code.starts_with("TAN"));
+        let (code, what) = coded.unwrap_or(("TAN1042", &why));
+        let advice = "'tanist backup list --repository' reads the repository without an agent";
+        problem(StatusCode::SERVICE_UNAVAILABLE, code, what, advice)
+    })
+}
+
+pub(crate) async fn start_backup(api: ApiState, request: Request<BackupBody>) -> HttpResult<BackupRun> {
+    let full = request.body()?.full;
+    request_run(&api, Job::Backup, full).await
+}
+
+pub(crate) async fn start_restore_test(api: ApiState, _: Request) -> HttpResult<BackupRun> {
+    request_run(&api, Job::Verify, false).await
+}
+
+pub(crate) async fn show_backup_run(api: ApiState, id: String, _: Request) -> HttpResult<BackupRun> {
+    show_run(&api, Job::Backup, &id).await
+}
+
+pub(crate) async fn show_restore_test(api: ApiState, id: String, _: Request) -> HttpResult<BackupRun> {
+    show_run(&api, Job::Verify, &id).await
+}
+
+async fn request_run(api: &ApiState, job: Job, full: bool) -> HttpResult<BackupRun> {
+    require_membership(api)?;
+    let state = api.store.state();
+    if state.follows.is_some() {
+        let what = format!("a standby cluster cannot run a {job}");
+        return Err(refuse("TAN1041", &what, "Run it in the source cluster"));
+    }
+    require_repository(&state)?;
+    let snapshot = api.shared.wait_for(RELOAD_LIMIT, |snapshot| !lacks_archiving(snapshot)).await;
+    if lacks_archiving(&snapshot) {
+        let what = "the primary does not archive WAL to the backup repository";
+        return Err(refuse("TAN1040", what, "Run 'tanist restart' to apply archive_mode"));
+    }
+    let state = submit(api, BackupChange::Request { job, full }.into()).await?;
+    let id = state.backups.job(job).newest_run().map_or(state.backups.last_run, |run| run.id);
+    Ok(BackupRun::new(&state, job, id))
+}
+
+async fn show_run(api: &ApiState, job: Job, id: &str) -> HttpResult<BackupRun> {
+    require_membership(api)?;
+    let id = id.parse::<u64>().ok().filter(|id| *id > 0);
+    let id = id.ok_or_else(|| bad_request("the run ID must be a positive integer", USE_RETURNED_ID))?;
+    let state = api.store.state();
+    // This member may not have applied the request yet, so only a linearizable read shows that there was none.
+    if id > state.backups.last_run
+        && let Ok(Ok(current)) = timeout(SUBMIT_LIMIT, api.store.read()).await
+        && id > current.backups.last_run
+    {
+        require_repository(&current)?;
+        return Err(problem(
+            StatusCode::NOT_FOUND,
+            "TAN1045",
+            &format!("run {id} does not exist"),
+            USE_RETURNED_ID,
+        ));
+    }
+    let mut run = BackupRun::new(&state, job, id);
+    if let (RunState::Running, Some(runner)) = (run.state, run.runner.clone())
+        && let Some(progress) = calls::progress(&api.dispatcher.backups, &runner, job).await
+    {
+        (run.step, run.percent) = (Some(progress.detail), progress.percent);
+    }
+    Ok(run)
+}
+
+fn require_repository(state: &ClusterState) -> HttpResult<()> {
+    if state.settings.backup.is_enabled() {
+        return Ok(());
+    }
+    let off = CommandRefusal::BackupsOff;
+    Err(conflict(off.code(), &off.to_string(), "Nothing was changed"))
+}
+
+/// False while there is no primary: a request then waits for the next one.
+fn lacks_archiving(snapshot: &Snapshot) -> bool {
+    let report = snapshot.state.ctl.leader.as_ref().and_then(|leader| snapshot.reports.get(&leader.node));
+    report.and_then(|(report, _)| report.leading.as_ref()).is_some_and(|leading| leading.archiving.is_none())
+}

@@ -1,0 +1,203 @@
+//! Backups: what a repository can restore, and the runs that take backups and test restores.
+
+use cluster::backup::{Job, Outcome, Repository};
+use cluster::{ClusterState, NodeId};
+use failover::backup::{Backup, BackupStatus, Coverage, Gap, Timestamp, Window};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The contents of a backup repository. Every list is ordered oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupList {
+    /// Address of the repository, without options.
+    pub repository: String,
+    /// Name of the cluster's pgBackRest stanza.
+    pub stanza: String,
+    /// The timeline that a restore follows.
+    pub timeline: u32,
+    /// All completed backups.
+    pub backups: Vec<BackupEntry>,
+    /// The periods that can be restored.
+    pub windows: Vec<RestoreWindow>,
+    /// The places where archived WAL is missing.
+    pub gaps: Vec<ArchiveGap>,
+    /// Why the newest archived WAL cannot be restored; null if it can.
+    pub broken_chain: Option<String>,
+}
+
+/// A completed backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupEntry {
+    /// Name of the backup in pgBackRest.
+    pub label: String,
+    /// True for a full backup, false for one that depends on another.
+    pub full: bool,
+    /// `usable`, `abandoned` (it contains WAL that a failover discarded) or `missing-wal`.
+    pub status: String,
+    /// Timeline on which it was taken.
+    pub timeline: u32,
+    /// WAL position at which its recovery starts.
+    pub start_lsn: String,
+    /// WAL position at which it becomes consistent.
+    pub stop_lsn: String,
+    /// Start time, in Unix milliseconds.
+    pub started_ms: u64,
+    /// End time, in Unix milliseconds.
+    pub stopped_ms: u64,
+    /// Size of the restored data directory.
+    pub database_bytes: u64,
+    /// Space that it adds to the repository.
+    pub repository_bytes: u64,
+    /// ID of the run that took it; null if Tanist did not take it.
+    pub run: Option<u64>,
+}
+
+/// A period with a usable backup at its start and continuous WAL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreWindow {
+    /// Earliest target time, in Unix milliseconds.
+    pub from_ms: u64,
+    /// Time of the last archived commit, in Unix milliseconds; null if none was found. A target must precede it.
+    pub to_ms: Option<u64>,
+    /// Earliest target position.
+    pub from_lsn: String,
+    /// End of the last archived segment.
+    pub to_lsn: String,
+}
+
+/// A place in the WAL archive that recovery cannot pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArchiveGap {
+    /// The first missing segment or timeline history file.
+    pub file: String,
+    /// Position at which recovery stops.
+    pub from_lsn: String,
+    /// Position at which the archive continues.
+    pub to_lsn: String,
+}
+
+/// Request body of `POST /v1/backups/runs`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct BackupBody {
+    /// Take a full backup even if a differential one is due.
+    pub full: bool,
+}
+
+/// The progress or result of a backup or a restore test.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRun {
+    /// ID of the run. It stays the same across retries and failovers.
+    pub id: u64,
+    /// State of the run.
+    pub state: RunState,
+    /// Revision of the cluster state that this response reflects.
+    pub revision: u64,
+    /// The member that is doing or did the work.
+    pub runner: Option<NodeId>,
+    /// Description of the current step, while it runs.
+    pub step: Option<String>,
+    /// Progress of the current step in percent, if known.
+    pub percent: Option<u8>,
+    /// The backup that was taken or restored, after a success.
+    pub label: Option<String>,
+    /// How long the backup or the restore took, after a success.
+    pub duration_ms: Option<u64>,
+    /// Error of the last failed attempt, beginning with its code. It is also set during a retry.
+    pub error: Option<String>,
+}
+
+/// The state of a backup or a restore test.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RunState {
+    /// It waits for its first or next attempt.
+    #[default]
+    Waiting,
+    /// An attempt is in progress.
+    Running,
+    /// This run or a later one succeeded.
+    Succeeded,
+    /// Its last attempt failed.
+    Failed,
+    /// The repository was changed or unset.
+    Canceled,
+}
+
+impl BackupList {
+    /// Describes `coverage`, which was read from `stanza` in `repository`.
+    #[must_use]
+    pub fn new(repository: &Repository, stanza: &str, coverage: &Coverage) -> Self {
+        let gap = |gap: &Gap| ArchiveGap {
+            file: gap.file.clone(),
+            from_lsn: gap.from_lsn.to_string(),
+            to_lsn: gap.to_lsn.to_string(),
+        };
+        Self {
+            repository: repository.to_string(),
+            stanza: stanza.to_string(),
+            timeline: coverage.lineage.timeline.0,
+            backups: coverage.backups.iter().map(|(backup, status)| entry(backup, *status)).collect(),
+            windows: coverage.windows.iter().map(RestoreWindow::from).collect(),
+            gaps: coverage.gaps.iter().map(gap).collect(),
+            broken_chain: coverage.broken_chain(),
+        }
+    }
+}
+
+impl From<&Window> for RestoreWindow {
+    fn from(window: &Window) -> Self {
+        Self {
+            from_ms: window.from.as_ms(),
+            to_ms: window.to.map(Timestamp::as_ms),
+            from_lsn: window.from_lsn.to_string(),
+            to_lsn: window.to_lsn.to_string(),
+        }
+    }
+}
+
+impl BackupRun {
+    /// What the cluster state records about run `id`. Only the runner knows `step` and `percent`.
+    #[must_use]
+    pub fn new(state: &ClusterState, job: Job, id: u64) -> Self {
+        let failure = state.backups.job(job).last_failure.as_ref().filter(|failure| failure.run == id);
+        let error = failure.map(|failure| failure.why.clone());
+        let run = Self { id, revision: state.revision, error, ..Self::default() };
+        match state.backups.outcome(job, id, state.ctl.term) {
+            Outcome::Waiting => run,
+            Outcome::Running(claim) => {
+                Self { state: RunState::Running, runner: Some(claim.runner.clone()), ..run }
+            }
+            Outcome::Succeeded(success) => Self {
+                state: RunState::Succeeded,
+                runner: Some(success.runner.clone()),
+                label: Some(success.label.clone()),
+                duration_ms: Some(success.duration_ms),
+                ..run
+            },
+            Outcome::Failed(failure) => Self {
+                state: RunState::Failed,
+                runner: Some(failure.runner.clone()),
+                error: Some(failure.why.clone()),
+                ..run
+            },
+            Outcome::Canceled => Self { state: RunState::Canceled, ..run },
+        }
+    }
+}
+
+fn entry(backup: &Backup, status: BackupStatus) -> BackupEntry {
+    BackupEntry {
+        label: backup.label.clone(),
+        full: backup.full,
+        status: status.to_string(),
+        timeline: backup.timeline.0,
+        start_lsn: backup.start_lsn.to_string(),
+        stop_lsn: backup.stop_lsn.to_string(),
+        started_ms: backup.started_ms,
+        stopped_ms: backup.stopped_ms,
+        database_bytes: backup.database_bytes,
+        repository_bytes: backup.repository_bytes,
+        run: backup.run,
+    }
+}
