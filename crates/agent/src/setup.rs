@@ -1,4 +1,4 @@
-//! Sets up and releases a host: init, join, adopt, release, check, and enrollment through seeds.
+//! Sets up and releases a host: init, join, adopt, restore, release, check, and enrollment through seeds.
 
 pub mod host;
 pub mod preflight;

@@ -1,4 +1,4 @@
-//! The flags and steps that `init`, `adopt` and `join` share to set up a host.
+//! The flags and steps that `init`, `adopt`, `restore` and `join` share to set up a host.
 
 use std::path::{Path, PathBuf};
 
@@ -61,16 +61,16 @@ impl StoreArgs {
 pub struct HostArgs {
     /// Host name, IPv4 or IPv6 address that other members connect to; required for a new member.
     #[arg(long, value_name = "HOST")]
-    address: Option<String>,
+    pub address: Option<String>,
     /// Directory for the configuration, certificates and API token.
     #[arg(long, default_value = "/etc/tanist")]
     pub dir: PathBuf,
     /// Directory for the PostgreSQL data and the state of this member.
     #[arg(long, default_value = "/var/lib/tanist")]
     data_dir: PathBuf,
-    /// Directory of the PostgreSQL binaries [default: newest installed].
+    /// Directory of the PostgreSQL binaries [default: the version of the data, or the newest installed].
     #[arg(long, value_name = "DIR")]
-    pg_bin: Option<PathBuf>,
+    pub pg_bin: Option<PathBuf>,
     /// Run PostgreSQL in this systemd unit, such as postgresql@15-main [default: Tanist's unit].
     #[arg(long, value_name = "NAME")]
     unit: Option<String>,
@@ -98,6 +98,11 @@ pub struct HostArgs {
 }
 
 impl HostArgs {
+    pub fn data_dir(&self) -> Result<PathBuf> {
+        let path = std::path::absolute(&self.data_dir).context("TAN0046: invalid path in --data-dir")?;
+        Ok(path.components().collect())
+    }
+
     /// `pgdata`: of the server that is taken over.
     pub fn layout(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
         let mut layout = self.requested()?;

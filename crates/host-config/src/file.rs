@@ -159,6 +159,7 @@ mod tests {
             zone: "a".into(),
             priority: 0,
             first_start: crate::FirstStart::default(),
+            restore: None,
             wal_max_mb: crate::host::wal_max_mb(),
             listen: ListenAddresses {
                 api: "[fd00::1]:8008, 127.0.0.1:8008".into(),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cluster::Settings;
+use cluster::backup::BackupSettings;
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -48,6 +49,9 @@ pub struct FirstStart {
     /// File that contains the password of `user` on one line. It is not read once the database exists.
     /// Limits: absolute path.
     pub password_file: Option<PathBuf>,
+    /// Initial values of the `backup.*` cluster settings. With a repository, WAL is archived from the first start.
+    #[serde(deserialize_with = "backup")]
+    pub backup: BackupSettings,
 }
 
 impl Default for FirstStart {
@@ -62,6 +66,7 @@ impl Default for FirstStart {
             database: None,
             user: None,
             password_file: None,
+            backup: BackupSettings::default(),
         }
     }
 }
@@ -76,7 +81,7 @@ impl FirstStart {
     /// The initial cluster settings.
     ///
     /// # Errors
-    /// `failure_detection_ms` is out of range.
+    /// `failure_detection_ms` or a backup setting is invalid.
     pub fn settings(&self) -> Result<Settings, String> {
         let mut parameters = self.parameters.clone();
         if self.wal_segment_mb == WAL_SEGMENT_MAX_MB {
@@ -86,6 +91,10 @@ impl FirstStart {
         let mut settings = Settings { parameters, hba: self.hba.clone(), ..Settings::default() };
         if let Some(ms) = self.failure_detection_ms {
             settings.set_failure_detection(ms, 0).map_err(|why| why.to_string())?;
+        }
+        if self.backup != settings.backup {
+            settings.backup.clone_from(&self.backup);
+            settings.check()?;
         }
         Ok(settings)
     }
@@ -137,6 +146,16 @@ fn is_reserved_role(name: &str) -> bool {
     matches!(name, "postgres" | "public" | "none") || name.starts_with("pg_") || name.starts_with("tanist_")
 }
 
+/// Refuses unknown keys, which the cluster state must tolerate.
+fn backup<'de, D: Deserializer<'de>>(from: D) -> Result<BackupSettings, D::Error> {
+    let table = Table::deserialize(from)?;
+    let known = Table::try_from(BackupSettings::default()).map_err(D::Error::custom)?;
+    if let Some(key) = table.keys().find(|key| !known.contains_key(key.as_str())) {
+        return Err(D::Error::custom(format!("unknown field `{key}`")));
+    }
+    table.try_into::<BackupSettings>().map_err(D::Error::custom)
+}
+
 /// Reads parameters in the form in which the cluster stores them: lowercase names and string values.
 fn parameters<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
     let mut pending: Vec<(String, Value)> = Table::deserialize(from)?.into_iter().collect();
@@ -184,7 +203,7 @@ mod tests {
         let pairs: Vec<_> = section.parameters.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
         assert_eq!(pairs, [("a", "8MB"), ("b.c", "5"), ("d", "1.1"), ("e", "off")]);
         assert_eq!(parse(&toml::to_string(&section).unwrap()), section);
-        for text in ["parameters = { a = 1, A = 2 }", "parameters = { a = [] }"] {
+        for text in ["parameters = { a = 1, A = 2 }", "parameters = { a = [] }", "backup.repo = '/b'"] {
             assert!(toml::from_str::<FirstStart>(text).is_err(), "{text}");
         }
     }
@@ -205,6 +224,7 @@ mod tests {
             "wal_segment_mb = 3",
             "wal_segment_mb = 128",
             "locale = ''",
+            "backup.keep_full = 0",
             "encoding = 'mule_internal'",
             "failure_detection_ms = 499",
             "database = 'template1'",

@@ -18,6 +18,7 @@ use crate::address::check_address;
 use crate::first_start::FirstStart;
 use crate::log::LogSection;
 use crate::replica::ReplicaSection;
+use crate::restore::RestoreSection;
 use crate::store::{self, StoreSection};
 use crate::virtual_ip::VirtualIp;
 
@@ -110,6 +111,10 @@ pub struct HostConfig {
     /// The initial database and settings. Only the host that creates the cluster uses them, and only once.
     #[serde(default, skip_serializing_if = "FirstStart::is_default")]
     pub first_start: FirstStart,
+    /// The backup from which the first seed creates the cluster. Requires `seeds`, and is ignored once the cluster
+    /// exists. The settings in `[first_start]` override the restored ones; its keys for a new database are ignored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreSection>,
     /// The other initial members of a cluster that this host creates, one section for each.
     #[serde(default, rename = "member")]
     pub members: Vec<InitialMember>,
@@ -343,6 +348,12 @@ impl HostConfig {
         self.hooks.check()?;
         self.log.check()?;
         self.first_start.check().map_err(|why| format!("first_start.{why}"))?;
+        if let Some(restore) = &self.restore {
+            if !self.is_declared() {
+                return Err("[restore] requires seeds; on a host without them, run 'tanist restore'".into());
+            }
+            restore.check(&self.first_start.backup).map_err(|why| format!("[restore]: {why}"))?;
+        }
         if let Some(tls) = &self.postgres_tls {
             tls.check().map_err(|why| format!("[postgres_tls]: {why}"))?;
         }

@@ -8,6 +8,12 @@ pub fn find_postgres() -> Option<PathBuf> {
     find_postgres_below(Path::new("/"), None)
 }
 
+/// As [`find_postgres`], but chooses version `major` if it is installed.
+#[must_use]
+pub fn find_postgres_preferring(major: u32) -> Option<PathBuf> {
+    find_postgres_below(Path::new("/"), Some(major))
+}
+
 /// Prefers the major version of the database in `pgdata`, so that installing a newer one changes nothing.
 pub(crate) fn find_postgres_for(pgdata: &Path) -> Option<PathBuf> {
     let major =

@@ -18,6 +18,7 @@ mod log;
 #[cfg(test)]
 mod reference;
 pub mod replica;
+mod restore;
 mod seeds;
 pub mod store;
 mod variables;
@@ -31,6 +32,7 @@ pub use host::{
     ConfigError, Hooks, HostConfig, InitialMember, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles,
     check_unit, host_port, split_addresses, wal_max_mb,
 };
-pub use installed::find_postgres;
+pub use installed::{find_postgres, find_postgres_preferring};
 pub use log::{LogFormat, LogSection};
+pub use restore::RestoreSection;
 pub use virtual_ip::{VipAddress, VirtualIp};

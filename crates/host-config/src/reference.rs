@@ -31,7 +31,8 @@ const HEADER: &str = "\n| Key | Meaning | Default | Limits | Applies |\n|---|---
 fn applies(path: &str) -> &'static str {
     match path.split_once('.').unwrap_or(("", path)) {
         ("", "cluster" | "name" | "kind" | "data_dir") | ("store", "kind" | "prefix") => "fixed",
-        ("", "bootstrap" | "durability" | "zone" | "priority") | ("first_start" | "member", _) => "creation",
+        ("", "bootstrap" | "durability" | "zone" | "priority")
+        | ("first_start" | "member" | "restore", _) => "creation",
         ("", "address") | ("postgres", "port") => "rejoin",
         ("", "seeds" | "secret_file" | "proxy_secret_file") => "reload; restart for a variable",
         ("log", "stdout" | "format") => "reload; restart for the proxy",

@@ -1,13 +1,15 @@
 //! Decides how the store starts, and creates the cluster on its first member.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::standby::StandbyLink;
+use backup::Pgbackrest;
 use cluster::command::{Change, Command, Kind, StandbyChange};
 use host_config::HostConfig;
 use postgres::config::ServerConfig;
-use postgres::layout::is_vacant;
+use postgres::layout::{is_vacant, remove_tree};
 use postgres::{Error, InitdbOptions, LocalServer};
 use store::embedded::RaftStartMode;
 use store::{Store, SubmitError};
@@ -61,7 +63,12 @@ pub async fn prepare(
         database: section.database.clone(),
         role: section.user.clone().zip(section.password_file.clone()),
     });
-    if section.is_default() || !makes_cluster(config) {
+    if config.restore.is_some() && makes_cluster(config) && creates_database(config) {
+        let why = "[restore] was added after this host began an empty cluster; remove the section, or empty data_dir on every seed";
+        return Err(Error::FirstStart(why.into()));
+    }
+    // A declared restore has applied the section already.
+    if section.is_default() || config.restore.is_some() || !makes_cluster(config) {
         return Ok(options);
     }
     if !creates_database(config) {
@@ -70,14 +77,29 @@ pub async fn prepare(
     }
     let cluster::Settings { parameters, hba, .. } = section.settings().map_err(Error::FirstStart)?;
     let server = ServerConfig { parameters, hba, ..local.pg.config() };
-    let local = local.clone();
+    let (local, config) = (local.clone(), config.clone());
     tracing::info!("creating the database as declared in [first_start]");
     // The guard kills an agent whose main thread waits for the disk.
-    let stage = async move { local.rebuilder.stage_initdb(&options, &server).await.map(|()| options) };
+    let stage = async move {
+        local.rebuilder.stage_initdb(&options, &server).await?;
+        check_repository(&config, &local.site().dir.pgdata_new()).await.map(|()| options)
+    };
     runtime.spawn(stage).await.map_err(|why| Error::CalledOff(why.to_string()))?
 }
 
-/// False for an adopted server, a standby cluster and RDS, which are described in the bootstrap file.
+/// Checks the backup repository of `[first_start]` from this host. `staged` is the new data directory.
+pub(crate) async fn check_repository(config: &HostConfig, staged: &Path) -> postgres::Result<()> {
+    let settings = &config.first_start.backup;
+    let Some(repository) = settings.repository() else { return Ok(()) };
+    let refused = |why: backup::Error| Error::FirstStart(format!("backup.repository: {why}"));
+    // The cluster has no stanza yet, so any that exists belongs to another.
+    let tool = Pgbackrest::new(config.data_dir.join("pgbackrest.first"), "", paths::owner(config)?);
+    tool.configure(&repository, &settings.credentials_file, staged, 1).map_err(refused)?;
+    let checked = tool.check(&repository, staged).await.map_err(refused);
+    checked.and(remove_tree(&tool.dir))
+}
+
+/// False for an adopted or restored server, a standby cluster and RDS, which are described in the bootstrap file.
 fn creates_database(config: &HostConfig) -> bool {
     let is_plain = config.bootstrap.as_ref().is_some_and(|file| file.metadata().is_ok_and(|m| m.len() == 0));
     config.kind == Kind::Data && is_plain && is_vacant(&paths::pgdata(config))
@@ -152,7 +174,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
 }
 
 /// The timeline on which the log ends: a standby's control file may be some changes of leaders behind.
-fn newest_timeline(pgdata: &std::path::Path) -> Option<cluster::Timeline> {
+fn newest_timeline(pgdata: &Path) -> Option<cluster::Timeline> {
     let scanned = tokio::task::block_in_place(|| wal::scan_end(pgdata, wal::ScanStart::Redo));
     scanned.ok().map(|end| end.lineage.timeline)
 }

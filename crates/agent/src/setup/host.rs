@@ -15,6 +15,7 @@ pub mod existing;
 mod join;
 mod layout;
 pub mod release;
+pub mod restore;
 pub mod unit;
 
 use std::net::TcpListener;
@@ -41,6 +42,8 @@ pub use layout::{HostLayout, Ports};
 
 /// Name of the configuration in its folder.
 pub const CONFIG: &str = "tanist.toml";
+/// The file in a member's directory that exists while a restore is in progress.
+const RESTORE_RECORD: &str = "restore/record.json";
 
 /// Why a host does not become a member.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +86,12 @@ pub enum HostError {
     /// A declared host cannot create or join its cluster. The message has an error code.
     #[error("{0}")]
     Declared(String),
+    /// A restore was refused or has failed. The message has an error code.
+    #[error("{0}")]
+    Restore(String),
+    /// pgBackRest or recovery failed.
+    #[error(transparent)]
+    Backup(#[from] backup::Error),
     /// No programs.
     #[error(
         "TAN0039: could not find a PostgreSQL installation. Install PostgreSQL, or specify its binary \
@@ -242,15 +251,34 @@ fn create_cluster(
     taken: Option<u16>,
 ) -> Result<PathBuf, HostError> {
     layout.must_be_free()?;
+    let (config, etcd) = plan_cluster(layout, cluster, (name, kind), taken)?;
+    let (files, certificate, key) = SharedFiles::generate(&config)?;
+    let files = SharedFiles { etcd, ..files };
+    settle(&config, &layout.dir, &files, (&certificate, &key), first)
+}
+
+/// The configuration of a first member, once its ports and state store have been checked. Writes nothing.
+fn plan_cluster(
+    layout: &HostLayout,
+    cluster: &str,
+    (name, kind): (&NodeId, Kind),
+    taken: Option<u16>,
+) -> Result<(HostConfig, Option<EtcdAccess>), HostError> {
     let mut config = layout.config(cluster, name, kind)?;
     config.bootstrap = Some(layout.data_dir.join("bootstrap"));
     let etcd = EtcdAccess::read(layout.store.as_ref()).map_err(HostError::Refused)?;
     config.store = etcd.as_ref().map(|e| e.configured(&layout.dir));
     drop(bind_ports(&config, taken)?);
     etcd::must_have_room(layout.store.as_ref(), cluster)?;
-    let (files, certificate, key) = SharedFiles::generate(&config)?;
-    let files = SharedFiles { etcd, ..files };
-    settle(&config, &layout.dir, &files, (&certificate, &key), first)
+    Ok((config, etcd))
+}
+
+fn restore_in_progress(data_dir: &Path) -> HostError {
+    HostError::Restore(format!(
+        "TAN1056: '{}' holds an unfinished restore. Nothing was changed; run 'tanist restore' with --resume or \
+         --cancel for that --data-dir, or use another directory",
+        data_dir.display()
+    ))
 }
 
 /// Writes it all down. The configuration comes last: where it is, everything is.

@@ -271,6 +271,10 @@ mod tests {
     fn variables_of_every_type_override_the_file() {
         let variables = [
             ("TANIST_ZONE", "1"),
+            ("TANIST_FIRST_START_BACKUP_REPOSITORY", "/new"),
+            ("TANIST_RESTORE_REPOSITORY", "/old"),
+            ("TANIST_RESTORE_TO", "latest"),
+            ("TANIST_RESTORE_TIMELINE", "3"),
             ("TANIST_FIRST_START_HBA", "host a,b all all reject\nhost c all all reject"),
             ("TANIST_FIRST_START_PARAMETERS", "{max_connections = 80}"),
             ("TANIST_PROXY_ENABLED", "false"),
@@ -284,6 +288,8 @@ mod tests {
         assert_eq!(config.hooks.pre_promote, ["/bin/fence", "a,b"]);
         assert_eq!(config.first_start.hba, ["host a,b all all reject", "host c all all reject"]);
         assert_eq!(config.first_start.parameters["max_connections"], "80");
+        assert_eq!(config.first_start.settings().unwrap().backup.repository, "/new");
+        assert_eq!(config.restore.unwrap().timeline, Some(3));
         assert!(!config.proxy.unwrap().enabled);
     }
 
@@ -309,6 +315,7 @@ mod tests {
             ("TANIST_SEEDS", "db1 db2", "db1 db2"),
             ("TANIST_SECRET_FILE", "", "TANIST_SECRET_FILE"),
             ("TANIST_HOOKS_PRE_PROMOTE", "['/bin/fence', 'a'", "TANIST_HOOKS_PRE_PROMOTE"),
+            ("TANIST_RESTORE_TO", "latest", "repository"),
             ("TANIST_NAME", "1db", "TANIST_NAME"),
             ("TANIST_ADDRESS", "db2:5432", "TANIST_ADDRESS"),
             ("TANIST_DATA_DIR", "data", "data_dir"),

@@ -4,6 +4,7 @@
 //! A host that is killed at any point starts over, until it has the bootstrap file or a state store.
 
 mod credentials;
+mod from_backup;
 pub(crate) mod liveness;
 pub(crate) mod objection;
 pub mod proxy;
@@ -51,6 +52,7 @@ pub fn check(config: &HostConfig) -> Result<(), HostError> {
     }
     paths::server_dir(config)?;
     major(config)?;
+    config.restore.as_ref().map(super::restore::source::parse).transpose()?;
     let pgdata = paths::pgdata(config);
     let is_unknown = !is_vacant(&pgdata) && ControlFile::read(&pgdata).is_err() && !config.tls.cert.exists();
     if is_unknown || config.data_dir.join("PG_VERSION").exists() {
@@ -79,12 +81,12 @@ pub(crate) async fn enroll(
     events: &mut mpsc::UnboundedReceiver<GuardEvent>,
     runtime: &Handle,
 ) -> Result<(), StartError> {
-    if !must_enroll(config) {
+    if !must_enroll(config) && !from_backup::must_install(config) {
         return Ok(());
     }
     // The server of a removed member may still be running.
     guard.kill_tree().await?;
-    let mut rounds = runtime.spawn(rounds::run(config.clone()));
+    let mut rounds = runtime.spawn(set_up(config.clone()));
     loop {
         tokio::select! {
             ended = &mut rounds => {
@@ -108,6 +110,16 @@ pub(crate) fn forget_pledge(config: &HostConfig, runtime: &Handle) {
             tracing::warn!(%why, "could not remove the founding record");
         }
     });
+}
+
+async fn set_up(config: HostConfig) -> Result<(), HostError> {
+    if must_enroll(&config) {
+        rounds::run(config.clone()).await?;
+    }
+    if from_backup::must_install(&config) {
+        from_backup::install(&config).await?;
+    }
+    Ok(())
 }
 
 fn record_file(config: &HostConfig) -> PathBuf {

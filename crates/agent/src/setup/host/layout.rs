@@ -7,11 +7,12 @@ use cluster::command::Kind;
 use cluster::{Durability, NodeId};
 use host_config::store::StoreSection;
 use host_config::{Hooks, HostConfig, ListenAddresses, PostgresSection, ProxyPorts, TlsFiles, host_port};
+use serde::{Deserialize, Serialize};
 
-use super::{CONFIG, HostError};
+use super::{CONFIG, HostError, RESTORE_RECORD, restore_in_progress};
 
 /// Ports of one host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ports {
     /// The HTTP API.
     pub api: u16,
@@ -32,7 +33,7 @@ impl Default for Ports {
 }
 
 /// What an operator says of a new host.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostLayout {
     /// Under which others reach it: a name, or an address.
     pub address: String,
@@ -63,10 +64,23 @@ fn is_everywhere(host: &str) -> bool {
 impl HostLayout {
     /// Refuses where anything of an earlier life is.
     pub(super) fn must_be_free(&self) -> Result<(), HostError> {
-        let left = [self.dir.join(CONFIG), self.data_dir.join("store")];
+        self.must_have_no_member()?;
+        if self.data_dir.join(RESTORE_RECORD).exists() {
+            return Err(restore_in_progress(&self.data_dir));
+        }
         // A volume may be mounted or linked there in advance.
         let pgdata = Some(self.data_dir.join("pgdata")).filter(|path| !postgres::layout::is_vacant(path));
-        let Some(found) = left.into_iter().find(|p| p.exists()).or(pgdata) else { return Ok(()) };
+        self.refuse(pgdata)
+    }
+
+    pub(super) fn must_have_no_member(&self) -> Result<(), HostError> {
+        self.refuse(
+            [self.dir.join(CONFIG), self.data_dir.join("store")].into_iter().find(|path| path.exists()),
+        )
+    }
+
+    fn refuse(&self, found: Option<PathBuf>) -> Result<(), HostError> {
+        let Some(found) = found else { return Ok(()) };
         Err(HostError::Taken { found, dir: self.dir.clone(), data_dir: self.data_dir.clone() })
     }
 
@@ -146,6 +160,7 @@ impl HostLayout {
             zone: self.zone.clone(),
             priority: 0,
             first_start: host_config::FirstStart::default(),
+            restore: None,
             wal_max_mb: host_config::wal_max_mb(),
             listen: ListenAddresses { api: at(&near, self.ports.api), peers: at(&hosts, self.ports.peers) },
             api: host_config::ApiAccess::default(),

@@ -3,24 +3,30 @@
 use host_config::HostConfig;
 use os::{RunAs, durable};
 
+use super::from_backup::Staged;
 use crate::membership::admit::AdmitGrant;
 use crate::membership::first_commit;
 use crate::security::secrets::read_token;
 use crate::setup::host::{HostError, SharedFiles, etcd, save_credentials};
 
 /// Prepares a new cluster. The bootstrap file comes last, and makes the decision final.
-pub(super) fn create(config: &HostConfig, standbys: u32) -> Result<(), HostError> {
+pub(super) fn create(config: &HostConfig, standbys: u32, restored: Option<Staged>) -> Result<(), HostError> {
     etcd::must_have_room(config.store.as_ref(), &config.cluster)?;
     let (mut files, certificate, key) = SharedFiles::generate(config)?;
     if let Some(token) = operator_token(config)? {
         files.api_token = token;
+    }
+    let mut first = Vec::new();
+    if let Some(Staged { secrets, settings }) = restored {
+        files.secrets = secrets;
+        first = serde_json::to_vec(&settings).expect("settings have only plain values");
     }
     save(config, &files, (&certificate, &key))?;
     if standbys > 0 {
         durable::replace(&first_commit::file(config), standbys.to_string().as_bytes(), RunAs::current())?;
     }
     if let Some(bootstrap) = &config.bootstrap {
-        durable::replace(bootstrap, b"", RunAs::current())?;
+        durable::replace(bootstrap, &first, RunAs::current())?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use wal::control_file::ControlFile;
 
 use super::objection::OBJECTION_PERIOD;
 use super::wait_log::WaitLog;
-use super::{HostError, check, credentials, major, record_file};
+use super::{HostError, check, credentials, from_backup, major, record_file};
 use crate::base::paths;
 use crate::base::random::random_number;
 use crate::membership::admit::AdmitRequest;
@@ -32,6 +32,11 @@ pub(super) async fn run(config: HostConfig) -> Result<(), HostError> {
     let me = applicant(&config)?;
     let (mut listeners, requests) = unverified::listen(&config.listen.peers).await?;
     tracing::info!(name = %me.name, is_seed = me.seed.is_some(), seeds = %config.seeds.join(","), "contacting the seeds");
+    if config.restore.is_some() {
+        tracing::info!(
+            "unless the cluster exists, the first seed restores it from a backup and the others wait"
+        );
+    }
     listeners.spawn(respond(config.clone(), me.clone(), requests));
     let ended = take_rounds(&config, &me).await;
     listeners.shutdown().await;
@@ -100,6 +105,7 @@ fn reply(config: &HostConfig, me: &mut Applicant, request: &SeedRequest) -> Resu
 async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostError> {
     let (mut founding, mut log) = (Founding::default(), WaitLog::default());
     let started = Instant::now();
+    let (mut staged, mut pause) = (None::<from_backup::Staged>, Duration::ZERO);
     loop {
         let is_second_round = founding.request().is_some();
         let replies = query_all(config, founding.request()).await;
@@ -115,10 +121,21 @@ async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostErro
             FoundingStep::RequestPledges if is_second_round => {}
             FoundingStep::RequestPledges => continue,
             FoundingStep::Found(standbys) => {
+                match &config.restore {
+                    Some(section) if staged.is_none() => {
+                        staged = Box::pin(from_backup::attempt(config, section, &mut pause)).await;
+                        // Hours may have passed, so the seeds are asked again.
+                        continue;
+                    }
+                    Some(_) => {}
+                    None => from_backup::discard(config).await?,
+                }
                 tracing::info!("all seeds have pledged; creating the cluster");
-                return credentials::create(config, standbys);
+                return credentials::create(config, standbys, staged);
             }
             FoundingStep::Join(members) => {
+                staged = None;
+                from_backup::discard(config).await?;
                 let (key, request) = admission_request(config, me)?;
                 // The member checks that it can reach the port of PostgreSQL.
                 let _ports = bind_free_ports(&HostConfig { proxy: None, ..config.clone() });

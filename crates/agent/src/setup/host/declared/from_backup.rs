@@ -1,0 +1,130 @@
+//! Restores the database of a declared cluster on its founder.
+//!
+//! The copy stays staged until the bootstrap file exists. A founder that is killed before then still counts as
+//! empty, and one that is killed later finishes the installation when it starts.
+
+use std::time::{Duration, Instant};
+
+use cluster::Settings;
+use cluster::report::Progress;
+use host_config::{HostConfig, RestoreSection};
+use os::RunAs;
+use os::sync::Mutex;
+use postgres::config::hba::AuthFileKind;
+use postgres::config::parameters;
+use postgres::{Error, Programs, Secrets};
+
+use crate::membership::bootstrap;
+use crate::setup::host::restore::source::Source;
+use crate::setup::host::restore::workspace::Workspace;
+use crate::setup::host::{HostError, RESTORE_RECORD, etcd, restore_in_progress};
+
+const RETRY_MIN: Duration = Duration::from_secs(5);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the new cluster takes from a staged restore.
+pub(super) struct Staged {
+    pub secrets: Secrets,
+    pub settings: Settings,
+}
+
+/// Makes one attempt. A failure is logged, and followed by a pause that doubles each time.
+pub(super) async fn attempt(
+    config: &HostConfig,
+    section: &RestoreSection,
+    pause: &mut Duration,
+) -> Option<Staged> {
+    match stage(config, section).await {
+        Ok(staged) => return Some(staged),
+        Err(why) => {
+            *pause = (*pause * 2).clamp(RETRY_MIN, RETRY_MAX);
+            tracing::error!("could not restore the database, trying again in {pause:?}: {why}");
+        }
+    }
+    tokio::time::sleep(*pause).await;
+    None
+}
+
+/// Whether the cluster was founded on a restore that is not yet in place.
+pub(super) fn must_install(config: &HostConfig) -> bool {
+    config.is_declared() && bootstrap::makes_cluster(config) && config.data_dir.join(RESTORE_RECORD).exists()
+}
+
+pub(super) async fn install(config: &HostConfig) -> Result<(), HostError> {
+    let Some(mut work) = open(config)? else { return Ok(()) };
+    work.install().await?;
+    work.close().map(drop)
+}
+
+/// Removes a restore that this host no longer needs.
+pub(super) async fn discard(config: &HostConfig) -> Result<(), HostError> {
+    let Some(work) = open(config)? else { return Ok(()) };
+    work.discard().await
+}
+
+/// A restore that the operator began is neither used nor removed.
+fn open(config: &HostConfig) -> Result<Option<Workspace>, HostError> {
+    match Workspace::open(&config.data_dir)? {
+        Some(work) if work.record.pause || work.record.host.is_some() => {
+            Err(restore_in_progress(&config.data_dir))
+        }
+        found => Ok(found),
+    }
+}
+
+async fn stage(config: &HostConfig, section: &RestoreSection) -> Result<Staged, HostError> {
+    let logged = Mutex::new(None::<Instant>);
+    let report = |progress: Progress| {
+        let mut logged = logged.lock();
+        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged = Some(Instant::now());
+            tracing::info!(percent = progress.percent, "restoring the database: {}", progress.detail);
+        }
+    };
+    let pg_bin = config.postgres.as_ref().ok_or(HostError::NoPostgres)?.bin_dir.as_path();
+    let mut settings = config.first_start.settings().map_err(Error::FirstStart)?;
+    check_settings(&settings, &Programs::find(pg_bin)?).await?;
+    etcd::must_have_room(config.store.as_ref(), &config.cluster)?;
+    let found = open(config)?;
+    let mut work = match found {
+        Some(work) if work.record.can_continue(section, false) && work.record.pg_bin == pg_bin => work,
+        other => {
+            if let Some(work) = other {
+                work.discard().await?;
+            }
+            let source = Source::examine(section, &config.data_dir, Some(pg_bin)).await?;
+            Workspace::recover(&config.data_dir, source, false, &report).await?
+        }
+    };
+    work.finish(&report).await?;
+    let staging = work.staging();
+    bootstrap::check_repository(config, &staging).await?;
+
+    let (carried, summary) = (work.settings()?, &work.record.summary);
+    settings.parameters = carried.parameters.into_iter().chain(settings.parameters).collect();
+    settings.ident = carried.ident;
+    if settings.hba.is_empty() {
+        settings.hba = carried.hba;
+    }
+    settings.check().map_err(|why| Error::FirstStart(why.into()))?;
+    let (lsn, last_commit) = (summary.lsn.as_deref(), summary.last_commit.as_deref());
+    tracing::info!(backup = %summary.backup, lsn, last_commit, "restored the database");
+    for notice in &summary.notices {
+        tracing::warn!("{notice}");
+    }
+    Ok(Staged { secrets: work.secrets()?, settings })
+}
+
+/// The checks of `[first_start]` that need no data directory.
+async fn check_settings(settings: &Settings, programs: &Programs) -> postgres::Result<()> {
+    AuthFileKind::Hba.check(&settings.hba)?;
+    for (name, value) in &settings.parameters {
+        parameters::check(name, value)?;
+        // An extension's parameter is unknown without its library, and a secret must not become an argument.
+        if !name.contains('.') && !cluster::redact::is_secret_parameter(name) {
+            programs.plain_value(name, value, RunAs::for_server()?).await?;
+        }
+    }
+    Ok(())
+}

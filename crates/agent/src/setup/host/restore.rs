@@ -1,0 +1,215 @@
+//! Creates a cluster from a backup: recovers it in a staging directory, then sets up the host as for an adoption.
+//!
+//! ```text
+//!   check ─▶ Started ─▶ Recovered ─▶ Reset ─▶ Installing ─▶ the configuration is written
+//!                       (a pause)
+//! ```
+//! The stage is recorded on disk. An interrupted restore starts over from `Started`, and continues from any other.
+
+mod record;
+mod reset;
+pub(super) mod source;
+pub(super) mod workspace;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use backup::Report;
+use cluster::command::Kind;
+use host_config::{HostConfig, RestoreSection};
+use postgres::layout::is_vacant;
+
+use super::{CONFIG, HostError, HostLayout, SharedFiles, plan_cluster, restore_in_progress, settle};
+use crate::base::paths;
+pub use record::{NewHost, Summary};
+use record::{Record, Stage};
+use source::Source;
+use workspace::Workspace;
+
+/// The options of `tanist restore`.
+pub struct Request {
+    /// What to restore.
+    pub source: RestoreSection,
+    /// The directory of the new member, as an absolute path.
+    pub data_dir: PathBuf,
+    /// The binaries to use instead of those that match the newest backups.
+    pub pg_bin: Option<PathBuf>,
+    /// Optional until the restore is completed.
+    pub host: Option<NewHost>,
+    /// Whether the server stays at the target.
+    pub pause: bool,
+}
+
+/// How far a command took a restore.
+pub enum Outcome {
+    /// Nothing was written.
+    Planned,
+    /// The server is at the target.
+    Paused {
+        /// The directory of its socket.
+        sockets: PathBuf,
+        /// False if it was paused already.
+        changed: bool,
+        /// Whether [`resume`] knows how to set up the host.
+        has_host: bool,
+    },
+    /// The host has this configuration file, and can be started.
+    Restored(PathBuf),
+}
+
+/// Makes every check of [`start`], and changes nothing.
+///
+/// # Errors
+/// The first check that fails.
+pub async fn dry_run(request: &Request) -> Result<(Summary, Outcome), HostError> {
+    if Record::exists(&request.data_dir) {
+        return Err(restore_in_progress(&request.data_dir));
+    }
+    Ok((check(request).await?.summary(), Outcome::Planned))
+}
+
+/// Restores to the target, and completes the restore unless it is to pause.
+///
+/// # Errors
+/// A check or a step failed. The files are kept only if the target was reached.
+pub async fn start(request: &Request, report: Report<'_>) -> Result<(Summary, Outcome), HostError> {
+    source::parse(&request.source)?;
+    if !request.pause && request.host.is_none() {
+        return Err(no_host());
+    }
+    discard_unfinished(&request.data_dir).await?;
+    let (mut work, changed) = match Workspace::open(&request.data_dir)? {
+        Some(work) if work.record.can_continue(&request.source, request.pause) => (work, false),
+        Some(_) => return Err(restore_in_progress(&request.data_dir)),
+        None => {
+            let source = check(request).await?;
+            (Workspace::recover(&request.data_dir, source, request.pause, report).await?, true)
+        }
+    };
+    work.remember(request.host.clone())?;
+    if !request.pause {
+        return complete(work, report).await;
+    }
+    let (sockets, has_host) = (work.attach(report).await?, work.record.host.is_some());
+    Ok((work.record.summary, Outcome::Paused { sockets, changed, has_host }))
+}
+
+/// Completes the restore in `data_dir`. A `host` replaces the one that was given before.
+///
+/// # Errors
+/// No restore has reached its target, or a step failed. The call may then be repeated.
+pub async fn resume(
+    data_dir: &Path,
+    host: Option<NewHost>,
+    report: Report<'_>,
+) -> Result<(Summary, Outcome), HostError> {
+    let Some(mut work) = Workspace::open(data_dir)?.filter(|work| work.record.stage != Stage::Started) else {
+        return Err(HostError::Restore(format!(
+            "TAN1057: no restore is paused in '{}'. Check --data-dir, or repeat the command that began the restore",
+            data_dir.display()
+        )));
+    };
+    work.remember(host)?;
+    complete(work, report).await
+}
+
+/// Stops and deletes the restore in `data_dir`. Returns whether there was one.
+///
+/// # Errors
+/// It is running or has been installed, or its files cannot be removed.
+pub async fn cancel(data_dir: &Path) -> Result<bool, HostError> {
+    let Some(work) = Workspace::open(data_dir)? else { return Ok(false) };
+    work.discard().await.map(|()| true)
+}
+
+/// Deletes the restore in `data_dir` if it ended before it reached its target.
+///
+/// # Errors
+/// As [`cancel`].
+pub async fn discard_unfinished(data_dir: &Path) -> Result<(), HostError> {
+    let unfinished = Workspace::open(data_dir)?.filter(|work| work.record.stage == Stage::Started);
+    let Some(work) = unfinished else { return Ok(()) };
+    work.discard().await
+}
+
+async fn check(request: &Request) -> Result<Source, HostError> {
+    source::parse(&request.source)?;
+    check_directory(&request.data_dir)?;
+    if let Some(NewHost { layout, cluster, name }) = &request.host {
+        layout.must_be_free()?;
+        paths::server_dir(&plan_cluster(layout, cluster, (name, Kind::Data), None)?.0)?;
+    }
+    Source::examine(&request.source, &request.data_dir, request.pg_bin.as_deref()).await
+}
+
+/// Only prepared volumes and empty directories may be there.
+fn check_directory(data_dir: &Path) -> Result<(), HostError> {
+    const ADVICE: &str = "Nothing was changed; use --data-dir with a new or empty directory";
+    let shown = data_dir.display();
+    let is_in_database = data_dir.ancestors().any(|dir| dir.join("PG_VERSION").exists());
+    if is_in_database || data_dir.join("store").exists() || !is_vacant(&data_dir.join("pgdata")) {
+        return Err(HostError::Restore(format!(
+            "TAN0036: '{shown}' is in use by a member or database, or cannot be read. {ADVICE}"
+        )));
+    }
+    let is_harmless = |path: &PathBuf| {
+        path.ends_with("pgdata") || path.ends_with("lost+found") || Record::is_unused_directory(path)
+    };
+    let mut entries = fs::read_dir(data_dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let Some(found) = entries.find(|path| !is_harmless(path)) else { return Ok(()) };
+    Err(HostError::Restore(format!(
+        "TAN1055: '{shown}' is not empty: it contains '{}'. {ADVICE}",
+        found.display()
+    )))
+}
+
+async fn complete(mut work: Workspace, report: Report<'_>) -> Result<(Summary, Outcome), HostError> {
+    let NewHost { layout, cluster, name } = work.record.host.clone().ok_or_else(no_host)?;
+    let layout = HostLayout { pg_bin: Some(work.record.pg_bin.clone()), ..layout };
+    let path = layout.dir.join(CONFIG);
+    let is_set_up = work.record.stage == Stage::Installing
+        && path.exists()
+        && HostConfig::load(&path).is_ok_and(|found| found.data_dir == layout.data_dir);
+    if !is_set_up {
+        // The first checks may be hours old. These precede the promotion, so that a paused server stays paused.
+        layout.must_have_no_member()?;
+        let (config, etcd) = plan_cluster(&layout, &cluster, (&name, Kind::Data), None)?;
+        paths::server_dir(&config)?;
+        work.finish(report).await?;
+        let first = serde_json::to_vec(&work.settings()?).expect("settings have only plain values");
+        let (files, certificate, key) = SharedFiles::generate(&config)?;
+        let files = SharedFiles { etcd, secrets: work.secrets()?, ..files };
+        work.install().await?;
+        settle(&config, &layout.dir, &files, (&certificate, &key), &first)?;
+    }
+    Ok((work.close()?, Outcome::Restored(path)))
+}
+
+fn no_host() -> HostError {
+    HostError::Restore(
+        "TAN1059: --name and --address are required to create a cluster. Nothing was changed; a restore with \
+         --pause needs neither"
+            .into(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unused_directory_is_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        let code = |path: &str| {
+            check_directory(&dir.path().join(path)).err().map(|why| why.to_string()[..7].to_string())
+        };
+        fs::create_dir_all(dir.path().join("pgdata/lost+found")).unwrap();
+        assert_eq!((code(""), code("new")), (None, None));
+        fs::write(dir.path().join("notes"), "").unwrap();
+        assert_eq!(code("").as_deref(), Some("TAN1055"));
+        fs::write(dir.path().join("pgdata/PG_VERSION"), "15").unwrap();
+        assert_eq!(code("").as_deref(), Some("TAN0036"));
+        assert_eq!(code("pgdata/new").as_deref(), Some("TAN0036"));
+        assert_eq!(code("new"), None);
+    }
+}

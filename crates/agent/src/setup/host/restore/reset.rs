@@ -1,0 +1,114 @@
+//! Removes what ties a restored database to its source: passwords, links, subscriptions and archiving.
+//!
+//! Replication slots need no step, because pgBackRest does not back them up.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cluster::Settings;
+use os::{RunAs, durable};
+use postgres::config::copied::CopiedSettings;
+use postgres::config::parameters;
+use postgres::layout::{MAIN_CONF, TRIGGER_FILE, UPSTREAM_CONF};
+use postgres::quote::literal;
+use postgres::roles::{self, LINKS, SUPERUSER};
+use postgres::sql::SqlConnection;
+use postgres::{Result, Secrets};
+
+/// The commit competes with the first checkpoint after recovery.
+const RESET_LIMIT: Duration = Duration::from_secs(600);
+
+const NOTICES: &str = "SELECT format('These subscriptions are disabled: %s. They name the replication slots of the \
+    source, so set slot_name = NONE before you drop one.', string_agg(subname, ', ')) \
+    FROM pg_subscription HAVING count(*) > 0 UNION ALL \
+    SELECT format('Prepared transactions (%s) hold locks until you end them; see pg_prepared_xacts.', count(*)) \
+    FROM pg_prepared_xacts HAVING count(*) > 0";
+
+/// Runs on the promoted server, in one transaction, and returns notices. May be repeated. Every password is
+/// replaced, so it does not matter how far a rotation had come at the target.
+pub(super) async fn catalogs(sql: &SqlConnection, secrets: &Secrets) -> Result<Vec<String>> {
+    let mut all = roles::statements(secrets);
+    all.push(format!(
+        "DO $do$ DECLARE link name; BEGIN
+           IF to_regrole('{SUPERUSER}') IS NOT NULL THEN ALTER ROLE {SUPERUSER} PASSWORD {}; END IF;
+           FOR link IN SELECT rolname FROM pg_roles WHERE starts_with(rolname, '{LINKS}_') LOOP BEGIN
+             EXECUTE format('DROP ROLE %I', link);
+           EXCEPTION WHEN dependent_objects_still_exist THEN
+             EXECUTE format('ALTER ROLE %I NOLOGIN PASSWORD NULL', link);
+           END; END LOOP;
+         END $do$",
+        literal(&secrets.superuser.verifier())
+    ));
+    // Unlike ALTER SUBSCRIPTION, this reaches every database, even one that refuses connections.
+    all.push("UPDATE pg_subscription SET subenabled = false".into());
+    all.push(NOTICES.into());
+    let rows = sql.rows_within("reset the restored roles", &all.join(";\n"), RESET_LIMIT).await?;
+    Ok(rows.iter().filter_map(|row| row.get(0)).map(String::from).collect())
+}
+
+/// Runs on the stopped server, and returns notices. May be repeated. The agent rewrites its own files.
+pub(super) fn files(pgdata: &Path, owner: RunAs) -> Result<Vec<String>> {
+    let mut notices = Vec::new();
+    for file in ["postgresql.conf", "postgresql.auto.conf"] {
+        let mut kept = String::new();
+        for line in durable::text_if_there(&pgdata.join(file))?.lines() {
+            let name = line
+                .trim_start()
+                .split([' ', '\t', '=', '\''])
+                .next()
+                .unwrap_or_default()
+                .to_ascii_lowercase();
+            // Include directives count as owned. Their files may be missing here, or may turn archiving on.
+            if !parameters::is_owned(&name) && !parameters::is_member_only(&name) {
+                kept.extend([line, "\n"]);
+            } else if name.starts_with("archive")
+                || (name.starts_with("include") && !line.contains(MAIN_CONF))
+            {
+                notices.push(format!("Removed {name} from {file}."));
+            }
+        }
+        durable::replace(&pgdata.join(file), kept.as_bytes(), owner)?;
+    }
+    for file in [UPSTREAM_CONF, TRIGGER_FILE] {
+        durable::remove(&pgdata.join(file))?;
+    }
+    if !pgdata.join(MAIN_CONF).exists() {
+        notices.push(
+            "The backup is not of a Tanist member, so its pg_hba.conf is not carried over, and every role with a \
+             password can log in. Add rules with 'tanist settings hba'."
+                .into(),
+        );
+    }
+    if let Some(libraries) =
+        settings(pgdata)?.parameters.get("shared_preload_libraries").filter(|all| !all.is_empty())
+    {
+        notices.push(format!(
+            "Every data member needs these libraries, and any jobs that they schedule will run: {libraries}."
+        ));
+    }
+    Ok(notices)
+}
+
+/// The source's parameters and rules at the time of the backup. Backups are off.
+pub(super) fn settings(pgdata: &Path) -> Result<Settings> {
+    let CopiedSettings { parameters, hba, ident, .. } = CopiedSettings::read(pgdata)?.unwrap_or_default();
+    Ok(Settings { parameters, hba, ident, ..Settings::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archiving_and_the_paths_of_the_source_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["postgresql.conf", "postgresql.auto.conf"].map(|file| dir.path().join(file));
+        let text = "work_mem = '8MB'\n Archive_Command='push hush'\narchive_mode on\ninclude_dir 'd'\ndata_directory = '/live'\n";
+        for path in &paths {
+            std::fs::write(path, text).unwrap();
+        }
+        let notices = files(dir.path(), RunAs::current()).unwrap().concat();
+        assert!(notices.contains("archive_command") && !notices.contains("hush"), "{notices}");
+        assert_eq!(paths.map(|path| std::fs::read_to_string(path).unwrap()), ["work_mem = '8MB'\n"; 2]);
+    }
+}

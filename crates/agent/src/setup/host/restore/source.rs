@@ -1,0 +1,189 @@
+//! Reads the repository and plans a restore, without writing to the repository or the member's directory.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use backup::{Pgbackrest, Tablespace};
+use cluster::Timeline;
+use cluster::backup::{BackupSettings, Repository};
+use failover::backup::{PlanError, RestorePlan, Target};
+use host_config::RestoreSection;
+use os::RunAs;
+use postgres::{NodeDir, Programs};
+
+use super::record::Summary;
+use crate::base::random::random_number;
+use crate::setup::host::HostError;
+
+/// The subdirectory of the member's directory for tablespaces that were given no location.
+pub(super) const TABLESPACES: &str = "tablespaces";
+const PROCESSES_MAX: usize = 8;
+
+/// A restore that has passed every check.
+pub(crate) struct Source {
+    pub section: RestoreSection,
+    pub stanza: String,
+    pub plan: RestorePlan,
+    pub tablespaces: Vec<Tablespace>,
+    pub pg_bin: PathBuf,
+    pub programs: Programs,
+}
+
+impl Source {
+    pub async fn examine(
+        section: &RestoreSection,
+        data_dir: &Path,
+        pg_bin: Option<&Path>,
+    ) -> Result<Self, HostError> {
+        let (target, staging) = (parse(section)?.1, node_dir(data_dir)?.pgdata_new());
+        let scratch = Scratch::create()?;
+        let mut tool = pgbackrest(section, scratch.0.clone(), "", &staging)?;
+        tool.choose_stanza(section.stanza.as_deref()).await?;
+        let newest = tool.newest_major().await?.ok_or(PlanError::NoBackup)?;
+        // The end of an older version's WAL must not pass for the latest state.
+        let allows_older = pg_bin.is_some() && (target != Target::Latest || section.backup.is_some());
+        let pg_bin = pg_bin.map(Path::to_path_buf).or_else(|| host_config::find_postgres_preferring(newest));
+        let pg_bin = pg_bin.ok_or(HostError::NoPostgres)?;
+        let programs = Programs::find(&pg_bin)?;
+        let major = programs.version.major();
+        if major != newest && !allows_older {
+            return Err(HostError::Restore(format!(
+                "TAN1058: the newest backups are of PostgreSQL {newest}, but '{}' has PostgreSQL {major}. Nothing was \
+                 changed; install version {newest}, or select it with --pg-bin or TANIST_POSTGRES_BIN_DIR",
+                pg_bin.display()
+            )));
+        }
+        let mut catalog = tool.catalog_of(Some(major)).await?;
+        let lineage = catalog.lineage(section.timeline.map(Timeline));
+        if matches!(target, Target::Time(_)) {
+            tool.find_commits(&mut catalog, &lineage, &programs).await?;
+        }
+        let plan = catalog.plan(&lineage, &target, section.backup.as_deref())?;
+        let tablespaces = relocate(tool.tablespaces(&plan.backup.label).await?, section, data_dir)?;
+        tool.check_restore(&plan, &staging, &tablespaces, &programs).await?;
+        Ok(Self { section: section.clone(), stanza: tool.stanza, plan, tablespaces, pg_bin, programs })
+    }
+
+    pub fn summary(&self) -> Summary {
+        Summary {
+            stanza: self.stanza.clone(),
+            backup: self.plan.backup.label.clone(),
+            timeline: self.plan.timeline.0,
+            target: self.plan.target.to_string(),
+            postgres_major: self.programs.version.major(),
+            tablespaces: self
+                .tablespaces
+                .iter()
+                .map(|space| (space.name.clone(), space.destination.clone()))
+                .collect(),
+            ..Summary::default()
+        }
+    }
+}
+
+impl From<PlanError> for HostError {
+    fn from(why: PlanError) -> Self {
+        Self::Restore(format!("{}: {why}", why.code()))
+    }
+}
+
+/// Makes the checks that need no file.
+pub(crate) fn parse(section: &RestoreSection) -> Result<(Repository, Target), HostError> {
+    let repository = section.repository.parse::<Repository>();
+    let repository = repository.map_err(|why| HostError::Restore(format!("{}: {why}", why.code())))?;
+    section.check(&BackupSettings::default()).map_err(|why| invalid(&why))?;
+    Ok((repository, section.to.parse::<Target>()?))
+}
+
+/// Writes a configuration into `dir`.
+pub(super) fn pgbackrest(
+    section: &RestoreSection,
+    dir: PathBuf,
+    stanza: &str,
+    pgdata: &Path,
+) -> Result<Pgbackrest, HostError> {
+    // Half of the processors are left to a member that may run on this host.
+    let processes =
+        std::thread::available_parallelism().map_or(1, |all| all.get() / 2).clamp(1, PROCESSES_MAX);
+    let tool = Pgbackrest::new(dir, stanza, RunAs::for_server()?);
+    let credentials = section.credentials_file.as_deref().unwrap_or_default();
+    tool.configure(&parse(section)?.0, credentials, pgdata, u32::try_from(processes).unwrap_or(1))?;
+    Ok(tool)
+}
+
+/// A restore does not use the member's sockets, so their path cannot be too long for it.
+pub(super) fn node_dir(data_dir: &Path) -> postgres::Result<NodeDir> {
+    NodeDir::with_sockets(data_dir, "/")
+}
+
+/// No tablespace keeps its location by default, because the source may run on this host.
+fn relocate(
+    mut all: Vec<Tablespace>,
+    section: &RestoreSection,
+    data_dir: &Path,
+) -> Result<Vec<Tablespace>, HostError> {
+    let own = data_dir.join(TABLESPACES);
+    for (name, dir) in &section.tablespaces {
+        if !all.iter().any(|space| space.name == *name) {
+            return Err(invalid(&format!("the backup has no tablespace '{name}'")));
+        }
+        if data_dir.starts_with(dir) || (dir.starts_with(data_dir) && dir.parent() != Some(own.as_path())) {
+            return Err(invalid(&format!(
+                "the directory of tablespace '{name}' overlaps '{}'",
+                data_dir.display()
+            )));
+        }
+    }
+    for space in &mut all {
+        let chosen = section.tablespaces.get(&space.name).cloned();
+        space.destination = chosen.unwrap_or_else(|| own.join(space.oid.to_string())).components().collect();
+    }
+    Ok(all)
+}
+
+fn invalid(why: &str) -> HostError {
+    HostError::Restore(format!("TAN1059: {why}. Nothing was changed"))
+}
+
+/// A private directory that is removed with this value.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn create() -> os::Result<Self> {
+        // The server's user may be unable to enter the temporary directory of root.
+        let parent = if RunAs::for_server()?.is_current() { std::env::temp_dir() } else { "/tmp".into() };
+        let dir = parent.join(format!("tanist-restore-{:016x}", random_number()));
+        fs::DirBuilder::new().mode(0o700).create(&dir).map_err(os::Error::file("create", &dir))?;
+        Ok(Self(dir))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tablespace_never_defaults_to_the_location_of_its_source() {
+        let place = |mapping: Option<(&str, &str)>| {
+            let tablespaces =
+                mapping.into_iter().map(|(name, dir)| (name.to_string(), PathBuf::from(dir))).collect();
+            let section = RestoreSection { tablespaces, ..RestoreSection::default() };
+            let all = vec![Tablespace { oid: 7, name: "fast".into(), destination: "/live".into() }];
+            relocate(all, &section, Path::new("/new"))
+                .ok()
+                .map(|all| all[0].destination.display().to_string())
+        };
+        assert_eq!(place(None).as_deref(), Some("/new/tablespaces/7"));
+        assert_eq!(place(Some(("fast", "/ssd/"))).as_deref(), Some("/ssd"));
+        for bad in [("slow", "/ssd"), ("fast", "/new"), ("fast", "/new/restore/fast")] {
+            assert_eq!(place(Some(bad)), None, "{bad:?}");
+        }
+    }
+}

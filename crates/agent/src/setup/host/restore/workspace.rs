@@ -1,0 +1,293 @@
+//! The files and the server of one restore, and the steps between its stages.
+//!
+//! The data is staged where `initdb` and a clone stage theirs. Everything else is in the subdirectory `restore`,
+//! which is locked while a process works on it.
+
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use backup::{Purpose, Recovery, Report};
+use cluster::Settings;
+use os::{RunAs, durable};
+use postgres::blocking::off_loop;
+use postgres::command::watched::progress;
+use postgres::layout::{is_vacant, remove_tree};
+use postgres::{NodeDir, Programs, Secrets, Volumes, sql};
+use wal::control_file::{ControlFile, DbState};
+
+use super::record::{NewHost, Record, Stage, Summary};
+use super::reset;
+use super::source::{self, Source, TABLESPACES};
+use crate::setup::host::{HostError, RESTORE_RECORD, restore_in_progress};
+
+const DIRECTORY: &str = "restore";
+
+pub(crate) struct Workspace {
+    pub record: Record,
+    home: NodeDir,
+    owner: RunAs,
+    server: Recovery,
+    _lock: File,
+}
+
+impl Workspace {
+    /// The restore that an earlier process left in `data_dir`.
+    pub fn open(data_dir: &Path) -> Result<Option<Self>, HostError> {
+        match fs::metadata(data_dir.join(RESTORE_RECORD)) {
+            Ok(_) => {}
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(e) => return Err(os::Error::file("read", data_dir.join(DIRECTORY))(e).into()),
+        }
+        let (lock, record) = (lock(data_dir)?, Record::load(data_dir)?);
+        // Canceling needs no binaries, and `attach` reports missing ones.
+        let programs = Programs::find(&record.pg_bin).unwrap_or_else(|_| Programs::none());
+        Self::new(data_dir, record, &programs, lock).map(Some)
+    }
+
+    /// Restores the files and replays WAL to the target. A failure removes what was written.
+    pub async fn recover(
+        data_dir: &Path,
+        source: Source,
+        pause: bool,
+        report: Report<'_>,
+    ) -> Result<Self, HostError> {
+        let record = Record {
+            source: source.section.clone(),
+            pause,
+            pg_bin: source.pg_bin.clone(),
+            created_directory: !data_dir.exists(),
+            summary: source.summary(),
+            ..Record::default()
+        };
+        let mut work = Self::create(data_dir, record, &source.programs)?;
+        let Err(why) = work.replay(&source, report).await else { return Ok(work) };
+        match work.discard().await {
+            Ok(()) => Err(why),
+            Err(second) => {
+                Err(HostError::Restore(format!("{why}. Its files could not be removed: {second}")))
+            }
+        }
+    }
+
+    pub fn remember(&mut self, host: Option<NewHost>) -> os::Result<()> {
+        self.record.host = host.or(self.record.host.take());
+        self.record.save(self.home.dir())
+    }
+
+    /// Starts the server again if it has stopped, and returns the directory of its socket.
+    pub async fn attach(&mut self, report: Report<'_>) -> Result<PathBuf, HostError> {
+        Programs::find(&self.record.pg_bin)?;
+        self.server.reach_target(report).await?;
+        Ok(self.server.sockets())
+    }
+
+    /// Turns the recovered server into the stopped database of a new cluster. May be repeated.
+    pub async fn finish(&mut self, report: Report<'_>) -> Result<(), HostError> {
+        if self.record.stage == Stage::Recovered {
+            self.attach(report).await?;
+            report(progress("promotion", None, "ending recovery and writing a checkpoint"));
+            self.server.promote().await?;
+            let secrets = Secrets::generate()?;
+            durable::make_dir(&self.path("secrets"), 0o700, self.owner)?;
+            secrets.store(&self.path("secrets"), self.owner)?;
+            let connection = self.server.connect(sql::DATABASE).await?;
+            self.record.summary.notices = reset::catalogs(&connection, &secrets).await?;
+            self.advance(Stage::Reset)?;
+        }
+        if self.record.stage == Stage::Reset {
+            let staging = self.home.pgdata_new();
+            if !ControlFile::read(&staging).is_ok_and(|control| control.state == DbState::ShutDown) {
+                self.attach(report).await?;
+            }
+            self.server.stop().await?;
+            self.record.summary.notices.extend(reset::files(&staging, self.owner)?);
+            let settings =
+                serde_json::to_vec(&reset::settings(&staging)?).expect("settings have only plain values");
+            durable::replace(&self.path("settings.json"), &settings, self.owner)?;
+        }
+        Ok(())
+    }
+
+    /// The passwords that [`Self::finish`] gave to the roles.
+    pub fn secrets(&self) -> Result<Secrets, HostError> {
+        let dir = self.path("secrets");
+        Ok(Secrets::load(&dir)?.ok_or_else(|| os::Error::file("read", &dir)(ErrorKind::NotFound.into()))?)
+    }
+
+    /// The settings that [`Self::finish`] carried over.
+    pub fn settings(&self) -> os::Result<Settings> {
+        let path = self.path("settings.json");
+        serde_json::from_str(&durable::text_if_there(&path)?)
+            .map_err(|e| os::Error::file("read", &path)(e.into()))
+    }
+
+    pub fn staging(&self) -> PathBuf {
+        self.home.pgdata_new()
+    }
+
+    /// Makes the finished copy the member's data directory. May be repeated.
+    pub async fn install(&mut self) -> Result<(), HostError> {
+        let (pgdata, staging) = (self.home.pgdata(), self.staging());
+        let volumes = Volumes::of(&self.home, self.owner)?;
+        self.advance(Stage::Installing)?;
+        let installed = off_loop(move || {
+            volumes.resume()?;
+            if staging.join("PG_VERSION").exists() {
+                if !is_vacant(&pgdata) {
+                    return Err(postgres::Error::DirectoryExists(pgdata));
+                }
+                volumes.relocate_wal()?;
+                volumes.install()?;
+            }
+            ControlFile::read(&pgdata)?;
+            Ok(())
+        });
+        Ok(installed.await?)
+    }
+
+    /// Removes everything but the data. The record goes last, so that an interrupted removal is found again.
+    pub fn close(self) -> Result<Summary, HostError> {
+        for name in ["pgbackrest", "secrets"] {
+            remove_tree(&self.path(name))?;
+        }
+        durable::remove(&self.path("settings.json"))?;
+        durable::remove(&self.home.dir().join(RESTORE_RECORD))?;
+        // It stays if the operator has put a dump there.
+        let _ = fs::remove_dir(self.path(""));
+        Ok(self.record.summary)
+    }
+
+    /// Stops the server, and removes what the restore wrote.
+    pub async fn discard(mut self) -> Result<(), HostError> {
+        let data_dir = self.home.dir().to_owned();
+        if self.record.stage == Stage::Installing || data_dir.join("bootstrap").exists() {
+            return Err(HostError::Restore(format!(
+                "TAN1056: the restore in '{}' is already being installed and cannot be canceled. Complete it with \
+                 --resume, or start the host if it is declared",
+                data_dir.display()
+            )));
+        }
+        self.server.discard().await?;
+        // Half a copy must not be resumed. Removing the server's log has made room for this write.
+        if self.record.stage != Stage::Started {
+            self.advance(Stage::Started)?;
+        }
+        let (volumes, owner) = (Volumes::of(&self.home, self.owner)?, self.owner);
+        let (tablespaces, own) = (self.record.summary.tablespaces.clone(), data_dir.join(TABLESPACES));
+        off_loop(move || {
+            volumes.clear_staging()?;
+            owner.with_its_rights(|| tablespaces.values().try_for_each(|dir| clear_tablespace(dir, &own)))
+        })
+        .await?;
+        let created_directory = self.record.created_directory;
+        self.close()?;
+        if created_directory {
+            let _ = fs::remove_dir(data_dir);
+        }
+        Ok(())
+    }
+
+    fn create(data_dir: &Path, record: Record, programs: &Programs) -> Result<Self, HostError> {
+        let owner = RunAs::for_server()?;
+        durable::make_dir(data_dir, 0o755, owner)?;
+        Volumes::of(&source::node_dir(data_dir)?, owner)?;
+        durable::make_dir(&data_dir.join(DIRECTORY), 0o700, owner)?;
+        let lock = lock(data_dir)?;
+        // Another restore may have run since the checks.
+        if Record::exists(data_dir) || !is_vacant(&data_dir.join("pgdata")) {
+            return Err(restore_in_progress(data_dir));
+        }
+        record.save(data_dir)?;
+        durable::sync_dir(data_dir)?;
+        Self::new(data_dir, record, programs, lock)
+    }
+
+    fn new(data_dir: &Path, record: Record, programs: &Programs, lock: File) -> Result<Self, HostError> {
+        let (home, owner) = (source::node_dir(data_dir)?, RunAs::for_server()?);
+        let server =
+            Recovery::new(data_dir.join(DIRECTORY).join("server"), home.pgdata_new(), programs, owner);
+        Ok(Self { record, home, owner, server, _lock: lock })
+    }
+
+    async fn replay(&mut self, source: &Source, report: Report<'_>) -> Result<(), HostError> {
+        let (staging, own) = (self.staging(), self.home.dir().join(TABLESPACES));
+        if source.tablespaces.iter().any(|space| space.destination.starts_with(&own)) {
+            durable::make_dir(&own, 0o700, self.owner)?;
+        }
+        let tool = source::pgbackrest(&source.section, self.path("pgbackrest"), &source.stanza, &staging)?;
+        report(progress("restore", None, &format!("reading backup {}", source.plan.backup.label)));
+        tool.restore(&source.plan, &staging, &source.tablespaces, &source.programs, report).await?;
+        self.server.prepare(
+            &tool,
+            &source.plan,
+            if self.record.pause { Purpose::Pause } else { Purpose::Restore },
+        )?;
+        let reached = self.server.reach_target(report).await?;
+        self.record.summary.lsn = Some(reached.lsn.to_string());
+        self.record.summary.last_commit = reached.last_commit;
+        Ok(self.advance(Stage::Recovered)?)
+    }
+
+    fn advance(&mut self, stage: Stage) -> os::Result<()> {
+        self.record.stage = stage;
+        self.record.save(self.home.dir())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.dir().join(DIRECTORY).join(name)
+    }
+}
+
+fn lock(data_dir: &Path) -> Result<File, HostError> {
+    let dir = data_dir.join(DIRECTORY);
+    let file = File::open(&dir).map_err(os::Error::file("open", &dir))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::Error(why)) => Err(os::Error::file("lock", &dir)(why).into()),
+        Err(TryLockError::WouldBlock) => Err(HostError::Restore(format!(
+            "TAN1056: another process is restoring into '{}'. Wait for it to end, or stop it",
+            data_dir.display()
+        ))),
+    }
+}
+
+/// `dir` was empty when the restore began. It is itself removed only if it is in `own`.
+fn clear_tablespace(dir: &Path, own: &Path) -> postgres::Result<()> {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name().as_encoded_bytes().starts_with(b"PG_") {
+            remove_tree(&entry.path())?;
+        }
+    }
+    if dir.starts_with(own) {
+        let _ = fs::remove_dir(dir).and_then(|()| fs::remove_dir(own));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_restore_that_is_not_installed_is_discarded() {
+        for (stage, stays) in [(Stage::Started, false), (Stage::Recovered, false), (Stage::Installing, true)]
+        {
+            let top = tempfile::tempdir_in("/var/tmp").unwrap();
+            let (dir, mut record) = (top.path(), Record { stage, ..Record::default() });
+            record.summary.tablespaces.insert("fast".into(), dir.join("tablespaces/7"));
+            let work = Workspace::create(dir, record, &Programs::none()).unwrap();
+            for name in ["pgdata.new", "tablespaces", "tablespaces/7", "tablespaces/7/PG_15_1"] {
+                durable::make_dir(&dir.join(name), 0o700, work.owner).unwrap();
+            }
+            fs::write(dir.join("orders.sql"), "").unwrap();
+            assert!(Workspace::open(dir).is_err_and(|why| why.to_string().starts_with("TAN1056")));
+            assert_eq!(work.discard().await.is_err(), stays);
+            assert_eq!(
+                ["pgdata.new", "tablespaces", "restore"].map(|name| dir.join(name).exists()),
+                [stays; 3]
+            );
+            assert!(dir.join("orders.sql").exists());
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! `restore`: creates a cluster on this host from a backup, or pauses at the target for inspection.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use agent::host::HostLayout;
+use agent::host::restore::{self, NewHost, Outcome, Request, Summary};
+use anyhow::{Result, bail, ensure};
+use backup::Recovery;
+use cluster::NodeId;
+use cluster::report::Progress;
+use host_config::RestoreSection;
+use os::sync::Mutex;
+use postgres::roles::SUPERUSER;
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::globals::Globals;
+use crate::output;
+use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The options that act on an existing restore.
+const LATER: [&str; 2] = ["resume", "cancel"];
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Backup repository to read: a directory, or s3://BUCKET/PREFIX.
+    #[arg(long, required_unless_present_any = LATER, conflicts_with_all = LATER)]
+    repository: Option<String>,
+    /// Where to stop: a time with a time zone, an LSN, a backup label, a restore point, or 'latest'.
+    #[arg(long, value_name = "TARGET", required_unless_present_any = LATER, conflicts_with_all = LATER)]
+    to: Option<String>,
+    /// File containing the S3 credentials [default: the instance role].
+    #[arg(long, value_name = "FILE", conflicts_with_all = LATER)]
+    credentials_file: Option<String>,
+    /// Stanza of the source cluster [default: the only one].
+    #[arg(long, conflicts_with_all = LATER)]
+    stanza: Option<String>,
+    /// Backup to start from [default: chosen for the target].
+    #[arg(long, value_name = "LABEL", conflicts_with_all = LATER)]
+    backup: Option<String>,
+    /// Timeline to recover along [default: the newest with archived WAL].
+    #[arg(long, value_name = "ID", conflicts_with_all = LATER)]
+    timeline: Option<u32>,
+    /// Restore a tablespace into this empty directory; may be repeated [default: below --data-dir].
+    #[arg(long, value_name = "NAME=DIR", value_parser = mapping, conflicts_with_all = LATER)]
+    tablespace: Vec<(String, PathBuf)>,
+    /// Make the checks and show the plan, without restoring.
+    #[arg(long, conflicts_with_all = LATER)]
+    dry_run: bool,
+    /// Leave a read-only server at the target. On a member, also give another --data-dir.
+    #[arg(long, conflicts_with_all = LATER)]
+    pause: bool,
+    /// Create the cluster from the paused restore in --data-dir.
+    #[arg(long, conflicts_with = "cancel")]
+    resume: bool,
+    /// Stop and delete the paused or interrupted restore in --data-dir.
+    #[arg(long)]
+    cancel: bool,
+    /// Member name of this host; required to create the cluster. Give the other host options together with it.
+    #[arg(long)]
+    name: Option<NodeId>,
+    /// Name of the new cluster.
+    #[arg(long, default_value = "main", value_parser = cluster_name)]
+    cluster: String,
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let data_dir = args.host.data_dir()?;
+    if args.cancel {
+        let changed = restore::cancel(&data_dir).await?;
+        let what = if changed { "Canceled the restore" } else { "There is no restore to cancel" };
+        let text = format!("{what} in {}.", data_dir.display());
+        return output::finish(globals.json, &json!({ "state": "canceled", "changed": changed }), &text);
+    }
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let ended = tokio::select! {
+        ended = execute(args, &data_dir) => Some(ended?),
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+    };
+    let Some((summary, outcome)) = ended else {
+        if !args.dry_run {
+            restore::discard_unfinished(&data_dir).await?;
+        }
+        bail!(
+            "TAN1060: the restore was interrupted. Repeat the command, or use --cancel to remove anything that is left"
+        );
+    };
+    print(&summary, outcome, &data_dir, globals.json)
+}
+
+async fn execute(args: &Args, data_dir: &Path) -> Result<(Summary, Outcome)> {
+    let shown = Mutex::new((String::new(), Instant::now()));
+    let report = |Progress { what, percent, detail }: Progress| {
+        let mut shown = shown.lock();
+        if shown.0 != what || shown.1.elapsed() >= PROGRESS_INTERVAL {
+            let percent = percent.map(|percent| format!(" ({percent}%)")).unwrap_or_default();
+            // A closed terminal must not end the restore.
+            let _ = writeln!(std::io::stderr(), "{what}: {detail}{percent}");
+            *shown = (what, Instant::now());
+        }
+    };
+    let host = new_host(args)?;
+    if args.resume {
+        return Ok(restore::resume(data_dir, host, &report).await?);
+    }
+    let source = RestoreSection {
+        repository: args.repository.clone().unwrap_or_default(),
+        to: args.to.clone().unwrap_or_default(),
+        credentials_file: args.credentials_file.clone(),
+        stanza: args.stanza.clone(),
+        backup: args.backup.clone(),
+        timeline: args.timeline,
+        tablespaces: args.tablespace.iter().cloned().collect(),
+    };
+    let pg_bin = args.host.pg_bin.as_deref().map(std::path::absolute).transpose()?;
+    let request = Request { source, data_dir: data_dir.to_owned(), pg_bin, host, pause: args.pause };
+    Ok(if args.dry_run {
+        restore::dry_run(&request).await?
+    } else {
+        restore::start(&request, &report).await?
+    })
+}
+
+fn new_host(args: &Args) -> Result<Option<NewHost>> {
+    let Some(name) = args.name.clone() else {
+        ensure!(args.host.address.is_none(), "TAN1059: --address requires --name. Nothing was changed");
+        return Ok(None);
+    };
+    let layout = HostLayout { store: args.store.store()?, ..args.host.layout(None)? };
+    Ok(Some(NewHost { layout, cluster: args.cluster.clone(), name }))
+}
+
+fn print(summary: &Summary, outcome: Outcome, data_dir: &Path, json: bool) -> Result<ExitCode> {
+    let mut document = serde_json::to_value(summary)?;
+    let (state, changed, verb, next) = match outcome {
+        Outcome::Planned => ("planned", false, "Would restore to", "Nothing was changed.".to_string()),
+        Outcome::Paused { sockets, changed, has_host } => {
+            document["host"] = json!(sockets.to_string_lossy());
+            document["port"] = json!(Recovery::PORT);
+            document["user"] = json!(SUPERUSER);
+            ("paused", changed, "Paused at", while_paused(&sockets, data_dir, has_host))
+        }
+        Outcome::Restored(path) => {
+            hand_over_unit(&path)?;
+            let start = start_command(&path);
+            document["config"] = json!(path);
+            document["start"] = json!(start);
+            let next = format!(
+                "This host is the first member of a new cluster. Backups are off, and the new password of \
+                 {SUPERUSER} is in {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
+                data_dir.join("secrets").join(postgres::secrets::SUPERUSER_FILE).display()
+            );
+            ("restored", true, "Restored to", next)
+        }
+    };
+    document["state"] = json!(state);
+    document["changed"] = json!(changed);
+    let Summary { backup, timeline, .. } = summary;
+    let position = summary.lsn.as_ref().unwrap_or(&summary.target);
+    let ended = summary
+        .last_commit
+        .as_ref()
+        .map(|at| format!(" The last transaction ended at {at}."))
+        .unwrap_or_default();
+    let mut lines = vec![format!("{verb} {position}, from backup {backup} on timeline {timeline}.{ended}")];
+    lines.extend(
+        summary.tablespaces.iter().map(|(name, dir)| format!("Tablespace {name}: {}", dir.display())),
+    );
+    lines.extend(summary.notices.iter().cloned());
+    lines.push(next);
+    output::finish(json, &document, &lines.join("\n"))
+}
+
+fn while_paused(sockets: &Path, data_dir: &Path, has_host: bool) -> String {
+    let server = format!("-h {} -p {} -U {SUPERUSER}", shell_word(sockets), Recovery::PORT);
+    let (dir, host) = (shell_word(data_dir), if has_host { "" } else { " --name NAME --address HOST" });
+    format!(
+        "\nConnect:      psql {server} DATABASE\n\
+         Dump a table: pg_dump {server} -t TABLE DATABASE\n\
+         Discard:      tanist restore --cancel --data-dir {dir}\n\
+         Complete:     tanist restore --resume --data-dir {dir}{host}"
+    )
+}
+
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+fn mapping(text: &str) -> Result<(String, PathBuf), &'static str> {
+    text.split_once('=').map(|(name, dir)| (name.into(), dir.into())).ok_or("expected NAME=DIR")
+}
