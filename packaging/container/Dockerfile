@@ -5,6 +5,12 @@ ARG BASE_IMAGE=postgres:17-bookworm
 FROM ${BASE_IMAGE}
 
 USER 0
+# Backups and restores need pgBackRest, and CA certificates for S3. A base without apt must provide them itself.
+ARG INSTALL_PGBACKREST=true
+RUN if [ "$INSTALL_PGBACKREST" = true ] && ! command -v pgbackrest && command -v apt-get; then \
+      apt-get update && apt-get install --yes --no-install-recommends pgbackrest ca-certificates \
+      && rm -rf /var/lib/apt/lists/*; \
+    fi
 COPY tanist tanist-entrypoint /usr/bin/
 # New volumes inherit these owners. Group 0 is the group of a user ID that the image does not know.
 RUN tanist --version && psql --version \

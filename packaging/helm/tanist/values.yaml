@@ -23,6 +23,21 @@ firstStart:
   parameters: {}
   hba: []
 
+# A repository is s3://BUCKET/PREFIX, or a directory that all members share through members.extraVolumes.
+# existingSecret names a Secret whose key `credentials` sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+backup:
+  # Applied once, when the cluster is created. Later, use `tanist settings set backup.repository=...`.
+  repository: ""
+  # Mounted as /backup-secret/credentials.
+  existingSecret: ""
+
+# Creates the cluster from the repository of another one. Ignored once the cluster exists.
+restore:
+  repository: ""
+  # A time with a time zone, an LSN, a backup label, a restore point, or latest.
+  to: ""
+  existingSecret: ""
+
 # Any user ID works, but it must not change once the volumes exist. Set the IDs to null if the platform assigns them.
 podSecurityContext:
   runAsNonRoot: true

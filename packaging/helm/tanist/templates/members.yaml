@@ -1,4 +1,6 @@
 {{- $members := list . "members" -}}
+{{- $backup := .Values.backup | default dict -}}
+{{- $restore := .Values.restore | default dict -}}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,36}$" .Release.Name) }}
 {{- fail "the release name must begin with a letter and have at most 37 lowercase letters, digits and hyphens" }}
 {{- end -}}
@@ -58,12 +60,30 @@ spec:
             - name: TANIST_FIRST_START_HBA
               value: {{ toJson . | quote }}
             {{- end }}
+            {{- with $backup.repository }}
+            - name: TANIST_FIRST_START_BACKUP_REPOSITORY
+              value: {{ quote . }}
+            {{- end }}
+            {{- if $backup.existingSecret }}
+            - name: TANIST_FIRST_START_BACKUP_CREDENTIALS_FILE
+              value: /backup-secret/credentials
+            {{- end }}
+            {{- if or $restore.repository $restore.to }}
+            - name: TANIST_RESTORE_REPOSITORY
+              value: {{ required "restore.to requires restore.repository" $restore.repository | quote }}
+            - name: TANIST_RESTORE_TO
+              value: {{ required "restore.repository requires restore.to" $restore.to | quote }}
+            {{- if $restore.existingSecret }}
+            - name: TANIST_RESTORE_CREDENTIALS_FILE
+              value: /restore-secret/credentials
+            {{- end }}
+            {{- end }}
             {{- include "tanist.env" $members | nindent 12 }}
           ports:
             - {name: postgres, containerPort: 5432}
             - {name: api, containerPort: 8008}
             - {name: peers, containerPort: 8009}
-          # /liveness passes while a member waits for the seeds, is cloned or recovers.
+          # /liveness passes while a member waits for the seeds, is cloned, is restored or recovers.
           startupProbe:
             httpGet: {path: /liveness, port: api}
             periodSeconds: 2
@@ -82,6 +102,12 @@ spec:
             - {name: data, mountPath: /var/lib/tanist}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: shm, mountPath: /dev/shm}
+            {{- if $backup.existingSecret }}
+            - {name: backup-secret, mountPath: /backup-secret, readOnly: true}
+            {{- end }}
+            {{- if $restore.existingSecret }}
+            - {name: restore-secret, mountPath: /restore-secret, readOnly: true}
+            {{- end }}
             {{- with .Values.members.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -98,6 +124,15 @@ spec:
               {{- end }}
         - name: shm
           emptyDir: {medium: Memory, sizeLimit: {{ quote .Values.members.shmSize }}}
+        {{- /* These are optional, so that a missing Secret does not keep the database from starting. */}}
+        {{- with $backup.existingSecret }}
+        - name: backup-secret
+          secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
+        {{- end }}
+        {{- with $restore.existingSecret }}
+        - name: restore-secret
+          secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
+        {{- end }}
         {{- with .Values.members.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -8,10 +8,12 @@ tanist_settings: {}
 
 tanist_proxy_secret: ""
 tanist_app_password: ""
+tanist_backup_credentials: ""
 
 tanist_package: tanist
 tanist_package_file: ""
 tanist_postgresql_packages: "{{ ['postgresql'] if ansible_facts.pkg_mgr == 'apt' else ['postgresql-server'] }}"
+tanist_backup_packages: [pgbackrest]
 
 tanist_allow_downtime: false
 tanist_wait_seconds: 600

@@ -50,6 +50,8 @@ def initial_settings(config: Document, wanted: Document) -> dict[str, Any]:
     # A file without this section leaves the proxy settings as they are.
     if "proxy" in wanted:
         settings["proxy"] = {"pool": {"resolve_autocommit": True}}
+    if "backup" in wanted:
+        settings["backup"] = keys.get("backup", {})
     return settings
 
 

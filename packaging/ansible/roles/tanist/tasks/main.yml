@@ -30,6 +30,13 @@
       register: _tanist_upload
       diff: false
 
+    - name: Install pgBackRest
+      ansible.builtin.include_tasks: pgbackrest.yml
+      when:
+        - _tanist_repositories | select | list | length > 0
+        - tanist_backup_packages | length > 0
+        - tanist_config.kind | default('data') == 'data'
+
     - name: Start new and stopped members together
       ansible.builtin.include_tasks: start.yml
       when: not _tanist_is_running

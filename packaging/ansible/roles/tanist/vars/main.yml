@@ -8,6 +8,12 @@ _tanist_secrets:
   secret: "{{ tanist_secret | string }}"
   proxy-secret: "{{ tanist_proxy_secret | string }}"
   app.password: "{{ tanist_app_password | string }}"
+  backup-credentials: "{{ tanist_backup_credentials | string }}"
+
+_tanist_repositories:
+  - "{{ tanist_settings.backup.repository | default('') }}"
+  - "{{ tanist_config.first_start.backup.repository | default('') }}"
+  - "{{ tanist_config.restore.repository | default('') }}"
 
 _tanist_key_layers:
   - kind: data
