@@ -172,7 +172,8 @@ impl SqlConnection {
 }
 
 /// Options of a login override the defaults of the role and of the database.
-fn options(dir: &NodeDir) -> String {
+#[must_use]
+pub fn options(dir: &NodeDir) -> String {
     let version = std::fs::read_to_string(dir.pgdata().join("PG_VERSION")).unwrap_or_default();
     let major: u32 = version.trim().parse().unwrap_or(0);
     let newer = OPTIONS_SINCE.iter().filter(|(since, _)| major >= *since).map(|(_, options)| *options);

@@ -16,6 +16,7 @@ const SYNCED: [i64; 4] = [BTRFS, EXT, F2FS, XFS];
 /// The first kernel whose `syncfs` says that something could not be written.
 const SYNCFS_ERRORS_SINCE: (u32, u32) = (5, 8);
 
+/// What the kernel and the file system of a data directory can do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostCapabilities {
     /// A changed block goes to another place on the file system of the data directory.
