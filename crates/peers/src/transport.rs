@@ -33,6 +33,8 @@ const INCOMING_MAX: usize = 256;
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
 /// Longest that a question may wait for its answer.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// Longest that an agent may take to answer a call. Only the caller of `call_within` waits so long.
+const CALL_LIMIT_MAX: Duration = Duration::from_secs(60);
 
 /// How an agent listens.
 pub struct PeersConfig {
@@ -152,7 +154,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, FrameKind::Request, address, body).await
+        ask(&self.identity, FrameKind::Request, address, body, ANSWER_LIMIT).await
     }
 
     /// Asks for WAL, over a connection of its own, so that it delays no heartbeat.
@@ -160,7 +162,7 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask_for_wal(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, FrameKind::Wal, address, body).await
+        ask(&self.identity, FrameKind::Wal, address, body, ANSWER_LIMIT).await
     }
 
     /// Asks the agent at `address` about its host, over a connection of its own.
@@ -168,7 +170,20 @@ impl Peers {
     /// # Errors
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn call(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
-        ask(&self.identity, FrameKind::Call, address, body).await
+        self.call_within(address, body, ANSWER_LIMIT).await
+    }
+
+    /// As [`Self::call`], with a `limit` of up to a minute.
+    ///
+    /// # Errors
+    /// `Unreachable`, `Timeout`, `BadFrame`.
+    pub async fn call_within(
+        &self,
+        address: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<(NodeId, Bytes), PeersError> {
+        ask(&self.identity, FrameKind::Call, address, body, limit).await
     }
 }
 
@@ -177,7 +192,7 @@ impl Peers {
 /// # Errors
 /// `Unreachable`, `Timeout`, `BadFrame`.
 pub async fn ask_verifier(identity: &Identity, address: &str, body: Bytes) -> Result<Bytes, PeersError> {
-    ask(identity, FrameKind::Verifier, address, body).await.map(|(_, answer)| answer)
+    ask(identity, FrameKind::Verifier, address, body, ANSWER_LIMIT).await.map(|(_, answer)| answer)
 }
 
 async fn ask(
@@ -185,15 +200,18 @@ async fn ask(
     kind: FrameKind,
     address: &str,
     body: Bytes,
+    limit: Duration,
 ) -> Result<(NodeId, Bytes), PeersError> {
+    let late = || PeersError::Timeout(address.to_string());
     let asking = async {
-        let (mut stream, who) = connect(identity, address).await?;
+        let connected = timeout(ANSWER_LIMIT, connect(identity, address)).await;
+        let (mut stream, who) = connected.map_err(|_| late())??;
         let gone = |e: std::io::Error| unreachable_at(address, e);
         frame::write(&mut stream, &Frame { kind, body }).await.map_err(gone)?;
         let answer = frame::read(&mut stream).await?;
         answer.map(|f| (who, f.body)).ok_or_else(|| unreachable_at(address, "connection closed"))
     };
-    timeout(ANSWER_LIMIT, asking).await.map_err(|_| PeersError::Timeout(address.to_string()))?
+    timeout(limit, asking).await.map_err(|_| late())?
 }
 
 /// Where what comes in goes.
@@ -304,7 +322,8 @@ async fn answer(
         IncomingMessage { from: from.clone(), kind: frame.kind, body: frame.body, answer: Some(reply) };
     let hung_up = || unreachable_at(from.as_str(), "requests are not being served");
     tx.send(incoming).await.map_err(|_| hung_up())?;
-    let body = timeout(ANSWER_LIMIT, wait).await.map_err(|_| hung_up())?.map_err(|_| hung_up())?;
+    let limit = if matches!(frame.kind, FrameKind::Call) { CALL_LIMIT_MAX } else { ANSWER_LIMIT };
+    let body = timeout(limit, wait).await.map_err(|_| hung_up())?.map_err(|_| hung_up())?;
     frame::write(stream, &Frame { kind: FrameKind::Answer, body })
         .await
         .map_err(|e| unreachable_at(from.as_str(), e))

@@ -52,7 +52,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Ok((release, status, primary))
     };
     let (release, status, _) = look().await?;
-    let plan = plan(release.server.as_ref(), &status);
+    let mut plan = plan(release.server.as_ref(), &status);
+    if release.server.as_ref().is_some_and(UnmanagedServer::stops_archiving) {
+        plan.push("PostgreSQL will run without WAL archiving or backups. Existing backups are kept.".into());
+    }
     globals.print_text(&plan.join("\n"));
     if !args.dry_run {
         globals.confirm("Tanist will stop managing this host")?;

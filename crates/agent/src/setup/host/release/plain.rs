@@ -20,6 +20,7 @@ use postgres::{NodeDir, Programs, RunAs};
 use serde::Deserialize;
 
 use super::rename;
+use crate::backups::server::is_managed_command;
 use crate::base::paths;
 use crate::setup::host::HostError;
 use crate::setup::host::adopt::{can_move, run};
@@ -163,6 +164,12 @@ impl UnmanagedServer {
         self.facts.standby
     }
 
+    /// Whether Tanist manages its WAL archiving, which ends with the release.
+    #[must_use]
+    pub fn stops_archiving(&self) -> bool {
+        self.facts.settings.get("archive_command").is_some_and(|command| is_managed_command(command))
+    }
+
     /// The unit that starts it at a boot, if there is one.
     #[must_use]
     pub fn unit(&self) -> Option<String> {
@@ -196,6 +203,10 @@ impl UnmanagedServer {
         let at = |name: &str| self.conf.join(name).display().to_string();
         let (mut settings, mut files) = (self.facts.settings.clone(), Vec::new());
         settings.retain(|name, _| !FOR_AN_AGENT.contains(&name.as_str()));
+        if self.stops_archiving() {
+            // The command needs Tanist's files, and nothing would expire the archive.
+            settings.retain(|name, _| !name.starts_with("archive_"));
+        }
         for (name, _) in IN_RECOVERY.into_iter().filter(|_| self.facts.standby) {
             settings.remove(name);
             settings.extend(self.facts.earlier.get(name).map(|value| (name.to_string(), value.clone())));

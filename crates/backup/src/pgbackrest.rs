@@ -1,0 +1,153 @@
+//! The command lines of pgBackRest, and how its commands are run.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use cluster::report::Progress;
+use os::RunAs;
+use os::sync::Mutex;
+use postgres::command::watchdog::{STALL_LIMIT, Watchdog};
+use postgres::command::watched;
+
+use crate::error::{Error, Result};
+use crate::process::{self, REQUEST_LIMIT};
+
+/// The first version with annotations.
+const VERSION_MIN: (u32, u32) = (2, 41);
+const ERROR_BYTES_MAX: usize = 2000;
+
+/// Receives the progress of a long operation.
+pub type Report<'a> = &'a (dyn Fn(Progress) + Sync);
+
+/// pgBackRest on this host, for one stanza. Call [`Self::configure`] before using the repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pgbackrest {
+    /// The executable.
+    pub program: PathBuf,
+    /// A private directory for the configuration and the locks.
+    pub dir: PathBuf,
+    /// Empty until it is known.
+    pub stanza: String,
+    /// The server's user.
+    pub run_as: RunAs,
+}
+
+impl Pgbackrest {
+    /// Looks for the program in `PATH`. [`Self::check_version`] reports a missing one.
+    #[must_use]
+    pub fn new(dir: PathBuf, stanza: &str, run_as: RunAs) -> Self {
+        let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin".into());
+        let mut candidates = std::env::split_paths(&path).map(|dir| dir.join("pgbackrest"));
+        let program = candidates.find(|file| file.is_absolute() && file.is_file());
+        Self { program: program.unwrap_or_else(|| "pgbackrest".into()), dir, stanza: stanza.into(), run_as }
+    }
+
+    /// The program and the options of every command. With `--config`, it reads nothing in `/etc`.
+    #[must_use]
+    pub fn command_line(&self) -> Vec<String> {
+        let mut words =
+            vec![self.program.display().to_string(), format!("--config={}", self.config_file().display())];
+        words.extend((!self.stanza.is_empty()).then(|| format!("--stanza={}", self.stanza)));
+        words
+    }
+
+    /// The value of PostgreSQL's `archive_command`.
+    #[must_use]
+    pub fn archive_command(&self) -> String {
+        format!("{} archive-push %p", process::quoted(&self.command_line()).replace('%', "%%"))
+    }
+
+    /// Checks that the program exists and is recent enough.
+    ///
+    /// # Errors
+    /// `NotInstalled`.
+    pub async fn check_version(&self) -> Result<()> {
+        if !self.program.is_absolute() {
+            return Err(Error::NotInstalled("it was not found in PATH".into()));
+        }
+        let mut command = process::background(&self.program, 0, self.run_as);
+        command.arg("version");
+        let printed = process::output(command, REQUEST_LIMIT).await.map_err(Error::NotInstalled)?;
+        if version(&printed) < Some(VERSION_MIN) {
+            return Err(Error::NotInstalled(format!("found '{}'", printed.trim())));
+        }
+        Ok(())
+    }
+
+    /// The file that [`Self::configure`] writes.
+    #[must_use]
+    pub fn config_file(&self) -> PathBuf {
+        self.dir.join("pgbackrest.conf")
+    }
+
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
+        let mut command = process::background(&self.program, 0, self.run_as);
+        command.args(&self.command_line()[1..]).args(args);
+        command
+    }
+
+    /// Runs a short command and returns its output.
+    pub(crate) async fn request(&self, args: &[&str], limit: Duration) -> Result<String> {
+        process::output(self.command(args), limit).await.map_err(Error::Repository)
+    }
+}
+
+/// Runs a command whose time grows with the database, for as long as it advances.
+pub(crate) async fn copy(name: &'static str, mut command: Command, report: Report<'_>) -> Result<()> {
+    command.args(["--log-level-console=detail", "--log-level-stderr=off"]);
+    let (watchdog, error, reported) =
+        (Watchdog::new(STALL_LIMIT), Mutex::new(String::new()), Mutex::new(None));
+    let ran = watched::run("pgbackrest", command, &watchdog, |line| {
+        let mut error = error.lock();
+        if line.contains("ERROR: ") || !(error.is_empty() || line.contains("INFO: ")) {
+            if error.len() < ERROR_BYTES_MAX {
+                error.extend([line, "\n"]);
+            }
+        } else if let Some(percent) = percent(line) {
+            if reported.lock().replace(percent) != Some(percent) {
+                report(watched::progress(name, Some(percent), "copying files"));
+            }
+        } else if line.contains("INFO: ") {
+            // pgBackRest limits these waits itself.
+            let waits =
+                [("backup begins after", "waiting for a checkpoint"), ("wait for all WAL", "archiving WAL")];
+            let wait = waits.iter().find(|(words, _)| line.contains(words));
+            watchdog.set_waiting(wait.is_some());
+            if let Some((_, detail)) = wait {
+                report(watched::progress(name, *reported.lock(), detail));
+            }
+        }
+        true
+    });
+    ran.await.map_err(|cause| match process::summary(&error.lock()) {
+        why if why.is_empty() => cause.into(),
+        why => Error::Failed(name, why),
+    })
+}
+
+fn version(printed: &str) -> Option<(u32, u32)> {
+    let mut numbers = printed.strip_prefix("pgBackRest ")?.split(|c: char| !c.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+fn percent(line: &str) -> Option<u8> {
+    line.rsplit_once("%)")?.0.rsplit(' ').next()?.split('.').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_and_progress_are_parsed() {
+        assert_eq!(version("pgBackRest 2.45\n"), Some((2, 45)));
+        assert_eq!(version("pgBackRest 2.54.2\n"), Some((2, 54)));
+        assert_eq!(version("something else"), None);
+        assert_eq!(
+            percent("P01 DETAIL: backup file /d/1 (bundle 2/16, 448KB, 99.96%) checksum 90"),
+            Some(99)
+        );
+        assert_eq!(percent("P00   INFO: backup command end"), None);
+    }
+}
