@@ -11,6 +11,7 @@ Release: 1
 Summary: High-availability manager for PostgreSQL
 License: MIT OR Apache-2.0
 Suggests: postgresql-server
+Suggests: pgbackrest
 
 %description
 Runs a primary and its standbys, fails over between them, and routes clients

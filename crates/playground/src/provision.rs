@@ -108,6 +108,7 @@ impl Plan {
             replica: host_config::replica::ReplicaSection::default(),
             virtual_ip: None,
             first_start: host_config::FirstStart::default(),
+            restore: None,
             wal_max_mb: host_config::wal_max_mb(),
             listen: ListenAddresses { api: at(node, node.api), peers: at(node, node.peers) },
             api: host_config::ApiAccess::default(),

@@ -200,7 +200,10 @@ pub fn term_of_passfile(path: &str) -> Option<Term> {
 }
 
 /// Removes a directory and everything below; one that is not there is gone already.
-pub(crate) fn remove_tree(path: &Path) -> Result<()> {
+///
+/// # Errors
+/// `Os`.
+pub fn remove_tree(path: &Path) -> Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
         Ok(()) | Err(_) => Ok(()),

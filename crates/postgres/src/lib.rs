@@ -42,6 +42,7 @@ pub mod version;
 pub mod witness;
 
 pub use archive::{ArchivePosition, Archiver, PausedArchiver};
+pub use config::host::HostCapabilities;
 pub use config::replica::{CloneMethod, ReplicaMethods};
 pub use error::{Error, Result};
 pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
@@ -51,7 +52,7 @@ pub use observe::probe::{ProbeResult, Prober};
 pub use observe::{diagnostics, stats, unlogged};
 pub use os::RunAs;
 pub use programs::Programs;
-pub use rebuild::{CloneParams, InitdbOptions, Rebuilder};
+pub use rebuild::{CloneParams, InitdbOptions, Rebuilder, Volumes};
 pub use replication::failover_slots::FailoverSlots;
 pub use replication::pacing::Pacer;
 pub use replication::slot_copies::{LogicalSlot, SlotCopies};

@@ -29,10 +29,10 @@ use crate::instance::{Instance, WalScanner};
 use crate::layout::{is_vacant, remove_tree};
 use crate::lifecycle::{Follower, Lifecycle};
 use crate::replication::source::SourceConnector;
-use volumes::Volumes;
 
 pub use clone::CloneParams;
 pub use initdb::InitdbOptions;
+pub use volumes::Volumes;
 
 /// Most bytes of diverged WAL that are kept aside for an audit.
 pub const KEPT_BYTES_MAX: u64 = 256 << 20;
