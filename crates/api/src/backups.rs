@@ -2,7 +2,7 @@
 
 use cluster::backup::{Job, Outcome, Repository};
 use cluster::{ClusterState, NodeId};
-use failover::backup::{Backup, BackupStatus, Coverage, Gap, Timestamp, Window};
+use failover::backup::{Backup, BackupStatus, Coverage, Gap, Timestamp, Window, due_ms};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,10 @@ pub struct BackupList {
     pub gaps: Vec<ArchiveGap>,
     /// Why the newest archived WAL cannot be restored; null if it can.
     pub broken_chain: Option<String>,
+    /// When the next backup is due, in Unix milliseconds; null if none is scheduled or there is no cluster.
+    pub next_backup_ms: Option<u64>,
+    /// When the next restore test is due, in Unix milliseconds; null if none is scheduled or there is no cluster.
+    pub next_restore_test_ms: Option<u64>,
 }
 
 /// A completed backup.
@@ -141,7 +145,15 @@ impl BackupList {
             windows: coverage.windows.iter().map(RestoreWindow::from).collect(),
             gaps: coverage.gaps.iter().map(gap).collect(),
             broken_chain: coverage.broken_chain(),
+            ..Self::default()
         }
+    }
+
+    /// Adds the times of the next runs.
+    #[must_use]
+    pub fn with_schedule(self, state: &ClusterState, now_ms: u64) -> Self {
+        let due = |job| due_ms(state, job, now_ms);
+        Self { next_backup_ms: due(Job::Backup), next_restore_test_ms: due(Job::Verify), ..self }
     }
 }
 

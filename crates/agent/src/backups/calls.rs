@@ -158,7 +158,7 @@ async fn read_list(service: &BackupService) -> BackupResult<BackupList> {
     if state.backups.backup.last_success.is_some() && list.broken_chain != state.backups.broken_chain {
         service.chain_in_doubt.store(true, Ordering::Relaxed);
     }
-    Ok(list)
+    Ok(list.with_schedule(&state, api::times::now_ms()))
 }
 
 /// Uses a configuration of its own, so that archiving to the current repository continues.
