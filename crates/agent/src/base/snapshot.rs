@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::assess::status_with;
+use api::assess::{add_backups, status_with};
 use api::proxies::ProxyStatus;
 use api::status::EtcdStatus;
 use cluster::health::Stalls;
@@ -72,7 +72,10 @@ impl Snapshot {
     #[must_use]
     pub fn status(&self) -> Status {
         let over_time = (&self.stalls, self.troubled_proxies.as_slice());
-        status_with(&self.state, &self.reports, self.waiting.clone(), self.etcd.as_ref(), over_time)
+        let mut status =
+            status_with(&self.state, &self.reports, self.waiting.clone(), self.etcd.as_ref(), over_time);
+        add_backups(&mut status, &self.state, &self.reports, clock::unix_ms());
+        status
     }
 }
 
