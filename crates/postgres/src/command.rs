@@ -3,8 +3,8 @@
 //!
 //! Never passes a secret: programs read theirs from files.
 
-pub(crate) mod watchdog;
-pub(crate) mod watched;
+pub mod watchdog;
+pub mod watched;
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -54,7 +54,19 @@ pub fn command(program: &Path, args: &[String], run_as: RunAs, cwd: &Path) -> Co
 ///
 /// # Errors
 /// `ProgramFailed` with its last lines.
-pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
+pub async fn run(name: &'static str, command: Command) -> Result<Output> {
+    let output = output(name, command).await?;
+    if output.status.success() {
+        return Ok(output);
+    }
+    Err(Error::ProgramFailed { program: name, why: last_lines(&output) })
+}
+
+/// As [`run`], but the caller judges the exit status.
+///
+/// # Errors
+/// `ProgramFailed` if it could not be started.
+pub async fn output(name: &'static str, mut command: Command) -> Result<Output> {
     let failed = |e: std::io::Error| Error::ProgramFailed { program: name, why: e.to_string() };
     sys::die_with_parent(&mut command, Signal::SIGKILL);
     command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -63,10 +75,7 @@ pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
     let mut group_guard = ProcessGroupGuard(group);
     let output = child.wait_with_output().await.map_err(failed)?;
     group_guard.0 = None;
-    if output.status.success() {
-        return Ok(output);
-    }
-    Err(Error::ProgramFailed { program: name, why: last_lines(&output) })
+    Ok(output)
 }
 
 /// The process group of a program that nobody has seen end.

@@ -37,6 +37,7 @@ struct Activity {
 
 impl Watchdog {
     /// Allows `limit` without progress.
+    #[must_use]
     pub fn new(limit: Duration) -> Self {
         Self { limit, output_bytes: AtomicU64::new(0), waiting: AtomicBool::new(false) }
     }

@@ -27,6 +27,9 @@ const LAST_LINES_LIMIT: Duration = Duration::from_millis(200);
 
 /// As `command::run`, but the program and its children are killed when `watchdog` finds them stalled.
 /// `takes` sees each line, and says whether it was progress and no complaint.
+///
+/// # Errors
+/// `ProgramFailed` with its last lines.
 pub async fn run(
     name: &'static str,
     mut command: Command,
@@ -83,12 +86,12 @@ pub async fn run(
 }
 
 /// `run` for a program that prints no progress; it may stall for `stall_limit`.
-pub async fn run_quiet(name: &'static str, command: Command, stall_limit: Duration) -> Result<()> {
+pub(crate) async fn run_quiet(name: &'static str, command: Command, stall_limit: Duration) -> Result<()> {
     run(name, command, &Watchdog::new(stall_limit), |_| false).await
 }
 
 /// Parses a line of `pg_basebackup` or `pg_rewind` such as `10240/30720 kB (33%), 0/1 tablespace`.
-pub fn progress_in(what: &str, line: &str) -> Option<Progress> {
+pub(crate) fn progress_in(what: &str, line: &str) -> Option<Progress> {
     // PostgreSQL 11 separates its reports with carriage returns.
     let (sizes, rest) = line.rsplit('\r').find_map(|report| report.split_once(" kB ("))?;
     let (done, all) = sizes.split_once('/')?;
@@ -98,6 +101,7 @@ pub fn progress_in(what: &str, line: &str) -> Option<Progress> {
 }
 
 /// A progress report of the operation `what`.
+#[must_use]
 pub fn progress(what: &str, percent: Option<u8>, detail: &str) -> Progress {
     Progress { what: what.to_string(), percent, detail: detail.to_string() }
 }

@@ -1,0 +1,117 @@
+//! Checks that a repository can be used, and finds out whose it is.
+
+use std::path::Path;
+
+use cluster::backup::Repository;
+
+use crate::config::pgdata_option;
+use crate::error::{Error, Result};
+use crate::pgbackrest::Pgbackrest;
+use crate::process::{self, REQUEST_LIMIT};
+
+/// The prefix of temporary files and stanzas.
+const PROBE: &str = "_tanist-probe-";
+/// A directory with less free space counts as full.
+const FREE_MB_MIN: u64 = 64;
+
+impl Pgbackrest {
+    /// Checks the program, and that the repository is reachable, writable, not full and not another cluster's.
+    /// For S3, `pgdata` must have a control file.
+    ///
+    /// # Errors
+    /// `NotInstalled`, `Repository`, `OtherCluster`, `NoRoom`.
+    pub async fn check(&self, repository: &Repository, pgdata: &Path) -> Result<()> {
+        self.check_version().await?;
+        self.check_owner().await?;
+        let Repository::Directory(path) = repository else { return self.check_bucket(pgdata).await };
+        if Path::new(path).starts_with(pgdata) {
+            return Err(Error::Repository("it is inside the data directory".into()));
+        }
+        let token = process::unique("");
+        let sizes = self.in_directory(repository, &token, "stat -f -c '%b %a %S' .").await?;
+        let sizes: Vec<u64> = sizes.split_whitespace().filter_map(|number| number.parse().ok()).collect();
+        // Some FUSE file systems report no blocks at all.
+        if let [1..=u64::MAX, available, block_bytes] = sizes[..] {
+            let free_mb = available.saturating_mul(block_bytes) >> 20;
+            if free_mb < FREE_MB_MIN {
+                return Err(Error::NoRoom(path.into(), free_mb, FREE_MB_MIN));
+            }
+        }
+        let written = self.write_probe(repository, &token).await;
+        written.and(self.remove_probe(repository, &token).await)
+    }
+
+    /// Writes a file for [`Self::check_probe`] on the other members. Does nothing for S3.
+    ///
+    /// # Errors
+    /// `Repository`.
+    pub async fn write_probe(&self, repository: &Repository, token: &str) -> Result<()> {
+        self.in_directory(repository, token, r#"echo probe >"$1/$2""#).await.map(drop)
+    }
+
+    /// Checks that this host sees the file of [`Self::write_probe`].
+    ///
+    /// # Errors
+    /// `NotShared`, `Repository`.
+    pub async fn check_probe(&self, repository: &Repository, token: &str) -> Result<()> {
+        let missing = self.in_directory(repository, token, r#"[ -e "$2" ] || echo missing"#).await?;
+        if missing.is_empty() { Ok(()) } else { Err(Error::NotShared(repository.to_string().into())) }
+    }
+
+    /// Removes the file of [`Self::write_probe`].
+    ///
+    /// # Errors
+    /// `Repository`.
+    pub async fn remove_probe(&self, repository: &Repository, token: &str) -> Result<()> {
+        self.in_directory(repository, token, r#"rm -f "$2""#).await.map(drop)
+    }
+
+    /// The stanzas in the repository.
+    ///
+    /// # Errors
+    /// `Repository`.
+    pub async fn stanzas(&self) -> Result<Vec<String>> {
+        let names = self.request(&["repo-ls", "backup"], REQUEST_LIMIT).await?;
+        let is_stanza = |name: &&str| !(name.is_empty() || name.starts_with(PROBE) || name.starts_with('.'));
+        Ok(names.lines().filter(is_stanza).map(String::from).collect())
+    }
+
+    /// Selects the stanza `wanted`, or else the only one, for reading and restoring.
+    ///
+    /// # Errors
+    /// `NotInstalled`, `Repository`, `Stanza`.
+    pub async fn choose_stanza(&mut self, wanted: Option<&str>) -> Result<()> {
+        self.check_version().await?;
+        let found = self.stanzas().await?;
+        self.stanza = match (wanted, found.as_slice()) {
+            (_, []) => return Err(Error::Stanza("it is empty or does not exist. Check its address".into())),
+            (None, [only]) => only.clone(),
+            (Some(name), _) if found.iter().any(|stanza| stanza == name) => name.into(),
+            _ => return Err(Error::Stanza(format!("use --stanza with one of: {}", found.join(", ")))),
+        };
+        Ok(())
+    }
+
+    pub(crate) async fn check_owner(&self) -> Result<()> {
+        let other = self.stanzas().await?.into_iter().find(|stanza| *stanza != self.stanza);
+        other.map_or(Ok(()), |stanza| Err(Error::OtherCluster(format!("stanza {stanza}"))))
+    }
+
+    /// Creates and deletes a stanza, because pgBackRest reserves `repo-put` for internal use.
+    async fn check_bucket(&self, pgdata: &Path) -> Result<()> {
+        let (probe, pgdata) =
+            (Self { stanza: process::unique(PROBE), ..self.clone() }, pgdata_option(pgdata));
+        probe.request(&["stanza-create", "--no-online", &pgdata], REQUEST_LIMIT).await?;
+        probe.request(&["stop"], REQUEST_LIMIT).await?;
+        probe.request(&["stanza-delete", "--force", &pgdata], REQUEST_LIMIT).await.map(drop)
+    }
+
+    /// Runs `script` in the repository's directory, `$1`, with the name of the probe file in `$2`.
+    async fn in_directory(&self, repository: &Repository, token: &str, script: &str) -> Result<String> {
+        const ENTER: &str = r#"cd "$1" 2>/dev/null || { echo "directory $1 does not exist or is not accessible" >&2; exit 1; }"#;
+        let Repository::Directory(path) = repository else { return Ok(String::new()) };
+        let mut command = process::shell(&format!("{ENTER}; {script}"), self.run_as);
+        command.arg(path).arg(format!("{PROBE}{}", token.replace('/', "_")));
+        process::output(command, REQUEST_LIMIT).await.map_err(Error::Repository)
+    }
+}

@@ -1,0 +1,76 @@
+//! Starts child processes without the agent's priority, and limits their time.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use os::RunAs;
+use postgres::command;
+
+/// Longest that a small request to the repository may take.
+pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(20);
+/// Longest that listing the archive, or transferring a few of its files, may take.
+pub(crate) const TRANSFER_LIMIT: Duration = Duration::from_secs(600);
+
+/// A command with a niceness of at least `nice`. A child would otherwise inherit the agent's raised priority
+/// and its protection from the OOM killer, which would then choose the member's server first.
+pub(crate) fn background(program: &Path, nice: i32, run_as: RunAs) -> Command {
+    let step = (nice - rustix::process::getpriority_process(None).unwrap_or(0)).max(0);
+    let script = format!("echo 500 2>/dev/null >/proc/self/oom_score_adj; exec nice -n {step} \"$@\"");
+    let mut command = shell(&script, run_as);
+    command.arg(program);
+    command
+}
+
+/// Arguments that the caller adds become `$1` and so on.
+pub(crate) fn shell(script: &str, run_as: RunAs) -> Command {
+    command::command(Path::new("/bin/sh"), &["-c", script, "sh"].map(String::from), run_as, Path::new("/"))
+}
+
+/// The standard output of `command`, or the reason for its failure.
+pub(crate) async fn output(command: Command, limit: Duration) -> Result<String, String> {
+    let ended = tokio::time::timeout(limit, command::output("sh", command)).await;
+    let output = ended.map_err(|_| format!("no answer within {limit:?}"))?.map_err(|e| e.to_string())?;
+    if output.status.success() {
+        let lossy = |e: std::string::FromUtf8Error| String::from_utf8_lossy(e.as_bytes()).into_owned();
+        return Ok(String::from_utf8(output.stdout).unwrap_or_else(lossy));
+    }
+    if output.stderr.is_empty() || output.status.signal().is_some() {
+        return Err(format!("the process terminated with {}", output.status));
+    }
+    Err(summary(&String::from_utf8_lossy(&output.stderr)))
+}
+
+/// The first lines of an error, without the dump of an HTTP exchange: a response can echo a session token.
+pub(crate) fn summary(text: &str) -> String {
+    const LINES_MAX: usize = 3;
+    let text = text.split_once("ERROR: ").map_or(text, |(_, error)| error);
+    let lines = text.trim().lines().map(str::trim).take_while(|line| !line.starts_with("***"));
+    lines.take(LINES_MAX).collect::<Vec<_>>().join(" ").trim_end_matches([':', '.']).to_string()
+}
+
+/// `words` as a line for the shell.
+pub(crate) fn quoted(words: &[String]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/=._-".contains(c);
+    let quote = |word: &String| {
+        if word.chars().all(is_plain) { word.clone() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    };
+    words.iter().map(quote).collect::<Vec<_>>().join(" ")
+}
+
+/// A name that no other process chooses.
+pub(crate) fn unique(prefix: &str) -> String {
+    format!("{prefix}{:016x}", getrandom::u64().expect("the kernel provides random numbers"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_omits_the_http_exchange() {
+        let text = "WARN: retry\nERROR: [039]: failed with 403:\n   *** Response Content ***:\n   token";
+        assert_eq!(summary(text), "[039]: failed with 403");
+    }
+}

@@ -1,0 +1,287 @@
+//! A private server that replays archived WAL into restored files.
+//!
+//! The guard finds the member's server by its working directory and cgroup, and this one shares neither.
+
+mod files;
+mod log;
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use cluster::Lsn;
+use failover::backup::RestorePlan;
+use guard::{sys, tree};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use os::{RunAs, durable};
+use postgres::blocking::off_loop;
+use postgres::command::watchdog::{STALL_LIMIT, Watchdog};
+use postgres::command::watched::progress;
+use postgres::sql::{self, SqlConnection};
+use postgres::{NodeDir, Programs};
+use tokio::process::Child;
+use tokio::time::sleep;
+use wal::StandbyMinimums;
+
+use crate::error::{Error, Result};
+use crate::pgbackrest::{Pgbackrest, Report};
+use crate::process;
+pub use files::Purpose;
+pub(crate) use files::remove_tree;
+use files::{Files, State};
+use log::Log;
+
+const POLL: Duration = Duration::from_millis(100);
+/// The server starts again whenever the WAL raises a limit.
+const STARTS_MAX: u32 = 32;
+/// Longest that a running server may take to accept a connection or to answer a simple query.
+pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(120);
+/// The niceness of a restore test.
+const TEST_NICE: i32 = 5;
+
+/// Where recovery stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reached {
+    /// The end of the last replayed record.
+    pub lsn: Lsn,
+    /// When the last replayed transaction ended, as PostgreSQL prints it in UTC.
+    pub last_commit: Option<String>,
+}
+
+/// The server of one restore. Unless its purpose is [`Purpose::Pause`], it ends with this value or process.
+pub struct Recovery {
+    files: Files,
+    programs: Programs,
+    child: Option<(Child, Purpose)>,
+    limits: StandbyMinimums,
+}
+
+impl Recovery {
+    /// The number in the name of its socket. It does not listen on the network.
+    pub const PORT: u16 = 5432;
+
+    /// `dir` is for its configuration and log, and lies outside `pgdata`. Both paths are absolute.
+    #[must_use]
+    pub fn new(dir: PathBuf, pgdata: PathBuf, programs: &Programs, run_as: RunAs) -> Self {
+        Self {
+            files: Files { dir, pgdata, run_as },
+            programs: programs.clone(),
+            child: None,
+            limits: StandbyMinimums::default(),
+        }
+    }
+
+    /// Writes the configuration, once after [`Pgbackrest::restore`]. Blocks on local files.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub fn prepare(&self, source: &Pgbackrest, plan: &RestorePlan, purpose: Purpose) -> Result<()> {
+        self.files.prepare(source, plan, purpose, &self.programs)
+    }
+
+    /// Starts the server unless it runs, and waits for as long as recovery advances. Sessions are then
+    /// read-only: the server is paused, or, at the end of the archive, has that default.
+    ///
+    /// # Errors
+    /// `TargetNotReached`, `ReplayedTablespace`, `Recovery`.
+    pub async fn reach_target(&mut self, report: Report<'_>) -> Result<Reached> {
+        let state = self.files.state()?;
+        for _ in 0..STARTS_MAX {
+            let pid = match self.postmaster() {
+                Some(pid) => pid,
+                None => self.start(state.purpose).await?,
+            };
+            if let Some(reached) = while_advancing(pid, self.replay(&state, report)).await? {
+                self.files.save(&State { reached: Some(reached.lsn), ..state })?;
+                return Ok(reached);
+            }
+            self.shut_down(Signal::SIGINT).await?;
+        }
+        Err(self.log().failure())
+    }
+
+    /// The directory of its socket, which only root and the server's user can enter.
+    #[must_use]
+    pub fn sockets(&self) -> PathBuf {
+        self.files.sockets()
+    }
+
+    /// Connects as a superuser.
+    ///
+    /// # Errors
+    /// `Postgres`.
+    pub async fn connect(&self, database: &str) -> Result<SqlConnection> {
+        let (dir, began) = (NodeDir::with_sockets(&self.files.dir, self.sockets())?, Instant::now());
+        loop {
+            match SqlConnection::connect_to(&dir, Self::PORT, database).await {
+                Err(postgres::Error::Hung { .. }) if began.elapsed() < ANSWER_LIMIT => sleep(POLL).await,
+                connected => return Ok(connected?),
+            }
+        }
+    }
+
+    /// Ends recovery after [`Self::reach_target`]. May be repeated.
+    ///
+    /// # Errors
+    /// `Recovery`, `Postgres`.
+    pub async fn promote(&mut self) -> Result<()> {
+        const RESUME: &str = "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery()";
+        const RECOVERING: &str = "SELECT 1 WHERE pg_is_in_recovery()";
+        let pid = self.postmaster().ok_or_else(|| self.log().failure())?;
+        let sql = self.connect(sql::DATABASE).await?;
+        sql.rows_within("end recovery", RESUME, ANSWER_LIMIT).await?;
+        while_advancing(pid, async {
+            while !sql.rows_within("end recovery", RECOVERING, ANSWER_LIMIT).await?.is_empty() {
+                sleep(POLL).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Shuts the promoted server down cleanly, and leaves only the data directory.
+    ///
+    /// # Errors
+    /// `Recovery`, `Os`.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.shut_down(Signal::SIGINT).await?;
+        if self.files.control()?.state != wal::control_file::DbState::ShutDown {
+            return Err(self.log().failure());
+        }
+        self.files.finish()
+    }
+
+    /// Ends the server, if there is one, and removes its configuration. The caller removes the data directory.
+    ///
+    /// # Errors
+    /// `Recovery`, `Os`.
+    pub async fn discard(&mut self) -> Result<()> {
+        // Without the directory, a server in the data directory is not this one.
+        if !self.files.dir.exists() {
+            return Ok(());
+        }
+        self.shut_down(Signal::SIGQUIT).await?;
+        let files = self.files.clone();
+        off_loop(move || Ok(files.remove())).await?
+    }
+
+    async fn start(&mut self, purpose: Purpose) -> Result<i32> {
+        let files = self.files.clone();
+        off_loop(move || {
+            files.kill_processes();
+            Ok(())
+        })
+        .await?;
+        let (files, path) = (&self.files, self.files.log());
+        let nice = if purpose == Purpose::Test { TEST_NICE } else { 0 };
+        let mut command = process::background(&self.programs.path("postgres"), nice, files.run_as);
+        files.make_sockets()?;
+        durable::replace(&path, b"", files.run_as)?;
+        let open = || files.run_as.with_its_rights(|| File::options().append(true).open(&path));
+        let log = || open().map_err(os::Error::file("open", &path));
+        command.args(files.arguments(&mut self.limits)?).process_group(0).stdout(log()?).stderr(log()?);
+        if purpose != Purpose::Pause {
+            sys::die_with_parent(&mut command, Signal::SIGQUIT);
+        }
+        let child = tokio::process::Command::from(command).spawn();
+        self.child = Some((child.map_err(|e| Error::Recovery(e.to_string()))?, purpose));
+        self.postmaster().ok_or_else(|| self.log().failure())
+    }
+
+    /// `None` if the server must start again with higher limits.
+    async fn replay(&mut self, state: &State, report: Report<'_>) -> Result<Option<Reached>> {
+        let mut reported = String::new();
+        loop {
+            let (is_running, log) = (self.postmaster().is_some(), self.log());
+            if log.needs_higher_limits() {
+                return Ok(None);
+            }
+            if !is_running {
+                return Err(log.failure());
+            }
+            if let Some(segment) = log.last_segment().filter(|segment| *segment != reported) {
+                report(progress("recovery", None, &format!("replaying WAL segment {segment}")));
+                reported = segment.to_string();
+            }
+            let has_stopped = log.stopped_at_target() || state.reached.is_some();
+            if (has_stopped || !self.files.is_recovering(&self.programs))
+                && let Some(reached) = self.position(state).await?
+            {
+                // Before version 13, PostgreSQL promotes without an error when the WAL ends too early.
+                let is_at_end = state.end_after.is_some_and(|lsn| reached.lsn > lsn);
+                let is_there = has_stopped || is_at_end || self.log().stopped_at_target();
+                return if is_there { Ok(Some(reached)) } else { Err(Error::TargetNotReached) };
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// `None` until the server is paused or promoted.
+    async fn position(&self, state: &State) -> Result<Option<Reached>> {
+        const QUERY: &str = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_last_xact_replay_timestamp() AS time \
+            WHERE CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE true END";
+        let connection = match self.connect(sql::DATABASE).await {
+            Err(Error::Postgres(postgres::Error::NotReady(_) | postgres::Error::Unreachable(_))) => {
+                return Ok(None);
+            }
+            connected => connected?,
+        };
+        // The query fails if recovery ends in the middle of it.
+        let rows =
+            connection.rows_within("report its position", QUERY, ANSWER_LIMIT).await.unwrap_or_default();
+        Ok(rows.first().map(|row| Reached {
+            lsn: state.reached.or_else(|| sql::read(row, "lsn")).unwrap_or(Lsn(0)),
+            last_commit: sql::read(row, "time"),
+        }))
+    }
+
+    async fn shut_down(&mut self, signal: Signal) -> Result<()> {
+        let Some(pid) = self.postmaster() else { return Ok(()) };
+        // It may have exited just now.
+        let _ = kill(Pid::from_raw(pid), signal);
+        while_advancing(pid, async {
+            while self.postmaster().is_some() {
+                sleep(POLL).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The running postmaster, which an earlier process may have started.
+    pub(crate) fn postmaster(&mut self) -> Option<i32> {
+        if let Some((child, _)) = &mut self.child {
+            let _ = child.try_wait();
+            return child.id()?.try_into().ok();
+        }
+        let Files { pgdata, run_as, .. } = &self.files;
+        let pid = fs::read_to_string(pgdata.join("postmaster.pid")).ok()?.lines().next()?.parse().ok()?;
+        run_as.with_its_rights(|| tree::pids(pgdata)).contains(&pid).then_some(pid)
+    }
+
+    fn log(&self) -> Log {
+        Log::read(&self.files.log())
+    }
+}
+
+impl Drop for Recovery {
+    fn drop(&mut self) {
+        if self.child.as_ref().is_some_and(|(_, purpose)| *purpose != Purpose::Pause)
+            && let Some(pid) = self.postmaster()
+        {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGQUIT);
+        }
+    }
+}
+
+pub(crate) async fn while_advancing<T>(postmaster: i32, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let watchdog = Watchdog::new(STALL_LIMIT);
+    tokio::select! {
+        result = work => result,
+        () = watchdog.stalled(postmaster) => {
+            Err(Error::Recovery(format!("the server made no progress for {STALL_LIMIT:?}")))
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Reads the log of a recovery server. Nothing else tells why it paused or ended recovery.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+
+use crate::error::Error;
+
+const TAIL_BYTES: u64 = 32 << 10;
+
+/// The last lines since the server started.
+pub(super) struct Log(String);
+
+impl Log {
+    pub(super) fn read(path: &Path) -> Self {
+        let mut bytes = Vec::new();
+        // A log that cannot be read proves nothing, like an empty one.
+        let _ = File::open(path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+            file.read_to_end(&mut bytes)
+        });
+        Self(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    pub(super) fn stopped_at_target(&self) -> bool {
+        self.0.contains("LOG:  recovery stopping ")
+    }
+
+    /// Whether the WAL raised a limit such as `max_connections`.
+    pub(super) fn needs_higher_limits(&self) -> bool {
+        self.0.contains("is a lower setting than on the ")
+    }
+
+    pub(super) fn last_segment(&self) -> Option<&str> {
+        let names = self.0.rsplit("restored log file \"").filter_map(|rest| rest.split_once('"'));
+        names.map(|(name, _)| name).find(|name| name.len() == 24)
+    }
+
+    /// Why the server exited.
+    pub(super) fn failure(&self) -> Error {
+        if let Some(location) = self.0.lines().find_map(|line| line.strip_prefix("refused tablespace: ")) {
+            return Error::ReplayedTablespace(location.into());
+        }
+        if self.0.contains("recovery ended before configured recovery target") {
+            return Error::TargetNotReached;
+        }
+        let fatal =
+            self.0.lines().filter_map(|l| l.split_once("FATAL:  ").or_else(|| l.split_once("PANIC:  ")));
+        let cause = fatal.map(|(_, text)| text).find(|text| !text.starts_with("the database system is"));
+        Error::Recovery(cause.or_else(|| self.0.lines().last()).unwrap_or("the server exited").into())
+    }
+}

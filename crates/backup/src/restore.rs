@@ -1,0 +1,108 @@
+//! Restores the files of a backup.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use failover::backup::RestorePlan;
+use os::durable;
+use postgres::{HostCapabilities, Programs};
+
+use crate::catalog::Tablespace;
+use crate::config::pgdata_option;
+use crate::error::{Error, Result};
+use crate::pgbackrest::{Pgbackrest, Report, copy};
+
+/// Room for the first WAL that recovery reads.
+const WAL_BYTES: u64 = 64 << 20;
+
+impl Pgbackrest {
+    /// The checks of [`Self::restore`], which write nothing.
+    ///
+    /// # Errors
+    /// `NotEmpty`, `NoRoom`, `WrongMajor`, `Repository`.
+    pub async fn check_restore(
+        &self,
+        plan: &RestorePlan,
+        pgdata: &Path,
+        tablespaces: &[Tablespace],
+        programs: &Programs,
+    ) -> Result<()> {
+        let directories = directories(pgdata, tablespaces);
+        directories.iter().try_for_each(|dir| require_empty(dir))?;
+        // ZFS and Btrfs may compress, and an estimate must not stand in the way of a restore.
+        if !pgdata
+            .ancestors()
+            .find(|dir| dir.exists())
+            .is_some_and(|dir| HostCapabilities::of(dir).copy_on_write)
+        {
+            require_room(&directories, plan.backup.database_bytes.saturating_add(WAL_BYTES))?;
+        }
+        let (info, major) = (self.info(&[]).await?, programs.version.major());
+        match info.database_of(&plan.backup.label) {
+            Some(database) if database.is_of(major) => Ok(()),
+            Some(database) => Err(Error::WrongMajor(database.version.clone(), major)),
+            None => Err(Error::Failed("info", format!("backup {} has expired", plan.backup.label))),
+        }
+    }
+
+    /// Restores the backup of `plan` into empty directories; a [`crate::Recovery`] must follow. `tablespaces`
+    /// are all those of [`Self::tablespaces`]. After a failure, the caller removes what was written.
+    ///
+    /// # Errors
+    /// As [`Self::check_restore`]; `Failed`.
+    pub async fn restore(
+        &self,
+        plan: &RestorePlan,
+        pgdata: &Path,
+        tablespaces: &[Tablespace],
+        programs: &Programs,
+        report: Report<'_>,
+    ) -> Result<()> {
+        self.check_restore(plan, pgdata, tablespaces, programs).await?;
+        for dir in directories(pgdata, tablespaces) {
+            durable::make_dir(dir, 0o700, self.run_as)?;
+        }
+        let set = format!("--set={}", plan.backup.label);
+        // Recent versions would check the backup against the latest timeline, which may be abandoned.
+        // `Recovery` replaces the recovery settings that this writes.
+        let mut command =
+            self.command(&["restore", "--target-timeline=current", &set, &pgdata_option(pgdata)]);
+        for Tablespace { oid, destination, .. } in tablespaces {
+            command.arg(format!("--tablespace-map={oid}={}", destination.display()));
+        }
+        copy("restore", command, report).await
+    }
+}
+
+/// Checks that the file systems of `directories` have `bytes` free between them.
+pub(crate) fn require_room(directories: &[&Path], bytes: u64) -> Result<()> {
+    let mut free_by_device = BTreeMap::new();
+    for dir in directories.iter().filter_map(|dir| dir.ancestors().find(|path| path.exists())) {
+        let device = fs::metadata(dir).map_err(os::Error::file("read", dir))?.dev();
+        let stat = rustix::fs::statvfs(dir).map_err(|e| os::Error::file("read", dir)(e.into()))?;
+        // Some FUSE file systems report no sizes at all.
+        let free = if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) };
+        free_by_device.insert(device, free);
+    }
+    let free = free_by_device.into_values().fold(0, u64::saturating_add);
+    if free < bytes {
+        return Err(Error::NoRoom(directories[0].into(), free >> 20, bytes.div_ceil(1 << 20)));
+    }
+    Ok(())
+}
+
+fn directories<'a>(pgdata: &'a Path, tablespaces: &'a [Tablespace]) -> Vec<&'a Path> {
+    [pgdata].into_iter().chain(tablespaces.iter().map(|space| space.destination.as_path())).collect()
+}
+
+fn require_empty(dir: &Path) -> Result<()> {
+    match fs::read_dir(dir).map(|entries| entries.flatten().all(|entry| entry.file_name() == "lost+found")) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::NotEmpty(dir.into())),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
+        Err(e) => Err(os::Error::file("read", dir)(e).into()),
+    }
+}

@@ -1,0 +1,230 @@
+//! Backups and restores with real PostgreSQL and pgBackRest, in a directory repository.
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use backup::{Error, Pgbackrest, Purpose, Recovery};
+use cluster::backup::{Marker, Repository};
+use failover::backup::{PlanError, RestorePlan, Target};
+use os::{RunAs, durable};
+use postgres::command::command;
+use postgres::quote::setting_line;
+use postgres::{NodeDir, Programs};
+
+const PORT: u16 = 5432;
+
+struct Source {
+    dir: tempfile::TempDir,
+    node: NodeDir,
+    programs: Programs,
+    repository: Repository,
+    tool: Pgbackrest,
+}
+
+impl Source {
+    fn create() -> Self {
+        let dir = tempfile::Builder::new().prefix("tanist-test-").tempdir_in("/dev/shm").unwrap();
+        let (run_as, node) = (RunAs::for_server().unwrap(), NodeDir::new(dir.path()).unwrap());
+        node.create(run_as).unwrap();
+        let programs = Programs::find(Path::new("/usr/lib/postgresql/15/bin")).unwrap();
+        let repository = Repository::Directory(dir.path().join("repository").display().to_string());
+        let tool = Pgbackrest::new(dir.path().join("it's 100%full"), "main-1", run_as);
+        tool.configure(&repository, "", &node.pgdata(), 1).unwrap();
+        let source = Self { dir, node, programs, repository, tool };
+        source.run("initdb", &["--no-sync", "--wal-segsize=1", "-Upostgres", "pgdata"]);
+        let settings = [
+            "listen_addresses = ''\narchive_mode = on\n".to_string(),
+            setting_line("unix_socket_directories", source.node.sockets().to_str().unwrap()),
+            setting_line("archive_command", &source.tool.archive_command()),
+        ];
+        fs::write(source.node.conf("postgresql.auto.conf"), settings.concat()).unwrap();
+        source
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn make_dir(&self, name: &str, mode: u32) -> PathBuf {
+        durable::make_dir(&self.path(name), mode, self.tool.run_as).unwrap();
+        self.path(name)
+    }
+
+    fn run(&self, program: &str, args: &[&str]) -> String {
+        let mut command = command(&self.programs.path(program), &[], self.tool.run_as, self.dir.path());
+        let output = command.args(args).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().into()
+    }
+
+    fn sql_at(&self, sockets: &Path, query: &str) -> String {
+        self.run("psql", &["-XAtq", "-Upostgres", "-h", sockets.to_str().unwrap(), "-c", query])
+    }
+
+    fn sql(&self, query: &str) -> String {
+        self.sql_at(self.node.sockets(), query)
+    }
+
+    async fn marker(&self, name: &str) -> Marker {
+        backup::write_marker(&self.node, PORT, name).await.unwrap()
+    }
+
+    async fn plan(&self, target: &str) -> Result<RestorePlan, PlanError> {
+        let mut catalog = self.tool.catalog().await.unwrap();
+        let lineage = catalog.lineage(None);
+        self.tool.find_commits(&mut catalog, &lineage, &self.programs).await.unwrap();
+        catalog.plan(&lineage, &target.parse::<Target>()?, None)
+    }
+
+    /// Its directory is too long for a socket.
+    fn server(&self) -> Recovery {
+        Recovery::new(self.path(&"long".repeat(25)), self.path("restored"), &self.programs, self.tool.run_as)
+    }
+
+    /// The number of rows at the target.
+    async fn restore(&self, plan: &RestorePlan, purpose: Purpose) -> Result<String, Error> {
+        let mut server = self.server();
+        server.discard().await?;
+        let _ = fs::remove_dir_all(self.path("restored"));
+        self.tool.restore(plan, &self.path("restored"), &[], &self.programs, &drop).await?;
+        server.prepare(&self.tool, plan, purpose)?;
+        server.reach_target(&drop).await?;
+        Ok(self.sql_at(&server.sockets(), "SELECT count(*) FROM t"))
+    }
+
+    async fn restore_test(&self, name: &str, xid_offset: u64) -> Result<(), Error> {
+        let (xid, scratch) = (self.marker(name).await.xid + xid_offset, self.path("scratch"));
+        let plan = self.plan(name).await.unwrap();
+        let result = sendable(self.tool.restore_test(&plan, xid, &scratch, &self.programs, &drop)).await;
+        assert!(!scratch.exists());
+        result
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        for pgdata in ["pgdata", "restored"] {
+            let args = ["stop", "-mi", "-D", pgdata].map(String::from);
+            let _ = command(&self.programs.path("pg_ctl"), &args, self.tool.run_as, self.dir.path()).output();
+        }
+    }
+}
+
+fn sendable<T: Send>(future: T) -> T {
+    future
+}
+
+#[tokio::test]
+async fn backups_restore_to_each_kind_of_target_and_bad_input_is_refused() {
+    let source = Source::create();
+    bad_repositories(&source).await;
+    source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
+    source.sql("CREATE TABLE t (id int PRIMARY KEY)");
+    sendable(source.tool.backup(&source.node, PORT, true, 7, &drop)).await.unwrap();
+    targets(&source).await;
+    restore_tests(&source).await;
+}
+
+async fn bad_repositories(source: &Source) {
+    let (Source { tool, repository, .. }, pgdata) = (source, source.node.pgdata());
+    assert!(matches!(tool.check(repository, &pgdata).await, Err(Error::Repository(_))));
+    source.make_dir("repository", 0o500);
+    assert!(matches!(tool.check(repository, &pgdata).await, Err(Error::Repository(_))));
+    let path = source.make_dir("repository", 0o700);
+    let absent = Pgbackrest { program: source.path("absent"), ..tool.clone() };
+    assert!(matches!(absent.check(repository, &pgdata).await, Err(Error::NotInstalled(_))));
+    sendable(tool.check(repository, &pgdata)).await.unwrap();
+    tool.write_probe(repository, "a").await.unwrap();
+    tool.check_probe(repository, "a").await.unwrap();
+    tool.remove_probe(repository, "a").await.unwrap();
+    assert!(matches!(tool.check_probe(repository, "a").await, Err(Error::NotShared(_))));
+    assert_eq!(fs::read_dir(path).unwrap().count(), 0);
+
+    let keys = source.path("keys");
+    fs::write(&keys, "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n").unwrap();
+    fs::set_permissions(&keys, fs::Permissions::from_mode(0o644)).unwrap();
+    let bucket: Repository = "s3://backups/a?endpoint=localhost:1&uri_style=path".parse().unwrap();
+    assert!(matches!(
+        tool.configure(&bucket, keys.to_str().unwrap(), &pgdata, 1),
+        Err(Error::Credentials(..))
+    ));
+
+    let mut other = Pgbackrest { stanza: "main-2".into(), ..tool.clone() };
+    assert!(matches!(other.choose_stanza(None).await, Err(Error::Stanza(_))));
+    sendable(tool.prepare(&pgdata)).await.unwrap();
+    tool.prepare(&pgdata).await.unwrap();
+    assert!(matches!(other.check(repository, &pgdata).await, Err(Error::OtherCluster(_))));
+    other.choose_stanza(None).await.unwrap();
+    assert_eq!(&other, tool);
+}
+
+async fn targets(source: &Source) {
+    source.sql("INSERT INTO t VALUES (1)");
+    let lsn = source.sql("SELECT pg_current_wal_lsn()");
+    source.run("pg_ctl", &["restart", "-Dpgdata", "-lserver.log", "-o--max_connections=150"]);
+    source.sql("INSERT INTO t VALUES (2)");
+    let time: Target = source.sql("SET timezone = 'UTC'; SELECT now()").parse().unwrap();
+    source.sql("INSERT INTO t VALUES (3)");
+    source.marker("end").await;
+    let latest = sendable(source.plan("latest")).await.unwrap();
+    assert_eq!(latest.backup.run, Some(7));
+    assert!(matches!(source.plan("2000-01-01 00:00Z").await, Err(PlanError::TooEarly(_))));
+    assert!(matches!(source.plan("2200-01-01 00:00Z").await, Err(PlanError::TooLate(_))));
+    for (target, rows) in [(latest.backup.label.as_str(), "0"), (lsn.as_str(), "1"), ("latest", "3")] {
+        assert_eq!(
+            source.restore(&source.plan(target).await.unwrap(), Purpose::Restore).await.unwrap(),
+            rows
+        );
+    }
+    let unknown = source.plan("unknown").await.unwrap();
+    assert!(matches!(source.restore(&unknown, Purpose::Restore).await, Err(Error::TargetNotReached)));
+    let mut lost = latest.clone();
+    lost.window.to_lsn.0 += 2 << 20;
+    assert!(matches!(source.restore(&lost, Purpose::Restore).await, Err(Error::TargetNotReached)));
+    lost.backup.database_bytes = 1 << 60;
+    assert!(matches!(source.restore(&lost, Purpose::Restore).await, Err(Error::NoRoom(..))));
+
+    let plan = RestorePlan { target: time, ..latest };
+    assert_eq!(source.restore(&plan, Purpose::Pause).await.unwrap(), "2");
+    let mut server = source.server();
+    let sockets = server.sockets();
+    assert_eq!(
+        source.sql_at(&sockets, "SELECT pg_is_in_recovery(), current_setting('archive_mode')"),
+        "t|off"
+    );
+    assert!(server.reach_target(&drop).await.unwrap().last_commit.is_some());
+    server.promote().await.unwrap();
+    assert_eq!(source.sql_at(&sockets, "SELECT count(*) FROM t"), "2");
+    sendable(server.stop()).await.unwrap();
+    assert!(!sockets.exists());
+    let altered = fs::read_to_string(source.path("restored/postgresql.auto.conf")).unwrap();
+    assert!(altered.contains("listen_addresses") && !altered.contains("restore_command"));
+    let again = source.tool.restore(&plan, &source.path("restored"), &[], &source.programs, &drop).await;
+    assert!(matches!(again, Err(Error::NotEmpty(_))));
+}
+
+async fn restore_tests(source: &Source) {
+    assert!(matches!(source.restore_test("wrong", 1000).await, Err(Error::TestFailed(_))));
+    source.sql(&format!("CREATE TABLESPACE s LOCATION '{}'", source.make_dir("space", 0o700).display()));
+    source.sql("ALTER TABLE t SET TABLESPACE s");
+    assert!(matches!(source.restore_test("space", 0).await, Err(Error::ReplayedTablespace(_))));
+    let latest = source.plan("latest").await.unwrap();
+    assert!(matches!(source.restore(&latest, Purpose::Restore).await, Err(Error::ReplayedTablespace(_))));
+    source.server().discard().await.unwrap();
+
+    source.tool.backup(&source.node, PORT, true, 8, &drop).await.unwrap();
+    let catalog = source.tool.catalog().await.unwrap();
+    source.tool.expire(&catalog.coverage(&catalog.lineage(None)), 1).await.unwrap();
+    assert_eq!(source.tool.catalog().await.unwrap().backups, catalog.backups[1..]);
+    let lost = source.marker("lost").await;
+    source.restore_test("good", 0).await.unwrap();
+
+    let name = catalog.segment_name(lost.timeline, lost.lsn.0 >> 20);
+    let mut files =
+        fs::read_dir(source.path("repository/archive/main-1/15-1").join(&name[..16])).unwrap().flatten();
+    fs::remove_file(files.find(|file| file.file_name().to_string_lossy().starts_with(&name)).unwrap().path())
+        .unwrap();
+    assert_eq!(source.plan("latest").await, Err(PlanError::MissingWal(name)));
+}
