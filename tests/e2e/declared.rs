@@ -175,9 +175,18 @@ impl Hosts {
         wait_until(|| (0..3).all(|host| self.holds(host, "TABLE kept")), "the row on every host").await;
     }
 
+    async fn wait_until_restore_is_proven(&self) {
+        let verified_ms = || self.status(0)?.backups?.last_verified_ms;
+        wait_until(|| verified_ms().is_some(), "the first backup and its restore test").await;
+    }
+
     async fn form_and_write(&mut self) {
         self.start_seeds();
         self.wait_until_formed().await;
+        self.write().await;
+    }
+
+    async fn write(&self) {
         let write = |host| self.holds(host, "CREATE TABLE IF NOT EXISTS kept AS SELECT true; SELECT true");
         wait_until(|| (0..3).any(write), "a commit").await;
         self.wait_until_all_have_the_row().await;
@@ -402,5 +411,59 @@ fn soak_a_duplicate_and_a_removed_member_stay_out() {
         hosts.wait_until_logged(3, "TAN0067").await;
         assert!(hosts.tanist(0, &["member", "add", "db3"]).status.success());
         wait_until(|| hosts.holds(3, "TABLE kept"), "the member's return").await;
+    });
+}
+
+#[test]
+fn soak_wiped_hosts_are_restored_from_the_declared_repository() {
+    run_test(async {
+        let mut hosts = Hosts::new("declared-restore").await;
+        let [old, new] = ["old", "new"].map(|name| {
+            let dir = hosts.dir.join(name);
+            os::durable::make_dir(&dir, 0o700, os::RunAs::for_server().unwrap()).unwrap();
+            dir.display().to_string()
+        });
+        for host in 0..3 {
+            hosts.start(host, &[("TANIST_FIRST_START_BACKUP_REPOSITORY", old.as_str())]);
+        }
+        hosts.wait_until_formed().await;
+        hosts.wait_until_restore_is_proven().await;
+        hosts.write().await;
+        let backup = hosts.tanist(0, &["backup", "now"]);
+        assert!(backup.status.success(), "{backup:?}");
+        for host in [2, 1, 0] {
+            hosts.wipe(host);
+        }
+
+        let restore = |target: &'static str| {
+            [
+                ("TANIST_RESTORE_REPOSITORY", old.as_str()),
+                ("TANIST_RESTORE_TO", target),
+                ("TANIST_FIRST_START_BACKUP_REPOSITORY", new.as_str()),
+            ]
+        };
+        for host in 0..3 {
+            hosts.start(host, &restore("2020-01-01 12:00:00+00"));
+        }
+        hosts.wait_until_logged(0, "TAN1005").await;
+        assert_eq!(["/liveness", "/readiness"].map(|path| hosts.http_status(0, path)), ["200", "503"]);
+        assert!(
+            (0..3).all(|host| !hosts.has(host, "pgdata/PG_VERSION")),
+            "a failed restore created a database"
+        );
+        for host in [2, 1, 0] {
+            hosts.signal(host, Signal::SIGINT);
+            hosts.start(host, &restore("latest"));
+        }
+        hosts.wait_until_formed().await;
+        hosts.wait_until_all_have_the_row().await;
+        hosts.wait_until_restore_is_proven().await;
+
+        // Once the cluster exists, a wiped first seed joins it and does not restore again.
+        let write = |host| hosts.holds(host, "CREATE TABLE IF NOT EXISTS later AS SELECT true; SELECT true");
+        wait_until(|| (0..3).any(write), "a commit").await;
+        hosts.wipe(0);
+        hosts.start(0, &restore("latest"));
+        wait_until(|| hosts.holds(0, "TABLE later"), "the row written after the restore").await;
     });
 }

@@ -28,10 +28,10 @@ fn a_wiped_disk_comes_back_as_somebody_new() {
 }
 
 /// A small filesystem of its own for one node's folder, gone when dropped.
-struct SmallDisk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(dir: &Path) -> SmallDisk {
+    pub fn mount(dir: &Path) -> SmallDisk {
         std::fs::create_dir_all(dir).unwrap();
         let args = ["-t", "tmpfs", "-o", "size=160m,mode=755", "tmpfs"];
         assert!(Command::new("mount").args(args).arg(dir).status().unwrap().success(), "tmpfs");
@@ -39,14 +39,14 @@ impl SmallDisk {
     }
 
     /// Not a byte is left.
-    fn fill(&self) {
+    pub fn fill(&self) {
         let mut file = File::create(self.0.join("fill")).unwrap();
         for block in [1 << 20, 1 << 12] {
             while file.write_all(&vec![1u8; block]).is_ok() {}
         }
     }
 
-    fn free(&self) {
+    pub fn free(&self) {
         std::fs::remove_file(self.0.join("fill")).unwrap();
     }
 }

@@ -12,6 +12,7 @@ mod access;
 mod agents;
 mod app;
 mod archive;
+mod backups;
 mod declared;
 mod disk;
 mod dns;

@@ -19,7 +19,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 /// Scrapes in a row that a healthy server may be too late for, as when it has just been restarted.
 const INCOMPLETE_SCRAPES_MAX: usize = 2;
 
-fn scrape(node: &PlannedNode, accept: &str) -> String {
+pub fn scrape(node: &PlannedNode, accept: &str) -> String {
     let mut socket = TcpStream::connect((node.address.as_str(), node.api)).unwrap();
     socket.set_read_timeout(Some(ANSWER_LIMIT)).unwrap();
     let ask = format!("GET /metrics HTTP/1.1\r\nHost: n\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
@@ -37,7 +37,7 @@ fn has(page: &str, series: &str) -> bool {
 }
 
 /// What Prometheus's own tool says, given `input`; says so where it is not installed.
-fn promtool(args: &[&str], input: &str) {
+pub fn promtool(args: &[&str], input: &str) {
     let began = Command::new("promtool").args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let Ok(mut tool) = began else {
         assert!(std::env::var_os("TANIST_REQUIRE_ALL").is_none(), "promtool {args:?} needs promtool");

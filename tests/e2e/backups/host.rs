@@ -1,0 +1,109 @@
+//! An empty host onto which a backup is restored.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+use api::Status;
+use host_config::HostConfig;
+use nix::sys::signal::Signal;
+use playground::layout::{Plan, free_port};
+use playground::processes::send;
+
+use super::commands::{assert_fails, limited, psql, stdout};
+use super::repository::Repository;
+use crate::harness::wait_until;
+
+pub struct Host<'a> {
+    plan: &'a Plan,
+    dir: PathBuf,
+    /// Of the API, the peers and PostgreSQL.
+    ports: [u16; 3],
+    guard: Option<Child>,
+}
+
+impl Drop for Host<'_> {
+    fn drop(&mut self) {
+        if let Some(mut guard) = self.guard.take() {
+            send(guard.id().try_into().unwrap(), Signal::SIGINT);
+            let _ = guard.wait();
+        } else {
+            // The server of a paused restore outlives its command.
+            let _ = self.conclude("--cancel").output();
+        }
+    }
+}
+
+impl<'a> Host<'a> {
+    pub fn new(plan: &'a Plan, name: &str) -> Self {
+        let dir = plan.dir.join(name);
+        fs::create_dir(&dir).unwrap();
+        Self { plan, dir, ports: [(); 3].map(|()| free_port().unwrap()), guard: None }
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    /// The new cluster gets the name of its source, so the name cannot be what keeps them apart.
+    pub fn restore(&self, repository: &Repository, target: &str, flags: &[&str]) -> Command {
+        let mut command = repository.command(self.plan, &["restore", "--to", target]);
+        command.args(["--cluster", "playground", "--name", "n1", "--address", "127.0.0.1", "--no-proxy"]);
+        for (flag, port) in ["--api-port", "--peers-port", "--pg-port"].into_iter().zip(self.ports) {
+            command.arg(flag).arg(port.to_string());
+        }
+        command.arg("--dir").arg(self.dir.join("etc")).arg("--data-dir").arg(self.data_dir());
+        command.arg("--pg-bin").arg(&self.plan.pg_bin).args(flags);
+        command
+    }
+
+    /// `flag` is `--resume` or `--cancel`.
+    pub fn conclude(&self, flag: &str) -> Command {
+        let mut command = limited(&self.plan.binary);
+        command.args(["restore", flag, "--data-dir"]).arg(self.data_dir());
+        command
+    }
+
+    /// Checks that `restore` fails with `code` and changes no file on this host.
+    #[track_caller]
+    pub fn assert_refuses(&self, restore: Command, code: &str) {
+        let before = self.files();
+        assert_fails(restore, code);
+        assert_eq!(self.files(), before, "after {code}");
+    }
+
+    /// The name, size and modification time of every file.
+    pub fn files(&self) -> String {
+        stdout(limited("find").arg(&self.dir).args(["!", "-type", "d", "-printf", "%P %s %T@\\n"]))
+    }
+
+    /// Runs `tanist run` and waits until the cluster is writable.
+    pub async fn start(&mut self) {
+        let log = File::create(self.dir.join("tanist.log")).unwrap();
+        let mut run = Command::new(&self.plan.binary);
+        run.args(["run", "--config"]).arg(self.config()).stdout(log.try_clone().unwrap()).stderr(log);
+        self.guard = Some(run.current_dir("/").spawn().unwrap());
+        wait_until(|| self.status().is_some_and(|status| status.writable), "the restored cluster").await;
+    }
+
+    /// A `tanist` command for the restored cluster.
+    pub fn tanist(&self) -> Command {
+        let mut command = limited(&self.plan.binary);
+        command.arg("--api").arg(format!("http://127.0.0.1:{}", self.ports[0]));
+        command.arg("--token-file").arg(HostConfig::load(&self.config()).unwrap().token_file);
+        command
+    }
+
+    pub fn status(&self) -> Option<Status> {
+        serde_json::from_slice(&self.tanist().args(["status", "--json"]).output().unwrap().stdout).ok()
+    }
+
+    #[track_caller]
+    pub fn sql(&self, sql: &str) -> String {
+        stdout(&mut psql(self.plan, &self.data_dir().join("run"), self.ports[2], sql))
+    }
+
+    fn config(&self) -> PathBuf {
+        self.dir.join("etc/tanist.toml")
+    }
+}
