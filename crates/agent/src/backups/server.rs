@@ -8,6 +8,8 @@ use postgres::config::Archiving;
 
 /// Holds the configuration and the locks of pgBackRest, in the node's directory.
 const DIRECTORY: &str = "pgbackrest-agent";
+/// Longest that archiving one file may take.
+const PUSH_LIMIT_S: u32 = 600;
 
 /// pgBackRest for the cluster's stanza. Its command line does not depend on the repository.
 pub(crate) fn pgbackrest(local: &LocalServer, state: &ClusterState) -> Pgbackrest {
@@ -24,7 +26,7 @@ pub(crate) fn archiving(local: &LocalServer, state: &ClusterState, settings: &Ba
         // The stanza never changes, so PATH is searched only once.
         known @ Archiving::Command(_) => known,
         Archiving::Unmanaged | Archiving::Stopped => {
-            Archiving::Command(pgbackrest(local, state).archive_command())
+            Archiving::Command(supervised(&pgbackrest(local, state).archive_command(), PUSH_LIMIT_S))
         }
     }
 }
@@ -32,4 +34,29 @@ pub(crate) fn archiving(local: &LocalServer, state: &ClusterState, settings: &Ba
 /// Whether Tanist generated this `archive_command`.
 pub(crate) fn is_managed_command(command: &str) -> bool {
     command == Archiving::DISCARD || command.contains(&format!("/{DIRECTORY}/"))
+}
+
+/// Turns a hang, a crash or a missing program into an ordinary failure. After a signal or a status above 125, the
+/// archiver exits without counting a failure. While a command hangs, it does not read a new `archive_command`.
+fn supervised(command: &str, limit_s: u32) -> String {
+    format!("timeout --foreground -s KILL {limit_s} {command} || exit 1")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_failure_of_the_archive_command_has_status_1() {
+        for (command, limit_s, status) in [
+            ("true", 60, 0),
+            ("/absent/pgbackrest", 60, 1),
+            ("sh -c 'kill -9 $$'", 60, 1),
+            ("tail -f /dev/null", 1, 1),
+        ] {
+            let ran =
+                std::process::Command::new("/bin/sh").arg("-c").arg(supervised(command, limit_s)).output();
+            assert_eq!(ran.unwrap().status.code(), Some(status), "{command}");
+        }
+    }
 }
