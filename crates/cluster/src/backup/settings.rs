@@ -12,6 +12,8 @@ use super::repository::{Repository, is_plain_path};
 const DAY_S: u64 = 86_400;
 const INTERVAL_S_MIN: u64 = 10;
 const INTERVAL_S_MAX: u64 = 366 * DAY_S;
+/// One would not do: a failover that loses WAL can abandon the newest backup after its predecessor has expired.
+const KEEP_FULL_MIN: u32 = 2;
 const KEEP_FULL_MAX: u32 = 1000;
 const PROCESSES_MAX: u32 = 64;
 
@@ -37,7 +39,7 @@ pub struct BackupSettings {
     /// Limits: 10 seconds to 366 days, or 0 to make every backup full.
     pub full_interval_s: u64,
     /// Number of usable full backups to keep, with their differential backups and WAL.
-    /// Limits: 1 to 1000.
+    /// Limits: 2 to 1000, because a failover can abandon the newest backup.
     pub keep_full: u32,
     /// Interval between scheduled restore tests, in seconds.
     /// Limits: 10 seconds to 366 days, or 0 for manual tests only.
@@ -115,7 +117,10 @@ impl BackupSettings {
                 "backup.verify_interval_s must be 0, or between 10 seconds and 366 days",
             ),
             (self.start_s().is_some(), "backup.start_time must be a time of day in UTC, such as 02:00"),
-            ((1..=KEEP_FULL_MAX).contains(&self.keep_full), "backup.keep_full must be between 1 and 1000"),
+            (
+                (KEEP_FULL_MIN..=KEEP_FULL_MAX).contains(&self.keep_full),
+                "backup.keep_full must be between 2 and 1000",
+            ),
             ((1..=PROCESSES_MAX).contains(&self.processes), "backup.processes must be between 1 and 64"),
         ];
         rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, why)| Err(why))
@@ -162,7 +167,7 @@ mod tests {
             |s| s.interval_s = 9,
             |s| s.start_time = "24:00".into(),
             |s| s.full_interval_s = u64::MAX,
-            |s| s.keep_full = 0,
+            |s| s.keep_full = 1,
             |s| s.verify_interval_s = 1,
             |s| s.verify_dir = "/".into(),
             |s| s.processes = 65,
