@@ -36,6 +36,7 @@ const MISDIRECTED: u16 = 421;
 
 /// The code of a request that lacks a valid token.
 const UNAUTHORIZED: &str = "TAN0615";
+const LIMITED_WITHOUT_TOKEN: &str = "TAN1046";
 
 /// Why there is no answer to show.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -123,7 +124,9 @@ impl Client {
     /// As `call`.
     pub async fn get_public<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
         match (Self { token: None, ..self.clone() }).call(call.clone()).await {
-            Err(ClientError::Refused(why)) if why.code == UNAUTHORIZED && self.token.is_some() => {}
+            Err(ClientError::Refused(why))
+                if [UNAUTHORIZED, LIMITED_WITHOUT_TOKEN].contains(&why.code.as_str())
+                    && self.token.is_some() => {}
             answer => return answer,
         }
         self.call(call).await

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use backup::Pgbackrest;
 use cluster::backup::{BackupChange, Job};
@@ -53,6 +53,8 @@ pub(crate) struct BackupService {
     pub(super) chain_in_doubt: AtomicBool,
     /// Listing may need no token, so only one runs at a time.
     pub(super) listing: tokio::sync::Mutex<()>,
+    /// When clients without a token have their full allowance of listings again.
+    pub(crate) listings_regained: Mutex<Instant>,
     /// Held while the directory for a proposed repository is in use.
     pub(super) checking: tokio::sync::Mutex<()>,
     configuring: Arc<tokio::sync::Mutex<()>>,
@@ -94,6 +96,7 @@ impl BackupService {
             store,
             chain_in_doubt: AtomicBool::new(false),
             listing: tokio::sync::Mutex::default(),
+            listings_regained: Mutex::new(Instant::now()),
             checking: tokio::sync::Mutex::default(),
             configuring: Arc::default(),
             preparing: tokio::sync::Mutex::default(),

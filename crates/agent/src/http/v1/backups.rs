@@ -1,8 +1,9 @@
 //! `/v1/backups`: the contents of the repository, and requests for backups and restore tests.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::backups::{BackupBody, BackupList, BackupRun, RunState};
+use api::endpoints::AccessRole;
 use axum::http::StatusCode;
 use cluster::backup::{BackupChange, Job};
 use cluster::{ClusterState, CommandRefusal};
@@ -18,11 +19,25 @@ use crate::http::reply::{
 
 /// How long the primary may take to report an `archive_command` that was just set.
 const RELOAD_LIMIT: Duration = Duration::from_secs(2);
+/// A listing reads the index of the whole archive and downloads WAL. Clients without a token share this many, and
+/// regain one in each interval.
+const ANONYMOUS_LISTINGS_MAX: u32 = 10;
+const ANONYMOUS_LISTING_INTERVAL: Duration = Duration::from_secs(300);
 const USE_RETURNED_ID: &str = "Use the ID that the request for the run returned";
 
-pub(crate) async fn list_backups(api: ApiState, _: Request) -> HttpResult<BackupList> {
+pub(crate) async fn list_backups(api: ApiState, request: Request) -> HttpResult<BackupList> {
     require_membership(&api)?;
     require_repository(&api.store.state())?;
+    let has_token = request.head.extensions.get::<AccessRole>() >= Some(&AccessRole::Reader);
+    if !has_token && !admit_listing(&mut api.dispatcher.backups.listings_regained.lock(), Instant::now()) {
+        let what = "too many requests without a token have read the backup repository";
+        return Err(problem(
+            StatusCode::TOO_MANY_REQUESTS,
+            "TAN1046",
+            what,
+            "Send a token, or retry in 5 minutes",
+        ));
+    }
     calls::list(&api.dispatcher.backups).await.map_err(|why| {
         let coded = why.split_once(": ").filter(|(code, _)| code.starts_with("TAN"));
         let (code, what) = coded.unwrap_or(("TAN1042", &why));
@@ -93,6 +108,15 @@ async fn show_run(api: &ApiState, job: Job, id: &str) -> HttpResult<BackupRun> {
     Ok(run)
 }
 
+fn admit_listing(regained: &mut Instant, now: Instant) -> bool {
+    let next = now.max(*regained) + ANONYMOUS_LISTING_INTERVAL;
+    let is_admitted = next <= now + ANONYMOUS_LISTING_INTERVAL * ANONYMOUS_LISTINGS_MAX;
+    if is_admitted {
+        *regained = next;
+    }
+    is_admitted
+}
+
 fn require_repository(state: &ClusterState) -> HttpResult<()> {
     if state.settings.backup.is_enabled() {
         return Ok(());
@@ -105,4 +129,20 @@ fn require_repository(state: &ClusterState) -> HttpResult<()> {
 fn lacks_archiving(snapshot: &Snapshot) -> bool {
     let report = snapshot.state.ctl.leader.as_ref().and_then(|leader| snapshot.reports.get(&leader.node));
     report.and_then(|(report, _)| report.leading.as_ref()).is_some_and(|leading| leading.archiving.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listings_without_a_token_are_limited_and_regained() {
+        let start = Instant::now();
+        let mut regained = start;
+        let admitted = [0, 1, 100].map(|intervals: u32| {
+            let now = start + ANONYMOUS_LISTING_INTERVAL * intervals;
+            (0..50).filter(|_| admit_listing(&mut regained, now)).count()
+        });
+        assert_eq!(admitted, [10, 1, 10]);
+    }
 }
