@@ -20,6 +20,7 @@ pub(crate) async fn start(service: Arc<BackupService>) {
     service.wait_until_stored(|state| !state.backups.stanza.is_empty()).await;
     runtime().spawn(upkeep::keep_configured(service.clone()));
     runtime().spawn(upkeep::watch_repository(service.clone()));
+    runtime().spawn(upkeep::watch_access(service.clone()));
     for job in [Job::Backup, Job::Verify] {
         runtime().spawn(jobs::run(service.clone(), job));
     }

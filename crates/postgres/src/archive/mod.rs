@@ -36,6 +36,7 @@ pub use ledger::ArchivePosition;
 struct ArchiverState {
     ledger: Option<ArchiveLedger>,
     gaps: Option<String>,
+    repository_warning: Option<String>,
     /// The file on which the archiver is failing.
     failing: Option<String>,
     /// When deferred segments were last retried, and `failed_count` at that time.
@@ -227,6 +228,11 @@ impl Archiver {
         PausedArchiver(pids)
     }
 
+    /// Sets or clears the warning that this standby cannot use the backup repository.
+    pub fn set_repository_warning(&self, warning: Option<String>) {
+        self.state.lock().repository_warning = warning;
+    }
+
     /// Has the archiver try again without its usual delay. A paused one stays paused.
     pub fn retry_now(&self) {
         signal(&self.archivers(), Signal::SIGUSR1);
@@ -242,6 +248,7 @@ impl Archiver {
     pub(crate) fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut LeaderReport>) {
         let state = self.state.lock();
         server.warnings.extend(state.gaps.clone());
+        server.warnings.extend(state.repository_warning.clone());
         let timeline = server.lineage.timeline;
         let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
         let Some(leading) = leading else { return };
