@@ -171,7 +171,10 @@ impl ServerConfig {
             // Without the next file, no earlier line may supply a source of WAL.
             text.extend(["primary_conninfo", "restore_command"].map(|name| setting_line(name, "")));
         }
-        text.push_str(&format!("include_if_exists '{MEMBER_CONF}'\n"));
+        // A copy of a PostgreSQL 11 standby has its `recovery.conf`, and could acknowledge commits under its name.
+        // It must not start as it is.
+        let include = if standby && !features.standby_signal { "include" } else { "include_if_exists" };
+        text.push_str(&format!("{include} '{MEMBER_CONF}'\n"));
         // Last, so that whatever overrides the rule stands in a file that a leader may write anew.
         text.push_str(&format!("include '{SYNC_CONF}'\n"));
         text
@@ -383,6 +386,10 @@ pub(crate) mod tests {
                 assert!(member.contains(word) && !copied.contains(word), "{word}");
             }
             assert!(!copied.contains(UPSTREAM_CONF));
+            assert_eq!(copied.contains("include_if_exists"), row.major >= 12);
+            assert!(
+                config.render(&dir, row, HostCapabilities::default(), false).contains("include_if_exists")
+            );
             assert_eq!(member.contains("include 'tanist.upstream.conf'"), row.major >= 12);
         }
     }
