@@ -1,5 +1,8 @@
 //! A private server that replays archived WAL into restored files.
 //!
+//! It always ends recovery at the target. A paused server would keep the locks of the transactions in progress
+//! there, such as that of the `DROP TABLE` which is to be undone.
+//!
 //! The guard finds the member's server by its working directory and cgroup, and this one shares neither.
 
 mod files;
@@ -23,7 +26,6 @@ use postgres::sql::{self, SqlConnection};
 use postgres::{NodeDir, Programs};
 use tokio::process::Child;
 use tokio::time::sleep;
-use wal::StandbyMinimums;
 
 use crate::error::{Error, Result};
 use crate::pgbackrest::{Pgbackrest, Report};
@@ -34,7 +36,7 @@ use files::{Files, State};
 use log::Log;
 
 const POLL: Duration = Duration::from_millis(100);
-/// The server starts again whenever the WAL raises a limit.
+/// The server starts again whenever the WAL needs a higher `max_prepared_transactions`.
 const STARTS_MAX: u32 = 32;
 /// Longest that a running server may take to accept a connection or to answer a simple query.
 pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(120);
@@ -55,7 +57,7 @@ pub struct Recovery {
     files: Files,
     programs: Programs,
     child: Option<(Child, Purpose)>,
-    limits: StandbyMinimums,
+    prepared_transactions_max: u32,
 }
 
 impl Recovery {
@@ -69,7 +71,7 @@ impl Recovery {
             files: Files { dir, pgdata, run_as },
             programs: programs.clone(),
             child: None,
-            limits: StandbyMinimums::default(),
+            prepared_transactions_max: 0,
         }
     }
 
@@ -77,12 +79,13 @@ impl Recovery {
     ///
     /// # Errors
     /// `Os`.
-    pub fn prepare(&self, source: &Pgbackrest, plan: &RestorePlan, purpose: Purpose) -> Result<()> {
+    pub async fn prepare(&self, source: &Pgbackrest, plan: &RestorePlan, purpose: Purpose) -> Result<()> {
+        self.files.inherit_settings(purpose, &self.programs).await?;
         self.files.prepare(source, plan, purpose, &self.programs)
     }
 
     /// Starts the server unless it runs, and waits for as long as recovery advances. Sessions are then
-    /// read-only: the server is paused, or, at the end of the archive, has that default.
+    /// read-only by default.
     ///
     /// # Errors
     /// `TargetNotReached`, `ReplayedTablespace`, `Recovery`.
@@ -97,7 +100,6 @@ impl Recovery {
                 self.files.save(&State { reached: Some(reached.lsn), ..state })?;
                 return Ok(reached);
             }
-            self.shut_down(Signal::SIGINT).await?;
         }
         Err(self.log().failure())
     }
@@ -122,26 +124,7 @@ impl Recovery {
         }
     }
 
-    /// Ends recovery after [`Self::reach_target`]. May be repeated.
-    ///
-    /// # Errors
-    /// `Recovery`, `Postgres`.
-    pub async fn promote(&mut self) -> Result<()> {
-        const RESUME: &str = "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery()";
-        const RECOVERING: &str = "SELECT 1 WHERE pg_is_in_recovery()";
-        let pid = self.postmaster().ok_or_else(|| self.log().failure())?;
-        let sql = self.connect(sql::DATABASE).await?;
-        sql.rows_within("end recovery", RESUME, ANSWER_LIMIT).await?;
-        while_advancing(pid, async {
-            while !sql.rows_within("end recovery", RECOVERING, ANSWER_LIMIT).await?.is_empty() {
-                sleep(POLL).await;
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    /// Shuts the promoted server down cleanly, and leaves only the data directory.
+    /// Shuts the server down cleanly, and leaves only the data directory.
     ///
     /// # Errors
     /// `Recovery`, `Os`.
@@ -181,7 +164,11 @@ impl Recovery {
         durable::replace(&path, b"", files.run_as)?;
         let open = || files.run_as.with_its_rights(|| File::options().append(true).open(&path));
         let log = || open().map_err(os::Error::file("open", &path));
-        command.args(files.arguments(&mut self.limits)?).process_group(0).stdout(log()?).stderr(log()?);
+        command
+            .args(files.arguments(&mut self.prepared_transactions_max)?)
+            .process_group(0)
+            .stdout(log()?)
+            .stderr(log()?);
         if purpose != Purpose::Pause {
             sys::die_with_parent(&mut command, Signal::SIGQUIT);
         }
@@ -190,47 +177,50 @@ impl Recovery {
         self.postmaster().ok_or_else(|| self.log().failure())
     }
 
-    /// `None` if the server must start again with higher limits.
+    /// `None` if the server must start again with other settings.
     async fn replay(&mut self, state: &State, report: Report<'_>) -> Result<Option<Reached>> {
         let mut reported = String::new();
         loop {
             let (is_running, log) = (self.postmaster().is_some(), self.log());
-            if log.needs_higher_limits() {
-                return Ok(None);
-            }
             if !is_running {
-                return Err(log.failure());
+                // This host may lack a library or the memory, and the data can usually be recovered without.
+                if !log.began_recovery() && self.files.drop_inherited_settings()? {
+                    let detail = format!("starting without the settings of the source: {}", log.cause());
+                    report(progress("warning", None, &detail));
+                    return Ok(None);
+                }
+                return if log.needs_more_prepared_transactions() { Ok(None) } else { Err(log.failure()) };
             }
             if let Some(segment) = log.last_segment().filter(|segment| *segment != reported) {
                 report(progress("recovery", None, &format!("replaying WAL segment {segment}")));
                 reported = segment.to_string();
             }
             let has_stopped = log.stopped_at_target() || state.reached.is_some();
-            if (has_stopped || !self.files.is_recovering(&self.programs))
+            if (log.is_ready() || state.reached.is_some())
                 && let Some(reached) = self.position(state).await?
             {
                 // Before version 13, PostgreSQL promotes without an error when the WAL ends too early.
                 let is_at_end = state.end_after.is_some_and(|lsn| reached.lsn > lsn);
-                let is_there = has_stopped || is_at_end || self.log().stopped_at_target();
-                return if is_there { Ok(Some(reached)) } else { Err(Error::TargetNotReached) };
+                return if has_stopped || is_at_end {
+                    Ok(Some(reached))
+                } else {
+                    Err(Error::TargetNotReached)
+                };
             }
             sleep(POLL).await;
         }
     }
 
-    /// `None` until the server is paused or promoted.
+    /// `None` until the server accepts connections.
     async fn position(&self, state: &State) -> Result<Option<Reached>> {
-        const QUERY: &str = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_last_xact_replay_timestamp() AS time \
-            WHERE CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE true END";
+        const QUERY: &str = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_last_xact_replay_timestamp() AS time";
         let connection = match self.connect(sql::DATABASE).await {
             Err(Error::Postgres(postgres::Error::NotReady(_) | postgres::Error::Unreachable(_))) => {
                 return Ok(None);
             }
             connected => connected?,
         };
-        // The query fails if recovery ends in the middle of it.
-        let rows =
-            connection.rows_within("report its position", QUERY, ANSWER_LIMIT).await.unwrap_or_default();
+        let rows = connection.rows_within("report its position", QUERY, ANSWER_LIMIT).await?;
         Ok(rows.first().map(|row| Reached {
             lsn: state.reached.or_else(|| sql::read(row, "lsn")).unwrap_or(Lsn(0)),
             last_commit: sql::read(row, "time"),

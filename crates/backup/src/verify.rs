@@ -85,9 +85,8 @@ impl Pgbackrest {
                 space.destination = scratch.join(space.oid.to_string());
             }
             self.restore(plan, &scratch.join("pgdata"), &tablespaces, programs, report).await?;
-            server.prepare(self, plan, Purpose::Test)?;
+            server.prepare(self, plan, Purpose::Test).await?;
             server.reach_target(report).await?;
-            server.promote().await?;
             report(progress("check", None, "checking tables and indexes"));
             let pid = server.postmaster().ok_or_else(|| Error::Recovery("the server exited".into()))?;
             let node = NodeDir::with_sockets(scratch, server.sockets())?;

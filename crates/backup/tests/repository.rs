@@ -35,7 +35,8 @@ impl Source {
         let source = Self { dir, node, programs, repository, tool };
         source.run("initdb", &["--no-sync", "--wal-segsize=1", "-Upostgres", "pgdata"]);
         let settings = [
-            "listen_addresses = ''\narchive_mode = on\n".to_string(),
+            "listen_addresses = ''\narchive_mode = on\nshared_preload_libraries = pg_stat_statements\n"
+                .to_string(),
             setting_line("unix_socket_directories", source.node.sockets().to_str().unwrap()),
             setting_line("archive_command", &source.tool.archive_command()),
         ];
@@ -60,7 +61,19 @@ impl Source {
     }
 
     fn sql_at(&self, sockets: &Path, query: &str) -> String {
-        self.run("psql", &["-XAtq", "-Upostgres", "-h", sockets.to_str().unwrap(), "-c", query])
+        self.run(
+            "psql",
+            &[
+                "-XAtq",
+                "-Upostgres",
+                "-h",
+                sockets.to_str().unwrap(),
+                "-c",
+                "SET lock_timeout = '60s'",
+                "-c",
+                query,
+            ],
+        )
     }
 
     fn sql(&self, query: &str) -> String {
@@ -89,7 +102,7 @@ impl Source {
         server.discard().await?;
         let _ = fs::remove_dir_all(self.path("restored"));
         self.tool.restore(plan, &self.path("restored"), &[], &self.programs, &drop).await?;
-        server.prepare(&self.tool, plan, purpose)?;
+        server.prepare(&self.tool, plan, purpose).await?;
         server.reach_target(&drop).await?;
         Ok(self.sql_at(&server.sockets(), "SELECT count(*) FROM t"))
     }
@@ -163,10 +176,12 @@ async fn bad_repositories(source: &Source) {
 async fn targets(source: &Source) {
     source.sql("INSERT INTO t VALUES (1)");
     let lsn = source.sql("SELECT pg_current_wal_lsn()");
-    source.run("pg_ctl", &["restart", "-Dpgdata", "-lserver.log", "-o--max_connections=150"]);
-    source.sql("INSERT INTO t VALUES (2)");
+    source.run("pg_ctl", &["restart", "-Dpgdata", "-lserver.log", "-o--max_prepared_transactions=2"]);
+    source.sql("BEGIN; INSERT INTO t VALUES (2); PREPARE TRANSACTION 'p'");
+    source.sql("COMMIT PREPARED 'p'");
     let time: Target = source.sql("SET timezone = 'UTC'; SELECT now()").parse().unwrap();
-    source.sql("INSERT INTO t VALUES (3)");
+    // A restore to `time` replays this lock, but not the commit that releases it.
+    source.sql("BEGIN; LOCK t; INSERT INTO t VALUES (3); COMMIT");
     source.marker("end").await;
     let latest = sendable(source.plan("latest")).await.unwrap();
     assert_eq!(latest.backup.run, Some(7));
@@ -190,13 +205,13 @@ async fn targets(source: &Source) {
     assert_eq!(source.restore(&plan, Purpose::Pause).await.unwrap(), "2");
     let mut server = source.server();
     let sockets = server.sockets();
+    let settings =
+        ["archive_mode", "transaction_read_only", "shared_preload_libraries", "max_worker_processes"];
     assert_eq!(
-        source.sql_at(&sockets, "SELECT pg_is_in_recovery(), current_setting('archive_mode')"),
-        "t|off"
+        settings.map(|name| source.sql_at(&sockets, &format!("SHOW {name}"))),
+        ["off", "on", "pg_stat_statements", "0"]
     );
     assert!(server.reach_target(&drop).await.unwrap().last_commit.is_some());
-    server.promote().await.unwrap();
-    assert_eq!(source.sql_at(&sockets, "SELECT count(*) FROM t"), "2");
     sendable(server.stop()).await.unwrap();
     assert!(!sockets.exists());
     let altered = fs::read_to_string(source.path("restored/postgresql.auto.conf")).unwrap();
@@ -205,15 +220,35 @@ async fn targets(source: &Source) {
     assert!(matches!(again, Err(Error::NotEmpty(_))));
 }
 
+/// Fills the segment until the record, with its long path, no longer fits.
+fn create_tablespace_across_segments(source: &Source) {
+    const FILL: &str = "DO $$ BEGIN \
+        WHILE (pg_current_wal_insert_lsn() - '0/0') % 1048576 NOT BETWEEN 1047976 AND 1048076 LOOP \
+        PERFORM pg_logical_emit_message(false, '', ''); END LOOP; END $$";
+    let part = "s".repeat(250);
+    source.make_dir(&part, 0o700);
+    let location = source.make_dir(&format!("{part}/{part}"), 0o700);
+    let create = format!("CREATE TABLESPACE s LOCATION '{}'", location.display());
+    // This failure logs the images of the catalog pages, which would otherwise precede the record.
+    let args = ["-XUpostgres", "-h", source.node.sockets().to_str().unwrap()];
+    let failing = format!("CREATE TABLESPACE s LOCATION '{}'", source.path("absent").display());
+    source
+        .run("psql", &[&args[..], &["-c", failing.as_str(), "-c", FILL, "-c", create.as_str()][..]].concat());
+}
+
 async fn restore_tests(source: &Source) {
     assert!(matches!(source.restore_test("wrong", 1000).await, Err(Error::TestFailed(_))));
-    source.sql(&format!("CREATE TABLESPACE s LOCATION '{}'", source.make_dir("space", 0o700).display()));
+    create_tablespace_across_segments(source);
     source.sql("ALTER TABLE t SET TABLESPACE s");
     assert!(matches!(source.restore_test("space", 0).await, Err(Error::ReplayedTablespace(_))));
     let latest = source.plan("latest").await.unwrap();
+    source.run("pg_ctl", &["stop", "-Dpgdata"]);
     assert!(matches!(source.restore(&latest, Purpose::Restore).await, Err(Error::ReplayedTablespace(_))));
     source.server().discard().await.unwrap();
+    source.run("pg_ctl", &["start", "-Dpgdata", "-lserver.log"]);
 
+    // A library that is not installed must not prevent a restore.
+    source.sql("ALTER SYSTEM SET shared_preload_libraries = absent");
     source.tool.backup(&source.node, PORT, true, 8, &drop).await.unwrap();
     let catalog = source.tool.catalog().await.unwrap();
     source.tool.expire(&catalog.coverage(&catalog.lineage(None)), 1).await.unwrap();

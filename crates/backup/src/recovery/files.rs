@@ -1,4 +1,4 @@
-//! The configuration of a recovery server. It uses none of the restored configuration, which names the
+//! The configuration of a recovery server. It does not read the restored configuration, which names the
 //! source's certificates, standbys and archive.
 
 use std::fs;
@@ -13,22 +13,27 @@ use os::{RunAs, durable};
 use postgres::quote::setting_line;
 use postgres::{NodeDir, Programs};
 use serde::{Deserialize, Serialize};
-use wal::StandbyMinimums;
 use wal::control_file::ControlFile;
 
 use crate::config::pgdata_option;
 use crate::error::{Error, Result};
 use crate::pgbackrest::Pgbackrest;
-use crate::process;
+use crate::process::{self, REQUEST_LIMIT};
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 const STATE: &str = "state.json";
+const INHERITED_CONF: &str = "inherited.conf";
+/// These speed up replay, with memory and disk space that a member on the same host may need.
+const TUNING: [&str; 4] =
+    ["shared_buffers", "max_wal_size", "checkpoint_timeout", "maintenance_io_concurrency"];
 
+/// Without worker processes, which `hot_standby` would require, no extension or subscription runs a job.
 /// Replication origins are restored too, and need as many slots as they had on the source.
 const SETTINGS: &str = "listen_addresses = ''
 port = 5432
 archive_mode = off
-hot_standby = on
+hot_standby = off
+max_worker_processes = 0
 autovacuum = off
 restart_after_crash = off
 default_transaction_read_only = on
@@ -39,6 +44,7 @@ huge_pages = off
 lc_messages = 'C'
 log_checkpoints = off
 cluster_name = 'tanist-recovery'
+include_if_exists = 'inherited.conf'
 ";
 
 /// What a recovery server is for.
@@ -69,6 +75,26 @@ pub(super) struct Files {
 }
 
 impl Files {
+    /// Copies those of the source's settings that replay and queries depend on, if they can be read.
+    pub async fn inherit_settings(&self, purpose: Purpose, programs: &Programs) -> Result<()> {
+        let tuning: &[&str] = if purpose == Purpose::Restore { &TUNING } else { &[] };
+        let mut lines = String::new();
+        for name in [&["shared_preload_libraries"][..], tuning].concat() {
+            let mut command = process::background(&programs.path("postgres"), 0, self.run_as);
+            command.args(["-C", name, "-D"]).arg(&self.pgdata);
+            if let Ok(value) = process::output(command, REQUEST_LIMIT).await {
+                lines.push_str(&setting_line(name, value.trim()));
+            }
+        }
+        durable::make_dir(&self.dir, 0o700, self.run_as)?;
+        self.write(INHERITED_CONF, &lines)
+    }
+
+    /// Returns whether they were still in use.
+    pub fn drop_inherited_settings(&self) -> Result<bool> {
+        Ok(durable::remove(&self.dir.join(INHERITED_CONF))?)
+    }
+
     pub fn prepare(
         &self,
         source: &Pgbackrest,
@@ -76,7 +102,7 @@ impl Files {
         purpose: Purpose,
         programs: &Programs,
     ) -> Result<()> {
-        durable::make_dir(&self.dir, 0o700, self.run_as)?;
+        durable::make_dir(&self.dir.join("wal"), 0o700, self.run_as)?;
         // `SqlConnection` reads the server's version through this link.
         self.link("pgdata", &self.pgdata)?;
         self.write("fetch-wal.sh", include_str!("fetch-wal.sh"))?;
@@ -106,13 +132,10 @@ impl Files {
     }
 
     /// The server's arguments. The limits come from the control file, which replay keeps up to date.
-    /// They never fall below the `highest` so far, because a new start replays earlier WAL again.
-    pub fn arguments(&self, highest: &mut StandbyMinimums) -> Result<Vec<String>> {
+    /// `prepared_max` never falls, because a new start replays earlier WAL again.
+    pub fn arguments(&self, prepared_max: &mut u32) -> Result<Vec<String>> {
         let ControlFile { limits, wal_log_hints, .. } = self.control()?;
-        let raise = |highest: &mut u32, limit: u32| {
-            *highest = limit.max(*highest);
-            *highest
-        };
+        *prepared_max = limits.max_prepared_transactions.max(*prepared_max);
         let file = |name: &str| self.dir.join(name).display().to_string();
         Ok(vec![
             format!("-D{}", self.pgdata.display()),
@@ -121,20 +144,10 @@ impl Files {
             format!("--ident_file={}", file("pg_ident.conf")),
             format!("--unix_socket_directories={}", self.sockets().display()),
             format!("--wal_log_hints={wal_log_hints}"),
-            format!("--max_connections={}", raise(&mut highest.max_connections, limits.max_connections)),
-            format!(
-                "--max_worker_processes={}",
-                raise(&mut highest.max_worker_processes, limits.max_worker_processes)
-            ),
-            format!("--max_wal_senders={}", raise(&mut highest.max_wal_senders, limits.max_wal_senders)),
-            format!(
-                "--max_prepared_transactions={}",
-                raise(&mut highest.max_prepared_transactions, limits.max_prepared_transactions)
-            ),
-            format!(
-                "--max_locks_per_transaction={}",
-                raise(&mut highest.max_locks_per_transaction, limits.max_locks_per_transaction)
-            ),
+            format!("--max_connections={}", limits.max_connections),
+            format!("--max_wal_senders={}", limits.max_wal_senders),
+            format!("--max_prepared_transactions={prepared_max}"),
+            format!("--max_locks_per_transaction={}", limits.max_locks_per_transaction),
         ])
     }
 
@@ -155,12 +168,6 @@ impl Files {
 
     pub fn log(&self) -> PathBuf {
         self.dir.join("postgresql.log")
-    }
-
-    pub fn is_recovering(&self, programs: &Programs) -> bool {
-        self.pgdata
-            .join(if programs.differences.standby_signal { "recovery.signal" } else { "recovery.conf" })
-            .exists()
     }
 
     pub fn sockets(&self) -> PathBuf {
@@ -224,16 +231,7 @@ impl Files {
     }
 
     fn restore_command(&self, source: &Pgbackrest, purpose: Purpose, programs: &Programs) -> String {
-        // Searching the WAL takes time, which a restore spends only if it sees tablespaces on this host.
-        let sees_tablespaces = || {
-            let running = fs::read_dir("/proc").into_iter().flatten().flatten().map(|p| p.path().join("cwd"));
-            running.chain([self.pgdata.clone()]).any(|pgdata| has_entries(&pgdata.join("pg_tblspc")))
-        };
-        let refused = match purpose {
-            Purpose::Test => "all",
-            Purpose::Restore | Purpose::Pause if self.run_as.with_its_rights(sees_tablespaces) => "used",
-            Purpose::Restore | Purpose::Pause => "none",
-        };
+        let refused = if purpose == Purpose::Test { "all" } else { "used" };
         let line = |words: &[String]| process::quoted(words).replace('%', "%%");
         let script = line(&[self.dir.join("fetch-wal.sh").display().to_string()]);
         let waldump = line(&[programs.path("pg_waldump").display().to_string()]);
@@ -263,7 +261,6 @@ fn has_entries(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// The default action at the target is to pause.
 fn target_settings(plan: &RestorePlan, programs: &Programs) -> String {
     let value = plan.target.to_string();
     let target = match plan.target {
@@ -274,6 +271,7 @@ fn target_settings(plan: &RestorePlan, programs: &Programs) -> String {
         Target::Name(_) => setting_line("recovery_target_name", &value),
         Target::Backup(_) => setting_line("recovery_target", "immediate"),
     };
+    let target = target + "recovery_target_action = 'promote'\n";
     if plan.timeline != plan.backup.timeline {
         target + &setting_line("recovery_target_timeline", &plan.timeline.0.to_string())
     } else if programs.differences.standby_signal {

@@ -1,4 +1,4 @@
-//! Reads the log of a recovery server. Nothing else tells why it paused or ended recovery.
+//! Reads the log of a recovery server. Nothing else tells why it ended recovery.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -26,9 +26,16 @@ impl Log {
         self.0.contains("LOG:  recovery stopping ")
     }
 
-    /// Whether the WAL raised a limit such as `max_connections`.
-    pub(super) fn needs_higher_limits(&self) -> bool {
-        self.0.contains("is a lower setting than on the ")
+    pub(super) fn began_recovery(&self) -> bool {
+        self.0.contains("LOG:  database system was ") || self.last_segment().is_some()
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.0.contains("LOG:  database system is ready to accept connections")
+    }
+
+    pub(super) fn needs_more_prepared_transactions(&self) -> bool {
+        self.0.contains("FATAL:  maximum number of prepared transactions reached")
     }
 
     pub(super) fn last_segment(&self) -> Option<&str> {
@@ -44,9 +51,13 @@ impl Log {
         if self.0.contains("recovery ended before configured recovery target") {
             return Error::TargetNotReached;
         }
+        Error::Recovery(self.cause().into())
+    }
+
+    pub(super) fn cause(&self) -> &str {
         let fatal =
             self.0.lines().filter_map(|l| l.split_once("FATAL:  ").or_else(|| l.split_once("PANIC:  ")));
         let cause = fatal.map(|(_, text)| text).find(|text| !text.starts_with("the database system is"));
-        Error::Recovery(cause.or_else(|| self.0.lines().last()).unwrap_or("the server exited").into())
+        cause.or_else(|| self.0.lines().last()).unwrap_or("the server exited")
     }
 }

@@ -171,7 +171,7 @@ async fn complete(mut work: Workspace, report: Report<'_>) -> Result<(Summary, O
         && path.exists()
         && HostConfig::load(&path).is_ok_and(|found| found.data_dir == layout.data_dir);
     if !is_set_up {
-        // The first checks may be hours old. These precede the promotion, so that a paused server stays paused.
+        // The first checks may be hours old. These precede the reset, so that a paused restore stays usable.
         layout.must_have_no_member()?;
         let (config, etcd) = plan_cluster(&layout, &cluster, (&name, Kind::Data), None)?;
         paths::server_dir(&config)?;

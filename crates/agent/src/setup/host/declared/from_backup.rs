@@ -77,7 +77,9 @@ async fn stage(config: &HostConfig, section: &RestoreSection) -> Result<Staged, 
     let logged = Mutex::new(None::<Instant>);
     let report = |progress: Progress| {
         let mut logged = logged.lock();
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        if progress.what == "warning" {
+            tracing::warn!("restoring the database: {}", progress.detail);
+        } else if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
             tracing::info!(percent = progress.percent, "restoring the database: {}", progress.detail);
         }

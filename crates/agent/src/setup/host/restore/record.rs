@@ -54,7 +54,7 @@ pub(crate) enum Stage {
     Started,
     /// The target was reached.
     Recovered,
-    /// The server is promoted, and its roles are those of the new cluster.
+    /// The roles are those of the new cluster.
     Reset,
     /// The data belongs to a member, and must no longer be deleted.
     Installing,

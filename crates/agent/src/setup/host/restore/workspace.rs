@@ -86,8 +86,7 @@ impl Workspace {
     pub async fn finish(&mut self, report: Report<'_>) -> Result<(), HostError> {
         if self.record.stage == Stage::Recovered {
             self.attach(report).await?;
-            report(progress("promotion", None, "ending recovery and writing a checkpoint"));
-            self.server.promote().await?;
+            report(progress("reset", None, "resetting roles and replication settings"));
             let secrets = Secrets::generate()?;
             durable::make_dir(&self.path("secrets"), 0o700, self.owner)?;
             secrets.store(&self.path("secrets"), self.owner)?;
@@ -218,11 +217,9 @@ impl Workspace {
         let tool = source::pgbackrest(&source.section, self.path("pgbackrest"), &source.stanza, &staging)?;
         report(progress("restore", None, &format!("reading backup {}", source.plan.backup.label)));
         tool.restore(&source.plan, &staging, &source.tablespaces, &source.programs, report).await?;
-        self.server.prepare(
-            &tool,
-            &source.plan,
-            if self.record.pause { Purpose::Pause } else { Purpose::Restore },
-        )?;
+        self.server
+            .prepare(&tool, &source.plan, if self.record.pause { Purpose::Pause } else { Purpose::Restore })
+            .await?;
         let reached = self.server.reach_target(report).await?;
         self.record.summary.lsn = Some(reached.lsn.to_string());
         self.record.summary.last_commit = reached.last_commit;
