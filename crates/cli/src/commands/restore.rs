@@ -81,6 +81,8 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         return output::finish(globals.json, &json!({ "state": "canceled", "changed": changed }), &text);
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // A lost SSH connection must not end hours of work.
+    let _hangup = signal(SignalKind::hangup())?;
     let ended = tokio::select! {
         ended = execute(args, &data_dir) => Some(ended?),
         _ = interrupt.recv() => None,

@@ -56,7 +56,8 @@ async fn read_with(
     let mut catalog = pgbackrest.catalog().await?;
     let lineage = catalog.lineage(None);
     // Without `pg_waldump`, only the time of the last commit is unknown.
-    if let Some(programs) = host_config::find_postgres().and_then(|bin| Programs::find(&bin).ok()) {
+    let bin = pgbackrest.newest_major().await?.and_then(host_config::find_postgres_preferring);
+    if let Some(programs) = bin.and_then(|bin| Programs::find(&bin).ok()) {
         pgbackrest.find_commits(&mut catalog, &lineage, &programs).await?;
     }
     Ok(BackupList::new(address, &pgbackrest.stanza, &catalog.coverage(&lineage)))
