@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use checker::{CommitOutcome, History};
@@ -205,6 +207,14 @@ fn soak_a_restore_pauses_at_a_label_an_lsn_or_a_name_and_resumes_there() {
         }
         host.assert_refuses(host.conclude("--resume"), "TAN1057");
 
+        kill_during("recovery:", &host.restore(&repository, "latest", &["--pause"]));
+        assert_eq!(json(host.conclude("--cancel"))["changed"], true);
+        assert_eq!(host.files(), "");
+        // Each of these restores first removes what the one before it has left.
+        for step in ["restore:", "recovery:"] {
+            kill_during(step, &host.restore(&repository, "latest", &[]));
+            assert_fails(host.conclude("--resume"), "TAN1057");
+        }
         json(host.restore(&repository, "release", &["--pause"]));
         assert_fails(host.restore(&repository, "latest", &[]), "TAN1056");
         assert_eq!(json(host.conclude("--resume"))["state"], "restored");
@@ -217,7 +227,19 @@ fn soak_a_restore_pauses_at_a_label_an_lsn_or_a_name_and_resumes_there() {
     });
 }
 
-fn paused_psql(plan: &Plan, paused: &Value, sql: &str) -> std::process::Command {
+/// Runs `restore` without its `timeout` wrapper, and sends it `SIGKILL` when it reports `step`.
+fn kill_during(step: &str, restore: &Command) {
+    let mut words = restore.get_args().skip(2);
+    let mut command = Command::new(words.next().unwrap());
+    let mut child = command.args(words).current_dir("/").stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    let was_reported = lines.any(|line| line.unwrap().starts_with(step));
+    child.kill().unwrap();
+    let status = child.wait().unwrap();
+    assert!(was_reported && status.code().is_none(), "{command:?} ended before {step} with {status}");
+}
+
+fn paused_psql(plan: &Plan, paused: &Value, sql: &str) -> Command {
     let port = paused["port"].as_u64().unwrap().try_into().unwrap();
     psql(plan, Path::new(paused["host"].as_str().unwrap()), port, sql)
 }
