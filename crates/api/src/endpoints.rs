@@ -24,7 +24,7 @@ use crate::backups::{BackupBody, BackupList, BackupRun};
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
-use crate::hosts::{InviteBody, IssuedJoinToken};
+use crate::requests::hosts::{InviteBody, IssuedJoinToken};
 use crate::node_stats::{NodeStats, StatsHistory};
 use crate::operations::{MaintenanceBody, RestartBody, ScheduleBody};
 use crate::requests::{

@@ -16,7 +16,6 @@ pub mod exposition;
 pub mod failover_readiness;
 pub mod hba;
 pub mod history;
-pub mod hosts;
 pub mod node_stats;
 pub mod operations;
 pub mod proxies;

@@ -1,5 +1,7 @@
 //! Bodies of requests and answers of the changing verbs.
 
+pub mod hosts;
+
 use cluster::NodeId;
 use cluster::command::Tags;
 use cluster::node::BadName;

@@ -269,6 +269,28 @@ fn soak_a_backup_of_a_deposed_primary_is_abandoned() {
 }
 
 #[test]
+fn soak_a_standby_that_does_not_see_the_last_backup_is_reported() {
+    run_test(async {
+        let (cluster, repository, _) = begin_with_a_backup("unshared").await;
+        let primary = cluster.leader().await;
+        let standby = cluster.stage.plan.data_nodes().find(|node| node.name != primary.name).unwrap();
+        let info = repository.find("*/backup.info");
+        let before = fs::read(&info).unwrap();
+        backup(&cluster, &["now"]).await;
+        let after = fs::read(&info).unwrap();
+
+        // The standby returns to what looks like an outdated copy of the repository.
+        fault::kill_node(&cluster.stage, standby);
+        fs::write(&info, before).unwrap();
+        cluster.stage.start(standby).unwrap();
+        wait_until_problem(&cluster, "TAN1077", true).await;
+        fs::write(&info, after).unwrap();
+        wait_until_problem(&cluster, "TAN1077", false).await;
+        cluster.end().await;
+    });
+}
+
+#[test]
 fn soak_a_full_repository_is_refused_or_reported() {
     if !may_be_root("a full repository") {
         return;

@@ -5,7 +5,7 @@ mod tags;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::hosts::InviteBody;
+use api::requests::hosts::InviteBody;
 use api::requests::MemberBody;
 use api::{Client, endpoints};
 use cluster::NodeId;

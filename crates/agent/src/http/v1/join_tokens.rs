@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::hosts::{InviteBody, IssuedJoinToken};
+use api::requests::hosts::{InviteBody, IssuedJoinToken};
 use axum::http::StatusCode;
 use cluster::command::{Change, Invitation, Kind, Member, MemberState, Registration, Tags};
 use cluster::goal::Goal;
