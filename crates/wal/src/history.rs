@@ -79,14 +79,18 @@ pub fn parse(timeline: Timeline, text: &[u8]) -> Result<Lineage, HistoryError> {
             continue;
         }
         let branch = parse_line(line).map_err(damaged)?;
-        let rises = ancestors.last().is_none_or(|b| b.timeline < branch.timeline && b.end <= branch.end);
-        if !rises {
+        if ancestors.last().is_some_and(|b| b.timeline >= branch.timeline) {
             return Err(damaged("entries are not in increasing order"));
         }
         if branch.timeline.0 == 0 || branch.timeline >= timeline {
             return Err(damaged("invalid parent timeline"));
         }
         ancestors.push(branch);
+    }
+    // A point-in-time recovery copies the whole history of its target timeline, even if it stopped on an
+    // ancestor. PostgreSQL then lets the newer entry prevail.
+    for i in (1..ancestors.len()).rev() {
+        ancestors[i - 1].end = ancestors[i - 1].end.min(ancestors[i].end);
     }
     Ok(Lineage { ancestors, timeline })
 }
@@ -215,16 +219,17 @@ mod tests {
     }
 
     #[test]
+    fn a_recovery_that_stopped_on_an_ancestor_ends_that_ancestor() {
+        let text = extend(Some(REAL), Timeline(3), Lsn(0x400_0000), "before 2026-01-01 12:00:00+00");
+        let lineage = parse(Timeline(4), &text).unwrap();
+        assert_eq!(lineage.end_of(Timeline(1)), Some(Lsn(0x300_0148)));
+        assert_eq!(lineage.owner_of(Lsn(0x3FF_FFFF)), Timeline(2));
+        assert_eq!(lineage.owner_of(Lsn(0x400_0000)), Timeline(4));
+    }
+
+    #[test]
     fn damaged_histories_are_refused() {
-        for bad in [
-            "x\t0/1\tr\n",
-            "1\n",
-            "1\tzz\tr\n",
-            "2\t0/5\tr\n1\t0/6\tr\n",
-            "1\t0/6\tr\n2\t0/5\tr\n",
-            "3\t0/1\tr",
-            "0\t0/1",
-        ] {
+        for bad in ["x\t0/1\tr\n", "1\n", "1\tzz\tr\n", "2\t0/5\tr\n1\t0/6\tr\n", "3\t0/1\tr", "0\t0/1"] {
             assert!(matches!(parse(Timeline(3), bad.as_bytes()), Err(HistoryError::Damaged { .. })), "{bad}");
         }
         assert!(parse(Timeline(3), b"# why\n\n 1  0/00000006 any \xff words\n").is_ok());
