@@ -24,9 +24,9 @@ use crate::backups::{BackupBody, BackupList, BackupRun};
 use crate::certificates::{self, ProxyCertificate, RotateCertificatesBody, RotateSecretsBody};
 use crate::diagnostics::Diagnostics;
 use crate::history::HistoryEntry;
-use crate::requests::hosts::{InviteBody, IssuedJoinToken};
 use crate::node_stats::{NodeStats, StatsHistory};
 use crate::operations::{MaintenanceBody, RestartBody, ScheduleBody};
+use crate::requests::hosts::{InviteBody, IssuedJoinToken};
 use crate::requests::{
     CommandOutcome, DrillProgress, FailoverBody, FaultBody, FaultSupport, MemberBody, NewStoreBody,
     SwitchoverBody, TagsBody,

@@ -152,8 +152,10 @@ async fn archiving_fails_until(cluster: &TestCluster, term: u64, repair: impl Fn
     wait_until_problem(cluster, "TAN1076", true).await;
     sql(cluster, &primary, "CREATE TABLE unarchived ()");
     switch_wal(cluster, &primary);
+    let size = sql(cluster, &primary, "SELECT pg_size_bytes(current_setting('wal_segment_size'))");
+    let segment_bytes: u64 = size.trim().parse().unwrap();
     wait_until_summary(cluster, "two waiting segments", |backups| {
-        backups.pending_wal_bytes >= Some(32 << 20)
+        backups.pending_wal_bytes >= Some(2 * segment_bytes)
     })
     .await;
     repair();

@@ -31,9 +31,11 @@ fn header(file: &TrackedFile) -> Option<TidyFinding> {
 
 fn shell(file: &TrackedFile) -> Option<TidyFinding> {
     let first = file.text.lines().next().unwrap_or_default();
-    let careful = file.text.lines().any(|line| line == "set -euo pipefail");
+    // A POSIX shell may lack `pipefail`.
+    let options = if first == "#!/bin/sh" { "set -eu" } else { "set -euo pipefail" };
+    let careful = file.text.lines().any(|line| line == options);
     (first.starts_with("#!") && first.contains("sh") && !careful).then(|| {
-        TidyFinding::new(&file.path, 1, "a script that runs on after a failure: add `set -euo pipefail`")
+        TidyFinding::new(&file.path, 1, format!("a script that runs on after a failure: add `{options}`"))
     })
 }
 

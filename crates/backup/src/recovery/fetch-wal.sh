@@ -6,7 +6,7 @@
 # is therefore searched for it, while the next one is downloaded.
 #
 # Usage: fetch-wal.sh FILE PATH used|all PG_WALDUMP PGBACKREST [OPTION]...
-set -u
+set -eu
 file=$1 path=$2 refused=$3 waldump=$4 work=${0%/*}/wal
 shift 4
 # A failure of the shell itself must not pass for the end of the WAL.
@@ -17,15 +17,14 @@ fail() { printf 'FATAL:  %s\n' "$1" | head -n 1 >&2 && exit; }
 
 if ! { [ -e "$work/$file.ready" ] && mv "$work/$file.ready" "$path"; }; then
     for pause in 1 2 none; do
-        said=$("$@" archive-get "$file" "$path" 2>&1)
-        case $? in 0) break ;; 1) leave 1 ;; esac
+        said=$("$@" archive-get "$file" "$path" 2>&1) && break
+        [ $? != 1 ] || leave 1
         [ "$pause" != none ] || fail "could not fetch $file: $said"
         sleep "$pause"
     done
 fi
 case $file in *.history) leave 0 ;; esac
 
-set -e
 size=$(wc -c <"$path") timeline=${file%????????????????} number=${file#????????}
 start=$(((0x${number%????????} << 32) + 0x${number#????????} * size))
 name_at() { printf '%s%08X%08X' "$timeline" $(($1 >> 32)) $((($1 & 0xFFFFFFFF) / size)); }

@@ -5,8 +5,8 @@ mod tags;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::requests::hosts::InviteBody;
 use api::requests::MemberBody;
+use api::requests::hosts::InviteBody;
 use api::{Client, endpoints};
 use cluster::NodeId;
 use cluster::command::{Addresses, Kind, Registration, Tags};
