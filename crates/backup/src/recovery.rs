@@ -80,6 +80,7 @@ impl Recovery {
     /// # Errors
     /// `Os`.
     pub async fn prepare(&self, source: &Pgbackrest, plan: &RestorePlan, purpose: Purpose) -> Result<()> {
+        self.files.remove_generated_settings()?;
         self.files.inherit_settings(purpose, &self.programs).await?;
         self.files.prepare(source, plan, purpose, &self.programs)
     }
