@@ -446,6 +446,7 @@ fn soak_wiped_hosts_are_restored_from_the_declared_repository() {
             hosts.start(host, &restore("2020-01-01 12:00:00+00"));
         }
         hosts.wait_until_logged(0, "TAN1005").await;
+        hosts.wait_until_logged(1, "TAN0063: it must first restore").await;
         assert_eq!(["/liveness", "/readiness"].map(|path| hosts.http_status(0, path)), ["200", "503"]);
         assert!(
             (0..3).all(|host| !hosts.has(host, "pgdata/PG_VERSION")),

@@ -1,13 +1,13 @@
 //! Backups and restore tests. `failover::backup` decides, and the crate `backup` drives pgBackRest.
 //!
 //! All work runs on a thread of its own, and no action waits for it. `server` derives what PostgreSQL and the
-//! actions need. `upkeep` and `jobs` are the tasks, `calls` answers other agents, and `service` is what they share.
+//! actions need. `periodic` and `jobs` are the tasks, `calls` answers other agents, and `service` is what they share.
 
 pub(crate) mod calls;
 mod jobs;
+mod periodic;
 pub(crate) mod server;
 pub(crate) mod service;
-mod upkeep;
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ use service::{BackupService, runtime};
 /// Starts the tasks of a data member, once backups have been enabled for the first time.
 pub(crate) async fn start(service: Arc<BackupService>) {
     service.wait_until_stored(|state| !state.backups.stanza.is_empty()).await;
-    runtime().spawn(upkeep::keep_configured(service.clone()));
-    runtime().spawn(upkeep::watch_repository(service.clone()));
-    runtime().spawn(upkeep::watch_access(service.clone()));
+    runtime().spawn(periodic::keep_configured(service.clone()));
+    runtime().spawn(periodic::watch_repository(service.clone()));
+    runtime().spawn(periodic::watch_access(service.clone()));
     for job in [Job::Backup, Job::Verify] {
         runtime().spawn(jobs::run(service.clone(), job));
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use cluster::backup::Repository;
 
-use crate::config::pgdata_option;
+use crate::config::{normalized, pgdata_option};
 use crate::error::{Error, Result};
 use crate::pgbackrest::Pgbackrest;
 use crate::process::{self, REQUEST_LIMIT};
@@ -13,15 +13,18 @@ use crate::process::{self, REQUEST_LIMIT};
 const PROBE: &str = "_tanist-probe-";
 /// A directory with less free space counts as full.
 const FREE_MB_MIN: u64 = 64;
+const NO_STANZA: &str = "no backups were found there. Use the value of backup.repository, which is the \
+                         directory or prefix that contains 'archive' and 'backup'";
 
 impl Pgbackrest {
     /// Checks the program, and that the repository is reachable, writable, not full and not another cluster's.
     /// For S3, `pgdata` must have a control file.
     ///
     /// # Errors
-    /// `NotInstalled`, `Repository`, `OtherCluster`, `NoRoom`.
+    /// `NotInstalled`, `UnsupportedMajor`, `Repository`, `OtherCluster`, `NoRoom`.
     pub async fn check(&self, repository: &Repository, pgdata: &Path) -> Result<()> {
         self.check_version().await?;
+        self.check_major(pgdata).await?;
         self.check_owner().await?;
         let Repository::Directory(path) = repository else { return self.check_bucket(pgdata).await };
         if Path::new(path).starts_with(pgdata) {
@@ -46,7 +49,9 @@ impl Pgbackrest {
     /// # Errors
     /// `Repository`.
     pub async fn write_probe(&self, repository: &Repository, token: &str) -> Result<()> {
-        self.in_directory(repository, token, r#"echo probe >"$1/$2""#).await.map(drop)
+        const WRITE: &str =
+            r#"why=$({ echo probe >"$2"; } 2>&1) || fail "cannot write to directory $1: ${why##*: }""#;
+        self.in_directory(repository, token, WRITE).await.map(drop)
     }
 
     /// Checks that this host sees the file of [`Self::write_probe`].
@@ -84,7 +89,7 @@ impl Pgbackrest {
         self.check_version().await?;
         let found = self.stanzas().await?;
         self.stanza = match (wanted, found.as_slice()) {
-            (_, []) => return Err(Error::Stanza("it is empty or does not exist. Check its address".into())),
+            (_, []) => return Err(Error::Stanza(NO_STANZA.into())),
             (None, [only]) => only.clone(),
             (Some(name), _) if found.iter().any(|stanza| stanza == name) => name.into(),
             _ => return Err(Error::Stanza(format!("use --stanza with one of: {}", found.join(", ")))),
@@ -95,6 +100,22 @@ impl Pgbackrest {
     pub(crate) async fn check_owner(&self) -> Result<()> {
         let other = self.stanzas().await?.into_iter().find(|stanza| *stanza != self.stanza);
         other.map_or(Ok(()), |stanza| Err(Error::OtherCluster(format!("stanza {stanza}"))))
+    }
+
+    /// Has pgBackRest read the control file, by creating a stanza in a local directory. Any other failure is
+    /// ignored, because a member that is being cloned has no control file.
+    async fn check_major(&self, pgdata: &Path) -> Result<()> {
+        let probe = Self { stanza: process::unique(PROBE), ..self.clone() };
+        let local = self.dir.join(&probe.stanza);
+        let (path, data) = (format!("--repo1-path={}", normalized(&local)), pgdata_option(pgdata));
+        let args = ["stanza-create", "--no-online", "--repo1-type=posix", path.as_str(), data.as_str()];
+        let created = probe.request(&args, REQUEST_LIMIT).await;
+        let _ = std::fs::remove_dir_all(&local);
+        if matches!(created, Err(Error::Repository(why)) if why.contains("unexpected control version")) {
+            let major = os::durable::text_if_there(&pgdata.join("PG_VERSION"))?;
+            return Err(Error::UnsupportedMajor(major.trim().into()));
+        }
+        Ok(())
     }
 
     /// Creates and deletes a stanza, because pgBackRest reserves `repo-put` for internal use.
@@ -108,7 +129,8 @@ impl Pgbackrest {
 
     /// Runs `script` in the repository's directory, `$1`, with the name of the probe file in `$2`.
     async fn in_directory(&self, repository: &Repository, token: &str, script: &str) -> Result<String> {
-        const ENTER: &str = r#"cd "$1" 2>/dev/null || { echo "directory $1 does not exist or is not accessible" >&2; exit 1; }"#;
+        const ENTER: &str = r#"fail() { echo "user $(id -un 2>/dev/null) $1" >&2; exit 1; }
+            cd "$1" 2>/dev/null || fail "cannot enter directory $1: it does not exist or is not accessible""#;
         let Repository::Directory(path) = repository else { return Ok(String::new()) };
         let mut command = process::shell(&format!("{ENTER}; {script}"), self.run_as);
         command.arg(path).arg(format!("{PROBE}{}", token.replace('/', "_")));

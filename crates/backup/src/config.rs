@@ -83,7 +83,7 @@ pub(crate) fn pgdata_option(pgdata: &Path) -> String {
 }
 
 /// pgBackRest refuses repeated slashes.
-fn normalized(path: &Path) -> String {
+pub(crate) fn normalized(path: &Path) -> String {
     path.components().collect::<std::path::PathBuf>().display().to_string()
 }
 

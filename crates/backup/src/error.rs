@@ -17,6 +17,12 @@ pub enum Error {
     /// pgBackRest is missing or too old.
     #[error("TAN1010: pgBackRest 2.41 or later is required: {0}. Install the package pgbackrest")]
     NotInstalled(String),
+    /// pgBackRest predates this major version of PostgreSQL.
+    #[error(
+        "TAN1010: the installed pgBackRest does not support PostgreSQL {0}. Upgrade pgBackRest on every data \
+         member, for example from the package repository that provides PostgreSQL"
+    )]
+    UnsupportedMajor(String),
     /// The credentials file cannot be used.
     #[error("TAN1011: could not use the credentials file {0}: {1}")]
     Credentials(PathBuf, String),

@@ -144,10 +144,20 @@ async fn bad_repositories(source: &Source) {
     let (Source { tool, repository, .. }, pgdata) = (source, source.node.pgdata());
     assert!(matches!(tool.check(repository, &pgdata).await, Err(Error::Repository(_))));
     source.make_dir("repository", 0o500);
-    assert!(matches!(tool.check(repository, &pgdata).await, Err(Error::Repository(_))));
+    let denied = tool.check(repository, &pgdata).await.unwrap_err().to_string();
+    assert!(
+        denied.starts_with("TAN1013") && denied.contains(": user ") && !denied.contains("probe"),
+        "{denied}"
+    );
     let path = source.make_dir("repository", 0o700);
     let absent = Pgbackrest { program: source.path("absent"), ..tool.clone() };
     assert!(matches!(absent.check(repository, &pgdata).await, Err(Error::NotInstalled(_))));
+    let control = source.node.conf("global/pg_control");
+    let original = fs::read(&control).unwrap();
+    // The version of the control file follows the system identifier.
+    fs::write(&control, [&original[..8], &9900_u32.to_ne_bytes()[..], &original[12..]].concat()).unwrap();
+    assert!(matches!(tool.check(repository, &pgdata).await, Err(Error::UnsupportedMajor(_))));
+    fs::write(&control, original).unwrap();
     sendable(tool.check(repository, &pgdata)).await.unwrap();
     tool.write_probe(repository, "a").await.unwrap();
     tool.check_probe(repository, "a").await.unwrap();

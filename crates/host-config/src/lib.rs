@@ -35,4 +35,5 @@ pub use host::{
 pub use installed::{find_postgres, find_postgres_preferring};
 pub use log::{LogFormat, LogSection};
 pub use restore::RestoreSection;
+pub use variables::UnknownVariable;
 pub use virtual_ip::{VipAddress, VirtualIp};

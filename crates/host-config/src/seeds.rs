@@ -16,6 +16,9 @@ pub(crate) fn normalize(seeds: &[String]) -> Result<Vec<String>, String> {
     }
     let mut all = Vec::new();
     for seed in seeds {
+        if seed.contains(char::is_whitespace) {
+            return Err(format!("invalid seed '{seed}': separate the seeds with commas, not spaces"));
+        }
         let address = match seed.parse::<IpAddr>() {
             Ok(ip) => std::net::SocketAddr::new(ip, PEERS_PORT).to_string(),
             Err(_) if seed.contains(':') && !seed.ends_with(']') => seed.to_ascii_lowercase(),

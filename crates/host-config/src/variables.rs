@@ -1,6 +1,8 @@
 //! Reads host keys from environment variables: the key `a.b_c` is the variable `TANIST_A_B_C`.
 //!
-//! The names and types come from the schema, so other variables with the same prefix are never looked at.
+//! The names and types come from the schema. Other variables with the same prefix are only checked for typos.
+
+use std::cell::RefCell;
 
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
@@ -14,6 +16,44 @@ pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub(crate) fn read<T: JsonSchema>(environment: Environment<'_>) -> Result<Table, String> {
     let generator = SchemaSettings::default().with(|s| s.inline_subschemas = true).into_generator();
     section("TANIST", &generator.into_root_schema_for::<T>().to_value(), environment)
+}
+
+/// A variable that seems to be meant for a key, but names none.
+#[derive(Debug, thiserror::Error)]
+#[error("unknown variable {name} (the most similar is {similar})")]
+pub struct UnknownVariable {
+    name: String,
+    similar: String,
+}
+
+impl UnknownVariable {
+    /// Whether ignoring it could create a cluster without its data or without backups.
+    #[must_use]
+    pub fn is_critical(&self) -> bool {
+        ["TANIST_RESTORE_", "TANIST_FIRST_START_BACKUP_"].iter().any(|prefix| self.name.starts_with(prefix))
+    }
+}
+
+/// The variables that name no key of `T`, and are critical or nearly name one.
+pub(crate) fn unknown<T: JsonSchema>(all: impl Iterator<Item = (String, String)>) -> Vec<UnknownVariable> {
+    let known = RefCell::new(Vec::new());
+    let _ = read::<T>(&|name: &str| {
+        known.borrow_mut().push(name.to_string());
+        None
+    });
+    let known = known.into_inner();
+    let is_of_kubernetes = |name: &str| name.contains("_SERVICE_") || name.contains("_PORT_");
+    all.filter(|(name, value)| name.starts_with("TANIST_") && is_set(value))
+        .filter(|(name, _)| !known.contains(name) && !is_of_kubernetes(name))
+        .filter_map(|(name, _)| {
+            let distance = |key: &str| strsim::osa_distance(&name, key);
+            let is_near = |key: &str| distance(key) <= if key.len() < 16 { 1 } else { 2 };
+            let similar =
+                known.iter().min_by_key(|key| (!is_near(key), !key.starts_with(&name), distance(key)))?;
+            let found = UnknownVariable { name: name.clone(), similar: similar.clone() };
+            (is_near(similar) || found.is_critical()).then_some(found)
+        })
+        .collect()
 }
 
 /// Adds the keys of `defaults` that `table` lacks, at any depth.

@@ -11,8 +11,8 @@ use cluster::report::Progress;
 use failover::backup::{BackupStep, Due, Target, backup_step};
 use tokio::time::{sleep, timeout};
 
+use super::periodic::has_inherited_backlog;
 use super::service::{BackupError, BackupResult, BackupService};
-use super::upkeep::has_inherited_backlog;
 use crate::base::clock;
 use crate::base::periodic::ROUND;
 use crate::base::random::random_number;

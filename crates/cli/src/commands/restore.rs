@@ -30,7 +30,8 @@ pub struct Args {
     /// Backup repository to read: a directory, or s3://BUCKET/PREFIX.
     #[arg(long, required_unless_present_any = LATER, conflicts_with_all = LATER)]
     repository: Option<String>,
-    /// Where to stop: a time with a time zone, an LSN, a backup label, a restore point, or 'latest'.
+    /// Where to stop: a time with a time zone, an LSN, a backup label, a restore point (NAME or name:NAME), or
+    /// 'latest'.
     #[arg(long, value_name = "TARGET", required_unless_present_any = LATER, conflicts_with_all = LATER)]
     to: Option<String>,
     /// File containing the S3 credentials [default: the instance role].
@@ -51,7 +52,8 @@ pub struct Args {
     /// Make the checks and show the plan, without restoring.
     #[arg(long, conflicts_with_all = LATER)]
     dry_run: bool,
-    /// Leave a read-only server at the target. On a member, also give another --data-dir.
+    /// Leave a server at the target, with read-only sessions by default and no network listener. On a member,
+    /// also give another --data-dir.
     #[arg(long, conflicts_with_all = LATER)]
     pause: bool,
     /// Create the cluster from the paused restore in --data-dir.
@@ -166,20 +168,27 @@ fn print(summary: &Summary, outcome: Outcome, data_dir: &Path, json: bool) -> Re
     };
     document["state"] = json!(state);
     document["changed"] = json!(changed);
-    let Summary { backup, timeline, .. } = summary;
-    let position = summary.lsn.as_ref().unwrap_or(&summary.target);
-    let ended = summary
-        .last_commit
-        .as_ref()
-        .map(|at| format!(" The last transaction ended at {at}."))
-        .unwrap_or_default();
-    let mut lines = vec![format!("{verb} {position}, from backup {backup} on timeline {timeline}.{ended}")];
+    let mut lines = vec![format!("{verb} {}", position(summary))];
     lines.extend(
         summary.tablespaces.iter().map(|(name, dir)| format!("Tablespace {name}: {}", dir.display())),
     );
     lines.extend(summary.notices.iter().cloned());
     lines.push(next);
     output::finish(json, &document, &lines.join("\n"))
+}
+
+fn position(summary: &Summary) -> String {
+    let Summary { backup, timeline, target, .. } = summary;
+    let place = if summary.is_restore_point {
+        format!("restore point '{target}'")
+    } else {
+        summary.lsn.as_ref().unwrap_or(target).clone()
+    };
+    let time = match &summary.last_commit {
+        Some(at) => format!("The last transaction ended at {at}"),
+        None => format!("The backup ended at {}", summary.backup_ended),
+    };
+    format!("{place}, from backup {backup} on timeline {timeline}. {time}.")
 }
 
 fn while_paused(sockets: &Path, data_dir: &Path, has_host: bool) -> String {
@@ -201,4 +210,21 @@ fn shell_word(path: &Path) -> String {
 
 fn mapping(text: &str) -> Result<(String, PathBuf), &'static str> {
     text.split_once('=').map(|(name, dir)| (name.into(), dir.into())).ok_or("expected NAME=DIR")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_names_a_restore_point_and_always_has_a_time() {
+        let summary = Summary {
+            target: "x".into(),
+            is_restore_point: true,
+            backup_ended: "noon".into(),
+            ..Summary::default()
+        };
+        let text = position(&summary);
+        assert!(text.starts_with("restore point 'x'") && text.ends_with("noon."), "{text}");
+    }
 }

@@ -64,8 +64,7 @@ pub fn none(facts: &ClusterFacts) -> Vec<Finding> {
         "TAN0774",
         format!("WAL archiving is disabled on {}", leader.name),
         "Failover does not need an archive, but replication does not protect against accidental deletion.",
-        "configure a backup tool to archive WAL, with the same archive_mode and archive_command on \
-         every member",
+        "set backup.repository to a shared directory or an S3 bucket with 'tanist settings set'",
     )]
 }
 

@@ -48,7 +48,7 @@ pub enum PlanError {
     /// The text is not a target.
     #[display(
         "invalid restore target {_0:?}: expected a time such as '2026-03-01 14:30:00+01', an LSN, a backup \
-         label, the name of a restore point, or 'latest'"
+         label, 'latest', or a restore point, which can be written as 'name:NAME'"
     )]
     BadTarget(String),
     /// A time lacks its zone.
@@ -67,7 +67,9 @@ pub enum PlanError {
     TooEarly(String),
     /// The target does not precede this time or position.
     #[display(
-        "the restore target is not before {_0}, where the archive ends; choose an earlier target or 'latest'"
+        "the restore target is not before {_0}, where the archive ends. If the source is running, run \
+         'SELECT txid_current()' and then 'SELECT pg_switch_wal()' on its primary, or wait for \
+         archive_timeout after a commit, and try again. Otherwise, 'latest' restores all that was archived"
     )]
     TooLate(String),
     /// Recovery would stop at this missing file.
@@ -107,13 +109,15 @@ impl FromStr for Target {
         let text = text.trim();
         if text.eq_ignore_ascii_case("latest") {
             Ok(Self::Latest)
+        } else if let Some(name) = text.strip_prefix("name:") {
+            if is_name(name) { Ok(Self::Name(name.into())) } else { Err(PlanError::BadTarget(text.into())) }
         } else if let Some(time) = Timestamp::parse(text) {
             Ok(Self::Time(time))
         } else if Timestamp::parse(&alloc::format!("{text}Z")).is_some() {
             Err(PlanError::NoTimeZone(text.into()))
         } else if let Ok(lsn) = text.parse() {
             Ok(Self::Lsn(lsn))
-        } else if !is_name(text) {
+        } else if !is_name(text) || resembles_other_target(&text.to_ascii_lowercase()) {
             Err(PlanError::BadTarget(text.into()))
         } else if is_label(text) {
             Ok(Self::Backup(text.into()))
@@ -123,13 +127,35 @@ impl FromStr for Target {
     }
 }
 
-/// A mistyped time or LSN must not pass as a restore point, whose absence shows only at the end of recovery.
 fn is_name(text: &str) -> bool {
-    let numeric = text.chars().all(|c| c.is_ascii_digit() || matches!(c, '-' | '.' | ' '));
+    let unquotable = text.contains(|c: char| c.is_control() || matches!(c, '\'' | '\\'));
+    (1..=NAME_BYTES_MAX).contains(&text.len()) && !unquotable
+}
+
+/// A mistyped target must not pass as a restore point, whose absence shows only at the end of recovery.
+fn resembles_other_target(text: &str) -> bool {
+    const CALENDAR: &str = "january february march april may june july august september october november \
+                            december monday tuesday wednesday thursday friday saturday sunday utc gmt";
+    let is_calendar = |word: &str| word.len() >= 3 && CALENDAR.split(' ').any(|name| name.starts_with(word));
+    let mut words = text.split(|c: char| !c.is_alphabetic());
+    let date = words.all(|word| matches!(word, "" | "t" | "z" | "am" | "pm") || is_calendar(word));
+    let clock = text.as_bytes().windows(3).any(|part| matches!(part, [b'0'..=b'9', b':', b'0'..=b'9']));
     let mistyped = text.starts_with(|c: char| c.is_ascii_digit()) && text.contains([':', '/']);
     let relative = text.split(' ').any(|word| matches!(word, "now" | "today" | "yesterday" | "ago"));
-    let unquotable = text.contains(|c: char| c.is_control() || matches!(c, '\'' | '\\'));
-    text.len() <= NAME_BYTES_MAX && !(numeric || mistyped || relative || unquotable)
+    date || clock || mistyped || relative || resembles_latest(text)
+}
+
+/// A synonym, or `latest` with one letter added, dropped, changed or swapped with the next.
+fn resembles_latest(text: &str) -> bool {
+    let (typed, word) = (text.as_bytes(), b"latest".as_slice());
+    let same = typed.iter().zip(word).take_while(|(a, b)| a == b).count();
+    let (typed, word) = (&typed[same..], &word[same..]);
+    let same = typed.iter().rev().zip(word.iter().rev()).take_while(|(a, b)| a == b).count();
+    match (&typed[..typed.len() - same], &word[..word.len() - same]) {
+        ([] | [_], [] | [_]) => true,
+        ([a, b], [c, d]) => a == d && b == c,
+        _ => matches!(text, "last" | "newest"),
+    }
 }
 
 /// Every label begins with that of a full backup, such as `20260301-020000F`.

@@ -19,7 +19,7 @@ use super::{ConfigError, HostConfig, host_port};
 use crate::address::{check_address, wildcard_address};
 use crate::installed::find_postgres_for;
 use crate::seeds::{self, PEERS_PORT, first_label};
-use crate::variables::{self, Environment, fill};
+use crate::variables::{self, Environment, UnknownVariable, fill};
 
 /// The default path of a host's configuration. A declaration in variables does not need the file.
 pub const DEFAULT_PATH: &str = "/etc/tanist/tanist.toml";
@@ -82,6 +82,18 @@ impl HostConfig {
     #[must_use]
     pub fn is_declared(&self) -> bool {
         !self.seeds.is_empty()
+    }
+
+    /// The variables of this process that seem to be mistyped. Empty unless this host is declared.
+    #[must_use]
+    pub fn unknown_variables(&self) -> Vec<UnknownVariable> {
+        if !self.is_declared() {
+            return Vec::new();
+        }
+        let all = std::env::vars_os();
+        variables::unknown::<Self>(
+            all.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())),
+        )
     }
 
     /// Whether `seeds` has an entry for the member with this name and peer address.
@@ -307,12 +319,29 @@ mod tests {
     }
 
     #[test]
+    fn mistyped_variables_are_found() {
+        let find = |name: &str, value: &str| {
+            variables::unknown::<HostConfig>([(format!("TANIST_{name}"), value.to_string())].into_iter())
+                .pop()
+        };
+        let short = find("RESTORE_REPO", "/old").unwrap();
+        assert!(short.is_critical() && short.to_string().contains("TANIST_RESTORE_REPOSITORY"), "{short}");
+        assert!(find("FIRST_START_BACKUP_DIR", "/new").unwrap().is_critical());
+        assert!(!find("DATADIR", "/data").unwrap().is_critical());
+        assert!(find("RESTORE_PORT", "tcp://10.0.0.1:80").is_none());
+        for name in ["RESTORE_TO", "RESTORE_SERVICE_HOST", "RESTORE_PORT_80_TCP_ADDR", "API", "LOG", "ROLE"] {
+            assert!(find(name, "x").is_none(), "{name}");
+        }
+    }
+
+    #[test]
     fn an_error_names_what_is_wrong() {
         for (name, value, named) in [
             ("TANIST_CLUSTER", "", "TANIST_CLUSTER"),
             ("TANIST_SEEDS", ",", "TANIST_SEEDS"),
             ("TANIST_SEEDS", "db1,db1:8009", "db1:8009"),
             ("TANIST_SEEDS", "db1 db2", "db1 db2"),
+            ("TANIST_SEEDS", "db1 db2", "commas"),
             ("TANIST_SECRET_FILE", "", "TANIST_SECRET_FILE"),
             ("TANIST_HOOKS_PRE_PROMOTE", "['/bin/fence', 'a'", "TANIST_HOOKS_PRE_PROMOTE"),
             ("TANIST_RESTORE_TO", "latest", "repository"),

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use cluster::command::Kind;
 use guard::client::Client as Guard;
 use guard::protocol::{GuardEvent, ShutdownWait};
-use host_config::HostConfig;
+use host_config::{ConfigError, HostConfig, UnknownVariable};
 use postgres::Programs;
 use postgres::layout::is_vacant;
 use rustix::fs::Access;
@@ -43,6 +43,9 @@ pub fn check(config: &HostConfig) -> Result<(), HostError> {
     // A member does not need the secret in order to start.
     if !must_enroll(config) {
         return Ok(());
+    }
+    if let Some(unknown) = config.unknown_variables().into_iter().find(UnknownVariable::is_critical) {
+        return Err(HostError::Declared(ConfigError::Declaration(unknown.to_string()).to_string()));
     }
     let read = |file: Option<&Path>| file.map(SharedSecret::read).transpose().map_err(HostError::Declared);
     if read(config.secret_file.as_deref())? == read(config.proxy_secret_file.as_deref())? {
@@ -81,6 +84,9 @@ pub(crate) async fn enroll(
     events: &mut mpsc::UnboundedReceiver<GuardEvent>,
     runtime: &Handle,
 ) -> Result<(), StartError> {
+    for unknown in config.unknown_variables() {
+        tracing::warn!("ignoring {unknown}");
+    }
     if !must_enroll(config) && !from_backup::must_install(config) {
         return Ok(());
     }

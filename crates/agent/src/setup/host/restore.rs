@@ -65,7 +65,11 @@ pub async fn dry_run(request: &Request) -> Result<(Summary, Outcome), HostError>
     if Record::exists(&request.data_dir) {
         return Err(restore_in_progress(&request.data_dir));
     }
-    Ok((check(request).await?.summary(), Outcome::Planned))
+    let mut summary = check(request).await?.summary();
+    if summary.is_restore_point {
+        summary.notices.push("A dry run does not check that the restore point exists.".into());
+    }
+    Ok((summary, Outcome::Planned))
 }
 
 /// Restores to the target, and completes the restore unless it is to pause.
@@ -146,10 +150,17 @@ async fn check(request: &Request) -> Result<Source, HostError> {
 fn check_directory(data_dir: &Path) -> Result<(), HostError> {
     const ADVICE: &str = "Nothing was changed; use --data-dir with a new or empty directory";
     let shown = data_dir.display();
-    let is_in_database = data_dir.ancestors().any(|dir| dir.join("PG_VERSION").exists());
-    if is_in_database || data_dir.join("store").exists() || !is_vacant(&data_dir.join("pgdata")) {
+    let has_member = data_dir.join("secrets").exists() && data_dir.join("pgdata/PG_VERSION").exists();
+    if has_member || data_dir.join("store").exists() {
         return Err(HostError::Restore(format!(
-            "TAN0036: '{shown}' is in use by a member or database, or cannot be read. {ADVICE}"
+            "TAN0036: '{shown}' already holds a member. If an earlier restore created it, that restore is \
+             complete. {ADVICE}"
+        )));
+    }
+    let is_in_database = data_dir.ancestors().any(|dir| dir.join("PG_VERSION").exists());
+    if is_in_database || !is_vacant(&data_dir.join("pgdata")) {
+        return Err(HostError::Restore(format!(
+            "TAN0036: '{shown}' is in use by a database, or cannot be read. {ADVICE}"
         )));
     }
     let is_harmless = |path: &PathBuf| {
@@ -211,5 +222,7 @@ mod tests {
         assert_eq!(code("").as_deref(), Some("TAN0036"));
         assert_eq!(code("pgdata/new").as_deref(), Some("TAN0036"));
         assert_eq!(code("new"), None);
+        fs::create_dir(dir.path().join("secrets")).unwrap();
+        assert!(check_directory(dir.path()).unwrap_err().to_string().contains("already holds a member"));
     }
 }

@@ -27,6 +27,9 @@ pub async fn start(job: Job, request: Call<BackupRun>, no_wait: bool, globals: &
     discover_agents(&mut client).await?;
     let mut run = client.call(request).await?;
     if !no_wait {
+        if !globals.json {
+            let _ = writeln!(std::io::stderr(), "Ctrl-C stops waiting, but does not cancel the {job}.");
+        }
         run = wait_for_end(client, job, run, globals.json).await?;
     }
     if globals.json {

@@ -80,6 +80,19 @@ fn targets_are_told_apart() {
 }
 
 #[test]
+fn a_restore_point_that_resembles_another_target_needs_a_prefix() {
+    let times = ["Mon Dec 28 11:48:41 UTC 2026", "28 December 2026", "20261228T114841Z"];
+    for name in ["lastest", "Latets", "latst", "last"].into_iter().chain(times) {
+        assert_eq!(name.parse::<Target>(), Err(PlanError::BadTarget(name.into())));
+        assert_eq!(alloc::format!("name:{name}").parse(), Ok(Target::Name(name.into())));
+    }
+    for name in ["test", "latest-release", "before-2026-12-28", "v2"] {
+        assert_eq!(name.parse(), Ok(Target::Name(name.into())));
+    }
+    assert!(["name:", "name:a'b"].iter().all(|bad| bad.parse::<Target>().is_err()));
+}
+
+#[test]
 fn a_timestamp_reads_what_it_prints() {
     for time in (0..2000).map(|n| Timestamp(n * 2_345_678_901_250)) {
         assert_eq!(Timestamp::parse(&time.to_string()), Some(time));

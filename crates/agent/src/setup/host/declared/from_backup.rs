@@ -111,9 +111,12 @@ async fn stage(config: &HostConfig, section: &RestoreSection) -> Result<Staged, 
     }
     settings.check().map_err(|why| Error::FirstStart(why.into()))?;
     let (lsn, last_commit) = (summary.lsn.as_deref(), summary.last_commit.as_deref());
-    tracing::info!(backup = %summary.backup, lsn, last_commit, "restored the database");
+    tracing::info!(backup = %summary.backup, backup_ended = %summary.backup_ended, lsn, last_commit, "restored the database");
     for notice in &summary.notices {
         tracing::warn!("{notice}");
+    }
+    if settings.backup.repository().is_none() {
+        tracing::warn!("backups are off in the restored cluster; set backup.repository to a new location");
     }
     Ok(Staged { secrets: work.secrets()?, settings })
 }

@@ -56,7 +56,10 @@ fn respond(path: &str) -> Response {
     if path == "/liveness" {
         return Json(json!({ "state": "starting" })).into_response();
     }
-    let (what, advice) = ("this host is waiting to create or join its cluster", "See its log for the reason");
+    let (what, advice) = (
+        "this host is waiting to create or join its cluster",
+        "See its log and that of the first seed, which creates or restores the database",
+    );
     let problem = json!({ "code": "TAN0063", "what": what, "do": advice });
     (StatusCode::SERVICE_UNAVAILABLE, Json(problem)).into_response()
 }

@@ -92,7 +92,7 @@ fn reply(config: &HostConfig, me: &mut Applicant, request: &SeedRequest) -> Resu
         return Ok(me.clone());
     }
     let SeedRequest::Query(pledge) = request else {
-        return Err("TAN0063: it is not a member of a cluster yet".into());
+        return Err("TAN0063: it is not a member of a cluster yet; see the log of the first seed".into());
     };
     if let Some(record) = pledge.as_ref().and_then(|request| me.pledge(request)) {
         flush(config, record).map_err(|why| why.to_string())?;
@@ -111,6 +111,11 @@ async fn take_rounds(config: &HostConfig, me: &Applicant) -> Result<(), HostErro
         let replies = query_all(config, founding.request()).await;
         match founding.next(me, &replies) {
             FoundingStep::Wait(obstacles) => {
+                if obstacles.is_empty() && config.restore.is_some() && me.seed != Some(0) {
+                    let why =
+                        "TAN0063: it must first restore the database; see its log for progress and errors";
+                    log.warn(&config.seeds[0], why.into());
+                }
                 for (at, obstacle) in obstacles {
                     log.obstacle(&config.seeds[at], &obstacle);
                 }

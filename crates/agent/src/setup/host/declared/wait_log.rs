@@ -56,7 +56,7 @@ impl WaitLog {
         }
     }
 
-    fn warn(&mut self, seed: &str, message: String) {
+    pub fn warn(&mut self, seed: &str, message: String) {
         if self.0.get(seed).is_none_or(|(last, at)| *last != message || at.elapsed() >= REPEAT_INTERVAL) {
             tracing::warn!("waiting for seed {seed}: {message}");
             self.0.insert(seed.to_string(), (message, Instant::now()));

@@ -31,10 +31,14 @@ pub struct Summary {
     pub stanza: String,
     /// The label of the backup.
     pub backup: String,
+    /// When the backup ended.
+    pub backup_ended: String,
     /// The timeline that recovery follows.
     pub timeline: u32,
     /// Where recovery is to stop.
     pub target: String,
+    /// Whether the target is the name of a restore point.
+    pub is_restore_point: bool,
     /// The major version of the backup.
     pub postgres_major: u32,
     /// The directory of each tablespace.

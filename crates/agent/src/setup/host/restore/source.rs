@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use backup::{Pgbackrest, Tablespace};
 use cluster::Timeline;
 use cluster::backup::{BackupSettings, Repository};
-use failover::backup::{PlanError, RestorePlan, Target};
+use failover::backup::{PlanError, RestorePlan, Target, Timestamp};
 use host_config::RestoreSection;
 use os::RunAs;
 use postgres::{NodeDir, Programs};
@@ -69,8 +69,10 @@ impl Source {
         Summary {
             stanza: self.stanza.clone(),
             backup: self.plan.backup.label.clone(),
+            backup_ended: Timestamp::from_ms(self.plan.backup.stopped_ms).to_string(),
             timeline: self.plan.timeline.0,
             target: self.plan.target.to_string(),
+            is_restore_point: matches!(self.plan.target, Target::Name(_)),
             postgres_major: self.programs.version.major(),
             tablespaces: self
                 .tablespaces

@@ -62,6 +62,16 @@ impl Workspace {
         };
         let mut work = Self::create(data_dir, record, &source.programs)?;
         let Err(why) = work.replay(&source, report).await else { return Ok(work) };
+        let why = match why {
+            HostError::Backup(backup::Error::TargetNotReached) if work.record.summary.is_restore_point => {
+                HostError::Restore(format!(
+                    "TAN1022: restore point '{}' was not found in the WAL archived after backup {}. Check its \
+                     name; if it is recent, run 'SELECT pg_switch_wal()' on the source and try again",
+                    source.plan.target, source.plan.backup.label
+                ))
+            }
+            other => other,
+        };
         match work.discard().await {
             Ok(()) => Err(why),
             Err(second) => {
