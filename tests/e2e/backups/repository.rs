@@ -59,7 +59,11 @@ impl Repository {
     /// The name, size and modification time of every file.
     pub fn files(&self) -> String {
         let config = format!("--config={}", self.config.display());
-        stdout(limited("pgbackrest").arg(config).args(["repo-ls", "--recurse", "--output=json"]))
+        // Recent versions refuse to run as root.
+        let (mut pgbackrest, user) = (limited("pgbackrest"), RunAs::for_server().unwrap());
+        user.own(&self.config).unwrap();
+        user.apply(&mut pgbackrest);
+        stdout(pgbackrest.arg(config).args(["repo-ls", "--recurse", "--output=json"]))
     }
 
     /// The only file of a directory repository whose path matches the shell `pattern`.
