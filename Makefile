@@ -49,7 +49,7 @@ soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy
 	@tools/oldest-glibc
 	@tools/handbook --dist --jobs 1
 
-bench: ## measure failovers against Patroni (hours; BENCH="--help" lists options)
+bench: ## measure failovers against Patroni and plain PostgreSQL (hours; BENCH="--help" lists options)
 	@tools/install bench
 	@$(MAKE) --no-print-directory release
 	@BENCH='$(BENCH)' bench/run --binary $(BINARY) $(BENCH)

@@ -18,6 +18,7 @@ import time
 import urllib.request
 
 import processes
+from network import Network
 from processes import free_ports, listens
 
 NODES = ("p1", "p2", "p3")
@@ -25,6 +26,8 @@ UP_SECONDS = 240
 REST_SECONDS = 2
 SWITCHOVER_SECONDS = 120
 WRITE_SECONDS = 2
+# The nodes are on this machine, whatever http_proxy says.
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 SETTINGS = {
     "defaults": {"dcs": {}, "check": "inter 3s fall 3 rise 2"},
@@ -57,7 +60,9 @@ class PatroniStage:
 
     product = "patroni"
 
-    def __init__(self, folder, settings, bin_dir):
+    def __init__(self, folder, settings, bin_dir, isolate=False, parameters=None, initdb=()):
+        self.network, self.parameters, self.initdb = Network(NODES), parameters or {}, initdb
+        self.address, self.cut, self.heal = self.network.address, self.network.cut, self.network.heal
         self.settings, self.bin_dir, self.dir = settings, bin_dir, os.path.join(folder, f"patroni-{settings}")
         os.mkdir(self.dir, 0o755)
         processes.owned_by_server_user(self.dir)
@@ -73,6 +78,8 @@ class PatroniStage:
         self.dsn = f"host=127.0.0.1 port={self.proxy_port} {self._tail}"
         began = time.monotonic()
         try:
+            if isolate:
+                self.network.isolate()
             self._up()
         except BaseException:
             self.close()
@@ -99,21 +106,22 @@ class PatroniStage:
 
     def _start(self, what, command, **options):
         log = os.path.join(self.dir, f"{what}.log")
-        self.running[what] = processes.start(processes.as_server_user(command), log, cwd=self.dir, **options)
+        command = self.network.inside(what) + processes.as_server_user(command)
+        self.running[what] = processes.start(command, log, cwd=self.dir, **options)
 
     def _start_etcd(self):
-        client, peer = f"http://127.0.0.1:{self.etcd_port}", f"http://127.0.0.1:{self.etcd_peer}"
+        client, peer = f"http://{self.network.host}:{self.etcd_port}", f"http://127.0.0.1:{self.etcd_peer}"
         self._start("etcd", [
             "etcd", "--name", "e1", "--data-dir", os.path.join(self.dir, "etcd"),
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
             "--initial-cluster", f"e1={peer}"])
-        processes.wait_until(lambda: listens(self.etcd_port), UP_SECONDS, "etcd listens")
+        processes.wait_until(lambda: listens(self.etcd_port, self.network.host), UP_SECONDS, "etcd listens")
 
     def _start_haproxy(self):
         text = HAPROXY.format(port=self.proxy_port, check=SETTINGS[self.settings]["check"])
         for name in NODES:
-            text += f"    server {name} 127.0.0.1:{self.postgres[name]} maxconn 100 check port {self.rest[name]}\n"
+            text += f"    server {name} {self.address[name]}:{self.postgres[name]} maxconn 100 check port {self.rest[name]}\n"
         path = os.path.join(self.dir, "haproxy.cfg")
         with open(path, "w") as file:
             file.write(text)
@@ -121,18 +129,20 @@ class PatroniStage:
 
     def _write_configuration(self, name):
         """JSON is YAML."""
-        trust = [f"{kind} all 127.0.0.1/32 trust" for kind in ("host all", "host replication")]
+        clients = "samenet" if self.network.bridge else "127.0.0.1/32"
+        shared = {"use_pg_rewind": True} | ({"parameters": self.parameters} if self.parameters else {})
+        trust = [f"{kind} all {clients} trust" for kind in ("host all", "host replication")]
         with open(self._file(name, "yml"), "w") as file:
             json.dump({
                 "scope": "bench", "name": name,
-                "restapi": {"listen": f"127.0.0.1:{self.rest[name]}",
-                            "connect_address": f"127.0.0.1:{self.rest[name]}"},
-                "etcd3": {"host": f"127.0.0.1:{self.etcd_port}"},
-                "bootstrap": {"dcs": SETTINGS[self.settings]["dcs"] | {"postgresql": {"use_pg_rewind": True}},
-                              "initdb": [{"encoding": "UTF8"}, "data-checksums"]},
+                "restapi": {"listen": f"{self.address[name]}:{self.rest[name]}",
+                            "connect_address": f"{self.address[name]}:{self.rest[name]}"},
+                "etcd3": {"host": f"{self.network.host}:{self.etcd_port}"},
+                "bootstrap": {"dcs": SETTINGS[self.settings]["dcs"] | {"postgresql": shared},
+                              "initdb": [{"encoding": "UTF8"}, "data-checksums", *self.initdb]},
                 "postgresql": {
-                    "listen": f"127.0.0.1:{self.postgres[name]}",
-                    "connect_address": f"127.0.0.1:{self.postgres[name]}",
+                    "listen": f"{self.address[name]}:{self.postgres[name]}",
+                    "connect_address": f"{self.address[name]}:{self.postgres[name]}",
                     "data_dir": self._file(name, "data"), "bin_dir": self.bin_dir,
                     "pgpass": self._file(name, "pgpass"),
                     "authentication": {"superuser": {"username": "postgres", "password": "bench"},
@@ -147,8 +157,8 @@ class PatroniStage:
     def _get(self, name, path):
         """An answer of a node's REST API, whatever its status code; nothing if there is none."""
         try:
-            url = f"http://127.0.0.1:{self.rest[name]}{path}"
-            with urllib.request.urlopen(url, timeout=REST_SECONDS) as answer:
+            url = f"http://{self.address[name]}:{self.rest[name]}{path}"
+            with HTTP.open(url, timeout=REST_SECONDS) as answer:
                 return json.load(answer)
         except (OSError, ValueError):
             return None
@@ -179,7 +189,7 @@ class PatroniStage:
         return any(m["name"] == name and m["state"] == "streaming" for m in self.members())
 
     def server_dsn(self, name):
-        return f"host=127.0.0.1 port={self.postgres[name]} {self._tail}"
+        return f"host={self.address[name]} port={self.postgres[name]} {self._tail}"
 
     def acknowledges_directly(self, name, run):
         """Whether this server acknowledges one row to a client that does not come through HAProxy."""
@@ -191,9 +201,9 @@ class PatroniStage:
     def switchover(self):
         leader = self.leader()
         body = json.dumps({"leader": leader}).encode()
-        request = urllib.request.Request(f"http://127.0.0.1:{self.rest[leader]}/switchover", body,
+        request = urllib.request.Request(f"http://{self.address[leader]}:{self.rest[leader]}/switchover", body,
                                          {"Content-Type": "application/json"}, method="POST")
-        return urllib.request.urlopen(request, timeout=SWITCHOVER_SECONDS).read().decode()
+        return HTTP.open(request, timeout=SWITCHOVER_SECONDS).read().decode()
 
     def kill_postmaster(self, name):
         processes.send(processes.postmaster_of(self._file(name, "data")), signal.SIGKILL)
@@ -227,4 +237,5 @@ class PatroniStage:
                 processes.end(self.running[name])
         for name in NODES:
             processes.kill_at_once([], self._file(name, "data"))
+        self.network.close()
         shutil.rmtree(self.dir, ignore_errors=True)

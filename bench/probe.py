@@ -27,8 +27,11 @@ TABLE = "create table if not exists bench (run int, id bigint, primary key (run,
 class Probe:
     """Four writers of one run; `acks` is (asked, acknowledged, server, id)."""
 
-    def __init__(self, dsn, run):
+    def __init__(self, dsn, run, connect=None, identify=False):
+        """With `identify`, each insert reports its server, which a proxy can change within a connection."""
         self.dsn, self.run = dsn, run
+        self._open = connect or (lambda: psycopg2.connect(self.dsn))
+        self._returning = " returning pg_postmaster_start_time()::text" if identify else ""
         self.acks, self.errors, self.messages = [], 0, {}
         self._stopping = threading.Event()
         self._connections = [None] * CLIENTS
@@ -64,7 +67,9 @@ class Probe:
                     connection, cursor, server = self._connect(i)
                 number += 1
                 asked = time.monotonic()
-                cursor.execute("insert into bench values (%s, %s)", (self.run, number))
+                cursor.execute("insert into bench values (%s, %s)" + self._returning, (self.run, number))
+                if self._returning:
+                    server = cursor.fetchone()[0]
                 self.acks.append((asked, time.monotonic(), server, number))
             except psycopg2.Error as error:
                 self._failed(error)
@@ -73,10 +78,12 @@ class Probe:
         dropped(connection)
 
     def _connect(self, i):
-        connection = psycopg2.connect(self.dsn)
+        connection = self._open()
         connection.autocommit = True
         self._connections[i] = connection
         cursor = connection.cursor()
+        if self._returning:
+            return connection, cursor, None
         cursor.execute("select coalesce(host(inet_server_addr()), ''), inet_server_port()")
         host, port = cursor.fetchone()
         return connection, cursor, f"{host}:{port}"

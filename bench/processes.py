@@ -167,7 +167,7 @@ def free_ports(count):
     return found
 
 
-def listens(port):
+def listens(port, host="127.0.0.1"):
     """Whether somebody takes connections there."""
     with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
+        return client.connect_ex((host, port)) == 0

@@ -19,6 +19,8 @@ import time
 import traceback
 
 import events
+import failover
+import failover_report
 import report
 import rest
 from machine import bin_dir, commit, machine, now, say
@@ -30,16 +32,21 @@ RAW = os.path.join(ROOT, "target", "bench")
 LOG_BYTES = 400_000
 WORDS_MAX = 400
 EXTRAS = ("busy", "rest", "healthy")
+PARTS = ("small", "large", "rejoin", "direct")
 
 
 def options():
     known = list(events.EVENTS) + list(EXTRAS)
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--only", choices=("tanist", "patroni"), help="measure only this product")
+    parser.add_argument("--only", default=",".join(failover.CONTENDERS), help="comma-separated subset of %(default)s")
+    parser.add_argument("--parts", default=",".join(PARTS), help="comma-separated subset of %(default)s")
     parser.add_argument("--events", default=",".join(known), help="comma-separated subset of " + ",".join(known))
-    parser.add_argument("--runs", type=int, default=10, help="runs of each event on Tanist")
+    parser.add_argument("--runs", type=int, default=5, help="runs of each event")
+    parser.add_argument("--scale", type=int, default=100, help="pgbench scale of the large database, a multiple of 10")
+    parser.add_argument("--shared-buffers", default="2GB", help="shared_buffers in large and rejoin")
+    parser.add_argument("--seconds", type=int, default=20, help="duration of pgbench before an event")
     parser.add_argument("--witness-runs", type=int, default=5, help=f"runs of each event on {WITNESS}")
-    parser.add_argument("--peer-runs", type=int, default=3, help="runs of each event on each Patroni configuration")
+    parser.add_argument("--peer-runs", type=int, help="runs of each event on Patroni (default: --runs)")
     parser.add_argument("--busy-minutes", type=float, default=30, help="duration of pgbench -c 32")
     parser.add_argument("--rest-minutes", type=float, default=5, help="duration of the idle measurement")
     parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "benchmarks.md"), help="output file")
@@ -47,10 +54,15 @@ def options():
                         help="the program to measure")
     chosen = parser.parse_args()
     chosen.binary = os.path.abspath(chosen.binary)
-    chosen.events = [event for event in chosen.events.split(",") if event]
-    unknown = set(chosen.events) - set(known)
-    if unknown:
-        parser.error(f"no such event: {', '.join(sorted(unknown))}; known are {', '.join(known)}")
+    for option, names in (("events", known), ("only", failover.CONTENDERS), ("parts", PARTS)):
+        given = [name for name in getattr(chosen, option).split(",") if name]
+        if unknown := set(given) - set(names):
+            parser.error(f"--{option}: unknown: {', '.join(sorted(unknown))}; known are {', '.join(names)}")
+        setattr(chosen, option, given)
+    if chosen.scale < 10 or chosen.scale % 10 or chosen.seconds < 1:
+        parser.error("--scale must be a positive multiple of 10, and --seconds at least 1")
+    if chosen.peer_runs is None:
+        chosen.peer_runs = chosen.runs
     return chosen
 
 
@@ -60,7 +72,46 @@ class Bench:
     def __init__(self, chosen, folder):
         self.chosen, self.folder, self.stage, self.count = chosen, folder, None, 0
         self.results = {"began": now(), "machine": machine(), "commit": commit(), "command": command(), "runs": [],
-                        "busy": None, "rest": {}, "healthy_s": [], "binary": sizes(chosen.binary)}
+                        "busy": None, "rest": {}, "healthy_s": [], "binary": sizes(chosen.binary),
+                        "failover": [], "scale": chosen.scale, "shared_buffers": chosen.shared_buffers}
+
+    def compare(self):
+        """All parts but `direct`. A contender keeps one cluster for all runs of a size."""
+        chosen = self.chosen
+        wanted = [e for e in failover.EVENTS if e in chosen.events]
+        if "link" in wanted and os.geteuid() != 0:
+            say("skipped: link: needs root for network namespaces")
+            wanted.remove("link")
+        large = failover.Size("large", chosen.scale, chosen.shared_buffers, chosen.seconds)
+        tenth = failover.Size("tenth", chosen.scale // 10, chosen.shared_buffers, chosen.seconds)
+        for size in (failover.Size("small"), large, tenth):
+            played = wanted if size.name in chosen.parts else []
+            if size.scale and "rejoin" in chosen.parts and "node" not in played:
+                played = played + ["node"]
+            for product in chosen.only:
+                for i in range(chosen.peer_runs if product == "patroni" else chosen.runs):
+                    for event in played:
+                        self.compare_one(product, size, event, i + 1)
+                self.leave()
+
+    def create(self, product, size):
+        return failover.create(product, size, self.chosen.binary, self.folder)
+
+    def compare_one(self, product, size, event, i):
+        self.count += 1
+        run = {"product": product, "size": size.name, "event": event, "run": i, "at": now(), "load": os.getloadavg()[0]}
+        try:
+            self.use(lambda: self.create(product, size))
+            run |= failover.play(size, self.stage, event, self.count)
+            say(f"{product} {size.name} {event} {i}: {failover_report.run_in_words(run)}")
+        except Exception as error:
+            run["failed"] = self.in_words(error)
+            say(f"{product} {size.name} {event} {i}: FAILED: {traceback.format_exc()}")
+        if self.stage and ("failed" in run or run["lost"]):
+            run["logs"] = self.keep_logs(f"{event}-{self.count}")
+            self.leave()
+        self.results["failover"].append(run)
+        self.save()
 
     def tanist(self):
         wanted = self.chosen.events
@@ -201,11 +252,13 @@ def main():
     bench = Bench(chosen, folder)
     began = time.monotonic()
     try:
-        if chosen.only != "patroni":
-            bench.tanist()
-        if chosen.only != "tanist" and missing:
+        if "patroni" in chosen.only and missing:
             say(f"skipped: patroni: needs {' and '.join(missing)}, see tools/install")
-        elif chosen.only != "tanist":
+            chosen.only.remove("patroni")
+        bench.compare()
+        if "direct" in chosen.parts and "tanist" in chosen.only:
+            bench.tanist()
+        if "direct" in chosen.parts and "patroni" in chosen.only:
             bench.patroni()
     finally:
         signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -1,7 +1,7 @@
 """A Tanist cluster on this machine, and what can be done to it from outside: three
 nodes, or two and a witness that keeps WAL.
 
-Made by `tanist playground`, with its defaults; clients use its `direct_url`.
+Made by `tanist playground`, with its defaults; clients use its `direct_url` or its proxy.
 Faults are signals by pid and a bridge port that stops forwarding.
 
 Never asks an agent to hurt itself, and never touches another playground.
@@ -30,7 +30,7 @@ class TanistStage:
 
     product = "tanist"
 
-    def __init__(self, binary, folder, isolate=False, witness=False, pg_bin=None):
+    def __init__(self, binary, folder, isolate=False, witness=False, pg_bin=None, proxy=False):
         self.binary, self.dir, self.isolate = binary, os.path.join(folder, "playground"), isolate
         self.settings = WITNESS if witness else "defaults"
         self._freezer = None
@@ -45,7 +45,7 @@ class TanistStage:
             self.close()
             raise
         self.seconds_to_healthy = time.monotonic() - began
-        self.dsn = self.document["direct_url"]
+        self.dsn = self.document["write_url"] + "?connect_timeout=2" if proxy else self.document["direct_url"]
         self.nodes = [node["name"] for node in self.document["nodes"]]
         self.databases = [node["name"] for node in self.document["nodes"] if node["postgres_port"]]
 
@@ -96,8 +96,8 @@ class TanistStage:
     def server_dsn(self, name):
         """One server alone, whether it leads or not."""
         node = next(node for node in self.document["nodes"] if node["name"] == name)
-        rest = self.dsn.split("/postgres?")[1].split("&", 1)[1]
-        user = self.dsn.split("@")[0]
+        rest = self.document["direct_url"].split("/postgres?")[1].split("&", 1)[1]
+        user = self.document["direct_url"].split("@")[0]
         return f"{user}@{node['address']}:{node['postgres_port']}/postgres?{rest}"
 
     def acknowledges_directly(self, name, run):

@@ -1,0 +1,163 @@
+"""The comparison of Tanist, Patroni and the floor: cluster setup, and one run of one event."""
+
+import os
+import threading
+import time
+from bisect import bisect_left
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
+
+import load
+import steps
+from floor_stage import PARAMETERS, WAL_SEGMENT_MB, FloorStage
+from machine import bin_dir
+from patroni_stage import PatroniStage
+from probe import TABLE, Probe, answer, longest_gap, missing_rows
+from processes import wait_until
+from tanist_stage import TanistStage
+
+CONTENDERS = ("tanist", "floor", "patroni")
+EVENTS = ("switchover", "postmaster", "node", "link")
+DEFAULT_BUFFERS = "128MB"
+WRITES_SECONDS = 150
+HEALED_SECONDS = 600
+POLL_SECONDS = 0.1
+WINDOW_SECONDS = 1.0
+
+
+@dataclass(frozen=True)
+class Size:
+    """A database and its load. With scale 0, only the probe writes."""
+
+    name: str
+    scale: int = 0
+    shared_buffers: str = DEFAULT_BUFFERS
+    warm_seconds: float = 1.5
+
+
+def create(product: str, size: Size, binary: str, folder: str) -> Any:
+    """Starts and fills a cluster. Its `dsn` is the contender's entry point."""
+    isolate = os.geteuid() == 0
+    if product == "tanist":
+        stage = TanistStage(binary, folder, isolate=isolate, proxy=True)
+    elif product == "floor":
+        stage = FloorStage(folder, isolate, size.shared_buffers)
+    else:
+        stage = PatroniStage(folder, "tuned", bin_dir(), isolate, PARAMETERS | {"shared_buffers": size.shared_buffers},
+                             [{"wal-segsize": str(WAL_SEGMENT_MB)}])
+    try:
+        if product == "tanist" and size.shared_buffers != DEFAULT_BUFFERS:
+            stage.ask("settings", "set", f"shared_buffers={size.shared_buffers}")
+            stage.ask("restart", "--yes")
+        dsn = wait_until_healthy(stage)
+        answer(dsn, TABLE)
+        if size.scale:
+            answer(dsn, "create extension pg_prewarm")
+            load.initialize(dsn, size.scale)
+            answer(dsn, "checkpoint")
+        read_back(stage, [], 0)
+        query = f"select pg_size_bytes(current_setting('shared_buffers')) = pg_size_bytes('{size.shared_buffers}')"
+        if not all(answer(stage.server_dsn(name), query)[0] for name in stage.databases):
+            raise RuntimeError("shared_buffers is not in effect on every member")
+    except BaseException:
+        stage.close()
+        raise
+    return stage
+
+
+def wait_until_healthy(stage: Any) -> str:
+    """Waits for two streaming quorum standbys, and returns the primary's connection string."""
+    leader = wait_until(lambda: stage.is_healthy() and stage.leader(), HEALED_SECONDS, "healthy", POLL_SECONDS)
+    return str(stage.server_dsn(leader))
+
+
+def read_back(stage: Any, acks: list[Any], run: int) -> int:
+    """Waits for replay, and returns the largest number of acknowledged rows that a member lacks."""
+    members = {name: stage.server_dsn(name) for name in stage.databases}
+    return int(max(missing_rows(acks, run, members, wait_until_healthy(stage)).values()))
+
+
+def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
+    """Runs one event, and leaves the cluster healthy for the next."""
+    dsn = wait_until_healthy(stage)
+    if size.scale:
+        answer(dsn, "truncate pgbench_history")
+        for name in stage.databases:
+            answer(stage.server_dsn(name), "select pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')")
+    if stage.product == "floor":
+        stage.prepare()
+    probe = Probe(stage.dsn, run, connect=getattr(stage, "connect", None), identify=True)
+    stopping = threading.Event()
+    clients = [load.Client(stage, probe, stopping) for _ in range(load.CLIENTS if size.scale else 0)]
+    probe.start()
+    try:
+        for client in clients:
+            client.start()
+        wait_until(probe.last_ack, WRITES_SECONDS, "clients write")
+        time.sleep(size.warm_seconds)
+        before = probe.errors + sum(client.errors for client in clients)
+        result = measure(size, stage, event, probe)
+    finally:
+        stopping.set()
+        probe.stop()
+        for client in clients:
+            if client.is_alive():
+                client.join()
+    return result | {"errors": probe.errors + sum(client.errors for client in clients) - before,
+                     "messages": probe.messages, "acknowledged": len(probe.acks),
+                     "lost": read_back(stage, probe.acks, run)}
+
+
+def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
+    old, server = stage.leader(), probe.acks[-1][2]
+    began = time.monotonic()
+    epoch = time.time() - began
+    if event == "switchover":
+        stage.switchover()
+    else:
+        {"postmaster": stage.kill_postmaster, "node": stage.kill_node, "link": stage.cut}[event](old)
+    wait_until(lambda: probe.acks[-1][2] != server, WRITES_SECONDS, "a new primary acknowledges")
+    repaired = time.monotonic()
+    if event == "link":
+        stage.heal(old)
+    if event == "node" or stage.product == "floor":
+        stage.start_node(old)
+    # A manager's view can be stale, so PostgreSQL has to agree.
+    streaming = "select count(*) = 2 from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
+    wait_until(lambda: answer(wait_until_healthy(stage), streaming)[0], HEALED_SECONDS, "two standbys", POLL_SECONDS)
+    healed, new = time.monotonic(), stage.leader()
+
+    resumed = min(ack[1] for ack in probe.acks if ack[1] > began and ack[2] != server)
+    pauses = (pair for pair in pairwise(sorted(ack[1] for ack in probe.acks)) if began < pair[1] <= resumed)
+    start, end = max(pauses, key=lambda pair: pair[1] - pair[0])
+    while True:
+        times = commit_times(stage.server_dsn(new), epoch) if size.scale else sorted(ack[1] for ack in probe.acks)
+        baseline = rate(times, began - size.warm_seconds * 2 / 3, began)
+        if not baseline:
+            raise RuntimeError("the load committed nothing before the event")
+        recovered = next((at for at in times if at >= resumed and rate(times, at, at + WINDOW_SECONDS) >= 0.9 * baseline),
+                         None)
+        if recovered or time.monotonic() > healed + 3 * size.warm_seconds:
+            break
+        time.sleep(WINDOW_SECONDS)
+    result = {"gap_s": end - start, "later_gap_s": longest_gap([a for a in probe.acks if a[1] >= resumed], resumed,
+                                                               time.monotonic()),
+              "tps": baseline, "recovered_s": recovered and recovered - start, "tolerant_s": healed - start,
+              "rejoin_s": healed - repaired, "old": old, "new": new}
+    if stage.product == "tanist":
+        lines = steps.read(stage.dir, old, new, began + epoch)
+        result["steps"] = steps.divide(lines, event == "switchover", start + epoch, end + epoch)
+        result["copied"] = any("cloned the data directory" in text for _, _, text in lines)
+        result["timeline"] = [f"{(at - epoch - start) * 1000:.0f} ms {source}: {text}" for at, source, text in lines]
+    return result
+
+
+def commit_times(dsn: str, epoch: float) -> list[float]:
+    """Start times of pgbench's committed transactions, on the monotonic clock."""
+    times = answer(dsn, "select array(select date_part('epoch', mtime::timestamptz) from pgbench_history)")[0]
+    return sorted(at - epoch for at in times)
+
+
+def rate(times: list[float], start: float, end: float) -> float:
+    return (bisect_left(times, end) - bisect_left(times, start)) / (end - start)
