@@ -116,10 +116,12 @@ fn credentials(file: &str) -> Result<Options> {
 fn parse_credentials(text: &str) -> std::result::Result<Options, String> {
     let mut options = Vec::new();
     for (variable, option, is_required) in CREDENTIALS {
-        let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
+        let pairs = text
+            .split(['\n', '\r'])
+            .filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
         let mut values = pairs
             .filter(|(name, _)| name.trim().eq_ignore_ascii_case(variable))
-            .map(|(_, value)| value.trim().trim_matches(['"', '\'']))
+            .map(|(_, value)| bare_value(value.trim()))
             .filter(|value| !value.is_empty());
         match (values.next(), values.next()) {
             (Some(value), None) => options.push((option, value.to_string())),
@@ -129,6 +131,13 @@ fn parse_credentials(text: &str) -> std::result::Result<Options, String> {
         }
     }
     Ok(options)
+}
+
+/// Removes the quotes and a trailing comment.
+fn bare_value(value: &str) -> &str {
+    let quoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.split_once(quote));
+    let split = quoted.or_else(|| value.split_once(" #")).or_else(|| value.split_once("\t#"));
+    split.map_or(value, |(bare, _)| bare.trim_end())
 }
 
 fn lines(options: &[(&'static str, String)]) -> Result<String> {
@@ -154,6 +163,8 @@ mod tests {
         let text = "# backups\r\nexport AWS_ACCESS_KEY_ID=\"id\"\r\naws_secret_access_key = hidden=\r\n";
         let options = parse_credentials(text).unwrap();
         assert_eq!(lines(&options).unwrap(), "repo1-s3-key=id\nrepo1-s3-key-secret=hidden=\n");
+        let commented = parse_credentials("AWS_ACCESS_KEY_ID=i#d  # new\rAWS_SECRET_ACCESS_KEY='a #b' # c");
+        assert_eq!(lines(&commented.unwrap()).unwrap(), "repo1-s3-key=i#d\nrepo1-s3-key-secret=a #b\n");
         for bad in ["hidden", "AWS_ACCESS_KEY_ID=hidden", &text.repeat(2)] {
             assert!(!parse_credentials(bad).unwrap_err().contains("hidden"));
         }
