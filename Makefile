@@ -51,6 +51,7 @@ soak: ## run the long tests: simulations for HOURS=n, PostgreSQL 11 to 18, proxy
 
 bench: ## measure failovers against Patroni and plain PostgreSQL (hours; BENCH="--help" lists options)
 	@tools/install bench
+	@tools/install proxy
 	@$(MAKE) --no-print-directory release
 	@BENCH='$(BENCH)' bench/run --binary $(BINARY) $(BENCH)
 

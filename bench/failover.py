@@ -95,6 +95,9 @@ def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
         for client in clients:
             client.start()
         wait_until(probe.last_ack, WRITES_SECONDS, "clients write")
+        if clients:
+            started = f"select count(*) > {10 * len(clients)} from pgbench_history"
+            wait_until(lambda: answer(dsn, started)[0], WRITES_SECONDS, "pgbench writes", POLL_SECONDS)
         time.sleep(size.warm_seconds)
         before = probe.errors + sum(client.errors for client in clients)
         result = measure(size, stage, event, probe)

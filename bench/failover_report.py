@@ -89,6 +89,13 @@ def rejoin(runs: list[Run]) -> Rows:
                    f"{long / short:.2f}", copies]
 
 
+def throughput(rounds: list[Run]) -> Rows:
+    for path in dict.fromkeys(run["path"] for run in rounds):
+        runs = [run for run in rounds if run["path"] == path]
+        yield [path, str(len(runs)), f"{middle(runs, 'tanist'):.0f}", f"{middle(runs, 'peer'):.0f}",
+               *judge(median(run["tanist"] / run["peer"] for run in runs), 0.97, 1)]
+
+
 def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     """The sections in Markdown; those without results are empty."""
     runs, scale = results["failover"], results["scale"]
@@ -105,4 +112,7 @@ def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
                 ["Step", *ours], breakdown(list(ours.values()))),
         section("Rejoining", "Time from restarting a killed primary until it is a quorum standby, under pgbench load.",
                 ["Contender", "Runs", f"Scale {scale // 10}", f"Scale {scale}", "Ratio", "Full copies"], rejoin(runs)),
+        section("Write throughput", f"`pgbench -N` with 16 clients at scale {scale // 10}, with fsync and quorum commit.",
+                ["Path", "Rounds", "Tanist, TPS", "Peer, TPS", "Median ratio", *limits],
+                throughput(results["throughput"])),
     ]

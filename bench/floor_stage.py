@@ -219,10 +219,13 @@ class FloorStage:
         self._fail_over()
 
     def kill_node(self, name: str) -> None:
+        pids = processes.working_in(self.dir / name)
+        # On a busy machine the signals take long to send, and the failover need not wait for them.
+        killer = threading.Thread(target=lambda: [processes.send(pid, signal.SIGKILL) for pid in pids])
         self.writable.clear()
-        for pid in processes.working_in(self.dir / name):
-            processes.send(pid, signal.SIGKILL)
+        killer.start()
         self._fail_over()
+        killer.join()
 
     def cut(self, name: str) -> None:
         self.writable.clear()

@@ -42,8 +42,9 @@ class Client(threading.Thread):
                 continue
             dsn = self.stage.dsn
             command, environment = pgbench(dsn, "-n", "-T", str(LIMIT_SECONDS))
+            # Linux can share CPU time by session, and pgbench must not use up the share of the probe.
             with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL,
-                                  stderr=subprocess.DEVNULL) as process:
+                                  stderr=subprocess.DEVNULL, start_new_session=True) as process:
                 while not self.stopping.wait(POLL_SECONDS):
                     if process.poll() is not None or self.stage.dsn != dsn:
                         self.errors += 1

@@ -8,6 +8,7 @@ Removes its processes, directories and network namespaces, also on Ctrl-C.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import shutil
@@ -23,6 +24,7 @@ import failover
 import failover_report
 import report
 import rest
+import throughput
 from machine import bin_dir, commit, machine, now, say
 from patroni_stage import SETTINGS, PatroniStage
 from tanist_stage import WITNESS, TanistStage
@@ -32,7 +34,7 @@ RAW = os.path.join(ROOT, "target", "bench")
 LOG_BYTES = 400_000
 WORDS_MAX = 400
 EXTRAS = ("busy", "rest", "healthy")
-PARTS = ("small", "large", "rejoin", "direct")
+PARTS = ("small", "large", "rejoin", "throughput", "direct")
 
 
 def options():
@@ -41,10 +43,11 @@ def options():
     parser.add_argument("--only", default=",".join(failover.CONTENDERS), help="comma-separated subset of %(default)s")
     parser.add_argument("--parts", default=",".join(PARTS), help="comma-separated subset of %(default)s")
     parser.add_argument("--events", default=",".join(known), help="comma-separated subset of " + ",".join(known))
-    parser.add_argument("--runs", type=int, default=5, help="runs of each event")
+    parser.add_argument("--runs", type=int, default=5, help="runs of each event, and rounds of throughput")
     parser.add_argument("--scale", type=int, default=100, help="pgbench scale of the large database, a multiple of 10")
-    parser.add_argument("--shared-buffers", default="2GB", help="shared_buffers in large and rejoin")
-    parser.add_argument("--seconds", type=int, default=20, help="duration of pgbench before an event")
+    parser.add_argument("--shared-buffers", default="2GB", help="shared_buffers in large, rejoin and throughput")
+    parser.add_argument("--seconds", type=int, default=20, help="duration of pgbench before an event, and of a round")
+    parser.add_argument("--pgbouncer", help="the PgBouncer to compare with (default: built by bench/pgbouncer)")
     parser.add_argument("--witness-runs", type=int, default=5, help=f"runs of each event on {WITNESS}")
     parser.add_argument("--peer-runs", type=int, help="runs of each event on Patroni (default: --runs)")
     parser.add_argument("--busy-minutes", type=float, default=30, help="duration of pgbench -c 32")
@@ -73,7 +76,7 @@ class Bench:
         self.chosen, self.folder, self.stage, self.count = chosen, folder, None, 0
         self.results = {"began": now(), "machine": machine(), "commit": commit(), "command": command(), "runs": [],
                         "busy": None, "rest": {}, "healthy_s": [], "binary": sizes(chosen.binary),
-                        "failover": [], "scale": chosen.scale, "shared_buffers": chosen.shared_buffers}
+                        "failover": [], "throughput": [], "scale": chosen.scale, "shared_buffers": chosen.shared_buffers}
 
     def compare(self):
         """All parts but `direct`. A contender keeps one cluster for all runs of a size."""
@@ -93,6 +96,8 @@ class Bench:
                     for event in played:
                         self.compare_one(product, size, event, i + 1)
                 self.leave()
+        if "throughput" in chosen.parts and "tanist" in chosen.only:
+            self.extra(lambda: self.create("tanist", tenth), "throughput", 1, lambda: self.throughput(tenth))
 
     def create(self, product, size):
         return failover.create(product, size, self.chosen.binary, self.folder)
@@ -112,6 +117,13 @@ class Bench:
             self.leave()
         self.results["failover"].append(run)
         self.save()
+
+    def throughput(self, size):
+        chosen = self.chosen
+        with contextlib.closing(self.create("floor", size)) as floor:
+            for found in throughput.measure(self.stage, floor, chosen.pgbouncer, chosen.runs, chosen.seconds):
+                say(f"pgbench -N {found['path']}: {found['tanist']:.0f} and {found['peer']:.0f} TPS")
+                self.results["throughput"].append(found)
 
     def tanist(self):
         wanted = self.chosen.events
