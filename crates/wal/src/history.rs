@@ -65,8 +65,8 @@ pub fn file_name(timeline: Timeline) -> String {
 }
 
 /// The past that ends on `timeline`, out of the text of its history file, by
-/// PostgreSQL's own rules: `#` and blank lines are comments, timelines rise,
-/// and what follows the switch point is for people.
+/// PostgreSQL's own rules: `#` and blank lines are comments, and timelines rise.
+/// A switch point may precede the previous one only at a recovery target.
 ///
 /// # Errors
 /// `Damaged`.
@@ -79,7 +79,8 @@ pub fn parse(timeline: Timeline, text: &[u8]) -> Result<Lineage, HistoryError> {
             continue;
         }
         let branch = parse_line(line).map_err(damaged)?;
-        if ancestors.last().is_some_and(|b| b.timeline >= branch.timeline) {
+        let rises = |b: &Branch| b.timeline < branch.timeline && (b.end <= branch.end || has_target(line));
+        if !ancestors.last().is_none_or(rises) {
             return Err(damaged("entries are not in increasing order"));
         }
         if branch.timeline.0 == 0 || branch.timeline >= timeline {
@@ -93,6 +94,13 @@ pub fn parse(timeline: Timeline, text: &[u8]) -> Result<Lineage, HistoryError> {
         ancestors[i - 1].end = ancestors[i - 1].end.min(ancestors[i].end);
     }
     Ok(Lineage { ancestors, timeline })
+}
+
+/// Whether the reason in `line` is one that PostgreSQL gives for stopping at a recovery target.
+fn has_target(line: &[u8]) -> bool {
+    let reason = line.splitn(3, |b| *b == b'\t').nth(2).unwrap_or_default();
+    let targets = ["before ", "after ", "at restore point ", "reached consistency"];
+    targets.iter().any(|target| reason.starts_with(target.as_bytes()))
 }
 
 fn parse_line(line: &[u8]) -> Result<Branch, &'static str> {
@@ -229,7 +237,15 @@ mod tests {
 
     #[test]
     fn damaged_histories_are_refused() {
-        for bad in ["x\t0/1\tr\n", "1\n", "1\tzz\tr\n", "2\t0/5\tr\n1\t0/6\tr\n", "3\t0/1\tr", "0\t0/1"] {
+        for bad in [
+            "x\t0/1\tr\n",
+            "1\n",
+            "1\tzz\tr\n",
+            "2\t0/5\tr\n1\t0/6\tr\n",
+            "1\t0/6\tr\n2\t0/5\tr\n",
+            "3\t0/1\tr",
+            "0\t0/1",
+        ] {
             assert!(matches!(parse(Timeline(3), bad.as_bytes()), Err(HistoryError::Damaged { .. })), "{bad}");
         }
         assert!(parse(Timeline(3), b"# why\n\n 1  0/00000006 any \xff words\n").is_ok());
