@@ -267,6 +267,18 @@ impl Client {
         self.perform("kill the server", &GuardCommand::Kill).await
     }
 
+    /// Kills the server's whole tree; returns when none of it can run again. A start needs `kill_tree` first.
+    ///
+    /// # Errors
+    /// As `kill_tree`.
+    pub async fn fence(&self) -> Result<()> {
+        match self.perform("kill the server", &GuardCommand::Fence).await {
+            Ok(()) => Ok(()),
+            // The guard of an earlier release does not know the request.
+            Err(_) => self.kill_tree().await,
+        }
+    }
+
     /// Has a fault made, for a drill; it begins a moment after the answer.
     ///
     /// # Errors

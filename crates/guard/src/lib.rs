@@ -263,6 +263,17 @@ impl Guard {
     fn kill_server(&mut self) -> Result<(), String> {
         self.addresses.leave();
         let killed = self.server.kill();
+        self.record_kill(killed)
+    }
+
+    /// As `kill_server`, without waiting for the server's memory to be freed.
+    fn fence_server(&mut self) -> Result<(), String> {
+        self.addresses.leave();
+        let fenced = self.server.fence();
+        self.record_kill(fenced)
+    }
+
+    fn record_kill(&mut self, killed: Result<(), String>) -> Result<(), String> {
         match &killed {
             Ok(()) => self.is_killed(),
             Err(why) => {
@@ -313,7 +324,7 @@ impl Guard {
         if self.server.is_over(pid) {
             say!("the postmaster ({pid}) {how}");
             // What it left are orphans, which may still acknowledge (finding 3).
-            let _ = self.kill_server();
+            let _ = self.fence_server();
             self.socket.send_event(&GuardEvent::PostmasterEnded { pid, how });
         } else if self.agent.is_over(pid) {
             say!("the agent ({pid}) {how}");
@@ -443,13 +454,13 @@ impl Guard {
                 self.agent.set_silence_timeout(silence_ms);
             }
             // A word that was on its way while the server was killed is for nobody.
-            GuardCommand::Hold(lease) if self.server.postmaster() != Some(lease.postmaster) => {
+            GuardCommand::Hold(lease) if self.server.running_postmaster() != Some(lease.postmaster) => {
                 return Err("the postmaster is no longer running".to_string());
             }
             GuardCommand::Hold(lease) => self.addresses.hold(&lease)?,
             GuardCommand::Status => {
                 return Ok(GuardResponse::Status(GuardStatus {
-                    postmaster: self.server.postmaster(),
+                    postmaster: self.server.running_postmaster(),
                     deadline_ms: self.deadline_ms,
                     fired: std::mem::take(&mut self.fired),
                 }));
@@ -463,6 +474,7 @@ impl Guard {
                 self.reap();
                 killed?;
             }
+            GuardCommand::Fence => self.fence_server()?,
             GuardCommand::Start(start) => {
                 let pid = self.server.start(&start)?;
                 self.socket_link.iter().for_each(SocketLink::create);

@@ -59,6 +59,8 @@ pub enum GuardCommand {
     },
     /// Kill everything of the server, and answer when nothing is left.
     Kill,
+    /// Kill everything of the server, and answer as soon as none of its processes can run again.
+    Fence,
     /// Make a fault, where the host's configuration allows drills.
     Fault(FaultRequest),
     /// A drill runs, or is over: what it had done and wants watched ends with it.

@@ -37,6 +37,8 @@ pub(super) struct ServerSupervisor {
     pgdata: PathBuf,
     cgroup: Option<Cgroup>,
     postmaster: Option<i32>,
+    /// The server was fenced, but its postmaster may not have been reaped yet.
+    fenced: bool,
     unit: Option<Unit>,
     /// For a postmaster that is not our child, whose end no signal tells; an error if it had ended before.
     watched: Option<std::io::Result<OwnedFd>>,
@@ -57,7 +59,14 @@ impl ServerSupervisor {
             }
             Err(why) => say!("no cgroup for PostgreSQL; tracking its processes by working directory: {why}"),
         }
-        Self { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None, unit, watched: None }
+        Self {
+            pgdata: pgdata.to_owned(),
+            cgroup: cgroup.ok(),
+            postmaster: None,
+            fenced: false,
+            unit,
+            watched: None,
+        }
     }
 
     /// Takes over the postmaster of the version before, or of a unit.
@@ -80,6 +89,11 @@ impl ServerSupervisor {
         self.postmaster
     }
 
+    /// The postmaster, unless it was fenced.
+    pub fn running_postmaster(&self) -> Option<i32> {
+        self.postmaster.filter(|_| !self.fenced)
+    }
+
     /// Whether `pid` was the postmaster, which has ended.
     pub fn is_over(&mut self, pid: i32) -> bool {
         self.postmaster.take_if(|p| *p == pid).is_some()
@@ -92,7 +106,7 @@ impl ServerSupervisor {
 
     /// Whether anything of it lives.
     pub fn is_alive(&self) -> bool {
-        !self.pids().is_empty() || self.cgroup.as_ref().is_some_and(Cgroup::is_populated)
+        self.cgroup.as_ref().is_some_and(Cgroup::is_populated) || !self.pids().is_empty()
     }
 
     /// Whether nothing of it lives, and that can be told.
@@ -121,24 +135,45 @@ impl ServerSupervisor {
         }
     }
 
+    /// Kills it all, and returns once no process can acknowledge a commit or write a file. The last process to
+    /// exit frees the shared buffers, which takes time in proportion to their size and is not waited for.
+    ///
+    /// # Errors
+    /// As `kill`.
+    pub fn fence(&mut self) -> Result<(), String> {
+        // A postmaster that is exiting by itself frees the memory in `munmap`. With SIGKILL pending it cannot fork.
+        let harmless = |pid| {
+            tree::is_exiting(pid) || (Some(pid) == self.postmaster && self.signal(Signal::SIGKILL).is_ok())
+        };
+        // Twice, because a process may have forked while the first list was read.
+        let fenced = || tree::can_see() && (0..2).all(|_| self.pids().into_iter().all(harmless));
+        self.kill_until(|| fenced() || !self.is_alive())?;
+        self.fenced = true;
+        Ok(())
+    }
+
     /// Kills it all, again and again until nothing is left.
     ///
     /// # Errors
     /// What would not die, or that it can't be told.
     pub fn kill(&self) -> Result<(), String> {
+        self.kill_until(|| !self.is_alive())
+    }
+
+    fn kill_until(&self, done: impl Fn() -> bool) -> Result<(), String> {
         let began = Instant::now();
         self.send_kill();
-        while self.is_alive() {
+        while !done() {
             if began.elapsed() > KILL_LIMIT {
                 let left = self.pids();
                 return Err(format!(
                     "PostgreSQL processes {left:?} are still running {KILL_LIMIT:?} after SIGKILL"
                 ));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep((began.elapsed() / 8).clamp(LOOK, LOOK * 20));
             self.send_kill();
         }
-        if !self.is_gone() {
+        if self.cgroup.is_none() && !tree::can_see() {
             return Err(
                 "could not read /proc to verify that all PostgreSQL processes have exited".to_string()
             );
@@ -157,6 +192,7 @@ impl ServerSupervisor {
             return Err("standby.signal is missing, so the server would start read-write".into());
         }
         self.kill()?;
+        self.fenced = false;
         tree::remove_stale_pid_file(&self.pgdata);
         if let Some(unit) = &self.unit {
             let pid = unit.start(start).or_else(|why| self.kill().and(Err(why)))?;

@@ -92,6 +92,15 @@ pub(super) fn is_zombie(pid: i32) -> bool {
     state_of(pid).is_none_or(|s| s == 'Z' || s == 'X')
 }
 
+/// Whether a process has made its last system call. The kernel may still be releasing its memory.
+pub(super) fn is_exiting(pid: i32) -> bool {
+    /// From the kernel's `sched.h`. It applies to one thread.
+    const PF_EXITING: u64 = 4;
+    let number = |n| field(pid, n)?.parse::<u64>().ok();
+    let (flags, threads) = (number(6), number(17));
+    flags.is_some_and(|flags| flags & PF_EXITING != 0) && threads == Some(1)
+}
+
 /// The state letter of a process, as in proc(5).
 #[must_use]
 pub fn state_of(pid: i32) -> Option<char> {
