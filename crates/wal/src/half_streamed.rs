@@ -36,7 +36,7 @@ pub fn set_aside(pgdata: &Path) -> Result<Vec<PathBuf>, WalError> {
     let form = control.form()?;
     let mut moved = Vec::new();
     for past in scan::candidate_lineages(&pg_wal, &control)? {
-        let seen = scan::scan_lineage(&pg_wal, &form, &past, control.redo, None)?;
+        let seen = scan::scan_lineage(&pg_wal, &form, &past, control.redo, ScanStart::Redo)?;
         if past.timeline <= best.timeline || seen.as_ref().is_some_and(|s| s.end >= best.end) {
             continue;
         }

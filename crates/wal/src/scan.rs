@@ -38,6 +38,8 @@ pub enum ScanStart {
     Redo,
     /// `pg_last_wal_replay_lsn()`: a place where a record ends.
     Replayed(Lsn),
+    /// A position that a primary had flushed, which may be inside a record.
+    Flushed(Lsn),
 }
 
 /// Where the log ends.
@@ -147,38 +149,39 @@ fn scan_all(pgdata: &Path, control: &ControlFile, from: ScanStart) -> Result<Wal
     // The newest first, and no further than they can tell more: a store that was founded anew
     // leaves more than a hundred timelines out, and each has a history.
     lineages.sort_by_key(|past| std::cmp::Reverse(past.timeline));
-    let best = |replayed: Option<Lsn>| -> Result<Option<WalEnd>, WalError> {
+    let best = |from: ScanStart| -> Result<Option<WalEnd>, WalError> {
         let mut best: Option<WalEnd> = None;
         for past in &lineages {
             if best.as_ref().is_some_and(|found| past.timeline < found.timeline) {
                 break;
             }
-            let found = scan_lineage(&pg_wal, &form, past, control.redo, replayed)?;
+            let found = scan_lineage(&pg_wal, &form, past, control.redo, from)?;
             best = found.into_iter().chain(best).max_by_key(|e| (e.timeline, e.end));
         }
         Ok(best)
     };
     let near = match from {
-        ScanStart::Replayed(lsn) if lsn > Lsn::ZERO => best(Some(lsn))?,
-        ScanStart::Replayed(_) | ScanStart::Redo => None,
+        ScanStart::Replayed(Lsn::ZERO) | ScanStart::Redo => None,
+        ScanStart::Replayed(_) | ScanStart::Flushed(_) => best(from)?,
     };
-    let found = if near.is_some() { near } else { best(None)? };
+    let found = if near.is_some() { near } else { best(ScanStart::Redo)? };
     found.ok_or(WalError::NoRecord(control.redo))
 }
 
-/// Walks one past, from shortly before `replayed` or else from `redo`; `None`
+/// Walks one past, from shortly before the position of `from`, or from `redo`; `None`
 /// when no record is found there.
 pub(super) fn scan_lineage(
     pg_wal: &Path,
     form: &WalFormat,
     past: &Lineage,
     redo: Lsn,
-    replayed: Option<Lsn>,
+    from: ScanStart,
 ) -> Result<Option<WalEnd>, WalError> {
     let mut pages = SegmentReader::new(pg_wal, form, past);
-    let start = match replayed {
-        Some(lsn) => record_before(&mut pages, lsn)?,
-        None => Some(redo),
+    let (start, replayed) = match from {
+        ScanStart::Replayed(lsn) => (record_before(&mut pages, lsn)?, Some(lsn)),
+        ScanStart::Flushed(lsn) => (record_before(&mut pages, lsn)?, None),
+        ScanStart::Redo => (Some(redo), None),
     };
     let Some(start) = start else { return Ok(None) };
     walk_on(pages, start, replayed)
@@ -296,7 +299,7 @@ fn first_start(pages: &mut SegmentReader<'_>, page_at: u64) -> Result<Option<Lsn
 fn not_early(found: WalEnd, control: &ControlFile, from: ScanStart) -> Result<WalEnd, WalError> {
     let replayed = match from {
         ScanStart::Replayed(lsn) => lsn,
-        ScanStart::Redo => Lsn::ZERO,
+        ScanStart::Flushed(_) | ScanStart::Redo => Lsn::ZERO,
     };
     // The checkpoint's record begins there, so the log goes on at least a byte.
     let known = replayed.max(control.min_recovery).max(Lsn(control.checkpoint.0.saturating_add(1)));

@@ -24,6 +24,8 @@ pub struct WalScanner {
     last_seen: Arc<LastSeen>,
     /// The result of the last scan.
     last: Mutex<Option<WalPosition>>,
+    /// The flush position at the last probe of a primary. After a crash it saves reading from the last checkpoint.
+    flushed: Mutex<Option<Lsn>>,
     /// Held during a scan, so that a second caller resumes from its result.
     turn: tokio::sync::Mutex<()>,
     /// The end of the WAL of a stopped server, which is read once.
@@ -36,6 +38,7 @@ impl WalScanner {
             pg,
             last_seen,
             last: Mutex::default(),
+            flushed: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             stopped_end: Mutex::default(),
         }
@@ -56,9 +59,13 @@ impl WalScanner {
     pub(crate) async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalPosition> {
         let _turn = self.turn.lock().await;
         let (pgdata, from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
+        // A running standby without an upstream is scanned at every probe.
+        let synced = self.last_scan().filter(|_| replayed.is_some());
         let found = off_loop(move || {
             let found = wal::scan_end(&pgdata, from).or_else(|_| wal::scan_end(&pgdata, ScanStart::Redo))?;
-            found.sync(&pgdata)?;
+            if synced.is_none_or(|last| last.end != found.end || last.lineage != found.lineage) {
+                found.sync(&pgdata)?;
+            }
             let control = ControlFile::read(&pgdata)?;
             let recovers_from = if control.state == DbState::ShutDown { found.end } else { control.redo };
             let replay = replayed.unwrap_or(recovers_from);
@@ -66,12 +73,21 @@ impl WalScanner {
         });
         let found = found.await;
         *self.last.lock() = found.as_ref().ok().cloned();
+        *self.flushed.lock() = None;
         found
     }
 
-    /// The latest position at which a record is known to end.
+    /// The latest position up to which the WAL is known to be complete.
     pub(crate) fn scan_start(&self, replayed: Option<Lsn>) -> ScanStart {
-        replayed.max(self.last_scan().map(|scan| scan.end)).map_or(ScanStart::Redo, ScanStart::Replayed)
+        let record_end = replayed.max(self.last_scan().map(|scan| scan.end));
+        match *self.flushed.lock() {
+            Some(flushed) if Some(flushed) > record_end => ScanStart::Flushed(flushed),
+            _ => record_end.map_or(ScanStart::Redo, ScanStart::Replayed),
+        }
+    }
+
+    pub(crate) fn note_flushed(&self, lsn: Lsn) {
+        *self.flushed.lock() = Some(lsn);
     }
 
     pub(crate) fn last_scan(&self) -> Option<WalPosition> {
@@ -81,6 +97,7 @@ impl WalScanner {
     /// To be called when the data directory has been rewound or replaced.
     pub(crate) fn forget_scans(&self) {
         *self.last.lock() = None;
+        *self.flushed.lock() = None;
     }
 
     /// How far the running server has replayed; where it does not tell at once, how far it had at
