@@ -27,7 +27,7 @@ use crate::verdict::WaitReason;
 /// Once an election is safe, wait so long for the rest of those that live: a
 /// second standby in the new rule is worth more than these milliseconds.
 pub(crate) const ELECT_GRACE: Duration = Duration::from_millis(40);
-/// The same, when nobody but the leader that failed could be elected so far: its
+/// The same, when the failed primary would be elected or would have to acknowledge: its
 /// server must be started first, so a standby that is about to speak is faster.
 const FAILED_GRACE: Duration = Duration::from_millis(400);
 /// An agent that did not begin the term sends the `Elect` after so long, plus its turn.
@@ -92,13 +92,15 @@ pub fn ballot(view: &View<'_>) -> Result<Change, WaitReason> {
         return Err(WaitReason::Reads);
     }
     let Some(best) = candidate(view, &all, needed) else { return Err(WaitReason::Candidate) };
-    let grace = if view.state.ctl.leader.as_ref() == Some(&best.member) { FAILED_GRACE } else { ELECT_GRACE };
-    if !is_settled(view, &all, grace) {
-        return Err(WaitReason::Candidate);
-    }
+
     let parent_tli = best.lineage.timeline;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
     let rule = opening_rule(view.state, &leader, base, &all);
+    let runs = |member: &&MemberId| view.state.ctl.leader.as_ref() != Some(*member);
+    let opens_at_once = runs(&&leader) && rule.is_acked_by(rule.standbys().iter().filter(runs));
+    if !is_settled(view, &all, if opens_at_once { ELECT_GRACE } else { FAILED_GRACE }) {
+        return Err(WaitReason::Candidate);
+    }
     let tli = Timeline(view.state.tli_next);
     Ok(Change::Elect(Ballot { term, leader, evidence: all, rule, parent_tli, tli }))
 }

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Ballot, Change, Evidence};
-use cluster::report::{LeaderReport, Report, StandbyProgress};
+use cluster::report::{LeaderReport, Report, ServerState, StandbyProgress};
 use cluster::state::{Phase, Switchover};
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, SyncRule, Timeline};
 
@@ -207,20 +207,26 @@ pub fn take_back(view: &View<'_>) -> Option<Decision> {
     Some(Decision::ask(Change::BeginAndElect(Ballot { term, leader: me, evidence, rule, parent_tli, tli })))
 }
 
-/// The successor's part.
+/// The part of the successor and the other standbys.
 #[must_use]
 pub fn take_over(view: &View<'_>) -> Option<Decision> {
     let target = due(view)?;
     let leader = view.other_leader()?;
     let old = &view.peers.get(&leader.node)?.report;
     let resigned = old.member == *leader && old.vows.resigned >= view.term();
-    if target.to.as_ref() != Some(&view.me.node) || !resigned || !old.vows.resigned_clean {
+    if !resigned || !old.vows.resigned_clean {
         return None;
     }
     let next = view.term().next();
+    let succeeds = target.to.as_ref() == Some(&view.me.node);
     let Some(mine) = view.me.recruited.as_ref().filter(|r| r.term == next) else {
-        return Some(Decision::act(view, Action::Recruit { term: next }));
+        // The other standbys have to leave the old primary too, and can do so during the election.
+        let idle = view.server_state() == ServerState::Standby && view.running.is_none();
+        return (succeeds || idle).then(|| Decision::act(view, Action::Recruit { term: next }));
     };
+    if !succeeds {
+        return None;
+    }
     if mine.position < old.vows.resigned_at {
         // Something of the old leader's WAL has not reached us: an ordinary election decides.
         return None;

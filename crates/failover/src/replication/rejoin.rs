@@ -30,6 +30,8 @@ pub(crate) const STUCK_LIMIT: Duration = Duration::from_secs(3);
 /// The same for one that has streamed in this term: a restart ends its queries, and the likely cause
 /// is the network.
 const INTERRUPTED_LIMIT: Duration = Duration::from_secs(30);
+/// Longest that a stopped server waits for a term to open without it.
+const START_DEFERRAL: Duration = Duration::from_millis(400);
 /// A server whose recovery has failed this often is cloned again.
 const FAILED_RECOVERIES_MAX: u32 = 5;
 /// A standby that runs and does not stream from a primary that it reaches for so long
@@ -48,11 +50,27 @@ pub fn rejoin(view: &View<'_>) -> Decision {
     }
     match next_step(view, record, server, leader) {
         RejoinStep::Nothing => update_member_state(view, &me, record, server),
+        RejoinStep::Follow if defers_start(view, server) => {
+            Decision::wait(WaitReason::Opening(leader.node.clone()))
+        }
         RejoinStep::Follow => follow(view, &upstream::choose(view, leader), server),
         RejoinStep::Wait(why) => Decision::wait(why),
         RejoinStep::Rewind => rebuild(view, &me, record, leader, false),
         RejoinStep::Clone => rebuild(view, &me, record, leader, true),
     }
+}
+
+/// Whether our server is down and running standbys can open the term. Streaming to a server that has to catch up
+/// would compete with them while clients wait.
+fn defers_start(view: &View<'_>, server: &ServerReport) -> bool {
+    let runs = |member: &&MemberId| {
+        let report = view.fresh(member, view.timing().suspicion_ms);
+        report.and_then(|r| r.server.as_ref()).is_some_and(|s| s.state == ServerState::Standby)
+    };
+    server.state == ServerState::Down
+        && view.phase() == Phase::Elected
+        && view.now.since(view.timers.phase_since) < START_DEFERRAL
+        && view.state.newest_rule().is_some_and(|r| r.rule.is_acked_by(r.rule.standbys().iter().filter(runs)))
 }
 
 /// Its directory is for an operator to look at.
