@@ -155,6 +155,11 @@ impl Agent {
     /// A new agreed state: our seat may have changed with it.
     fn learn(&mut self, channels: &Channels) -> ControllerEvent {
         let state = channels.state.clone().borrow_and_update().clone();
+        let before = self.context.view.state();
+        if before.exists() && (before.ctl.term, before.ctl.phase) != (state.ctl.term, state.ctl.phase) {
+            // Silence counts from here, as in the controller. Checking a newly elected server only slows its promotion.
+            self.assured = clock::now();
+        }
         self.context.view.set(state.clone());
         // Before anything is thought about it: clients are waiting.
         self.context.routing.publish();

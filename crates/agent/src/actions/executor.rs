@@ -33,6 +33,8 @@ pub const ROLES_AFTER: Duration = Duration::from_secs(1);
 /// Longest that a switchover's shutdown may stall before the tree is killed.
 pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
+/// The clients that waited for a new primary get this head start on its first checkpoint.
+const CHECKPOINT_DELAY: Duration = Duration::from_millis(100);
 /// Attempts at the read that validates a promotion, and the pause between two.
 const STORE_READS_MAX: u32 = 4;
 const STORE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -138,6 +140,7 @@ impl ActionContext {
             Action::Checkpoint { .. } => {
                 // Here, not with the promotion: clients wait for that, and a new agent does this again.
                 self.local.lifecycle.start_as_standby_next()?;
+                sleep(CHECKPOINT_DELAY).await;
                 // Whoever clones from us waits for the checkpoint, and needs role and slot.
                 self.local.roles.ensure_roles().await?;
                 self.local.keep_slots(&self.view.slots()).await?;
@@ -188,7 +191,7 @@ impl ActionContext {
     /// C-4: the tree is dead and that is on disk before anybody hears of it.
     /// Where the log ends is read when the next term recruits us.
     async fn fence(&self, term: Term) -> Result<()> {
-        self.local.lifecycle.kill_tree().await?;
+        self.local.lifecycle.fence().await?;
         self.vips.wait_until_gone().await;
         self.persist(|v| {
             v.resigned = v.resigned.max(term);
@@ -275,16 +278,17 @@ impl ActionContext {
         if self.hooks.are_asked() {
             self.may_be_promoted(term).await?;
         }
-        self.persist(|v| {
-            v.promise = v.promise.max(term);
-            v.last_rule_seen = Some((term, *sub, rule.clone()));
-        })?;
+        let rule_seen = Some((term, *sub, rule.clone()));
         let params = PromoteParams { timeline: *timeline, rule: rule.clone() };
         let (durable_state, store, me) = (self.durable_state.clone(), self.store.clone(), self.view.me());
         let local = self.local.clone();
         let validate = move |next_xid: u64| async move {
             durable_state
-                .persist(|v| v.promoting = Some(PendingPromotion { term, next_xid }))
+                .persist(|v| {
+                    v.promise = v.promise.max(term);
+                    v.last_rule_seen = rule_seen;
+                    v.promoting = Some(PendingPromotion { term, next_xid });
+                })
                 .map_err(cancelled_error)?;
             let (began, state) = read_with_retries(&store).await?;
             let mine = state.is_led_by(&me);

@@ -35,7 +35,7 @@ impl Archiver {
         unarchived: Option<Lsn>,
         replica: &ReplicaMethods,
     ) -> Result<()> {
-        if self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
+        if self.pg.shared_sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
             return Ok(());
         }
         let WalDir { pg_wal, form, lineage } = WalDir::of(&self.pg.site.dir, timeline)?;

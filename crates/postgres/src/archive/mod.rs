@@ -93,7 +93,7 @@ impl Archiver {
     /// # Errors
     /// `Sql` and its kin.
     pub async fn archives_as_primary(&self) -> Result<bool> {
-        Ok(self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "on")
+        Ok(self.pg.shared_sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "on")
     }
 
     /// How far the WAL is known to be archived. A former primary knows it exactly.

@@ -6,7 +6,8 @@ mod wal_scan;
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use cluster::report::Progress;
 use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
@@ -42,6 +43,11 @@ const CHECKPOINT_STALL_LIMIT: Duration = Duration::from_secs(60);
 /// Between two reports of a checkpoint's progress.
 const CHECKPOINT_POLL: Duration = Duration::from_millis(500);
 
+/// Sleeps between two checks that clients wait for: briefly at first, and up to `POLL` as the wait gets longer.
+pub async fn poll_since(began: Instant) {
+    tokio::time::sleep((began.elapsed() / 64).clamp(POLL / 8, POLL)).await;
+}
+
 /// What a host's server is made of.
 pub struct ServerEnvironment {
     /// Where everything is.
@@ -67,6 +73,8 @@ pub struct Instance {
     /// The connection that is kept for maintaining slots and roles. The probe has its own, because a
     /// server that is slow to create a slot would otherwise seem to hang.
     pub(crate) maintenance: tokio::sync::Mutex<Option<SqlConnection>>,
+    /// The probe's connection, while its queries succeed.
+    pub(crate) shared: Mutex<Weak<SqlConnection>>,
     config: Mutex<ServerConfig>,
     me: Mutex<Option<MemberId>>,
 }
@@ -76,6 +84,7 @@ impl Instance {
         Self {
             site,
             maintenance: tokio::sync::Mutex::default(),
+            shared: Mutex::default(),
             config: Mutex::new(config),
             me: Mutex::default(),
         }
@@ -114,6 +123,16 @@ impl Instance {
         SqlConnection::connect(&self.site.dir, self.port()).await
     }
 
+    /// The probe's connection, or else a new one. A login takes longer than most steps of a failover. Only for
+    /// single statements that return at once and leave the session unchanged.
+    pub(crate) async fn shared_sql(&self) -> Result<Arc<SqlConnection>> {
+        let shared = self.shared.lock().upgrade();
+        match shared.filter(|sql| !sql.is_closed()) {
+            Some(sql) => Ok(sql),
+            None => self.sql().await.map(Arc::new),
+        }
+    }
+
     /// Whether the guard has a postmaster.
     pub(crate) async fn is_running(&self) -> Result<bool> {
         Ok(self.site.guard.status().await?.postmaster.is_some())
@@ -147,7 +166,7 @@ impl Instance {
     }
 
     pub(crate) async fn replayed(&self) -> Result<Lsn> {
-        let sql = self.sql().await?;
+        let sql = self.shared_sql().await?;
         let lsn = sql.value("report its replay position", "SELECT pg_last_wal_replay_lsn()").await?;
         lsn.parse().map_err(|_| Error::BadAnswer(format!("invalid LSN '{lsn}'")))
     }
@@ -211,14 +230,14 @@ impl Instance {
     pub(crate) fn remove_credentials(&self, keep: Option<Term>) -> Result<()> {
         let secrets = self.site.dir.secrets();
         let Ok(entries) = std::fs::read_dir(&secrets) else { return Ok(()) };
-        let mut removed = false;
+
         for entry in entries.flatten() {
             let term = term_of_passfile(&entry.path().display().to_string());
             if term.is_some() && term != keep {
-                removed |= durable::remove(&entry.path())?;
+                durable::remove(&entry.path())?;
             }
         }
-        if removed { Ok(durable::sync_dir(&secrets)?) } else { Ok(()) }
+        Ok(())
     }
 
     /// Whether there is a data directory at all.

@@ -17,7 +17,7 @@ use wal::ScanStart;
 use crate::blocking::off_loop;
 use crate::config::{Upstream, upstream};
 use crate::error::{Error, Result};
-use crate::instance::{Instance, POLL, WalScanner};
+use crate::instance::{Instance, WalScanner, poll_since};
 use crate::lifecycle::Lifecycle;
 use crate::replication::source::{SourceConnector, split_address};
 use crate::replication::sync_standbys::SyncStandbys;
@@ -80,7 +80,7 @@ impl Follower {
             if let Some(pid) = receivers.first().filter(|_| began.elapsed() > CUT_LIMIT) {
                 return Err(Error::AckPathStays { pid: pid.unsigned_abs(), limit: CUT_LIMIT });
             }
-            tokio::time::sleep(POLL).await;
+            poll_since(began).await;
         }
     }
 
@@ -121,7 +121,7 @@ impl Follower {
             return false;
         }
         // One that is down, or has just been started, has the level that is configured.
-        let Ok(sql) = self.pg.sql().await else { return true };
+        let Ok(sql) = self.pg.shared_sql().await else { return true };
         sql.value("show its wal_level", "SHOW wal_level").await.is_ok_and(|level| level == "logical")
     }
 
@@ -167,7 +167,7 @@ impl Follower {
     /// so it would never come to the new leader: a pause ends with its term.
     async fn resume_replay(&self) -> Result<()> {
         // One that takes no connections yet has just started, and pauses do not survive that.
-        let Ok(sql) = self.pg.sql().await else { return Ok(()) };
+        let Ok(sql) = self.pg.shared_sql().await else { return Ok(()) };
         if sql.value("report whether replay is paused", "SELECT pg_is_wal_replay_paused()").await? == "t" {
             tracing::warn!("resuming manually paused WAL replay to follow the new primary");
             sql.rows("resume replay", "SELECT pg_wal_replay_resume()").await?;

@@ -47,6 +47,7 @@ impl Lifecycle {
         }
         let _held = self.settings.lock_files().await;
         self.wait_for_data_dir().await;
+        pg.site.guard.kill_tree().await?;
         let (owner, features) = (pg.site.run_as, pg.differences());
         config.install(&pg.site.dir, features, owner)?;
         self.scanner.forget_stopped_end();

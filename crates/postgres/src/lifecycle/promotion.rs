@@ -65,13 +65,13 @@ impl Promoter {
         let method = self.promotion_method().await?;
         let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
         timelines::complete(&pg_wal, &log.lineage, params.timeline, self.pg.site.run_as)?;
-        let sql = self.offer_rule(sql, &params.rule).await?;
-        if let Err(why) = validate(self.next_xid(sql.as_ref()).await).await {
+        self.offer_rule(sql.as_deref(), &params.rule).await?;
+        if let Err(why) = validate(self.next_xid(sql.as_deref()).await).await {
             timelines::remove_dangling(&pg_wal)?;
             self.lifecycle.sync.write_names(&self.pg.site.dir, None)?;
             return Err(why);
         }
-        self.request_promotion(method, sql.as_ref()).await?;
+        self.request_promotion(method, sql.as_deref()).await?;
         self.wait_promoted(sql).await?;
         let verified = self.verify(params.timeline, &log);
         match &verified {
@@ -114,7 +114,7 @@ impl Promoter {
 
     /// Waits for as long as replay advances towards `needed`. Returns a connection if SQL confirmed
     /// that it got there. Otherwise the promotion itself replays whatever is left.
-    async fn replay_everything(&self, needed: Lsn) -> Result<Option<SqlConnection>> {
+    async fn replay_everything(&self, needed: Lsn) -> Result<Option<Arc<SqlConnection>>> {
         let pgdata = self.pg.site.dir.pgdata();
         let segment_bytes = ControlFile::read(&pgdata)?.segment_bytes;
         let (mut startup, mut kept, mut replayed) = (Activity::of(Worker::Startup), None, Lsn::ZERO);
@@ -149,10 +149,10 @@ impl Promoter {
     }
 
     /// The replay position. `kept` holds a connection afterwards only if it worked.
-    async fn resume_and_read_replay(&self, kept: &mut Option<SqlConnection>) -> Result<Option<Lsn>> {
+    async fn resume_and_read_replay(&self, kept: &mut Option<Arc<SqlConnection>>) -> Result<Option<Lsn>> {
         let sql = match kept.take() {
             Some(sql) => sql,
-            None => self.pg.sql().await?,
+            None => self.pg.shared_sql().await?,
         };
         let query = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_is_in_recovery() AS standby, \
             CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused";
@@ -182,22 +182,22 @@ impl Promoter {
 
     /// Puts the opening rule in force, or only has it loaded where no login can confirm it. That is
     /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
-    async fn offer_rule(&self, sql: Option<SqlConnection>, rule: &SyncRule) -> Result<Option<SqlConnection>> {
-        if sql.is_some() {
-            match self.lifecycle.sync.put_in_force(rule).await {
-                Err(Error::Sql { .. } | Error::Hung { .. }) => {}
-                confirmed => return confirmed.map(|()| sql),
+    async fn offer_rule(&self, sql: Option<&SqlConnection>, rule: &SyncRule) -> Result<()> {
+        if let Some(sql) = sql {
+            match self.lifecycle.sync.open_under(sql, rule).await {
+                Err(Error::Sql { .. } | Error::Hung { .. } | Error::Unreachable(_)) => {}
+                confirmed => return confirmed,
             }
         }
         include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)?;
         self.lifecycle.sync.write_names(&self.pg.site.dir, Some(rule))?;
         self.pg.reload().await?;
         self.lifecycle.sync.note_in_force(rule);
-        Ok(sql)
+        Ok(())
     }
 
     /// Waits for as long as the end of recovery advances, which may include replay and a checkpoint.
-    async fn wait_promoted(&self, mut sql: Option<SqlConnection>) -> Result<()> {
+    async fn wait_promoted(&self, mut sql: Option<Arc<SqlConnection>>) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         let mut workers = [Worker::Startup, Worker::Checkpointer].map(Activity::of);
         while !self.has_left_recovery(&mut sql).await? {
@@ -209,7 +209,7 @@ impl Promoter {
         Ok(())
     }
 
-    async fn has_left_recovery(&self, kept: &mut Option<SqlConnection>) -> Result<bool> {
+    async fn has_left_recovery(&self, kept: &mut Option<Arc<SqlConnection>>) -> Result<bool> {
         if kept.is_none() {
             self.lifecycle.check_running().await?;
             if ControlFile::read(&self.pg.site.dir.pgdata())?.state != DbState::InProduction {
@@ -218,7 +218,7 @@ impl Promoter {
         }
         let sql = match kept.take() {
             Some(sql) => sql,
-            None => match self.pg.sql().await {
+            None => match self.pg.shared_sql().await {
                 Ok(sql) => sql,
                 // The postmaster admits clients only once the startup process has exited.
                 Err(why) => return Ok(!matches!(why, Error::NotReady(_))),

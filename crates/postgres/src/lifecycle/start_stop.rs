@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cluster::report::{Progress, ServerReport};
 use cluster::{Lineage, Lsn};
-use guard::activity::{Activity, Worker};
+use guard::activity::{Activity, Worker, title};
 use guard::protocol::StartRequest;
 use guard::tree;
 use os::{RunAs, durable};
@@ -19,7 +19,7 @@ use crate::blocking::off_loop;
 use crate::command::environment;
 use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
-use crate::instance::{FailureTracker, Instance, LastSeen, POLL, WalScanner};
+use crate::instance::{FailureTracker, Instance, LastSeen, POLL, WalScanner, poll_since};
 use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
@@ -106,6 +106,8 @@ impl Lifecycle {
         let _held = self.settings.lock_files().await;
         if !self.pg.is_running().await? {
             self.pg.check_version()?;
+            // A fenced server may still hold its memory and its port.
+            self.pg.site.guard.kill_tree().await?;
             self.slot_copies.remove_slots_unless_logical()?;
             self.prepare_directory(&self.pg.site.dir)?;
             let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
@@ -141,10 +143,10 @@ impl Lifecycle {
         let pgdata = self.pg.site.dir.pgdata();
         let (began, mut startup) = (Instant::now(), Activity::of(Worker::Startup));
         loop {
-            match self.pg.sql().await {
-                // A server that refuses our login is running.
-                Ok(_) | Err(Error::Sql { .. }) if self.pg.pid_file_says_ready() => return Ok(()),
-                Ok(_) | Err(_) => {}
+            // A server that refuses our login is running.
+            if self.pg.pid_file_says_ready() && matches!(self.pg.sql().await, Ok(_) | Err(Error::Sql { .. }))
+            {
+                return Ok(());
             }
             if !self.pg.is_running().await? {
                 return Err(self.failures.start_failure());
@@ -160,7 +162,6 @@ impl Lifecycle {
             if idle >= START_STALL_LIMIT {
                 return Err(Error::Hung { what: "make progress with recovery", limit: START_STALL_LIMIT });
             }
-            // Each refused login forks a backend and writes a line to the server's log.
             tokio::time::sleep((began.elapsed() / 20).clamp(POLL * 3, POLL * 50)).await;
         }
     }
@@ -174,8 +175,23 @@ impl Lifecycle {
     /// # Errors
     /// `Guard`, `Os`.
     pub async fn kill_tree(&self) -> Result<()> {
+        self.kill_by(self.pg.site.guard.kill_tree()).await
+    }
+
+    /// As `kill_tree`, but returns once no process can run again, without waiting for their memory to be freed.
+    ///
+    /// # Errors
+    /// `Guard`, `Os`.
+    pub async fn fence(&self) -> Result<()> {
+        self.kill_by(self.pg.site.guard.fence()).await
+    }
+
+    async fn kill_by(
+        &self,
+        request: impl Future<Output = std::result::Result<(), guard::client::Error>>,
+    ) -> Result<()> {
         self.scanner.forget_stopped_end();
-        match timeout(GUARD_KILLS, self.pg.site.guard.kill_tree()).await {
+        match timeout(GUARD_KILLS, request).await {
             Ok(killed) => killed?,
             Err(_) => self.kill_without_guard().await?,
         }
@@ -245,19 +261,20 @@ impl Lifecycle {
     pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalPosition>> {
         self.pg.site.guard.signal(SIGINT).await?;
         let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
-        let mut clean = None;
+        let (began, walsenders, mut clean) = (Instant::now(), self.pg.processes_titled("walsender"), None);
         while clean.is_none() && checkpointer.idle_time(&pgdata) < stall_limit {
-            tokio::time::sleep(POLL).await;
+            poll_since(began).await;
             // A control file that is being rewritten is looked at again.
             clean = wal::clean_shutdown(&pgdata).ok().flatten();
         }
         // Walsenders send the shutdown checkpoint after the control file has it, and
         // leave when it was flushed (PostgreSQL's walsender.c, WalSndDone).
         let sent = Instant::now();
-        while sent.elapsed() < SENT_LIMIT && !self.pg.processes_titled("walsender").is_empty() {
-            tokio::time::sleep(POLL).await;
+        let sends = |pid: &i32| title(*pid).is_some_and(|title| title.contains("walsender"));
+        while sent.elapsed() < SENT_LIMIT && walsenders.iter().any(sends) {
+            poll_since(sent).await;
         }
-        self.kill_tree().await?;
+        self.fence().await?;
         Ok(clean.map(|c| WalPosition {
             replay: c.wal.end,
             end: c.wal.end,

@@ -111,7 +111,7 @@ pub struct Prober {
     recovery: RecoveryProgress,
     installed: InstalledVersion,
     /// The connection that is kept between probes.
-    probing: tokio::sync::Mutex<Option<SqlConnection>>,
+    probing: tokio::sync::Mutex<Option<Arc<SqlConnection>>>,
     /// Held from the start of a probe until its result is delivered.
     probe_order: tokio::sync::Mutex<()>,
     /// A running server has been probed before.
@@ -182,6 +182,8 @@ impl Prober {
             asked = self.ask(&mut kept).await;
         }
         self.answered.store(if asked.is_ok() { pid } else { 0 }, Ordering::Relaxed);
+        *self.pg.shared.lock() =
+            kept.as_ref().filter(|_| asked.is_ok()).map(Arc::downgrade).unwrap_or_default();
         match asked {
             Ok(mut probe) => {
                 probe.server.postmaster_pid = pid.unsigned_abs();
@@ -197,7 +199,7 @@ impl Prober {
         }
     }
 
-    async fn ask(&self, kept: &mut Option<SqlConnection>) -> Result<ProbeResult> {
+    async fn ask(&self, kept: &mut Option<Arc<SqlConnection>>) -> Result<ProbeResult> {
         let features = self.pg.differences();
         kept.take_if(|sql| sql.is_closed());
         if kept.is_none() {
@@ -208,7 +210,7 @@ impl Prober {
             sql.prepare("tanist_standbys", &STANDBYS.replace("{reply_time}", reply_time)).await?;
             sql.prepare("tanist_pending", PENDING).await?;
             self.parts.pending.look_for_pending();
-            *kept = Some(sql);
+            *kept = Some(Arc::new(sql));
         }
         let Some(sql) = kept else { return Err(Error::Unreachable("no connection".to_string())) };
         let ruled = self.parts.sync.rule_in_force();
@@ -287,6 +289,7 @@ impl Prober {
         let file = text(row, "file").and_then(|f| f.get(..8));
         let tli = file.and_then(|t| u32::from_str_radix(t, 16).ok()).map_or(Timeline(0), Timeline);
         let end = read(row, "flushed").unwrap_or(Lsn::ZERO);
+        self.parts.scanner.note_flushed(end);
         let server = ServerReport {
             state: ServerState::Primary,
             sysid: read(row, "sysid").unwrap_or(0),

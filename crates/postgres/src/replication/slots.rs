@@ -53,11 +53,11 @@ pub async fn have_slots_of(pg: &Instance, rule: &SyncRule) -> Result<()> {
     if !pg.differences().failover_slots || rule.standbys().is_empty() {
         return Ok(());
     }
-    let sql = pg.sql().await?;
+    let sql = pg.shared_sql().await?;
     let there = sql.column("list its slots", "SELECT slot_name FROM pg_replication_slots").await?;
     for name in rule.standbys().iter().map(MemberId::slot_name) {
         if !there.contains(&name) {
-            make(&sql, &name).await?;
+            make(&pg.sql().await?, &name).await?;
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use os::sync::Mutex;
 
 use crate::config::{NOBODY, write_nobody, write_rule};
 use crate::error::{Error, Result};
-use crate::instance::{Instance, POLL};
+use crate::instance::{Instance, POLL, poll_since};
 use crate::layout::NodeDir;
 use crate::replication::slots::have_slots_of;
 use crate::settings::ConfigManager;
@@ -75,7 +75,7 @@ impl SyncStandbys {
     /// # Errors
     /// `Hung` when the limit passes first.
     pub async fn barrier(&self, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
-        let sql = self.pg.sql().await?;
+        let sql = self.pg.shared_sql().await?;
         let lsn = emit(&sql).await?;
         let began = Instant::now();
         while !acked(&senders(&sql).await?, rule, lsn) {
@@ -85,7 +85,7 @@ impl SyncStandbys {
                     limit,
                 });
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep((began.elapsed() / 32).clamp(POLL / 2, POLL * 5)).await;
         }
         Ok(lsn)
     }
@@ -101,8 +101,10 @@ impl SyncStandbys {
     /// # Errors
     /// `BarrierStuck`, `Hung`, `Overridden`.
     pub async fn change_rule(&self, from: &SyncRule, to: &SyncRule) -> Result<Lsn> {
-        self.put_in_force(to).await?;
+        self.load(None, to).await?;
+        // Forked after every child was signalled, which need not be true of the one that showed the rule (C-7).
         let sql = self.pg.sql().await?;
+        self.note_in_force(to);
         if from.is_leader_only() && !to.is_leader_only() {
             // C-9: backends look at a flag that the checkpointer keeps.
             self.pg.checkpoint().await?;
@@ -163,8 +165,16 @@ impl SyncStandbys {
         self.settings.keep_configured(true).await
     }
 
-    /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
-    pub(crate) async fn put_in_force(&self, rule: &SyncRule) -> Result<()> {
+    /// Puts the first rule of a term in force. It needs no configuration barrier, because a walsender that still
+    /// has the standby's placeholder releases no commit (C-9).
+    pub(crate) async fn open_under(&self, sql: &SqlConnection, rule: &SyncRule) -> Result<()> {
+        self.load(Some(sql), rule).await?;
+        self.note_in_force(rule);
+        Ok(())
+    }
+
+    /// Writes the rule, reloads, and waits until `session` shows it; without one, until a new connection does.
+    async fn load(&self, session: Option<&SqlConnection>, rule: &SyncRule) -> Result<()> {
         let names = self.setting(rule);
         have_slots_of(&self.pg, rule).await?;
         self.write_names(&self.pg.site.dir, Some(rule))?;
@@ -172,14 +182,13 @@ impl SyncStandbys {
         self.pg.reload().await?;
         let (began, mut rewritten) = (Instant::now(), false);
         loop {
-            let found = self
-                .pg
-                .sql()
-                .await?
-                .value("show synchronous_standby_names", "SHOW synchronous_standby_names")
-                .await?;
+            let sql = match session {
+                Some(sql) => sql,
+                None => &self.pg.sql().await?,
+            };
+            let found = sql.value("show synchronous_standby_names", "SHOW synchronous_standby_names").await?;
             if found == names {
-                break;
+                return Ok(());
             }
             if began.elapsed() > RELOAD_LIMIT {
                 return Err(Error::Overridden { name: "synchronous_standby_names", found });
@@ -188,12 +197,8 @@ impl SyncStandbys {
             if began.elapsed() > OVERRIDDEN_AFTER && !rewritten {
                 rewritten = self.settings.keep_configured(false).await.is_ok();
             }
-            tokio::time::sleep(POLL).await;
+            poll_since(began).await;
         }
-        // Forked after every child was signalled: the first may have been before (C-7).
-        self.pg.sql().await?;
-        self.note_in_force(rule);
-        Ok(())
     }
 
     pub(crate) fn rule_in_force(&self) -> Option<AppliedRule> {
@@ -250,8 +255,10 @@ async fn emit(sql: &SqlConnection) -> Result<Lsn> {
 
 /// Walsenders that stream, each through its own slot (C-8).
 async fn senders(sql: &SqlConnection) -> Result<Vec<WalSender>> {
-    let query = "SELECT r.pid, r.application_name, r.flush_lsn, s.slot_name FROM pg_stat_replication r \
-                 LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
+    // This is polled, and the views over these functions take much longer to plan.
+    let query = "SELECT pid, flush_lsn, (SELECT application_name FROM pg_stat_get_activity(w.pid)), \
+        (SELECT slot_name FROM pg_get_replication_slots() WHERE active_pid = w.pid LIMIT 1) \
+        FROM pg_stat_get_wal_senders() w";
     let rows = sql.rows("list its WAL senders", query).await?;
     let sender = |row| {
         let member: Option<MemberId> = read(row, "application_name");
