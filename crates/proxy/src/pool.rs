@@ -24,6 +24,7 @@ pub(crate) mod pooled;
 mod reserve;
 pub(crate) mod server_info;
 pub(crate) mod shared;
+mod slow_start;
 mod transfer;
 pub(crate) mod wait_timeout;
 pub(crate) mod waiter;
@@ -45,6 +46,7 @@ use self::idle::IdleServers;
 use self::load::LoadGuard;
 use self::pooled::{PoolSlot, PooledServer};
 use self::shared::SharedPool;
+use self::slow_start::SlowStart;
 use self::waiter::{WaitGuard, Waiter};
 use self::warm::WarmServers;
 use crate::base::control::{ClientControl, ClientSignal};
@@ -88,6 +90,7 @@ pub struct Pool {
     pub(crate) shed: RefCell<Option<Rc<str>>>,
     /// Connections to standbys, for when one of them leads.
     pub(crate) warm: WarmServers,
+    pub(crate) slow_start: SlowStart,
     lock_watch: LockWatch,
     /// Stands still on request (PAUSE).
     pub paused: Cell<bool>,
@@ -128,6 +131,7 @@ impl Pool {
             opening: Cell::new(0),
             shed: RefCell::default(),
             warm: WarmServers::default(),
+            slow_start: SlowStart::default(),
             lock_watch: LockWatch::new(),
             paused: Cell::new(ctx.global.admin.is_paused(&key.database)),
             yielded: Cell::new(Instant::now()),
@@ -241,10 +245,13 @@ impl Pool {
             drop(server);
             return ctx.threads.post_others(ctx.index, |ctx| ctx.pump_all());
         }
-        if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
+        // Moving a TLS connection closes it, so during a slow start this thread's clients come first.
+        let oldest = || self.oldest(&ctx).map(|since| if self.slow_start.is_active() { 0 } else { since });
+        if let Some(thread) = self.share.next_elsewhere(ctx.index, oldest) {
             return self.hand_over(&ctx, server, thread);
         }
         if self.has_waiters() {
+            self.slow_start.record_transaction();
             self.idle.push(server);
             return self.pump();
         }
@@ -329,7 +336,7 @@ impl Pool {
         loop {
             let full = self.share.taken() >= self.max_size();
             let missing = !full && self.wanting() > self.opening.get();
-            if !missing || !self.open_one(ctx) {
+            if !missing || self.defers_login() || !self.open_one(ctx) {
                 return;
             }
         }

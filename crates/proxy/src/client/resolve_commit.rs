@@ -62,14 +62,26 @@ async fn query_commit_outcome(
     // Only the leader knows; a reader may have written there while no replica would do.
     let pool = &pool.sibling(&ctx.pooler, Target::Primary);
     let end = Instant::now() + ctx.config.hold.timeout;
+    let mut has_yielded = false;
     while Instant::now() < end {
         let Ok(mut server) = pool.get().await else { return CommitOutcome::Unknown };
         let openings = ctx.pooler.routing.borrow().openings.clone();
         // Nobody's while no term is open, or while this is not the server that leads it.
         let outcome = match routes::commit_resolution_of(&openings, origin, xid, server.backend.timeline) {
             None => Ok(None),
-            Some(routes::CommitResolution::NotCommitted) => Ok(Some(CommitOutcome::NotCommitted)),
+            Some(routes::CommitResolution::NotCommitted) => {
+                pool.give_back_unused(server);
+                return CommitOutcome::NotCommitted;
+            }
             Some(routes::CommitResolution::Unknown) => Ok(Some(CommitOutcome::Unknown)),
+            // The query costs a commit, so the clients that were held get the warm connections first.
+            Some(routes::CommitResolution::AskXactStatus)
+                if !has_yielded && pool.slow_start.is_active() && pool.has_waiters() =>
+            {
+                has_yielded = true;
+                pool.give_back_unused(server);
+                continue;
+            }
             Some(routes::CommitResolution::AskXactStatus) => status(&mut server, xid).await,
         };
         match outcome {

@@ -226,7 +226,7 @@ fn is_disallowed(error: &ConnectError) -> bool {
     matches!(error.code.as_str(), "42501" | "55000") || error.message.ends_with(NO_LOGIN)
 }
 
-async fn query(server: &mut PooledServer, text: &str) -> io::Result<Option<Rows>> {
+pub(super) async fn query(server: &mut PooledServer, text: &str) -> io::Result<Option<Rows>> {
     // A simple query destroys the unnamed prepared statement.
     server.backend.moved();
     match server.query(text).await {

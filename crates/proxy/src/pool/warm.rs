@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   standby ▶ warm ─ it is elected ▶ "in recovery?" ▶ no: idle, for whoever waits first
-//!                  └ it streams no more, or nobody writes ▶ closed
+//!                  └ it is unreachable or in maintenance, or the pool has no clients ▶ closed
 //! ```
 //! They come on top of the pool's size, and wait behind all other logins.
 
@@ -16,13 +16,16 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use route::PoolingMode;
 use tokio::time::{sleep, timeout};
 
 use super::context::PoolContext;
 use super::idle::ServerList;
 use super::pooled::{PoolSlot, PooledServer};
-use super::{Pool, open};
+use super::slow_start::{DURATION_MAX, HEAD_START_MAX};
+use super::{Pool, login_check, open};
 use crate::config::target::Target;
+use crate::server::login::unreachable_at;
 use crate::server::{ConnectError, connect_query};
 
 /// Warm connections of one thread at most.
@@ -33,6 +36,9 @@ pub const RETRY: Duration = Duration::from_secs(10);
 pub const CHECK_LIMIT: Duration = Duration::from_millis(500);
 /// Between two questions.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Loads the functions that the proxy calls around a transaction into the backend's caches, and runs none of them.
+const LOAD_CACHES: &str = "SELECT pg_catalog.txid_current_if_assigned(), pg_catalog.txid_status(3), \
+    pg_catalog.set_config('application_name', '', true) WHERE false";
 
 #[derive(Default)]
 pub struct WarmServers {
@@ -80,21 +86,29 @@ impl Pool {
             return;
         }
         self.warm.retire(self.share.access.generation());
-        let standbys = ctx.routing.borrow().standbys.clone();
+        let routing = ctx.routing.borrow();
         let lifetime = ctx.config.pool.lifetime;
         let good = |server: &mut PooledServer| {
             let old = lifetime.is_some_and(|limit| server.opened.elapsed() > limit);
-            standbys.contains(&server.address) && !old && !server.info.close_needed.get() && server.is_alive()
+            routing.successors.contains(&server.address)
+                && !old
+                && !server.info.close_needed.get()
+                && server.is_alive()
         };
         let mut kept = std::mem::take(&mut *self.warm.kept.borrow_mut());
         kept.retain_mut(|server| good(server));
         self.warm.kept.borrow_mut().append(&mut kept);
-        self.warm.refused.borrow_mut().retain(|_, at| at.elapsed() < RETRY);
-        if self.warm.opening.get() > 0 || ctx.logs_in() || ctx.warm() >= WARM_MAX {
+        let targets = routing.warm_targets();
+        // A refusal says nothing about a server that has since restarted or changed its role.
+        self.warm
+            .refused
+            .borrow_mut()
+            .retain(|address, at| at.elapsed() < RETRY && targets.contains(address));
+        if self.warm.opening.get() > 0 || ctx.logs_in() || self.slow_start.is_active() {
             return;
         }
         let lacking = |s: &&Rc<str>| self.warm.at(s) < most && !self.warm.refused.borrow().contains_key(*s);
-        let lacks = standbys.iter().find(lacking).cloned();
+        let lacks = targets.iter().find(lacking).filter(|_| ctx.warm() < WARM_MAX).cloned();
         if let Some(address) = lacks {
             self.open_warm(ctx, address);
         }
@@ -131,6 +145,7 @@ impl Pool {
         let generation = self.share.access.generation();
         self.warm.retire(generation);
         for mut server in self.warm.take(&primary) {
+            self.begin_slow_start(ctx);
             // Whoever waits need not log in for as long as this may be for it.
             self.opening.set(self.opening.get() + 1);
             let (pool, ctx) = (self.clone(), ctx.clone());
@@ -143,10 +158,47 @@ impl Pool {
                     server.info.warm.set(false);
                     server.slot.count(slot);
                     pool.opened(server);
+                } else {
+                    pool.slow_start.end();
                 }
                 ctx.pump_all();
             });
         }
+    }
+
+    /// Whether the slow start forbids another login for now.
+    pub(super) fn defers_login(&self) -> bool {
+        let opening = self.opening.get();
+        let established = self.total.get().saturating_sub(opening);
+        self.slow_start.is_active() && opening >= self.slow_start.logins_max(established, Instant::now())
+    }
+
+    /// Returns a connection on which nothing was run, which a slow start must not count as a transaction.
+    pub(crate) fn give_back_unused(self: &Rc<Self>, mut server: Box<PooledServer>) {
+        if !self.slow_start.is_active() || !self.has_waiters() || self.is_unwanted(&server) {
+            return self.give_back(server);
+        }
+        server.in_use = None;
+        self.rest(server);
+        self.pump();
+    }
+
+    fn begin_slow_start(self: &Rc<Self>, ctx: &PoolContext) {
+        // In session mode each client needs a connection of its own.
+        let mode: PoolingMode = ctx.config.mode(&self.key.database, &self.key.user).into();
+        if mode == PoolingMode::Session || self.slow_start.is_active() {
+            return;
+        }
+        self.slow_start.begin(Instant::now());
+        let pool = self.clone();
+        tokio::task::spawn_local(async move {
+            let end = sleep(DURATION_MAX);
+            sleep(HEAD_START_MAX).await;
+            pool.pump();
+            end.await;
+            pool.slow_start.end();
+            pool.pump();
+        });
     }
 }
 
@@ -162,6 +214,13 @@ async fn leads(server: &mut PooledServer) -> io::Result<()> {
     }
 }
 
+/// Does the catalog lookups of the proxy's own queries before clients wait for them.
+async fn load_caches(server: &mut PooledServer) -> io::Result<()> {
+    server.timeline().await?;
+    login_check::query(server, LOAD_CACHES).await?;
+    Ok(())
+}
+
 async fn open_beside(
     ctx: &Rc<PoolContext>,
     pool: &Rc<Pool>,
@@ -171,6 +230,8 @@ async fn open_beside(
     let slot = PoolSlot::beside(pool, address);
     let mut server = open::open_with(ctx, pool, address.clone(), slot, &[]).await?;
     pool.read_catalogs(ctx, generation, &mut server).await?;
+    let loaded = timeout(ctx.config.timeouts.server_connect, load_caches(&mut server)).await;
+    loaded.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|why| unreachable_at(address, &why))?;
     let query = connect_query::run(&ctx.config, &pool.key.database, &mut server);
     let timed_out = |_| ConnectError::for_now("08006", "connect_query timed out");
     timeout(ctx.config.timeouts.server_connect, query).await.map_err(timed_out)??;

@@ -54,11 +54,17 @@ impl Reactor {
         // Whoever works on a server that does not lead any more, or can't be reached, lets go of it.
         let signal = if changed { ClientSignal::ServerDemoted } else { ClientSignal::Wake };
         self.frontend.order(signal, |_| true);
+        let is_promoting = self.pooler.routing.borrow().elected.is_some();
         self.pooler.pools().iter().for_each(|pool| {
             pool.backoff.forget();
             pool.close_expired();
             pool.use_warm(&self.pooler);
+            if is_promoting {
+                pool.warm_up(&self.pooler);
+            }
         });
+        // Logins that hang at a former primary must free their slots now, not at the next tick.
+        self.pooler.global.emptied.notify_waiters();
         self.pooler.pump_all();
         self.frontend.account(0);
     }

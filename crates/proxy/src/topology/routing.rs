@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use api::routes::{RouteMember, RouteRole, TermOpening};
+use cluster::state::Phase;
 use route::merge::MergedRoutes;
 
 use super::staleness::Staleness;
@@ -79,6 +80,10 @@ pub struct Routing {
     pub readers: BTreeMap<u64, ReadCandidates>,
     /// Who may lead next: standbys that stream from the leader.
     pub standbys: Vec<Rc<str>>,
+    /// Servers to which warm connections stay open. They need not stream, since none does during a failover.
+    pub successors: BTreeSet<Rc<str>>,
+    /// The server that is being promoted. It receives no writes until it is the `primary`.
+    pub elected: Option<Rc<str>>,
     /// Servers where a reader's transaction may end, though nobody new may come.
     pub standing: BTreeSet<Rc<str>>,
     /// The server of each `[[database]]` entry that has its own, in the order of the configuration.
@@ -152,6 +157,17 @@ impl Routing {
                 .filter(|(m, _)| m.streaming && serves(m))
                 .map(|(_, a)| a.clone())
                 .collect(),
+            successors: reached
+                .iter()
+                .filter(|(m, _)| standing(m) && !m.maintenance)
+                .map(|(_, a)| a.clone())
+                .collect(),
+            elected: reached
+                .iter()
+                .find(|(m, _)| {
+                    merged.phase == Phase::Elected && m.role == RouteRole::Leader && !m.maintenance
+                })
+                .map(|(_, a)| a.clone()),
             standing: reached.iter().filter(|(m, _)| standing(m)).map(|(_, a)| a.clone()).collect(),
             own: Vec::new(),
             openings: merged.openings.clone(),
@@ -229,6 +245,12 @@ impl Routing {
             DatabaseLocation::Own(index) => self.own.get(index)?.as_ref(),
             DatabaseLocation::Removed => None,
         }
+    }
+
+    /// The servers to which warm connections may be opened. Logins elsewhere would compete with a promotion.
+    #[must_use]
+    pub fn warm_targets(&self) -> &[Rc<str>] {
+        if self.primary.is_some() && !self.holding { &self.standbys } else { self.elected.as_slice() }
     }
 
     /// Whether new transactions of this kind wait now.
@@ -364,6 +386,19 @@ mod tests {
         assert!(after(1_001).holds(read));
         assert!(after(0).keeps(read, &Rc::from("n2"), false), "what it did as a standby goes on");
         assert!(after(0).standbys.is_empty());
+    }
+
+    #[test]
+    fn during_a_change_of_primary_only_the_elected_server_gets_warm_logins() {
+        let targets = |phase, has_primary: bool, handing_over| {
+            let mut merged = MergedRoutes { phase, handing_over, ..shop(|_| {}) };
+            merged.leader = merged.leader.filter(|_| has_primary);
+            Routing::of(&merged, &policy(""), Instant::now()).warm_targets().join(" ")
+        };
+        assert_eq!(targets(Phase::Open, true, false), "n2 n3 n4");
+        assert_eq!(targets(Phase::Open, true, true), "");
+        assert_eq!(targets(Phase::Open, false, false), "");
+        assert_eq!(targets(Phase::Elected, false, false), "n1");
     }
 
     #[test]

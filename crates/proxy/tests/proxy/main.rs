@@ -24,3 +24,4 @@ mod threads;
 mod timeouts;
 mod tls;
 mod tls_auth;
+mod warm;
