@@ -89,6 +89,9 @@ pub struct ReadyWork {
     pub committed: Vec<CommittedEntry>,
     /// Reads that may be answered once this index is applied.
     pub reads: Vec<(ReadId, u64)>,
+    /// Whether `committed` may be applied before the write. Its entries are on disk, none of them changes the
+    /// voters, and only the commit index is new, which a member that crashes learns again from the leader.
+    pub may_apply_first: bool,
 }
 
 /// What follows once the work is on disk.
@@ -327,6 +330,7 @@ impl RaftMachine {
             hard: ready.hs().map(HardState::from_raft),
             committed: Vec::new(),
             reads,
+            may_apply_first: false,
         };
         let log = self.raw.mut_store();
         if let Some(snapshot) = &work.snapshot {
@@ -338,6 +342,7 @@ impl RaftMachine {
         }
         let committed = ready.take_committed_entries();
         work.committed = self.apply_voters(committed);
+        work.may_apply_first = !ready.must_sync() && work.committed.iter().all(|c| c.voters.is_none());
         self.ready = Some(ready);
         Some(work)
     }
@@ -409,6 +414,13 @@ impl RaftMachine {
     #[must_use]
     pub fn term(&self) -> u64 {
         self.raw.raft.term
+    }
+
+    /// Whether the current leader has committed an entry of its own term. From then on it answers reads, and
+    /// every entry of an earlier term is either committed or lost.
+    #[must_use]
+    pub fn has_established_leader(&self) -> bool {
+        self.leader() != 0 && self.raw.raft.commit_to_current_term()
     }
 
     /// As leader: whether everybody has every entry, so that an answer to a heartbeat has none sent again.

@@ -1,8 +1,10 @@
-//! A linearizable read is confirmed only by heartbeat responses that were sent for it.
+//! A linearizable read is confirmed only by heartbeat responses that were sent for it, and an entry becomes
+//! visible only once it is on disk.
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
 use consensus::{MemoryLog, Message, RaftMachine, RaftTiming, ReadId, Snapshot, Voters};
+use raft::eraftpb::MessageType;
 
 /// Three members, led by the first.
 struct Group {
@@ -11,6 +13,8 @@ struct Group {
     held: Vec<Message>,
     /// Confirmed reads, each with the member that asked.
     confirmed: Vec<(u64, ReadId)>,
+    /// The member that applied it, for each entry that did not wait for a write.
+    applied_first: Vec<u64>,
 }
 
 impl Group {
@@ -20,7 +24,7 @@ impl Group {
         log.install(Snapshot { data: Vec::new(), index: 1, term: 1, voters });
         let members =
             (1..=3).map(|id| RaftMachine::new(id, log.clone(), RaftTiming::default()).unwrap()).collect();
-        let mut group = Group { members, held: Vec::new(), confirmed: Vec::new() };
+        let mut group = Group { members, held: Vec::new(), confirmed: Vec::new(), applied_first: Vec::new() };
         group.members[0].campaign();
         group.exchange(|_| true);
         group
@@ -33,6 +37,10 @@ impl Group {
             for (id, member) in (1..).zip(&mut self.members) {
                 while let Some(work) = member.work() {
                     self.confirmed.extend(work.reads.iter().map(|(read, _)| (id, *read)));
+                    if work.may_apply_first {
+                        assert!(work.entries.is_empty() && work.snapshot.is_none());
+                        self.applied_first.extend(work.committed.iter().map(|_| id));
+                    }
                     sent.extend(work.now.into_iter().chain(member.finish().messages));
                 }
             }
@@ -85,4 +93,35 @@ fn reads_of_the_same_number_on_two_members_are_both_answered() {
     group.members[2].read_index(read(1));
     group.exchange(|_| true);
     assert_eq!(group.confirmed, [(2, read(1)), (3, read(1))]);
+}
+
+#[test]
+fn only_a_change_of_voters_waits_for_the_commit_index_to_be_written() {
+    let mut group = Group::new();
+    group.applied_first.clear();
+    group.members[1].propose(vec![1]).unwrap();
+    group.exchange(|_| true);
+    assert_eq!(std::mem::take(&mut group.applied_first), [1, 2, 3]);
+
+    group.members[0].change_voter(3, Some(true)).unwrap();
+    group.exchange(|_| true);
+    assert_eq!(group.members[1].voters().learners, [3]);
+    assert!(group.applied_first.is_empty());
+}
+
+#[test]
+fn a_new_leader_answers_reads_once_it_is_established() {
+    let mut group = Group::new();
+    group.members[0].transfer_leader(2);
+    group.exchange(|message| message.kind != MessageType::MsgAppend as i32);
+    assert!(group.members[1].leads() && !group.members.iter().any(RaftMachine::has_established_leader));
+
+    for message in std::mem::take(&mut group.held) {
+        group.members[usize::try_from(message.to).unwrap() - 1].step(&message);
+    }
+    group.exchange(|_| true);
+    assert!(group.members.iter().all(RaftMachine::has_established_leader));
+    group.members[2].read_index(read(1));
+    group.exchange(|_| true);
+    assert_eq!(group.confirmed, [(3, read(1))]);
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cluster::raft_voters::{VoterChange, next_change};
+use cluster::state::Phase;
 use cluster::{ClusterState, Command, NodeId};
 use consensus::{CommittedEntry, Message, RaftMachine, ReadId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -30,6 +31,9 @@ const TICKS_FOLLOWING: u32 = 4;
 const IDLE_MAX: usize = 256;
 /// Voters are compared with members this often.
 const VOTER_SYNC_INTERVAL: Duration = Duration::from_millis(200);
+/// Raft leadership stays where it is for so long after a term opens. An election flushes every member's disk several
+/// times, and would compete with the clients that were just released.
+const TRANSFER_DELAY: Duration = Duration::from_millis(500);
 
 /// Longest that opening waits for the log to be applied: a disk that can't be written must not keep an agent from starting.
 const REPLAY_LIMIT: Duration = Duration::from_secs(1);
@@ -82,6 +86,8 @@ type SubmitReply = oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>;
 struct PendingProposal {
     bytes: Vec<u8>,
     answer: SubmitReply,
+    /// The Raft term whose leader it was last sent to.
+    sent_in: Option<u64>,
     until: Instant,
     again: Instant,
 }
@@ -109,6 +115,9 @@ struct RaftNode {
     applied: u64,
     fold_now: bool,
     voters_synced_at: Instant,
+    transfer_after: Instant,
+    /// The last Raft term that had an established leader.
+    established: u64,
     replicated: Arc<AtomicBool>,
 }
 
@@ -142,6 +151,8 @@ pub(super) fn spawn(parts: RaftNodeParts) -> RaftInbox {
         applied: 0,
         fold_now: false,
         voters_synced_at: Instant::now(),
+        transfer_after: Instant::now(),
+        established: 0,
         replicated: Arc::default(),
     };
     let replicated = member.replicated.clone();
@@ -199,6 +210,7 @@ impl RaftNode {
             }
             self.tick(&mut ticked, TICKS_AT_ONCE);
             self.work()?;
+            self.repeat_to_new_leader()?;
             self.replicated.store(self.machine.is_replicated(), Ordering::Relaxed);
             if self.state.is_closed() {
                 return Ok(());
@@ -258,8 +270,9 @@ impl RaftNode {
             self.machine.accept_loss();
         }
         // Without a leader it is dropped, and proposed again.
-        propose(&mut self.machine, &bytes);
-        let proposal = PendingProposal { bytes, answer, until: now + SUBMIT_LIMIT, again: now + REPEAT };
+        let sent_in = propose(&mut self.machine, &bytes);
+        let proposal =
+            PendingProposal { bytes, answer, sent_in, until: now + SUBMIT_LIMIT, again: now + REPEAT };
         self.waiting.insert(number, proposal);
     }
 
@@ -278,12 +291,31 @@ impl RaftNode {
         self.reading.retain(|_, r| now < r.until);
         for w in self.waiting.values_mut().filter(|w| now >= w.again) {
             w.again = now + REPEAT;
-            propose(&mut self.machine, &w.bytes);
+            w.sent_in = propose(&mut self.machine, &w.bytes);
         }
         for (number, r) in self.reading.iter_mut().filter(|(_, r)| r.at.is_none() && now >= r.again) {
             r.again = now + REPEAT;
             self.machine.read_index(ReadId { boot: self.boot, number: *number });
         }
+    }
+
+    /// Requests that were lost in a Raft election do not wait for `REPEAT`. Proposals that survived it have been
+    /// applied by now, and are no longer pending.
+    fn repeat_to_new_leader(&mut self) -> Result<(), CompatibilityError> {
+        let term = self.machine.term();
+        if self.established == term || !self.machine.has_established_leader() {
+            return Ok(());
+        }
+        self.established = term;
+        let now = Instant::now();
+        for proposal in self.waiting.values_mut().filter(|w| w.sent_in != Some(term)) {
+            proposal.again = now;
+        }
+        for read in self.reading.values_mut() {
+            read.again = now;
+        }
+        self.repeat();
+        self.work()
     }
 
     /// The group's leader keeps its voters in step with the members.
@@ -301,7 +333,9 @@ impl RaftNode {
             Some(VoterChange::Voter(id)) => self.machine.change_voter(id, Some(false)),
             Some(VoterChange::Remove(id)) => self.machine.change_voter(id, None),
             Some(VoterChange::HandOver(id)) => {
-                self.machine.transfer_leader(id);
+                if Instant::now() >= self.transfer_after {
+                    self.machine.transfer_leader(id);
+                }
                 Ok(())
             }
             None => Ok(()),
@@ -311,13 +345,16 @@ impl RaftNode {
         }
     }
 
-    /// Everything that is ready: write, then speak, then apply.
+    /// Everything that is ready: write, then speak, then apply. The commit index alone is written last.
     fn work(&mut self) -> Result<(), CompatibilityError> {
         if self.machine.has_forgotten() {
             return Err(CompatibilityError::Restored);
         }
         while let Some(work) = self.machine.work() {
             self.send(&work.now);
+            if work.may_apply_first {
+                self.apply(&work.committed)?;
+            }
             let hard = work.hard;
             let began = Instant::now();
             let batch = WriteBatch {
@@ -395,6 +432,9 @@ impl RaftNode {
             let mine = (header.boot == self.boot).then(|| self.waiting.remove(&header.number)).flatten();
             answers.extend(mine.map(|w| (w.answer, judged.map_err(SubmitError::Refused))));
         }
+        if state.ctl.phase == Phase::Open && before.ctl.phase != Phase::Open {
+            self.transfer_after = Instant::now() + TRANSFER_DELAY;
+        }
         if state != before {
             self.state.send_replace(state);
         }
@@ -444,10 +484,10 @@ impl RaftNode {
     }
 }
 
-fn propose(machine: &mut RaftMachine, entry: &[u8]) {
-    if !machine.awaits_operator() || RecordCodec::accepts_loss(entry) {
-        let _ = machine.propose(entry.to_vec());
-    }
+/// Returns the current Raft term, unless the proposal was dropped here.
+fn propose(machine: &mut RaftMachine, entry: &[u8]) -> Option<u64> {
+    let allowed = !machine.awaits_operator() || RecordCodec::accepts_loss(entry);
+    (allowed && machine.propose(entry.to_vec()).is_ok()).then(|| machine.term())
 }
 
 fn write_message(message: &Message) -> Option<Vec<u8>> {
