@@ -196,7 +196,7 @@ impl RaftStorage {
                 log.retain(|index, _| index > snapshot.index)?;
             }
             if let Some(first) = batch.entries.first() {
-                log.retain(|index, _| index < first.index)?;
+                log.retain_in(first.index.., |_, _| false)?;
             }
             for e in batch.entries {
                 log.insert(e.index, postcard::to_allocvec(e)?.as_slice())?;
@@ -282,6 +282,17 @@ mod tests {
     #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
     use super::*;
+
+    #[test]
+    fn an_entry_replaces_the_log_from_its_index_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = RaftStorage::open(dir.path()).unwrap();
+        let entry = |term, index| Entry { term, index, ..Entry::default() };
+        for entries in [vec![entry(1, 1), entry(1, 2), entry(1, 3)], vec![entry(2, 2)]] {
+            storage.write(&WriteBatch { entries: &entries, ..WriteBatch::default() }).unwrap();
+        }
+        assert_eq!(storage.load().unwrap().entries, [entry(1, 1), entry(2, 2)]);
+    }
 
     #[test]
     fn a_file_that_could_not_be_written_is_mended_by_the_next_write_and_keeps_everything() {
