@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::NodeId;
+use cluster::{MemberId, NodeId};
 use tokio::time::Instant;
 
 use super::SecretManager;
@@ -21,11 +21,17 @@ impl SecretManager {
     /// Looks until the agent ends.
     pub async fn keep(self: Arc<Self>) {
         let (mut sure, mut next) = (None, Instant::now());
+        let mut last_leader: Option<MemberId> = None;
         loop {
             self.shared.periodic.rest(ROUND).await;
             // What one leader takes another may refuse.
             let now = (self.shared.snapshot().state.ctl.leader.clone(), self.secret_store.known());
-            if now.1.other.is_none() && (sure.as_ref() == Some(&now) || Instant::now() < next) {
+            // The check costs a new primary a login, a password hash and a TLS handshake with each member.
+            // Outside a rotation it waits one round, so that it does not slow the promotion.
+            let just_elected = sure.is_some() && last_leader != now.0;
+            last_leader.clone_from(&now.0);
+            if now.1.other.is_none() && (just_elected || sure.as_ref() == Some(&now) || Instant::now() < next)
+            {
                 continue;
             }
             match self.look(sure.is_none()).await {
