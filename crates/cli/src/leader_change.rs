@@ -13,6 +13,11 @@ use cluster::NodeId;
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
 /// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Each request costs a TLS handshake on a host that is busy with the change. While the first agent reports that
+/// the change is in progress, the others are asked only this often, in case it is cut off.
+const POLL_ALL_INTERVAL: Duration = Duration::from_millis(500);
+/// If the first agent takes longer than this, all are asked.
+const FIRST_AGENT_LIMIT: Duration = Duration::from_millis(100);
 
 /// Which change was asked for.
 #[derive(Clone, Copy, PartialEq, Eq, strum::Display)]
@@ -32,9 +37,13 @@ pub async fn wait_for_leader(
     let began = Instant::now();
     let limit =
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
-    let (mut waited, mut advanced) = (None, began);
+    let (mut waited, mut advanced, mut asked_all) = (None, began, began);
     while advanced.elapsed() < limit {
         tokio::time::sleep(POLL_INTERVAL).await;
+        if asked_all.elapsed() < POLL_ALL_INTERVAL && is_in_progress(client).await {
+            continue;
+        }
+        asked_all = Instant::now();
         // While leaders change an agent may have nothing to say.
         let Ok(now) = client.current_status().await else { continue };
         if now.rds.is_none() && now.members.iter().any(|m| m.progress.is_some()) {
@@ -68,6 +77,14 @@ pub async fn wait_for_leader(
     bail!(
         "TAN0007: the {change} did not complete within {limit:?}. It may still be in progress; check 'tanist status'"
     )
+}
+
+/// Whether the first of several agents reports an unfinished change. The outcome is never taken from it alone.
+async fn is_in_progress(client: &Client) -> bool {
+    let [first, _, ..] = client.urls.as_slice() else { return false };
+    let first = client.only(first.clone());
+    let answer = tokio::time::timeout(FIRST_AGENT_LIMIT, first.current_status()).await;
+    matches!(answer, Ok(Ok(status)) if !status.writable || status.switchover.is_some())
 }
 
 /// Who leads `now`, if that is what was asked for.
