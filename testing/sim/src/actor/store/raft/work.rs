@@ -1,4 +1,4 @@
-//! What a member of the group does with what is ready: write, then speak, then apply.
+//! What a member of the group does with what is ready: write, then speak, then apply. The commit index alone is written last.
 
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ impl World {
         while self.raft_lives(at, life) && self.peer(at).busy.is_none() {
             let Some(work) = self.raft_with(at, RaftMachine::work).flatten() else { return };
             self.raft_send(at, &work.now);
+            let first = if work.may_apply_first { work.committed.clone() } else { Vec::new() };
             let nothing = work.snapshot.is_none() && work.entries.is_empty() && work.hard.is_none();
             let done = if nothing { self.now } else { self.hosts[at].disk.fsync(self.now, &mut self.rng) };
             let peer = self.peer(at);
@@ -33,7 +34,8 @@ impl World {
             if nothing {
                 self.raft_finish(at, life);
             } else {
-                return self.at(done, SimEvent::RaftWritten(at, life));
+                self.at(done, SimEvent::RaftWritten(at, life));
+                return self.raft_apply(at, life, &first);
             }
         }
     }
