@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cluster::NodeId;
 use cluster::report::ServerState;
+use cluster::state::Phase;
 use postgres::{Error, LocalServer};
 use store::Store;
 
@@ -31,8 +32,10 @@ pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<SharedSnapshot>, s
         let snapshot = shared.snapshot();
         let server = snapshot.reports.get(&me).and_then(|(r, _)| r.server.as_ref());
         let Some(pid) = server.map(|s| s.postmaster_pid).filter(|pid| *pid > 0) else { continue };
-        // Some settings are forced on a standby only, so a promotion changes the files too.
-        let primary = server.is_some_and(|s| s.state == ServerState::Primary);
+        // Some settings are forced on a standby only, so a promotion changes the files too. That reload waits
+        // until the term is open, since it would delay the first commit.
+        let primary = server.is_some_and(|s| s.state == ServerState::Primary)
+            && snapshot.state.ctl.phase == Phase::Open;
         let now = (local.pg.config(), snapshot.state.reloads, pid, primary);
         if !snapshot.state.exists() || done.as_ref() == Some(&now) && !local.settings.owes_access() {
             if agreed.borrow().revision == snapshot.state.revision {
