@@ -3,7 +3,7 @@
 mod info;
 
 use cluster::{Lineage, Timeline};
-use failover::backup::{Catalog, Commit, Timestamp};
+use failover::backup::{Backup, Catalog, Commit, Timestamp};
 use postgres::Programs;
 use postgres::blocking::off_loop;
 use wal::history;
@@ -31,6 +31,15 @@ const LAST_COMMIT: &str = r#"set -e; dir=$1 archive=$2 segment=$3 waldump=$4; sh
     "$waldump" -r Transaction "$dir/$segment" 2>/dev/null | grep -E 'desc: (COMMIT|ABORT)' | tail -n 1 | cut -c -300"#;
 
 impl Pgbackrest {
+    /// The backups of [`Self::catalog`], without the cost of listing every WAL file.
+    ///
+    /// # Errors
+    /// `Repository`, `Failed`.
+    pub async fn backups(&self) -> Result<Vec<Backup>> {
+        let info = self.info(&[]).await?;
+        Ok(info.database(None).map(|database| info.backups(database)).unwrap_or_default())
+    }
+
     /// The backups and WAL since the last major upgrade, without commits. Empty if the stanza does not exist.
     ///
     /// # Errors

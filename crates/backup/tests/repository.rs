@@ -262,7 +262,7 @@ async fn restore_tests(source: &Source) {
     source.tool.backup(&source.node, PORT, true, 8, &drop).await.unwrap();
     let catalog = source.tool.catalog().await.unwrap();
     source.tool.expire(&catalog.coverage(&catalog.lineage(None)), 1).await.unwrap();
-    assert_eq!(source.tool.catalog().await.unwrap().backups, catalog.backups[1..]);
+    assert_eq!(source.tool.backups().await.unwrap(), catalog.backups[1..]);
     let lost = source.marker("lost").await;
     source.restore_test("good", 0).await.unwrap();
 

@@ -8,7 +8,7 @@ use api::times::millis;
 use cluster::ClusterState;
 use cluster::backup::{BackupChange, Job, Marker, Run, Success};
 use cluster::report::Progress;
-use failover::backup::{BackupStep, Due, Target, backup_step};
+use failover::backup::{BackupStep, Coverage, Due, Target, backup_step};
 use tokio::time::{sleep, timeout};
 
 use super::periodic::has_inherited_backlog;
@@ -69,9 +69,14 @@ async fn work(service: &BackupService, job: Job, failure: Option<BackupError>) {
     let Some((run, claim)) = service.scheduler(&snapshot).assigned(job) else { return };
     let (state, id, attempt) = (&snapshot.state, run.id, run.attempt);
     tracing::info!(run = id, attempt, "{job} started");
+    let mut coverage = None;
     let working = Box::pin(async {
         match (job, &claim.marker) {
-            (Job::Backup, _) => back_up(service, state, run).await,
+            (Job::Backup, _) => {
+                let (success, current) = back_up(service, state, run).await?;
+                coverage = Some(current);
+                Ok(success)
+            }
             (Job::Verify, Some(marker)) => test_restore(service, state, id, marker).await,
             (Job::Verify, None) => Err(failure.unwrap_or(BackupError::Incomplete("no marker was written"))),
         }
@@ -96,12 +101,16 @@ async fn work(service: &BackupService, job: Job, failure: Option<BackupError>) {
         None => tracing::info!(run = id, attempt, "{job} interrupted"),
     }
     match job {
-        Job::Backup => expire(service, state, id).await,
+        Job::Backup => expire(service, state, id, coverage).await,
         Job::Verify => remove_scratch(service, state).await,
     }
 }
 
-async fn back_up(service: &BackupService, state: &ClusterState, run: &Run) -> BackupResult<Success> {
+async fn back_up(
+    service: &BackupService,
+    state: &ClusterState,
+    run: &Run,
+) -> BackupResult<(Success, Coverage)> {
     let result = take_backup(service, state, run).await;
     if result.is_err() {
         // If the next probe finds the server gone, the term is about to end. That is an interruption, not a failure.
@@ -113,12 +122,16 @@ async fn back_up(service: &BackupService, state: &ClusterState, run: &Run) -> Ba
     result
 }
 
-async fn take_backup(service: &BackupService, state: &ClusterState, run: &Run) -> BackupResult<Success> {
+async fn take_backup(
+    service: &BackupService,
+    state: &ClusterState,
+    run: &Run,
+) -> BackupResult<(Success, Coverage)> {
     let (local, pgbackrest) = (&service.local, service.prepared().await?);
     let _ =
         timeout(SETTLE_LIMIT, service.wait_until(|now| has_inherited_backlog(service, now) == Some(false)))
             .await;
-    let (began, coverage) = (Instant::now(), service.coverage(&pgbackrest).await?);
+    let (began, mut coverage) = (Instant::now(), service.coverage(&pgbackrest).await?);
     let step = backup_step(&coverage, run, &state.settings.backup, clock::unix_ms());
     let (label, at_ms, duration_ms) = if let BackupStep::Record(done) = step {
         (done.label.clone(), done.stopped_ms, done.stopped_ms.saturating_sub(done.started_ms))
@@ -126,7 +139,7 @@ async fn take_backup(service: &BackupService, state: &ClusterState, run: &Run) -
         let report = |progress: Progress| *service.progress(Job::Backup).lock() = Some(progress);
         let (port, full) = (local.pg.config().port, step == BackupStep::Full);
         pgbackrest.backup(&local.site().dir, port, full, run.id, &report).await?;
-        let coverage = service.coverage(&pgbackrest).await?;
+        coverage = service.coverage(&pgbackrest).await?;
         let taken = coverage.usable().rfind(|backup| backup.run == Some(run.id));
         let taken =
             taken.ok_or(BackupError::Incomplete("the repository lacks WAL that the new backup needs"))?;
@@ -137,18 +150,24 @@ async fn take_backup(service: &BackupService, state: &ClusterState, run: &Run) -
     if let Some(rule) = rule {
         local.sync.barrier(&rule, SETTLE_LIMIT).await?;
     }
-    Ok(Success { run: run.id, runner: service.me.clone(), label, at_ms, duration_ms })
+    Ok((Success { run: run.id, runner: service.me.clone(), label, at_ms, duration_ms }, coverage))
 }
 
-/// Applies the retention if `run`, which began in `state`, is recorded as successful.
-async fn expire(service: &BackupService, state: &ClusterState, run: u64) {
+/// Applies the retention if `run`, which began in `state`, is recorded as successful. `known` was read after
+/// the backup.
+async fn expire(service: &BackupService, state: &ClusterState, run: u64, known: Option<Coverage>) {
     let now = service.store.state();
     if now.backups.backup.last_success.as_ref().is_none_or(|success| success.run != run) {
         return;
     }
     let expiring = async {
         let pgbackrest = service.configured().await?;
-        let coverage = service.coverage(&pgbackrest).await?;
+        // pgBackRest expires by count, and a former primary may have completed a backup since.
+        let backups = pgbackrest.backups().await?;
+        let coverage = match known.filter(|known| known.lists_exactly(&backups)) {
+            Some(known) => known,
+            None => service.coverage(&pgbackrest).await?,
+        };
         pgbackrest.expire(&coverage, now.settings.backup.keep_full).await.map_err(BackupError::from)
     };
     tokio::select! {

@@ -114,7 +114,7 @@ async fn sees_last_backup(service: &BackupService, state: &ClusterState) -> Back
     pgbackrest.check_version().await?;
     let last = state.backups.backup.last_success.as_ref().filter(|_| state.backups.broken_chain.is_none());
     let Some(last) = last else { return Ok(true) };
-    Ok(pgbackrest.catalog().await?.backups.iter().any(|backup| backup.label == last.label))
+    Ok(pgbackrest.backups().await?.iter().any(|backup| backup.label == last.label))
 }
 
 /// Returns false if the check must be repeated soon.

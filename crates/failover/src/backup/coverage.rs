@@ -171,6 +171,12 @@ impl Coverage {
         self.backups.iter().filter(|(_, status)| *status == BackupStatus::Usable).map(|(backup, _)| backup)
     }
 
+    /// Whether it describes these backups and no others.
+    #[must_use]
+    pub fn lists_exactly(&self, backups: &[Backup]) -> bool {
+        self.backups.len() == backups.len() && self.backups.iter().all(|(backup, _)| backups.contains(backup))
+    }
+
     /// Why the newest archived WAL cannot be restored, if it cannot.
     #[must_use]
     pub fn broken_chain(&self) -> Option<String> {
