@@ -201,6 +201,12 @@ impl Catalog {
         let gap = blocked(&coverage, backup).or_else(|| self.abandoned_sequel(lineage, window, last));
         check_reach(&coverage, backup, window, target, gap)?;
         let timeline = if last == backup.timeline { Some(last) } else { self.target_timeline(lineage, last) };
+        // If the WAL ends before the target timeline begins, PostgreSQL writes a history that cannot be told from a
+        // false one, and the server could not be promoted.
+        let is_reached = |timeline: Timeline| {
+            lineage.ancestors.iter().all(|branch| branch.timeline >= timeline || branch.end <= window.to_lsn)
+        };
+        let timeline = timeline.filter(|timeline| *target != Target::Latest || is_reached(*timeline));
         let timeline = timeline.ok_or_else(|| PlanError::MissingWal(history_name(last)))?;
         Ok(RestorePlan { backup: backup.clone(), target: target.clone(), timeline, window: window.clone() })
     }

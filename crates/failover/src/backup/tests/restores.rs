@@ -168,6 +168,27 @@ fn retention_counts_by_label_and_plans_follow_the_wal_whatever_the_clocks_say() 
 }
 
 #[test]
+fn latest_does_not_target_a_timeline_that_begins_after_the_archive() {
+    let mut descendant = forked(6, lsn(4, 500));
+    descendant.ancestors.push(Branch { timeline: Timeline(4), end: lsn(10, 500) });
+    let mut catalog = Catalog { histories: vec![descendant], backups: vec![backup(2, 1)], ..catalog(&[]) };
+    assert_eq!(planned(&catalog, Some(6), &Target::Latest), "TAN1006");
+    assert_eq!(planned(&catalog, Some(6), &Target::Time(minute(8))), "b1@6");
+    catalog.add_segment(Timeline(6), 10);
+    assert_eq!(planned(&catalog, Some(6), &Target::Latest), "b1@6");
+}
+
+#[test]
+fn a_coverage_is_outdated_by_any_change_of_the_backups() {
+    let mut catalog = catalog(&[]);
+    let coverage = catalog.coverage(&catalog.lineage(None));
+    assert!(coverage.lists_exactly(&catalog.backups));
+    catalog.backups.push(backup(2, 6));
+    assert!(!coverage.lists_exactly(&catalog.backups));
+    assert!(!coverage.lists_exactly(&catalog.backups[1..]));
+}
+
+#[test]
 fn latest_does_not_continue_into_abandoned_wal() {
     let catalog = Catalog { backups: vec![backup(2, 1)], ..catalog(&[4, 5, 6, 7, 8, 9]) };
     assert_eq!(planned(&catalog, Some(4), &Target::Latest), "TAN1006");
