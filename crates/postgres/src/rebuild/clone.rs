@@ -172,7 +172,7 @@ impl Rebuilder {
 }
 
 /// Where replay begins, by the text of a `backup_label`.
-fn backup_start(label: &str) -> Option<Lsn> {
+pub(super) fn backup_start(label: &str) -> Option<Lsn> {
     label.strip_prefix("START WAL LOCATION: ")?.split_whitespace().next()?.parse().ok()
 }
 

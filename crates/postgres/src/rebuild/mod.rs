@@ -4,6 +4,7 @@
 mod base_backup;
 mod catch_up;
 mod clone;
+mod held_wal;
 mod initdb;
 mod plan;
 mod space;
@@ -17,8 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster::Lsn;
 use cluster::report::Progress;
-use wal::control_file::ControlFile;
-use wal::segment;
+use os::durable;
+use wal::control_file::{ControlFile, DbState};
+use wal::{WalPosition, history, segment};
 
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::progress;
@@ -29,6 +31,7 @@ use crate::instance::{Instance, WalScanner};
 use crate::layout::{is_vacant, remove_tree};
 use crate::lifecycle::{Follower, Lifecycle};
 use crate::replication::source::SourceConnector;
+use held_wal::HeldWal;
 
 pub use clone::CloneParams;
 pub use initdb::InitdbOptions;
@@ -38,6 +41,8 @@ pub use volumes::Volumes;
 pub const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// Most timelines of which diverged WAL is kept; the oldest goes first.
 pub const KEPT_TIMELINES_MAX: usize = 4;
+/// Attempts at the clean shutdown that `pg_rewind` requires.
+const SHUTDOWNS_MAX: u32 = 3;
 
 /// Creates, rewinds and re-clones the data directory.
 pub struct Rebuilder {
@@ -71,13 +76,16 @@ impl Rebuilder {
     /// `ProgramFailed`, `StartFailed`, `WrongSystem`; the directory must then be cloned.
     pub async fn rewind(&self, address: &str, keep_from: Lsn, tell: impl Fn(Progress)) -> Result<u64> {
         tell(progress("rewind", None, "shutting down PostgreSQL cleanly"));
-        self.lifecycle.start_cut().await?;
-        self.lifecycle.stop().await?;
-        if let Err(why) = self.keep_aside(keep_from) {
+        let own = self.shut_down_cleanly().await?;
+        if let Err(why) = self.keep_aside(keep_from, own.as_ref().map(|own| own.end)) {
             // It is for an audit only, and a full disk is no reason to stay away.
             tracing::warn!(%why, "could not save all diverged WAL");
         }
         let program = self.pg.site.programs.rewind()?;
+        let held = match own {
+            Some(own) => Some(self.hold_wal(own, keep_from).await?),
+            None => None,
+        };
         tell(progress("rewind", None, "running pg_rewind"));
         let pgdata = self.pg.site.dir.pgdata();
         let source = self.sources.rewind_source(address)?;
@@ -90,7 +98,59 @@ impl Rebuilder {
         let command = command(&program, &args, self.pg.site.run_as, self.pg.site.dir.dir());
         let takes = |line: &str| watched::progress_in("rewind", line).map(&tell).is_some();
         watched::run("pg_rewind", command, &Watchdog::new(STALL_LIMIT), takes).await?;
+        if let Some(held) = held
+            && let Err(why) = self.restore_wal(held).await
+        {
+            tracing::warn!(%why, "could not restore the WAL that pg_rewind removed");
+        }
         self.after_rebuild(&pgdata)
+    }
+
+    /// Returns the end of WAL, if it can be determined. A shutdown that stalls ends in a kill, and another attempt
+    /// costs less than a re-clone.
+    async fn shut_down_cleanly(&self) -> Result<Option<WalPosition>> {
+        for _ in 0..SHUTDOWNS_MAX {
+            self.lifecycle.start_cut().await?;
+            self.lifecycle.stop().await?;
+            let state = ControlFile::read(&self.pg.site.dir.pgdata())?.state;
+            if matches!(state, DbState::ShutDown | DbState::ShutDownInRecovery) {
+                break;
+            }
+        }
+        Ok(self.scanner.wal_end().await.ok())
+    }
+
+    async fn hold_wal(&self, own: WalPosition, switch: Lsn) -> Result<HeldWal> {
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        let control = ControlFile::read(&pgdata)?;
+        let form = control.form()?;
+        // The redo point of an earlier checkpoint is not known.
+        let redo = if control.checkpoint < switch { control.redo } else { Lsn::ZERO };
+        let hold = move || {
+            let mut held = HeldWal::open(pgdata.join("pg_wal"), form, &own.lineage, own.end);
+            if let Err(why) = held.copy_newest(redo..switch) {
+                tracing::warn!(%why, "could not copy the newest WAL before the rewind");
+                // The disk may be full, so the copies are released.
+                drop(held);
+                return HeldWal::open(pgdata.join("pg_wal"), form, &own.lineage, own.end);
+            }
+            held
+        };
+        self.lifecycle.change_data_dir(move || Ok(owner.with_its_rights(hold))).await
+    }
+
+    async fn restore_wal(&self, held: HeldWal) -> Result<()> {
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        let label = durable::text_if_there(&pgdata.join("backup_label"))?;
+        let Some(redo) = clone::backup_start(&label) else { return Ok(()) };
+        let timeline = ControlFile::read(&pgdata)?.min_recovery_timeline;
+        let lineage = history::lineage(&pgdata.join("pg_wal"), timeline)?;
+        let restore = move || owner.with_its_rights(|| held.restore(&lineage, redo));
+        let segments = self.lifecycle.change_data_dir(restore).await?;
+        if segments > 0 {
+            tracing::info!(segments, "restored WAL that pg_rewind removed and recovery needs");
+        }
+        Ok(())
     }
 
     /// Re-clones the data directory. The server is stopped only after the storage checks have passed, and
@@ -121,8 +181,8 @@ impl Rebuilder {
         Ok(ControlFile::read(pgdata)?.sysid)
     }
 
-    /// Keeps WAL that nobody will have any more, for an audit.
-    fn keep_aside(&self, from: Lsn) -> Result<()> {
+    /// Keeps WAL that nobody will have any more, for an audit. Segments after `end` are only preallocated.
+    fn keep_aside(&self, from: Lsn, end: Option<Lsn>) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         let control = ControlFile::read(&pgdata)?;
         let pg_wal = pgdata.join("pg_wal");
@@ -131,7 +191,7 @@ impl Rebuilder {
         let lost = self.pg.site.dir.dir().join("lost").join(format!("timeline-{}", control.timeline));
         let newest = all.iter().filter(|s| s.timeline == control.timeline && (s.number + 1) * size > from.0);
         let mut room = KEPT_BYTES_MAX / size;
-        for s in newest {
+        for s in newest.filter(|s| end.is_none_or(|end| s.number * size <= end.0)) {
             if room == 0 {
                 tracing::warn!("diverged WAL exceeds the size limit and is saved only in part");
                 break;

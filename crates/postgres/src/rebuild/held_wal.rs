@@ -1,0 +1,139 @@
+//! Preserves the local WAL that recovery needs after a rewind.
+//!
+//! Recovery starts at the redo point of the last common checkpoint. The first checkpoint of a busy new primary
+//! removes that WAL there, and `pg_rewind` then deletes it here too. Recent minor releases spare the segments from
+//! the checkpoint record on, but a spread checkpoint has its redo point long before its record.
+//!
+//! The segments are held open. This needs no second directory on the WAL volume, and a crash leaves nothing behind.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Seek as _};
+use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use cluster::{Lineage, Lsn};
+use nix::sys::resource::{Resource, getrlimit};
+use os::durable;
+use wal::page::WalFormat;
+
+use crate::archive::fetch::file_name;
+use crate::error::{Error, Result};
+
+/// Most WAL that is copied before a rewind: twice the default `wal_keep_size`.
+const COPIED_BYTES_MAX: u64 = 256 << 20;
+/// The name of an incomplete copy in `pg_wal`.
+const SCRATCH: &str = "tanist.held";
+
+/// Complete segments of a stopped server, by number. Every method blocks, and needs the rights of the server's user.
+pub(super) struct HeldWal {
+    pg_wal: PathBuf,
+    form: WalFormat,
+    segments: BTreeMap<u64, (String, File)>,
+}
+
+impl HeldWal {
+    /// Opens the consecutive segments before the one that contains `end`, using at most half of the file limit.
+    pub(super) fn open(pg_wal: PathBuf, form: WalFormat, lineage: &Lineage, end: Lsn) -> Self {
+        let files_max = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft / 2);
+        let open = |number| {
+            let name = file_name(lineage, &form, number);
+            let file = File::open(pg_wal.join(&name)).ok()?;
+            Some((number, (name, file)))
+        };
+        let last = form.segment_of(end.0);
+        let segments = (last.saturating_sub(files_max)..last).rev().map_while(open).collect();
+        Self { pg_wal, form, segments }
+    }
+
+    /// Holds copies of the newest segments of `needed`, which the primary probably still has. `pg_rewind` truncates
+    /// those before it fetches them, and a checkpoint on the primary may remove them in between.
+    pub(super) fn copy_newest(&mut self, needed: Range<Lsn>) -> Result<()> {
+        let (form, scratch) = (self.form, self.pg_wal.join(SCRATCH));
+        let numbers = form.segment_of(needed.start.0)..form.segment_of(needed.end.0);
+        let newest = self.segments.iter_mut().rev().filter(|(number, _)| numbers.contains(*number));
+        for ((_, (_, file)), _) in newest.zip(0..COPIED_BYTES_MAX / u64::from(form.segment_bytes)) {
+            let copied = copy(file, &scratch);
+            fs::remove_file(&scratch).map_err(Error::file("remove", &scratch))?;
+            *file = copied.map_err(Error::file("write", &scratch))?;
+        }
+        Ok(())
+    }
+
+    /// Durably puts back the missing segments from `redo` on that belong entirely to the primary's `lineage`.
+    /// Returns their number.
+    pub(super) fn restore(mut self, lineage: &Lineage, redo: Lsn) -> Result<usize> {
+        let (form, scratch, mut restored) = (self.form, self.pg_wal.join(SCRATCH), 0);
+        self.segments.retain(|number, (name, file)| {
+            *number >= form.segment_of(redo.0)
+                && *name == file_name(lineage, &form, *number)
+                && file.metadata().is_ok_and(|held| held.len() == u64::from(form.segment_bytes))
+        });
+        for (name, mut file) in self.segments.into_values() {
+            let path = self.pg_wal.join(&name);
+            if path.exists() {
+                continue;
+            }
+            copy(&mut file, &scratch)
+                .and_then(|copied| copied.sync_all())
+                .map_err(Error::file("write", &scratch))?;
+            fs::rename(&scratch, &path).map_err(Error::file("rename", &scratch))?;
+            // Otherwise this server would archive the segment again after a promotion.
+            let done = self.pg_wal.join(format!("archive_status/{name}.done"));
+            create(&done).map_err(Error::file("create", &done))?;
+            restored += 1;
+        }
+        durable::sync_dir(&self.pg_wal)?;
+        Ok(restored)
+    }
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(true).mode(durable::PRIVATE).open(path)
+}
+
+fn copy(from: &mut File, to: &Path) -> io::Result<File> {
+    let mut target = create(to)?;
+    from.rewind()?;
+    io::copy(from, &mut target)?;
+    Ok(target)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::Timeline;
+    use cluster::lineage::Branch;
+
+    use super::*;
+
+    #[test]
+    fn only_complete_common_segments_are_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("archive_status")).unwrap();
+        let (form, own) = (WalFormat::new(15, 1, 8192, 1 << 20).unwrap(), Lineage::initdb());
+        let path = |number: u8| dir.path().join(file_name(&own, &form, number.into()));
+        let within = |number: u64| Lsn(form.segment_start(number) + 40);
+        for number in 1..=9 {
+            fs::write(path(number), vec![number; 1 << 20]).unwrap();
+        }
+        let mut held = HeldWal::open(dir.path().to_owned(), form, &own, within(8));
+        held.copy_newest(within(4)..within(6)).unwrap();
+
+        // The rewind fetches segment 5. The primary removes 3 and 4 after it has listed them.
+        for number in [3, 4] {
+            fs::write(path(number), "").unwrap();
+        }
+        for number in (1..=9).filter(|number| *number != 5) {
+            fs::remove_file(path(number)).unwrap();
+        }
+        let ancestors = vec![Branch { timeline: own.timeline, end: within(6) }];
+        let primary = Lineage { ancestors, timeline: Timeline(4) };
+        assert_eq!(held.restore(&primary, within(2)).unwrap(), 2);
+        let present: Vec<u8> = (1..=9).filter(|number| path(*number).exists()).collect();
+        assert_eq!(present, [2, 4, 5]);
+        assert!(present.iter().all(|number| fs::read(path(*number)).unwrap() == vec![*number; 1 << 20]));
+        assert_eq!(fs::read_dir(dir.path().join("archive_status")).unwrap().count(), 2);
+        assert!(!dir.path().join(SCRATCH).exists());
+    }
+}
