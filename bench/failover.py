@@ -147,7 +147,7 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
     result = {"gap_s": end - start, "later_gap_s": longest_gap([a for a in probe.acks if a[1] >= resumed], resumed,
                                                                time.monotonic()),
               "tps": baseline, "recovered_s": recovered and recovered - start, "tolerant_s": healed - start,
-              "rejoin_s": healed - repaired, "old": old, "new": new}
+              "start_monotonic_s": start, "rejoin_s": healed - repaired, "old": old, "new": new}
     if stage.product == "tanist":
         lines = steps.read(stage.dir, old, new, began + epoch)
         result["steps"] = steps.divide(lines, event == "switchover", start + epoch, end + epoch)
