@@ -149,6 +149,23 @@ async fn a_guard_of_an_older_build_is_spoken_to_without_numbers() {
 }
 
 #[tokio::test]
+async fn a_guard_that_cannot_fence_is_asked_to_kill() {
+    for answer in [GuardResponse::Done, GuardResponse::Failed("processes remain".to_string())] {
+        let killed = answer == GuardResponse::Done;
+        let (_dir, client, mut fake) = connect().await;
+        let fencing = tokio::spawn(async move { client.fence().await });
+        fake.greet().await;
+        let fence = fake.receive().await;
+        assert_eq!(fence["ask"], "fence");
+        fake.answer(&fence, GuardResponse::Failed("unknown request".to_string())).await;
+        let kill = fake.receive().await;
+        assert_eq!(kill["ask"], "kill");
+        fake.answer(&kill, answer).await;
+        assert_eq!(fencing.await.unwrap().is_ok(), killed);
+    }
+}
+
+#[tokio::test]
 async fn a_guard_that_hangs_up_is_no_riddle() {
     let (_dir, client, mut fake) = connect().await;
     let asking = tokio::spawn({

@@ -31,6 +31,13 @@ fn signal(pid: i32, signal: Signal) {
     kill(Pid::from_raw(pid), signal).unwrap();
 }
 
+/// Whether the process exists and lacks the kernel's `PF_EXITING` flag.
+fn can_run(pid: i32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let flags = stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(6));
+    flags.is_some_and(|flags| flags.parse::<u64>().unwrap() & 4 == 0)
+}
+
 fn refused(answer: &GuardResponse) -> String {
     match answer {
         GuardResponse::Failed(why) => why.clone(),
@@ -177,6 +184,28 @@ fn an_agent_that_dies_is_replaced_with_all_it_ran_and_the_server_stays() {
 }
 
 #[test]
+fn a_fenced_server_cannot_run_and_the_next_one_is_unaffected() {
+    for hide_cgroup in [false, geteuid().is_root()] {
+        let guarded = TestGuard::start(GuardSetup { hide_cgroup, ..GuardSetup::default() });
+        let mut agent = guarded.agent();
+        assert_eq!(agent.ask_raw(r#""fence""#), GuardResponse::Done, "no server is running");
+        let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
+        let child = pid_in(&guarded, "child");
+        signal(child, Signal::SIGSTOP);
+        assert!(can_run(child));
+        assert_eq!(agent.ask(&GuardCommand::Fence), GuardResponse::Done);
+        assert!(!can_run(child));
+        assert_eq!(agent.status().postmaster, None);
+        let lease = VipLease { postmaster, until_ms: sys::boottime_ms() + 3_000, are_free: true };
+        assert!(refused(&agent.ask(&GuardCommand::Hold(lease))).contains("no longer running"));
+        assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
+        assert!(!lives(postmaster) && !lives(child));
+        let next = agent.start_server(&guarded.pgdata(), SERVER);
+        assert_eq!((agent.status().postmaster, can_run(next)), (Some(next), true));
+    }
+}
+
+#[test]
 fn the_deadline_kills_everything_of_the_server() {
     let guarded = TestGuard::start(GuardSetup::default());
     let mut agent = guarded.agent();
@@ -248,7 +277,8 @@ fn what_the_server_forked_dies_with_it_wherever_it_went() {
     signal(postmaster, Signal::SIGKILL);
     let ended = |e: &GuardEvent| matches!(e, GuardEvent::PostmasterEnded { pid, .. } if *pid == postmaster);
     agent.wait_until("word of it", |_, news| news.iter().any(ended));
-    assert!(!lives(runaway) && !cgroup.is_populated());
+    assert!(!can_run(runaway) && !cgroup.pids().into_iter().any(can_run));
+    agent.wait_until("an empty cgroup", |_, _| !lives(runaway) && !cgroup.is_populated());
     agent.start_server(&guarded.pgdata(), RUNAWAY);
     assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
     assert!(!cgroup.is_populated());

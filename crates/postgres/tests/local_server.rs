@@ -156,6 +156,44 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     assert_eq!((probe.state, probe.lineage.timeline), (ServerState::Primary, Timeline(6)));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_and_its_barrier_open_no_connection() {
+    let dir = scratch();
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
+    let conf = server.pgdata_text("postgresql.conf") + "log_connections = on\n";
+    std::fs::write(server.pgdata.join("postgresql.conf"), conf).unwrap();
+    server.start();
+    server.sql("create table t(v text)");
+    server.stop_fast();
+    server.start_standby(None);
+    let local = attach(dir.path(), &server).await;
+    // The first probe does not wait for a slow login.
+    local.prober.probe().await;
+    assert_eq!(local.prober.probe().await.server.trouble, None);
+    let connections = || server.log().matches("connection received").count();
+    let before = connections();
+
+    let rule = SyncRule::leader_only();
+    let params = PromoteParams { timeline: Timeline(3), rule: rule.clone() };
+    let validate = |next_xid: u64| async move {
+        assert_ne!(next_xid, 0);
+        Ok(())
+    };
+    local.promoter.promote(params, validate).await.unwrap();
+    let first = local.sync.barrier(&rule, real::LIMIT).await.unwrap();
+    let absent = SyncRule::new(["n2_1".parse().unwrap()].into(), 1).unwrap();
+    let unproven = local.sync.barrier(&absent, std::time::Duration::ZERO).await;
+    assert!(matches!(unproven, Err(postgres::Error::Hung { .. })), "{unproven:?}");
+    assert_eq!(local.prober.probe().await.server.state, ServerState::Primary);
+    assert_eq!(connections(), before);
+
+    server.sql("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'tanist'");
+    wait_until("the end of the probe's session", || ours(&server).is_empty());
+    local.prober.probe().await;
+    assert!(local.sync.barrier(&rule, real::LIMIT).await.unwrap() > first);
+    assert!(connections() > before);
+}
+
 async fn wait_until_a_session_is_blocked(server: &TestServer) {
     while server.sql("select count(*) from pg_locks where not granted") == "0" {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;

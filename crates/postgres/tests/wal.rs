@@ -74,6 +74,20 @@ fn the_end_is_where_recovery_ends() {
     }
 }
 
+/// A flush position only shortens the scan, even if it is inside a record or beyond the end.
+fn check_flushed(pgdata: &Path, end: &WalEnd, flushed: Lsn) {
+    let files_read = |lsn| {
+        let found = scan_end(pgdata, ScanStart::Flushed(lsn)).unwrap();
+        assert_eq!((found.end, found.record, &found.lineage), (end.end, end.record, &end.lineage), "{lsn}");
+        found.files.len()
+    };
+    for lsn in [flushed, Lsn::ZERO, Lsn(end.end.0 + 20_000), Lsn(end.end.0 + (1 << 30))] {
+        files_read(lsn);
+    }
+    let inside_a_record = files_read(Lsn(end.record.start.0 + 8));
+    assert!(inside_a_record < end.files.len() || end.files.len() <= 3, "it was read from the checkpoint");
+}
+
 fn follow_recovery(bin: &Path, segment_mb: u32) {
     let dir = scratch();
     let mut server = TestServer::initdb(bin, dir.path(), "n1", segment_mb);
@@ -92,6 +106,7 @@ fn follow_recovery(bin: &Path, segment_mb: u32) {
     assert_eq!((end.timeline, end.lineage.timeline), (Timeline(1), Timeline(1)));
     assert!(end.files.len() > 3 / segment_mb as usize);
     end.sync(&server.pgdata).unwrap();
+    check_flushed(&server.pgdata, &end, flushed);
     check_waldump(bin, &server.pgdata, &end, ControlFile::read(&server.pgdata).unwrap().redo);
 
     server.start_standby(None);

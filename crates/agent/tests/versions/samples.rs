@@ -452,6 +452,7 @@ fn asks() -> Vec<GuardCommand> {
         GuardCommand::WaitFor(ShutdownWait::Switchover),
         GuardCommand::WaitFor(ShutdownWait::Clients),
         GuardCommand::WaitFor(ShutdownWait::Nothing),
+        GuardCommand::Fence,
     ]
 }
 

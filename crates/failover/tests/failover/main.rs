@@ -3,6 +3,7 @@
 mod clarifications;
 mod detection;
 mod leases;
+mod opening;
 mod operations;
 mod rds;
 mod reinit;

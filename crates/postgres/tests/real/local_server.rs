@@ -31,7 +31,7 @@ async fn guard(socket: &Path, pgdata: PathBuf, mut pid: Option<i32>) -> Client {
             let signal = asked.ask.pointer("/signal/signal").and_then(serde_json::Value::as_i64);
             signals += u32::from(signal.is_some());
             let answer = match signal.map(|n| Signal::try_from(n as i32).unwrap()) {
-                None if asked.ask == "kill" => {
+                None if asked.ask == "kill" || asked.ask == "fence" => {
                     pid = None;
                     assert!(tree::kill_all(&pgdata), "something of the server is left");
                     GuardResponse::Done

@@ -1,0 +1,100 @@
+//! Decisions that keep stopped servers and old connections from delaying a new term.
+
+use cluster::command::Change;
+use cluster::report::{RecruitReply, Report, ServerReport, ServerState};
+use cluster::state::{Phase, Switchover};
+use cluster::{Action, Lineage, Lsn, Position, SyncRule, Term, Timeline};
+use failover::decide;
+use failover::rejoin::rejoin;
+
+use crate::clarifications::{Fixture, at, id, node};
+
+/// Adds a fresh report from `name`, whose server is in `state`.
+fn report<'a>(scene: &'a mut Fixture, name: &str, state: ServerState) -> &'a mut Report {
+    scene.receive_report(name, 10_000, &[], None);
+    scene.timers.leader_heard_us = at(10_000);
+    let report = &mut scene.peers.get_mut(&node(name)).expect("it has just reported").report;
+    report.server = Some(ServerReport { state, lineage: lineage(), ..ServerReport::default() });
+    report
+}
+
+fn lineage() -> Lineage {
+    Lineage { timeline: Timeline(2), ..Lineage::default() }
+}
+
+fn reply() -> RecruitReply {
+    let position = Some(Position::new(Term(1), Lsn(100)));
+    RecruitReply { term: Term(2), position, lineage: lineage(), replay: Lsn(100) }
+}
+
+#[test]
+fn an_election_waits_for_a_running_standby_to_acknowledge_in_place_of_the_crashed_primary() {
+    let mut scene = Fixture::of("n2", 10_000);
+    let ctl = &mut scene.state.ctl;
+    (ctl.term, ctl.phase, ctl.coordinator) = (Term(2), Phase::Revoking, Some(node("n2")));
+    (scene.me.vows.promise, scene.me.recruited) = (Term(2), Some(reply()));
+    let old = report(&mut scene, "n1", ServerState::Down);
+    (old.vows.promise, old.vows.resigned, old.recruited) = (Term(2), Term(1), Some(reply()));
+    report(&mut scene, "n3", ServerState::Standby);
+    let standbys_after = |scene: &mut Fixture, waited_ms: u64| {
+        scene.timers.recruited_since = Some(at(10_000 - waited_ms));
+        let Some(Change::Elect(ballot)) = decide(&scene.view()).command else { return None };
+        Some(ballot.rule.standbys().clone())
+    };
+    assert_eq!(standbys_after(&mut scene, 399), None);
+    assert_eq!(standbys_after(&mut scene, 400), Some([id("n1")].into()));
+    let late = report(&mut scene, "n3", ServerState::Standby);
+    (late.vows.promise, late.recruited) = (Term(2), Some(reply()));
+    assert_eq!(standbys_after(&mut scene, 0), Some([id("n1"), id("n3")].into()));
+}
+
+/// What n3 knows after n1 has shut down for a switchover to n2.
+fn handed_over() -> Fixture {
+    let mut scene = Fixture::of("n3", 10_000);
+    scene.state.ctl.target = Some(Switchover { to: Some(node("n2")), at_ms: None, asked_ms: 0 });
+    let old = &mut report(&mut scene, "n1", ServerState::Down).vows;
+    (old.resigned, old.resigned_clean, old.resigned_at) = (Term(1), true, reply().position);
+    scene
+}
+
+#[test]
+fn every_standby_leaves_a_primary_that_has_handed_over_but_only_the_target_takes_over() {
+    let mut scene = handed_over();
+    assert_eq!(decide(&scene.view()).action, Some(Action::Recruit { term: Term(2) }));
+    (scene.me.vows.promise, scene.me.recruited) = (Term(2), Some(reply()));
+    let waiting = decide(&scene.view());
+    assert_eq!((waiting.action, waiting.command), (None, None));
+    // The target never takes over.
+    scene.timers.resigned_since = Some(at(8_500));
+    assert!(matches!(decide(&scene.view()).command, Some(Change::BeginTerm { term: Term(2), .. })));
+}
+
+#[test]
+fn a_standby_keeps_its_stream_before_the_handover_and_when_its_cluster_state_is_outdated() {
+    let recruits = |scene: &Fixture| matches!(decide(&scene.view()).action, Some(Action::Recruit { .. }));
+    let mut scene = handed_over();
+    report(&mut scene, "n1", ServerState::Primary);
+    assert!(!recruits(&scene));
+    let mut scene = handed_over();
+    (scene.me.vows.promise, scene.me.vows.attached) = (Term(2), Term(2));
+    assert!(!recruits(&scene));
+}
+
+#[test]
+fn a_stopped_server_delays_its_start_only_while_the_term_can_open_without_it() {
+    let starts = |phase, waited_ms: u64, other, acks| {
+        let mut scene = Fixture::of("n3", 10_000);
+        scene.me.server = Some(ServerReport { state: ServerState::Down, ..ServerReport::default() });
+        scene.state.ctl.phase = phase;
+        scene.state.rules[0].rule = SyncRule::new([id("n2"), id("n3")].into(), acks).expect("at most two");
+        scene.timers.phase_since = at(10_000 - waited_ms);
+        report(&mut scene, "n1", ServerState::Primary);
+        report(&mut scene, "n2", other);
+        matches!(rejoin(&scene.view()).action, Some(Action::Follow { .. }))
+    };
+    assert!(!starts(Phase::Elected, 399, ServerState::Standby, 1));
+    assert!(starts(Phase::Elected, 400, ServerState::Standby, 1));
+    assert!(starts(Phase::Open, 0, ServerState::Standby, 1));
+    assert!(starts(Phase::Elected, 0, ServerState::Down, 1));
+    assert!(starts(Phase::Elected, 0, ServerState::Standby, 2));
+}
