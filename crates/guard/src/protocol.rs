@@ -144,7 +144,7 @@ pub enum GuardEvent {
     },
     /// To the oldest request without a number that has none.
     Answer(GuardResponse),
-    /// The postmaster is gone.
+    /// The postmaster is gone. Other processes of the server may still be exiting.
     PostmasterEnded {
         /// Which.
         pid: i32,

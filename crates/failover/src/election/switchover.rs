@@ -222,7 +222,9 @@ pub fn take_over(view: &View<'_>) -> Option<Decision> {
     let Some(mine) = view.me.recruited.as_ref().filter(|r| r.term == next) else {
         // The other standbys have to leave the old primary too, and can do so during the election.
         let idle = view.server_state() == ServerState::Standby && view.running.is_none();
-        return (succeeds || idle).then(|| Decision::act(view, Action::Recruit { term: next }));
+        // A restarted agent may see a switchover that is long over, and must keep its stream.
+        let current = view.me.vows.promise < next;
+        return (succeeds || (idle && current)).then(|| Decision::act(view, Action::Recruit { term: next }));
     };
     if !succeeds {
         return None;

@@ -122,7 +122,7 @@ impl Follower {
         }
         // One that is down, or has just been started, has the level that is configured.
         let Ok(sql) = self.pg.shared_sql().await else { return true };
-        sql.value("show its wal_level", "SHOW wal_level").await.is_ok_and(|level| level == "logical")
+        sql.value("show its wal_level", "SHOW wal_level").await.ok().is_none_or(|level| level == "logical")
     }
 
     /// Before the first connection to the leader of a term: where our log ends within a

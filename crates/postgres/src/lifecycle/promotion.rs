@@ -66,7 +66,10 @@ impl Promoter {
         let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
         timelines::complete(&pg_wal, &log.lineage, params.timeline, self.pg.site.run_as)?;
         self.offer_rule(sql.as_deref(), &params.rule).await?;
-        if let Err(why) = validate(self.next_xid(sql.as_deref()).await).await {
+        let next_xid = self.next_xid(sql.as_deref()).await;
+        // A catalog lock that blocked this query would block `pg_promote()` too.
+        let sql = sql.filter(|_| next_xid != 0);
+        if let Err(why) = validate(next_xid).await {
             timelines::remove_dangling(&pg_wal)?;
             self.lifecycle.sync.write_names(&self.pg.site.dir, None)?;
             return Err(why);

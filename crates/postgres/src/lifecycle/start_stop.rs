@@ -1,7 +1,7 @@
 //! Starting, stopping, killing.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use cluster::report::{Progress, ServerReport};
@@ -195,6 +195,8 @@ impl Lifecycle {
             Ok(killed) => killed?,
             Err(_) => self.kill_without_guard().await?,
         }
+        // The last backend to exit keeps its socket open while it frees the shared buffers.
+        *self.pg.shared.lock() = Weak::new();
         // A directory of another major is left alone: 12 would not start with the file of 11.
         if self.pg.has_data() && self.pg.check_version().is_ok() {
             upstream::make_standby(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)?;
