@@ -61,7 +61,7 @@ struct Host {
     heard_ms: u64,
     /// Until then the host reaches only the repository.
     cut_until_ms: u64,
-    /// Present while the host believes that it is the primary.
+    /// Present while the host acts as the primary.
     server: Option<Server>,
     /// The attempt in progress for each job.
     work: [Option<(Run, Stage)>; 2],

@@ -24,7 +24,7 @@ pub struct CopiedSettings {
     pub hba: Vec<String>,
     /// The cluster's lines of `pg_ident.conf`.
     pub ident: Vec<String>,
-    /// The value that `tanist.conf` gives to each name, whoever chose it.
+    /// The value that `tanist.conf` gives to each name, regardless of its origin.
     written: BTreeMap<String, String>,
 }
 

@@ -71,7 +71,7 @@ pub fn defaults(
         lines.extend([("wal_init_zero", "off"), ("wal_recycle", "off")]);
     }
     if features.wal_limits {
-        // Enough for a rewind without the archive, and a bound to what a lost member may hold.
+        // A margin for members without a slot, and a bound to what a lost member may hold.
         lines.extend([("wal_keep_size", "128MB"), ("max_slot_wal_keep_size", "4GB")]);
     } else {
         lines.push(("wal_keep_segments", "32"));
@@ -221,7 +221,7 @@ const RESERVED: [&str; 35] = [
     NOTICE,
 ];
 
-/// Settings that must not travel with a base backup, whoever sets them. They are written to `MEMBER_CONF`.
+/// Settings that must not travel with a base backup, wherever they are set. They are written to `MEMBER_CONF`.
 /// A running member must remain safe if one of them returns to its default for a moment.
 const MEMBER_ONLY: [&str; 15] = [
     // A copy must not write to the cluster's archive.
