@@ -12,6 +12,8 @@ use cluster::Durability;
 use drill::load::{WriteLoad, WriterOptions, prepare};
 use playground::layout::{ClusterOptions, NODES, PlannedNode};
 use playground::{LocalCluster, PlaygroundError, dir_error};
+use tokio::sync::Mutex;
+use tokio::task::block_in_place;
 
 use crate::fault::disk::Disk;
 use crate::fault::process::ProcessTarget;
@@ -38,6 +40,9 @@ const PATIENT: Duration = Duration::from_secs(75);
 const SWITCHOVER_TRIES: u32 = 5;
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// Held while a cluster is created or removed, so that no job removes a network that another has just claimed.
+static SETUP: Mutex<()> = Mutex::const_new(());
 
 /// A cluster in a mode.
 pub struct Harness {
@@ -66,8 +71,9 @@ impl Harness {
     ///
     /// # Errors
     /// Any `PlaygroundError`.
-    pub async fn up(asked: &RunOptions, mode: Durability) -> Result<Harness, PlaygroundError> {
-        let dir = home(asked, mode);
+    pub async fn up(asked: &RunOptions, mode: Durability, job: u8) -> Result<Harness, PlaygroundError> {
+        let _setup = SETUP.lock().await;
+        let dir = asked.dir.join(format!("{mode}-{job}"));
         clear_away(&dir)?;
         let images = images(&dir);
         fs::create_dir_all(&images).map_err(dir_error(&images))?;
@@ -79,7 +85,7 @@ impl Harness {
             dir,
             nodes: Some(NODES),
             wal_witness: false,
-            base_port: None,
+            base_port: Some(0),
             pg_bin: asked.pg_bin.clone(),
             durability: Some(mode),
             binary: asked.binary.clone(),
@@ -242,16 +248,15 @@ impl Harness {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn down(self) -> Result<(), PlaygroundError> {
+    pub async fn down(self) -> Result<(), PlaygroundError> {
+        let _setup = SETUP.lock().await;
         let dir = self.stage.plan.dir.clone();
-        self.stage.down(false)?;
-        drop(self.disks);
-        clear_away(&dir)
+        block_in_place(|| {
+            self.stage.down(false)?;
+            drop(self.disks);
+            clear_away(&dir)
+        })
     }
-}
-
-fn home(asked: &RunOptions, mode: Durability) -> PathBuf {
-    asked.dir.join(mode.to_string())
 }
 
 fn images(dir: &Path) -> PathBuf {

@@ -77,6 +77,11 @@ pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, Playground
 /// What kept it from being made, in words.
 pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(Instant, Instant), String> {
     let words = |e: PlaygroundError| e.to_string();
+    // After an unprovoked failover, the cell would pass without having tested its role.
+    let primary = harness.stage.status().await.and_then(|status| status.leader);
+    if primary.as_deref().is_some_and(|name| name != victim.leader.name.as_str()) {
+        return Err("the primary changed before the fault".into());
+    }
     // A client of the standby's, for the cell that ends one; the load has none there.
     let session = match (cell.fault, cell.role) {
         (Fault::Process(ProcessTarget::Backend, _), TargetRole::Standby) => {

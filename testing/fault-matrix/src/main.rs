@@ -1,5 +1,6 @@
-//! Runs the fault matrix on real servers. It needs root, creates namespaces, mounts disks, and takes hours.
+//! Runs the fault matrix on real servers. It needs root, creates namespaces, mounts disks, and takes about an hour.
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -41,6 +42,9 @@ struct Args {
     /// Do not start a cell that would end after this time limit.
     #[arg(long, value_name = "SECONDS", value_parser = |text: &str| api::times::duration_in(text, Duration::from_secs(1)))]
     time: Option<Duration>,
+    /// Run this many cells at once, each on its own cluster. Time limits stay the same, so allow a core for each.
+    #[arg(long, value_name = "N", default_value = "1")]
+    jobs: NonZeroU8,
     /// PostgreSQL bin directory.
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
@@ -62,6 +66,7 @@ async fn main() -> Result<ExitCode> {
         only: args.only.clone(),
         again: args.again,
         time: args.time,
+        jobs: args.jobs,
     };
     let cells = asked.cells();
     if cells.is_empty() {

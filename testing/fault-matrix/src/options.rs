@@ -1,5 +1,6 @@
 //! Which cells to run, and where.
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use crate::cell::{Cell, all};
 /// What is to be run.
 #[derive(Clone, Debug)]
 pub struct RunOptions {
-    /// Where clusters are made; each mode has a folder there.
+    /// Where clusters are made; each has a directory there.
     pub dir: PathBuf,
     /// Tanist's program; `None` is this one.
     pub binary: Option<PathBuf>,
@@ -26,6 +27,8 @@ pub struct RunOptions {
     pub again: bool,
     /// No cell is begun after this.
     pub time: Option<Duration>,
+    /// How many cells run at once, each on its own cluster.
+    pub jobs: NonZeroU8,
 }
 
 impl RunOptions {

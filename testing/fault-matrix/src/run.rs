@@ -1,12 +1,16 @@
-//! The cells in order, from where an earlier run stopped.
+//! Hands the cells to the jobs in order, from where an earlier run stopped.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use playground::layout::find_postgres;
 use playground::{PlaygroundError, dir_error};
+use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
 use crate::cell::Cell;
@@ -23,42 +27,88 @@ const AWAY_LIMIT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Any `PlaygroundError` that leaves nothing to go on with.
-pub async fn run(asked: &RunOptions, tell: impl Fn(&str)) -> Result<Vec<CellResult>, PlaygroundError> {
-    let began = Instant::now();
+pub async fn run(asked: &RunOptions, tell: impl Fn(&str) + Sync) -> Result<Vec<CellResult>, PlaygroundError> {
     fs::create_dir_all(&asked.dir).map_err(dir_error(&asked.dir))?;
-    let mut harness: Option<Harness> = None;
-    let mut lines = Vec::new();
-    for cell in asked.cells() {
-        let known = results::read(&asked.state)?;
-        let passed = known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass);
-        if passed && !asked.again {
-            continue;
+    let known = results::read(&asked.state)?;
+    let passed = |cell: &Cell| known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass);
+    let pending = asked.cells().into_iter().filter(|cell| asked.again || !passed(cell)).collect();
+    let queue = Queue {
+        asked,
+        tell: &tell,
+        began: Instant::now(),
+        pending: Mutex::new(pending),
+        finished: Mutex::default(),
+    };
+    // Injecting a fault blocks, so each job has a thread.
+    let runtime = Handle::current();
+    let work = &|job: u8| runtime.block_on(queue.work(job));
+    block_in_place(|| {
+        thread::scope(|scope| {
+            let jobs: Vec<_> = (1..=asked.jobs.get()).map(|job| scope.spawn(move || work(job))).collect();
+            jobs.into_iter().try_for_each(|job| job.join().expect("a job panics only on a bug"))
+        })
+    })?;
+    write_table(asked)?;
+    Ok(queue.finished.into_inner().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// The cells and results that all jobs share.
+struct Queue<'a> {
+    asked: &'a RunOptions,
+    tell: &'a (dyn Fn(&str) + Sync),
+    began: Instant,
+    pending: Mutex<VecDeque<Cell>>,
+    /// This lock also covers the state file and the table.
+    finished: Mutex<Vec<CellResult>>,
+}
+
+impl Queue<'_> {
+    /// Runs cells until none is left, and removes the cluster of this job.
+    async fn work(&self, job: u8) -> Result<(), PlaygroundError> {
+        let mut harness = None;
+        let outcome = self.run_cells(job, &mut harness).await;
+        if let Err(why) = &outcome {
+            (self.tell)(&format!("job {job} stopped: {why}"));
         }
-        if asked.time.is_some_and(|t| began.elapsed() + cell.fault.lasts() > t) {
-            break;
+        if let Some(harness) = harness {
+            harness.down().await?;
         }
-        let line = one(asked, &mut harness, &cell).await?;
-        tell(&words(&line));
-        results::add(&asked.state, &line)?;
-        if let Some(path) = &asked.table {
-            results::write_table(path, &results::read(&asked.state)?)?;
-        }
-        if line.verdict == CellOutcome::Fail {
-            keep_logs(asked, harness.as_ref(), &cell);
-            // The next cell begins with a cluster that nothing is wrong with.
-            if let Some(broken) = harness.take() {
-                block_in_place(|| broken.down())?;
+        outcome
+    }
+
+    async fn run_cells(&self, job: u8, harness: &mut Option<Harness>) -> Result<(), PlaygroundError> {
+        while let Some(cell) = self.next_cell() {
+            let line = one(self.asked, job, harness, &cell).await?;
+            let failed = line.verdict == CellOutcome::Fail;
+            self.record(line)?;
+            if failed {
+                keep_logs(self.asked, harness.as_ref(), &cell);
+                // The next cell begins with a cluster that nothing is wrong with.
+                if let Some(broken) = harness.take() {
+                    broken.down().await?;
+                }
             }
         }
-        lines.push(line);
+        Ok(())
     }
-    if let Some(path) = &asked.table {
-        results::write_table(path, &results::read(&asked.state)?)?;
+
+    fn next_cell(&self) -> Option<Cell> {
+        let cell = self.pending.lock().unwrap_or_else(PoisonError::into_inner).pop_front()?;
+        self.asked.time.is_none_or(|t| self.began.elapsed() + cell.fault.lasts() <= t).then_some(cell)
     }
-    if let Some(harness) = harness {
-        block_in_place(|| harness.down())?;
+
+    fn record(&self, line: CellResult) -> Result<(), PlaygroundError> {
+        let mut finished = self.finished.lock().unwrap_or_else(PoisonError::into_inner);
+        (self.tell)(&words(&line));
+        results::add(&self.asked.state, &line)?;
+        finished.push(line);
+        write_table(self.asked)
     }
-    Ok(lines)
+}
+
+fn write_table(asked: &RunOptions) -> Result<(), PlaygroundError> {
+    let Some(path) = &asked.table else { return Ok(()) };
+    results::write_table(path, &results::read(&asked.state)?)
 }
 
 fn words(line: &CellResult) -> String {
@@ -77,13 +127,14 @@ fn words(line: &CellResult) -> String {
 /// One cell, on the cluster that there is if it has the right mode.
 async fn one(
     asked: &RunOptions,
+    job: u8,
     harness: &mut Option<Harness>,
     cell: &Cell,
 ) -> Result<CellResult, PlaygroundError> {
     if harness.as_ref().is_some_and(|s| s.mode != cell.mode)
         && let Some(other) = harness.take()
     {
-        block_in_place(|| other.down())?;
+        other.down().await?;
     }
     let mut line = blank(asked, cell);
     if let Some(why) = inject::missing(cell) {
@@ -93,7 +144,7 @@ async fn one(
     }
     let mut ready = match harness.take() {
         Some(ready) => ready,
-        None => Harness::up(asked, cell.mode).await?,
+        None => Harness::up(asked, cell.mode, job).await?,
     };
     if let Err(why) = played(&mut ready, cell, &mut line).await {
         line.wrong.push(why);
