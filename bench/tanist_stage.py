@@ -51,7 +51,8 @@ class TanistStage:
 
     def _json(self, *arguments, limit=ANSWER_SECONDS):
         command = [self.binary, *arguments, "--json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=limit, cwd="/")
+        # Linux can share CPU time by session. Like the other contenders, Tanist stays out of the clients' session.
+        done = subprocess.run(command, capture_output=True, text=True, timeout=limit, cwd="/", start_new_session=True)
         if done.returncode != 0:
             raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
         return json.loads(done.stdout)
