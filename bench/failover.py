@@ -9,6 +9,7 @@ from itertools import pairwise
 from typing import Any
 
 import load
+import psycopg2
 import steps
 from floor_stage import PARAMETERS, WAL_SEGMENT_MB, FloorStage
 from machine import bin_dir
@@ -66,9 +67,19 @@ def create(product: str, size: Size, binary: str, folder: str) -> Any:
     return stage
 
 
+def healthy_primary(stage: Any) -> str | None:
+    """The primary, if it has two quorum standbys. A manager's view can be stale, so PostgreSQL has to agree."""
+    streaming = "select count(*) = 2 from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
+    try:
+        name = stage.is_healthy() and stage.leader()
+        return str(name) if name and answer(stage.server_dsn(name), streaming)[0] else None
+    except psycopg2.OperationalError:
+        return None
+
+
 def wait_until_healthy(stage: Any) -> str:
     """Waits for two streaming quorum standbys, and returns the primary's connection string."""
-    leader = wait_until(lambda: stage.is_healthy() and stage.leader(), HEALED_SECONDS, "healthy", POLL_SECONDS)
+    leader = wait_until(lambda: healthy_primary(stage), HEALED_SECONDS, "healthy", POLL_SECONDS)
     return str(stage.server_dsn(leader))
 
 
@@ -126,10 +137,8 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
         stage.heal(old)
     if event == "node" or stage.product == "floor":
         stage.start_node(old)
-    # A manager's view can be stale, so PostgreSQL has to agree.
-    streaming = "select count(*) = 2 from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
-    wait_until(lambda: answer(wait_until_healthy(stage), streaming)[0], HEALED_SECONDS, "two standbys", POLL_SECONDS)
-    healed, new = time.monotonic(), stage.leader()
+    new = wait_until(lambda: healthy_primary(stage), HEALED_SECONDS, "two standbys", POLL_SECONDS)
+    healed = time.monotonic()
 
     resumed = min(ack[1] for ack in probe.acks if ack[1] > began and ack[2] != server)
     pauses = (pair for pair in pairwise(sorted(ack[1] for ack in probe.acks)) if began < pair[1] <= resumed)

@@ -15,9 +15,11 @@ import signal
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 
 import processes
+import psycopg2
 from network import Network
 from processes import free_ports, listens
 
@@ -26,6 +28,7 @@ UP_SECONDS = 240
 REST_SECONDS = 2
 SWITCHOVER_SECONDS = 120
 WRITE_SECONDS = 2
+RECONNECT_SECONDS = 0.02
 # The nodes are on this machine, whatever http_proxy says.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -130,7 +133,8 @@ class PatroniStage:
     def _write_configuration(self, name):
         """JSON is YAML."""
         clients = "samenet" if self.network.bridge else "127.0.0.1/32"
-        shared = {"use_pg_rewind": True} | ({"parameters": self.parameters} if self.parameters else {})
+        shared = {"use_pg_rewind": True, "remove_data_directory_on_rewind_failure": True}
+        shared |= {"parameters": self.parameters} if self.parameters else {}
         trust = [f"{kind} all {clients} trust" for kind in ("host all", "host replication")]
         with open(self._file(name, "yml"), "w") as file:
             json.dump({
@@ -144,7 +148,7 @@ class PatroniStage:
                     "listen": f"{self.address[name]}:{self.postgres[name]}",
                     "connect_address": f"{self.address[name]}:{self.postgres[name]}",
                     "data_dir": self._file(name, "data"), "bin_dir": self.bin_dir,
-                    "pgpass": self._file(name, "pgpass"),
+                    "pgpass": self._file(name, "pgpass"), "basebackup": {"checkpoint": "fast"},
                     "authentication": {"superuser": {"username": "postgres", "password": "bench"},
                                        "replication": {"username": "replicator", "password": "bench"}},
                     "pg_hba": ["local all all trust"] + trust,
@@ -173,7 +177,7 @@ class PatroniStage:
 
     def leader(self):
         return next((m["name"] for m in self.members()
-                     if m["role"] == "leader" and m["state"] == "running"), None)
+                     if m["role"] == "leader" and m.get("state") == "running"), None)
 
     def terms(self):
         """Patroni has no terms; the timeline grows with each leader."""
@@ -182,14 +186,22 @@ class PatroniStage:
     def is_healthy(self):
         others = [m for m in self.members() if m["role"] != "leader"]
         kinds = ("quorum_standby",) if self.settings == "tuned" else ("replica",)
-        streaming = all(m["role"] in kinds and m["state"] == "streaming" for m in others)
+        streaming = all(m["role"] in kinds and m.get("state") == "streaming" for m in others)
         return len(others) == len(NODES) - 1 and streaming and bool(self.leader())
 
     def is_standby(self, name):
-        return any(m["name"] == name and m["state"] == "streaming" for m in self.members())
+        return any(m["name"] == name and m.get("state") == "streaming" for m in self.members())
 
     def server_dsn(self, name):
         return f"host={self.address[name]} port={self.postgres[name]} {self._tail}"
+
+    def connect(self):
+        """A connection for the probe. Retrying without a pause would take CPU time from the failover."""
+        try:
+            return psycopg2.connect(self.dsn)
+        except psycopg2.OperationalError:
+            time.sleep(RECONNECT_SECONDS)
+            raise
 
     def acknowledges_directly(self, name, run):
         """Whether this server acknowledges one row to a client that does not come through HAProxy."""
@@ -203,7 +215,14 @@ class PatroniStage:
         body = json.dumps({"leader": leader}).encode()
         request = urllib.request.Request(f"http://{self.address[leader]}:{self.rest[leader]}/switchover", body,
                                          {"Content-Type": "application/json"}, method="POST")
-        return HTTP.open(request, timeout=SWITCHOVER_SECONDS).read().decode()
+        try:
+            return HTTP.open(request, timeout=SWITCHOVER_SECONDS).read().decode()
+        except urllib.error.HTTPError as error:
+            response = error.read().decode()
+            # Patroni stops waiting after 20 s, which a large checkpoint can take. The switchover continues.
+            if "status unknown" in response:
+                return response
+            raise RuntimeError(f"Patroni did not switch over: {response}") from error
 
     def kill_postmaster(self, name):
         processes.send(processes.postmaster_of(self._file(name, "data")), signal.SIGKILL)
