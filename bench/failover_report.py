@@ -10,12 +10,14 @@ from failover import CONTENDERS, EVENTS
 
 # The default of `failure_detection_ms`, which the benchmark does not change.
 DETECTION_SECONDS = 0.5
+SIZES = ("small", "large")
 
 Run = dict[str, Any]
 Case = tuple[str, dict[str, list[Run]]]
 Rows = Iterator[list[str]]
 
-SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked."""
+SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. Only the floor's downtime is a lower bound: after a failure, its old primary always goes through `pg_rewind`."""
+TARGETS = f"""The ratios of events compare median downtimes. Detection is the default timeout of {DETECTION_SECONDS} s. The proxy's CPU time per transaction is [measured separately](proxy-benchmarks.md): it must be at most 1.0 times PgBouncer's with simple queries (aim: 0.92), and 0.8 times with prepared statements (aim: 0.7)."""
 
 
 def seconds(value: float | None) -> str:
@@ -51,26 +53,48 @@ def downtime(cases: list[Case]) -> Rows:
                    *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s", "tolerant_s"))]
 
 
-def judge(value: float, required: float, aim: float) -> list[str]:
+def judge(value: float | None, required: float, aim: float) -> list[str]:
     """The value, both limits and the verdict. The aim lies on the better side of the requirement."""
     sign, relation = (1, "≥") if aim > required else (-1, "≤")
+    limits = [f"{relation} {required:g}", f"{relation} {aim:g}"]
+    if value is None:
+        return ["", *limits, "not measured"]
     verdict = "aim met" if sign * value >= sign * aim else "met" if sign * value >= sign * required else "**missed**"
-    return [f"{round(value, 3):g}", f"{relation} {required:g}", f"{relation} {aim:g}", verdict]
+    return [f"{round(value, 3):g}", *limits, verdict]
 
 
-def targets(cases: list[Case]) -> Rows:
-    for name, contenders in cases:
-        if not (ours := contenders.get("tanist")):
-            continue
-        gap, event = middle(ours, "gap_s"), ours[0]["event"]
-        if floor := contenders.get("floor"):
+def total(runs: list[Run], key: str) -> float | None:
+    return sum(run[key] for run in runs) if runs else None
+
+
+def downtime_targets(runs: list[Run], names: Mapping[str, str]) -> Rows:
+    for size in SIZES:
+        for event in EVENTS:
+            name, found = f"{names[event]}, {size}", select(runs, size, event)
+            ours, floor, patroni = (middle(found[who], "gap_s") if who in found else None for who in CONTENDERS)
             detection = DETECTION_SECONDS if event in ("node", "link") else 0
             yield [name, "(Tanist − detection) / floor" if detection else "Tanist / floor",
-                   *judge(max(0, gap - detection) / middle(floor, "gap_s"), 1.5, 1.15)]
-        if patroni := contenders.get("patroni"):
-            yield [name, "Patroni / Tanist", *judge(middle(patroni, "gap_s") / gap, 12, 20)]
-        if event == "switchover":
-            yield [name, "client errors in all runs", *judge(sum(run["errors"] for run in ours), 0, 0)]
+                   *judge(max(0, ours - detection) / floor if ours and floor else None, 1.5, 1.15)]
+            yield [name, "Patroni / Tanist", *judge(patroni / ours if ours and patroni else None, 12, 20)]
+            if event == "switchover":
+                yield [name, "client errors in all runs", *judge(total(found.get("tanist", []), "errors"), 0, 0)]
+
+
+def other_targets(results: Mapping[str, Any]) -> Rows:
+    ours = [run for run in results["failover"] if run["product"] == "tanist"]
+    completed = [run for run in ours if "failed" not in run]
+    yield ["all events", "failed runs", *judge(len(ours) - len(completed) if ours else None, 0, 0)]
+    yield ["all events", "rows lost", *judge(total(completed, "lost"), 0, 0)]
+    yield ["all events", "runs with a full copy", *judge(total(completed, "copied"), 0, 0)]
+    for path in ("direct", "through the proxy"):
+        ratios = [run["tanist"] / run["peer"] for run in results["throughput"] if run["path"].startswith(path)]
+        yield [f"write throughput, {path}", "Tanist / peer", *judge(median(ratios) if ratios else None, 0.97, 1)]
+    agents = [cost for name, cost in results["rest"].get("tanist defaults", {}).items() if name.startswith("agent")]
+    yield ["idle agent", "resident MB", *judge(middle(agents, "resident_kb") / 1000 if agents else None, 20, 15)]
+    yield ["idle agent", "% of a core", *judge(middle(agents, "cpu_percent") if agents else None, 0.5, 0.2)]
+    busy = results["busy"]
+    yield [f"saturating load for {busy['seconds'] / 60:.0f} min" if busy else "saturating load", "term changes",
+           *judge(busy["term_changes"] if busy else None, 0, 0)]
 
 
 def breakdown(columns: list[list[Run]]) -> Rows:
@@ -93,26 +117,25 @@ def throughput(rounds: list[Run]) -> Rows:
     for path in dict.fromkeys(run["path"] for run in rounds):
         runs = [run for run in rounds if run["path"] == path]
         yield [path, str(len(runs)), f"{middle(runs, 'tanist'):.0f}", f"{middle(runs, 'peer'):.0f}",
-               *judge(median(run["tanist"] / run["peer"] for run in runs), 0.97, 1)]
+               f"{median(run['tanist'] / run['peer'] for run in runs):.3f}"]
 
 
 def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     """The sections in Markdown; those without results are empty."""
     runs, scale = results["failover"], results["scale"]
-    cases = [(f"{names[event]}, {size}", select(runs, size, event)) for size in ("small", "large") for event in EVENTS]
+    cases = [(f"{names[event]}, {size}", select(runs, size, event)) for size in SIZES for event in EVENTS]
     ours = {name: contenders["tanist"] for name, contenders in cases if "tanist" in contenders}
-    limits = ["Required", "Aim", "Verdict"]
     return [
-        section("Failover", SETUP.format(**results),
+        section("Downtime", SETUP.format(**results),
                 ["Event", "Contender", "Runs", "Downtime", "Maximum", "Client errors", "Rows lost", "TPS before",
                  "Longest later pause", "Until 90 % throughput", "Until a failure is tolerated"], downtime(cases)),
-        section("Targets", f"Ratios of median downtimes. Detection is the default timeout of {DETECTION_SECONDS} s.",
-                ["Event", "Measure", "Result", *limits], targets(cases)),
+        section("Targets", TARGETS, ["Subject", "Measure", "Result", "Required", "Aim", "Verdict"],
+                [*downtime_targets(runs, names), *other_targets(results)]),
         section("Steps of Tanist's downtime", "Median milliseconds, from the logs of the agents, servers and proxy.",
                 ["Step", *ours], breakdown(list(ours.values()))),
         section("Rejoining", "Time from restarting a killed primary until it is a quorum standby, under pgbench load.",
                 ["Contender", "Runs", f"Scale {scale // 10}", f"Scale {scale}", "Ratio", "Full copies"], rejoin(runs)),
         section("Write throughput", f"`pgbench -N` with 16 clients at scale {scale // 10}, with fsync and quorum commit.",
-                ["Path", "Rounds", "Tanist, TPS", "Peer, TPS", "Median ratio", *limits],
+                ["Path", "Rounds", "Tanist, TPS", "Peer, TPS", "Median ratio"],
                 throughput(results["throughput"])),
     ]

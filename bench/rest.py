@@ -10,6 +10,7 @@ import re
 import subprocess
 import time
 
+import load
 import processes
 from probe import answer
 from processes import field, private, ticks
@@ -50,7 +51,7 @@ def at_rest(stage):
 
 def busy(stage, minutes):
     """pgbench with more clients than cores; a term change means that somebody lost patience."""
-    run(stage, INITIALISE_SECONDS, "-i", "-q", "-s", str(PGBENCH_SCALE))
+    load.initialize(stage.dsn, PGBENCH_SCALE)
     before, began = stage.terms(), time.monotonic()
     seconds = int(minutes * 60)
     done = run(stage, seconds + OVERRUN_SECONDS, "-c", str(PGBENCH_CLIENTS), "-j", "2", "-T", str(seconds))
@@ -78,5 +79,5 @@ def rows(stage, wanted):
 
 def run(stage, limit, *options):
     """pgbench against the stage's own entry point; runs as whoever we are."""
-    command = ["pgbench", *options, stage.dsn]
-    return subprocess.run(command, capture_output=True, text=True, timeout=limit, cwd="/")
+    command, environment = load.pgbench(stage.dsn, *options)
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=limit, cwd="/")

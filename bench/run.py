@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -33,13 +34,15 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 RAW = os.path.join(ROOT, "target", "bench")
 LOG_BYTES = 400_000
 WORDS_MAX = 400
-EXTRAS = ("busy", "rest", "healthy")
-PARTS = ("small", "large", "rejoin", "throughput", "direct")
+EXTRAS = ("healthy",)
+PARTS = ("small", "large", "rejoin", "throughput", "rest", "busy", "direct")
+FAILURES_IN_A_ROW_MAX = 3
 
 
 def options():
     known = list(events.EVENTS) + list(EXTRAS)
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter,
+                                     allow_abbrev=False)
     parser.add_argument("--only", default=",".join(failover.CONTENDERS), help="comma-separated subset of %(default)s")
     parser.add_argument("--parts", default=",".join(PARTS), help="comma-separated subset of %(default)s")
     parser.add_argument("--events", default=",".join(known), help="comma-separated subset of " + ",".join(known))
@@ -55,6 +58,8 @@ def options():
     parser.add_argument("--out", default=os.path.join(ROOT, "docs", "reference", "benchmarks.md"), help="output file")
     parser.add_argument("--binary", default=os.path.join(ROOT, "target", "release", "tanist"),
                         help="the program to measure")
+    parser.add_argument("--commit", help="commit from which --binary was built (default: known only to make bench)")
+    parser.add_argument("--results", metavar="FILE", help="measure nothing, and write the report from these raw results")
     chosen = parser.parse_args()
     chosen.binary = os.path.abspath(chosen.binary)
     for option, names in (("events", known), ("only", failover.CONTENDERS), ("parts", PARTS)):
@@ -64,6 +69,12 @@ def options():
         setattr(chosen, option, given)
     if chosen.scale < 10 or chosen.scale % 10 or chosen.seconds < 1:
         parser.error("--scale must be a positive multiple of 10, and --seconds at least 1")
+    if not chosen.results and not os.path.isfile(chosen.binary):
+        parser.error(f"--binary: {chosen.binary} does not exist; build it with make release")
+    if not os.path.isdir(os.path.dirname(os.path.abspath(chosen.out))):
+        parser.error(f"--out: the directory of {chosen.out} does not exist")
+    if chosen.commit is None and "BENCH" in os.environ:
+        chosen.commit = commit()
     if chosen.peer_runs is None:
         chosen.peer_runs = chosen.runs
     return chosen
@@ -74,12 +85,12 @@ class Bench:
 
     def __init__(self, chosen, folder):
         self.chosen, self.folder, self.stage, self.count = chosen, folder, None, 0
-        self.results = {"began": now(), "machine": machine(), "commit": commit(), "command": command(), "runs": [],
+        self.results = {"began": now(), "machine": machine(), "commit": chosen.commit, "command": command(), "runs": [],
                         "busy": None, "rest": {}, "healthy_s": [], "binary": sizes(chosen.binary),
                         "failover": [], "throughput": [], "scale": chosen.scale, "shared_buffers": chosen.shared_buffers}
 
     def compare(self):
-        """All parts but `direct`. A contender keeps one cluster for all runs of a size."""
+        """The parts that compare contenders. A contender keeps one cluster for all runs of a size."""
         chosen = self.chosen
         wanted = [e for e in failover.EVENTS if e in chosen.events]
         if "link" in wanted and os.geteuid() != 0:
@@ -92,15 +103,23 @@ class Bench:
             if size.scale and "rejoin" in chosen.parts and "node" not in played:
                 played = played + ["node"]
             for product in chosen.only:
-                for i in range(chosen.peer_runs if product == "patroni" else chosen.runs):
-                    for event in played:
-                        self.compare_one(product, size, event, i + 1)
+                self.compare_all(product, size, played)
                 self.leave()
         if "throughput" in chosen.parts and "tanist" in chosen.only:
             self.extra(lambda: self.create("tanist", tenth), "throughput", 1, lambda: self.throughput(tenth))
 
     def create(self, product, size):
         return failover.create(product, size, self.chosen.binary, self.folder)
+
+    def compare_all(self, product, size, played):
+        failures = 0
+        for i in range(self.chosen.peer_runs if product == "patroni" else self.chosen.runs):
+            for event in played:
+                self.compare_one(product, size, event, i + 1)
+                failures = failures + 1 if "failed" in self.results["failover"][-1] else 0
+                if failures == FAILURES_IN_A_ROW_MAX:
+                    say(f"skipped: the remaining runs of {product} {size.name}: {failures} failed in a row")
+                    return
 
     def compare_one(self, product, size, event, i):
         self.count += 1
@@ -137,9 +156,12 @@ class Bench:
         self.witness(plain)
         for i in range(self.chosen.runs if "healthy" in wanted else 0):
             self.extra(make, "healthy", i + 1, lambda: self.results["healthy_s"].append(self.stage.seconds_to_healthy))
-        if "rest" in wanted:
+
+    def rest_and_busy(self):
+        make = lambda: TanistStage(self.chosen.binary, self.folder)
+        if "rest" in self.chosen.parts:
             self.extra(make, "rest", 1, self.at_rest)
-        if "busy" in wanted:
+        if "busy" in self.chosen.parts:
             self.extra(make, "busy", 1, self.busy)
 
     def witness(self, plain):
@@ -156,7 +178,7 @@ class Bench:
         for settings in SETTINGS:
             make = lambda: PatroniStage(self.folder, settings, bin_dir())
             self.play(make, wanted, self.chosen.peer_runs)
-            if "rest" in self.chosen.events:
+            if "rest" in self.chosen.parts:
                 self.extra(make, "rest", 1, self.at_rest)
 
     def extra(self, make, name, i, measure):
@@ -240,7 +262,13 @@ class Bench:
 
 
 def command():
-    given = os.environ.get("BENCH", "").strip()
+    """The invocation, without the options that only locate or label files."""
+    local = argparse.ArgumentParser(allow_abbrev=False)
+    for option in ("--binary", "--out", "--pgbouncer", "--commit"):
+        local.add_argument(option)
+    given = shlex.join(local.parse_known_args()[1])
+    if "BENCH" not in os.environ:
+        return f"bench/run {given}".strip()
     return f'make bench BENCH="{given}"' if given else "make bench"
 
 
@@ -252,8 +280,19 @@ def sizes(binary):
     return {"built_bytes": os.path.getsize(binary), "stripped_bytes": stripped}
 
 
+def write_report(results, path):
+    text = report.markdown(results)
+    with open(path, "w") as file:
+        file.write(text)
+    say(f"written: {path}")
+
+
 def main():
     chosen = options()
+    if chosen.results:
+        with open(chosen.results) as file:
+            write_report(json.load(file), chosen.out)
+        return
     os.makedirs(RAW, exist_ok=True)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
@@ -268,6 +307,8 @@ def main():
             say(f"skipped: patroni: needs {' and '.join(missing)}, see tools/install")
             chosen.only.remove("patroni")
         bench.compare()
+        if "tanist" in chosen.only:
+            bench.rest_and_busy()
         if "direct" in chosen.parts and "tanist" in chosen.only:
             bench.tanist()
         if "direct" in chosen.parts and "patroni" in chosen.only:
@@ -278,14 +319,12 @@ def main():
         shutil.rmtree(folder, ignore_errors=True)
     bench.results["minutes"] = (time.monotonic() - began) / 60
     bench.save()
-    with open(chosen.out, "w") as file:
-        file.write(report.markdown(bench.results))
-    say(f"written: {os.path.relpath(chosen.out, ROOT)}")
+    write_report(bench.results, chosen.out)
 
 
 if __name__ == "__main__":
     try:
         main()
     except KeyboardInterrupt:
-        say("stopped; what was measured so far is in target/bench/results.json")
+        say("stopped; --results target/bench/results.json reports what was measured so far")
         sys.exit(130)
