@@ -1,6 +1,7 @@
 //! A few short cells of the fault matrix, by the runner that `make faults` runs
 //! the whole of: one of each kind of fault, and those that have failed before.
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use fault_matrix::results::{CellOutcome, read};
@@ -40,6 +41,7 @@ fn a_part_of_the_fault_matrix_loses_nothing_and_heals() {
             only: CELLS.map(String::from).to_vec(),
             again: false,
             time: None,
+            jobs: NonZeroU8::MIN,
         };
         let lines = run(&asked, |line| println!("{line}")).await.unwrap();
         let failed: Vec<_> = lines.iter().filter(|l| l.verdict != CellOutcome::Pass).collect();
