@@ -24,6 +24,8 @@ use crate::verdict::{Decision, WaitReason};
 pub(crate) const CAUGHT_UP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A server that was told whom to follow and does not stream is told again.
 pub(crate) const FOLLOW_AGAIN: Duration = Duration::from_secs(3);
+/// A standby whose stream has just ended is left to reconnect by itself, since a failover may be about to begin.
+const RECONNECT_GRACE: Duration = Duration::from_secs(1);
 /// A standby that does not stream from a leader whose server is up is restarted
 /// after so long.
 pub(crate) const STUCK_LIMIT: Duration = Duration::from_secs(3);
@@ -94,8 +96,12 @@ pub(crate) fn barred(
 fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision {
     let term = view.term();
     let following = view.me.following.as_ref();
-    let told =
-        following.is_some_and(|(t, l, at)| *t == term && l == leader && view.now.since(*at) < FOLLOW_AGAIN);
+    let reconnects = view.me.streamed == term
+        && server.work.is_none()
+        && view.me.not_streaming_since.is_some_and(|t| view.now.since(t) < RECONNECT_GRACE);
+    let told = following.is_some_and(|(t, l, at)| {
+        *t == term && l == leader && (reconnects || view.now.since(*at) < FOLLOW_AGAIN)
+    });
     // A restart that is under way has the server down; it is not broken off.
     let restarting =
         matches!(view.running, Some(Action::Follow { term: t, restart: true, .. }) if *t == term);

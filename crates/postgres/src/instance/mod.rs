@@ -6,6 +6,7 @@ mod wal_scan;
 
 use std::path::PathBuf;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -75,6 +76,8 @@ pub struct Instance {
     pub(crate) maintenance: tokio::sync::Mutex<Option<SqlConnection>>,
     /// The probe's connection, while its queries succeed.
     pub(crate) shared: Mutex<Weak<SqlConnection>>,
+    /// How many reloads have been signaled.
+    reloads: AtomicU64,
     config: Mutex<ServerConfig>,
     me: Mutex<Option<MemberId>>,
 }
@@ -85,6 +88,7 @@ impl Instance {
             site,
             maintenance: tokio::sync::Mutex::default(),
             shared: Mutex::default(),
+            reloads: AtomicU64::new(0),
             config: Mutex::new(config),
             me: Mutex::default(),
         }
@@ -140,7 +144,21 @@ impl Instance {
 
     /// Has the postmaster read its configuration files again.
     pub(crate) async fn reload(&self) -> Result<()> {
-        Ok(self.site.guard.signal(Signal::SIGHUP as i32).await?)
+        self.site.guard.signal(Signal::SIGHUP as i32).await?;
+        self.reloads.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Reloads after `delay`, unless something else has by then.
+    pub(crate) fn reload_within(self: &Arc<Self>, delay: Duration) {
+        let (pg, before) = (self.clone(), self.reloads.load(Ordering::Relaxed));
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            // A server that is down or starting reads the files anyway.
+            if pg.reloads.load(Ordering::Relaxed) == before && pg.pid_file_says_ready() {
+                let _ = pg.reload().await;
+            }
+        });
     }
 
     /// Whether the title of a walreceiver says that it has received WAL.

@@ -26,6 +26,9 @@ use crate::roles::REPLICATION;
 /// Longest that a cut ack path may take to be gone.
 pub const CUT_LIMIT: Duration = Duration::from_secs(5);
 
+/// Longest that a standby keeps trying to reach its former primary, without a password.
+const RELOAD_DELAY: Duration = Duration::from_millis(250);
+
 /// Attaches the standby to a leader and cuts it off again.
 pub struct Follower {
     pg: Arc<Instance>,
@@ -57,14 +60,21 @@ impl Follower {
         }
         // Without the credential nothing more comes from the archive; what is under way is waited for.
         drop(self.feeding.lock());
+        let needs_credential =
+            upstream::term_on_disk(&self.pg.site.dir, self.pg.differences()).is_ok_and(|term| term.is_some());
         self.lifecycle.set_upstream(None).await?;
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
-        self.sync.write_names(&self.pg.site.dir, None)?;
+        let had_rule = self.sync.write_names(&self.pg.site.dir, None)?;
         if !self.pg.is_running().await? {
             return Ok(());
         }
-        // A server that ended meanwhile acknowledges nothing.
-        let _ = self.pg.reload().await;
+        if needs_credential && !had_rule && self.pg.pid_file_says_ready() && !self.pg.is_receiving() {
+            // The stream has ended and cannot be opened again. A reload wakes every backend, and the election brings one.
+            self.pg.reload_within(RELOAD_DELAY);
+        } else {
+            // A server that ended meanwhile acknowledges nothing.
+            let _ = self.pg.reload().await;
+        }
         let began = Instant::now();
         let mut quiet = 0;
         loop {

@@ -57,8 +57,12 @@ impl PendingRestart {
     pub async fn pending_restart(&self, sql: &SqlConnection) -> Result<(Vec<String>, bool)> {
         {
             let known = self.known.lock();
-            let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
-            if settled && known.seen.is_some_and(|at| at.elapsed() < AGE_MAX) {
+            // The longer ago the reload, the less likely it is still on its way.
+            let age_max = match known.reloaded.map(|at| at.elapsed()) {
+                Some(since) if since <= AFTER_RELOAD => since / 2,
+                _ => AGE_MAX,
+            };
+            if known.seen > known.reloaded && known.seen.is_some_and(|at| at.elapsed() < age_max) {
                 return Ok((known.names.clone(), known.limit_falls));
             }
         }
