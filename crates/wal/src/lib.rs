@@ -8,7 +8,7 @@
 //!
 //! - Formats: [`page`], [`record`], [`segment`], [`control_file`] (where a scan begins) and [`history`].
 //! - `scan` finds the end over all timelines (C-1).
-//! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`half_streamed`] and [`unfinished`]. Only the
+//! - Repairs of `pg_wal`: [`timelines`], [`between`], [`partial`], [`spare`], [`half_streamed`] and [`unfinished`]. Only the
 //!   last two change existing WAL, and only while the server is down.
 //! - [`witness::WitnessStore`] holds the WAL of a member without a server. [`fetch`] reads from either kind of member
 //!   and verifies what it got before it enters a standby's `pg_wal`.
@@ -29,6 +29,7 @@ mod position;
 pub mod record;
 mod scan;
 pub mod segment;
+pub mod spare;
 #[cfg(test)]
 mod tests;
 pub mod timelines;

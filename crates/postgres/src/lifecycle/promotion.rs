@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use os::durable;
 use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
-use wal::{WalPosition, between, history, partial, timelines};
+use wal::{WalPosition, between, history, partial, spare, timelines};
 
 use crate::command::run;
 use crate::config::include;
@@ -65,6 +65,7 @@ impl Promoter {
         let method = self.promotion_method().await?;
         let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
         timelines::complete(&pg_wal, &log.lineage, params.timeline, self.pg.site.run_as)?;
+        self.move_spare_segments(&log, params.timeline).await;
         self.offer_rule(sql.as_deref(), &params.rule).await?;
         let next_xid = self.next_xid(sql.as_deref()).await;
         // A catalog lock that blocked this query would block `pg_promote()` too.
@@ -82,6 +83,17 @@ impl Promoter {
             Err(_) => self.lifecycle.kill_tree().await?,
         }
         verified
+    }
+
+    /// A canceled promotion must rename nothing once the server runs again, so starts wait for this.
+    async fn move_spare_segments(&self, log: &WalPosition, timeline: Timeline) {
+        let (pgdata, log) = (self.pg.site.dir.pgdata(), log.clone());
+        // After a failure, the promotion still flushes the directory when it writes its history file.
+        if let Err(why) =
+            self.lifecycle.change_data_dir(move || Ok(spare::move_to(&pgdata, &log, timeline)?)).await
+        {
+            tracing::warn!(%why, "could not rename recycled WAL segments; the promotion may take longer");
+        }
     }
 
     /// Beside what follows: only a standby that is behind needs it, and it asks again.
