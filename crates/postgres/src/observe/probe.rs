@@ -167,6 +167,10 @@ impl Prober {
                 Err(why) => return failed_probe(ServerState::Starting, 0, why.to_string()),
             }
         };
+        if last != 0 && !sleeps && self.has_primary_crashed(postmaster) {
+            // The agent resigns on this report. The end of WAL is read afterwards, while the next term is stored.
+            return failed_probe(ServerState::Starting, last.unsigned_abs(), String::new());
+        }
         let Some(pid) = postmaster else { return self.probe_stopped().await };
         let mut kept = self.probing.lock().await;
         let was_connected = kept.is_some();
@@ -197,6 +201,15 @@ impl Prober {
                 self.probe_without_sql(pid, &why).await
             }
         }
+    }
+
+    /// Whether the primary that answered the last probe has ended without being killed by the agent. After a backend
+    /// crash the postmaster is left alone, and does not exit until it has freed the shared buffers.
+    fn has_primary_crashed(&self, postmaster: Option<i32>) -> bool {
+        let was_connected = self.pg.shared.lock().strong_count() > 0;
+        was_connected
+            && self.parts.last_seen.report().state == ServerState::Primary
+            && postmaster.is_none_or(|pid| tree::pids(&self.pg.site.dir.pgdata()) == [pid])
     }
 
     async fn ask(&self, kept: &mut Option<Arc<SqlConnection>>) -> Result<ProbeResult> {
