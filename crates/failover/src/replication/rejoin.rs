@@ -156,7 +156,8 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
     }
     let unable = is_unable(view);
     if view.me.rebuilt == view.term() && !unable {
-        return RejoinStep::Follow;
+        let stranded = view.me.stranded_by.as_ref() == Some(leader) && view.leader_is_up();
+        return if stranded { RejoinStep::Clone } else { RejoinStep::Follow };
     }
     let Some(lineage) = view.leader_lineage() else {
         return RejoinStep::Wait(WaitReason::LeaderLineage(view.term()));
@@ -190,8 +191,9 @@ pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let observed = view.leader_leading().is_some();
     let limit = FOLLOW_LIMIT + view.added_failure_timeout();
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, limit));
-    view.other_leader()
-        .filter(|_| stranded && view.me.rebuilt != view.term() && !view.timers.link.is_lossy(view.now))
+    // A rewound server may need WAL that no member has any more. A second clone would change nothing.
+    let clone_helps = view.me.rebuilt != view.term() || view.me.rebuilt_by == Some(RebuildMethod::Rewind);
+    view.other_leader().filter(|_| stranded && clone_helps && !view.timers.link.is_lossy(view.now))
 }
 
 /// A standby with nothing to replay that has got no WAL for `limit`. The time in which we heard of no leader
