@@ -18,7 +18,7 @@ TAKEOVER = (
     ("election stored", "new agent", "started action=Promote"),
     ("promotion prepared", "new agent", "promoting PostgreSQL"),
     ("remaining replay", "new server", "redo done|redo is not required"),
-    ("promotion", "new server", "ready to accept connections"),
+    ("promotion", "new agent", "done action=Promote"),
     ("standby attached", "new server", "is now a candidate for quorum"),
     ("first quorum commit", "new agent", "done action=Barrier"),
     ("result stored, proxy released", "proxy", r"primary=Some\(.*holding=false"),
