@@ -124,6 +124,7 @@ def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
 
 
 def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
+    rewinds, copies = (0, 0) if stage.product == "tanist" else (stage.rewinds, stage.copies)
     old, server = stage.leader(), probe.acks[-1][2]
     began = time.monotonic()
     epoch = time.time() - began
@@ -160,8 +161,11 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
     if stage.product == "tanist":
         lines = steps.read(stage.dir, old, new, began + epoch)
         result["steps"] = steps.divide(lines, event == "switchover", start + epoch, end + epoch)
+        result["rewound"] = any("done action=Rewind" in text for _, _, text in lines)
         result["copied"] = any("cloned the data directory" in text for _, _, text in lines)
         result["timeline"] = [f"{(at - epoch - start) * 1000:.0f} ms {source}: {text}" for at, source, text in lines]
+    else:
+        result |= {"rewound": stage.rewinds > rewinds, "copied": stage.copies > copies}
     return result
 
 

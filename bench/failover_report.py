@@ -11,12 +11,15 @@ from failover import CONTENDERS, EVENTS
 # The default of `failure_detection_ms`, which the benchmark does not change.
 DETECTION_SECONDS = 0.5
 SIZES = ("small", "large")
+REPAIRS = {"link": "reconnecting a partitioned primary", "node": "restarting a killed primary"}
 
 Run = dict[str, Any]
 Case = tuple[str, dict[str, list[Run]]]
 Rows = Iterator[list[str]]
 
-SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. Only the floor's downtime is a lower bound: after a failure, its old primary always goes through `pg_rewind`."""
+SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. Of the floor's times, only the downtime is optimized.
+
+Through Tanist's proxy, the four clients queue behind the held pgbench clients, whereas on the floor they have their own connections. The floor leaves the renaming of recycled WAL segments to PostgreSQL, which flushes after each one during a promotion; Tanist renames them beforehand with one flush."""
 TARGETS = f"""The ratios of events compare median downtimes. Detection is the default timeout of {DETECTION_SECONDS} s. The proxy's CPU time per transaction is [measured separately](proxy-benchmarks.md): it must be at most 1.0 times PgBouncer's with simple queries (aim: 0.92), and 0.8 times with prepared statements (aim: 0.7)."""
 
 
@@ -26,7 +29,7 @@ def seconds(value: float | None) -> str:
 
 def run_in_words(run: Run) -> str:
     return (f"gap {seconds(run['gap_s'])}, errors {run['errors']}, lost {run['lost']} of {run['acknowledged']}, "
-            f"90 % {seconds(run['recovered_s'])}, tolerant {seconds(run['tolerant_s'])}")
+            f"90 % {seconds(run['recovered_s'])}, tolerant {seconds(run['tolerant_s'])}, rewound {run['rewound']}")
 
 
 def middle(runs: list[Run], key: str) -> float:
@@ -50,7 +53,8 @@ def downtime(cases: list[Case]) -> Rows:
             yield [name, product.capitalize(), str(len(runs)), seconds(middle(runs, "gap_s")),
                    seconds(max(run["gap_s"] for run in runs)), f"{middle(runs, 'errors'):g}",
                    str(sum(run["lost"] for run in runs)), f"{middle(runs, 'tps'):.0f}",
-                   *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s", "tolerant_s"))]
+                   *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s", "tolerant_s")),
+                   count(runs, "rewound")]
 
 
 def judge(value: float | None, required: float, aim: float) -> list[str]:
@@ -104,13 +108,17 @@ def breakdown(columns: list[list[Run]]) -> Rows:
             yield [step, *(f"{median(cell) * 1000:.0f}" if cell else "" for cell in cells)]
 
 
-def rejoin(runs: list[Run]) -> Rows:
-    for product, tenth in select(runs, "tenth", "node").items():
-        if large := select(runs, "large", "node").get(product):
-            short, long = middle(tenth, "rejoin_s"), middle(large, "rejoin_s")
-            copies = str(sum(run["copied"] for run in tenth + large)) if product == "tanist" else ""
-            yield [product.capitalize(), f"{len(tenth)}, {len(large)}", seconds(short), seconds(long),
-                   f"{long / short:.2f}", copies]
+def count(runs: list[Run], key: str) -> str:
+    return str(total(runs, key)) if all(key in run for run in runs) else "not recorded"
+
+
+def rejoin(runs: list[Run], event: str, scale: int) -> Rows:
+    tenth, large = select(runs, "tenth", event), select(runs, "large", event)
+    for shown, contenders in ((scale // 10, tenth), (scale, large)):
+        for product, own in contenders.items():
+            took, smaller = middle(own, "rejoin_s"), tenth.get(product) if contenders is large else None
+            yield [product.capitalize(), str(shown), str(len(own)), count(own, "rewound"), count(own, "copied"),
+                   seconds(took), f"{took / middle(smaller, 'rejoin_s'):.2f}" if smaller else ""]
 
 
 def throughput(rounds: list[Run]) -> Rows:
@@ -125,16 +133,19 @@ def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     runs, scale = results["failover"], results["scale"]
     cases = [(f"{names[event]}, {size}", select(runs, size, event)) for size in SIZES for event in EVENTS]
     ours = {name: contenders["tanist"] for name, contenders in cases if "tanist" in contenders}
+    fault = "link" if any(run["event"] == "link" for run in runs) else "node"
     return [
         section("Downtime", SETUP.format(**results),
                 ["Event", "Contender", "Runs", "Downtime", "Maximum", "Client errors", "Rows lost", "TPS before",
-                 "Longest later pause", "Until 90 % throughput", "Until a failure is tolerated"], downtime(cases)),
+                 "Longest later pause", "Until 90 % throughput", "Until a failure is tolerated", "Runs rewound"],
+                downtime(cases)),
         section("Targets", TARGETS, ["Subject", "Measure", "Result", "Required", "Aim", "Verdict"],
                 [*downtime_targets(runs, names), *other_targets(results)]),
         section("Steps of Tanist's downtime", "Median milliseconds, from the logs of the agents, servers and proxy.",
                 ["Step", *ours], breakdown(list(ours.values()))),
-        section("Rejoining", "Time from restarting a killed primary until it is a quorum standby, under pgbench load.",
-                ["Contender", "Runs", f"Scale {scale // 10}", f"Scale {scale}", "Ratio", "Full copies"], rejoin(runs)),
+        section("Rejoining", f"Time from {REPAIRS[fault]} until it is a quorum standby, under pgbench load.",
+                ["Contender", "Scale", "Runs", "Runs rewound", "Full copies", "Time", f"Ratio to scale {scale // 10}"],
+                rejoin(runs, fault, scale)),
         section("Write throughput", f"`pgbench -N` with 16 clients at scale {scale // 10}, with fsync and quorum commit.",
                 ["Path", "Rounds", "Tanist, TPS", "Peer, TPS", "Median ratio"],
                 throughput(results["throughput"])),

@@ -21,6 +21,8 @@ from probe import CLIENTS, answer, cut_off
 NODES = ("f1", "f2", "f3")
 LIMIT_SECONDS = 600
 POLL_SECONDS = 0.002
+# More than the longest WAL record of the workload.
+RECORD_BYTES_MAX = 128 << 10
 # The settings of a Tanist playground that affect speed. Patroni gets them too.
 WAL_SEGMENT_MB = 4
 PARAMETERS = {
@@ -36,6 +38,7 @@ class FloorStage:
 
     product, settings = "floor", "scripted"
     nodes = databases = NODES
+    copies = 0
 
     def __init__(self, folder: str, isolate: bool, shared_buffers: str) -> None:
         self.dir = Path(folder, "floor")
@@ -49,7 +52,8 @@ class FloorStage:
         self.clients: list[Any] = []
         self.writable = threading.Event()
         self.writable.set()
-        self.diverged = False
+        self.crashed = False
+        self.rewinds = 0
         try:
             if isolate:
                 self.network.isolate()
@@ -91,8 +95,10 @@ class FloorStage:
 
     def _run(self, *command: str) -> None:
         with open(self.dir / "tools.log", "ab") as log:
+            # Linux can share CPU time by session, and the probe uses up the share of this script.
             subprocess.run(processes.as_server_user(list(command)), cwd=self.dir, env=self._environment(), check=True,
-                           stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=LIMIT_SECONDS)
+                           stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=LIMIT_SECONDS,
+                           start_new_session=True)
 
     def _environment(self) -> dict[str, str]:
         return {"PATH": os.environ["PATH"], "PGPASSWORD": self.password}
@@ -163,12 +169,16 @@ class FloorStage:
         self.clients = []
         self.control = {name: self._open(name) for name in standbys}
         self.spare = {name: [self._open(name) for _ in range(CLIENTS)] for name in standbys}
+        redo = answer(self.dsn, "select redo_lsn from pg_control_checkpoint()")[0]
         for name in standbys:
             self._follow(name, self.primary)
             self._ask(name, "select count(*) from pg_stat_wal_receiver")  # Fills the catalog caches.
             self._ask(name, "select count(pg_drop_replication_slot(slot_name)) from pg_replication_slots")
             for other in self._others(name):
                 self._ask(name, f"select pg_create_physical_replication_slot('{other}', true)")
+            # A new slot retains WAL from the last restartpoint, which can be much older than a rewind needs.
+            self._ask(name, f"select count(pg_replication_slot_advance(slot_name, '{redo}')) "
+                            f"from pg_replication_slots where restart_lsn < '{redo}'")
 
     def connect(self) -> Any:
         """A connection for the probe. During a failover, waits for the promotion."""
@@ -183,7 +193,7 @@ class FloorStage:
 
     def _promote(self, planned: bool) -> None:
         """Promotes the standby with the most WAL. The other one attaches to it meanwhile."""
-        self.diverged = not planned
+        self.crashed = not planned
         if not planned:
             for name in self.control:
                 self._follow(name, None, urgent=True)
@@ -236,16 +246,31 @@ class FloorStage:
         self.running[name].send_signal(signal.SIGQUIT)
         self.network.heal(name)
 
+    def _may_have_diverged(self, name: str) -> bool:
+        """False if the stopped server has no WAL record beyond the point at which the primary was promoted."""
+        history = max((self.dir / self.primary / "pg_wal").glob("*.history"))
+        timeline, fork = history.read_text().strip().splitlines()[-1].split()[:2]
+        # Recovery can get stuck at a record whose rest belongs in the next segment.
+        if -int(fork.split("/")[1], 16) % (WAL_SEGMENT_MB << 20) < RECORD_BYTES_MAX:
+            return True
+        dump = subprocess.run(["pg_waldump", "-p", f"{name}/pg_wal", "-t", timeline, "-s", fork, "-n", "1"],
+                              cwd=self.dir, env=self._environment(), capture_output=True, timeout=LIMIT_SECONDS,
+                              start_new_session=True)
+        return b"could not find a valid record after" not in dump.stderr
+
     def start_node(self, name: str) -> None:
         """Makes the former primary a standby."""
         self.running[name].wait(LIMIT_SECONDS)
         del self.running[name]
-        if self.diverged:
+        if self.crashed:
             processes.kill_at_once([], self.dir / name)
+        if self.crashed and self._may_have_diverged(name):
             # Left to pg_rewind, crash recovery would remove WAL that the rewind needs.
             self._run("postgres", "--single", "-F", "-D", name, "-c", "wal_keep_size=1TB", "postgres")
             answer(self.dsn, "checkpoint")
-            self._run("pg_rewind", "-D", name, "--source-server", self._address(self.primary))
+            # The server syncs the directory when it starts.
+            self._run("pg_rewind", "--no-sync", "-D", name, "--source-server", self._address(self.primary))
+            self.rewinds += 1
         self._start(name)
 
     def logs(self) -> list[Path]:

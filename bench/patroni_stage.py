@@ -17,6 +17,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
+from pathlib import Path
 
 import processes
 import psycopg2
@@ -245,6 +246,17 @@ class PatroniStage:
 
     def release_agent(self, name):
         processes.send(self.running[name].pid, signal.SIGCONT)
+
+    def _count(self, message):
+        return sum(Path(self._file(name, "log")).read_bytes().count(message) for name in NODES)
+
+    @property
+    def rewinds(self):
+        return self._count(b"pg_rewind exit code=0")
+
+    @property
+    def copies(self):
+        return self._count(b"replica has been created using")
 
     def logs(self):
         return [os.path.join(self.dir, f"{what}.log") for what in (*NODES, "etcd", "haproxy")]

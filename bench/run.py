@@ -37,6 +37,8 @@ WORDS_MAX = 400
 EXTRAS = ("healthy",)
 PARTS = ("small", "large", "rejoin", "throughput", "rest", "busy", "direct")
 FAILURES_IN_A_ROW_MAX = 3
+WARM_SECONDS = 10
+ROUND_SECONDS = 20
 
 
 def options():
@@ -49,7 +51,8 @@ def options():
     parser.add_argument("--runs", type=int, default=5, help="runs of each event, and rounds of throughput")
     parser.add_argument("--scale", type=int, default=100, help="pgbench scale of the large database, a multiple of 10")
     parser.add_argument("--shared-buffers", default="2GB", help="shared_buffers in large, rejoin and throughput")
-    parser.add_argument("--seconds", type=int, default=20, help="duration of pgbench before an event, and of a round")
+    parser.add_argument("--seconds", type=int, help=f"duration of pgbench before an event (default: {WARM_SECONDS}), "
+                                                    f"and of a round (default: {ROUND_SECONDS})")
     parser.add_argument("--pgbouncer", help="the PgBouncer to compare with (default: built by bench/pgbouncer)")
     parser.add_argument("--witness-runs", type=int, default=5, help=f"runs of each event on {WITNESS}")
     parser.add_argument("--peer-runs", type=int, help="runs of each event on Patroni (default: --runs)")
@@ -67,7 +70,7 @@ def options():
         if unknown := set(given) - set(names):
             parser.error(f"--{option}: unknown: {', '.join(sorted(unknown))}; known are {', '.join(names)}")
         setattr(chosen, option, given)
-    if chosen.scale < 10 or chosen.scale % 10 or chosen.seconds < 1:
+    if chosen.scale < 10 or chosen.scale % 10 or (chosen.seconds is not None and chosen.seconds < 1):
         parser.error("--scale must be a positive multiple of 10, and --seconds at least 1")
     if not chosen.results and not os.path.isfile(chosen.binary):
         parser.error(f"--binary: {chosen.binary} does not exist; build it with make release")
@@ -96,15 +99,17 @@ class Bench:
         if "link" in wanted and os.geteuid() != 0:
             say("skipped: link: needs root for network namespaces")
             wanted.remove("link")
-        large = failover.Size("large", chosen.scale, chosen.shared_buffers, chosen.seconds)
-        tenth = failover.Size("tenth", chosen.scale // 10, chosen.shared_buffers, chosen.seconds)
+        large = failover.Size("large", chosen.scale, chosen.shared_buffers, chosen.seconds or WARM_SECONDS)
+        tenth = failover.Size("tenth", chosen.scale // 10, chosen.shared_buffers, chosen.seconds or WARM_SECONDS)
+        rejoin = "link" if os.geteuid() == 0 else "node"
         for size in (failover.Size("small"), large, tenth):
             played = wanted if size.name in chosen.parts else []
-            if size.scale and "rejoin" in chosen.parts and "node" not in played:
-                played = played + ["node"]
+            if size.scale and "rejoin" in chosen.parts and rejoin not in played:
+                played = played + [rejoin]
             for product in chosen.only:
-                self.compare_all(product, size, played)
-                self.leave()
+                if size != tenth or product == "tanist":
+                    self.compare_all(product, size, played)
+                    self.leave()
         if "throughput" in chosen.parts and "tanist" in chosen.only:
             self.extra(lambda: self.create("tanist", tenth), "throughput", 1, lambda: self.throughput(tenth))
 
@@ -140,7 +145,8 @@ class Bench:
     def throughput(self, size):
         chosen = self.chosen
         with contextlib.closing(self.create("floor", size)) as floor:
-            for found in throughput.measure(self.stage, floor, chosen.pgbouncer, chosen.runs, chosen.seconds):
+            for found in throughput.measure(self.stage, floor, chosen.pgbouncer, chosen.runs,
+                                            chosen.seconds or ROUND_SECONDS):
                 say(f"pgbench -N {found['path']}: {found['tanist']:.0f} and {found['peer']:.0f} TPS")
                 self.results["throughput"].append(found)
 
