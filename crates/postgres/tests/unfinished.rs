@@ -11,15 +11,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cluster::{Lsn, Term, Timeline};
-use postgres::LocalServer;
+use cluster::{Lsn, SyncRule, Term, Timeline};
+use postgres::{LocalServer, PromoteParams};
 use real::local_server::{attach, attach_stopped};
 use real::{TestServer, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
 use wal::control_file::ControlFile;
 use wal::record::EndReason;
 use wal::segment::Segment;
 use wal::unfinished::{KEPT_BYTES_MAX, KEPT_FILES_MAX, cut_off};
-use wal::{ScanStart, WalEnd, scan_end};
+use wal::{ScanStart, WalEnd, WalPosition, scan_end, segment, spare};
 
 const SEGMENT_MB: u64 = 1;
 const SEGMENT: u64 = SEGMENT_MB << 20;
@@ -333,4 +333,84 @@ fn what_is_kept_is_bounded() {
     let no_directory = dir.path().join("a file");
     File::create(&no_directory).unwrap();
     check_cut("with no store", &pgdata, &no_directory);
+}
+
+fn move_spare_segments(pgdata: &Path, timeline: u32) {
+    let WalEnd { lineage, record, end, .. } = end_of(pgdata);
+    let log = WalPosition { lineage, last_start: record.start, end, replay: end };
+    spare::move_to(pgdata, &log, Timeline(timeline)).unwrap();
+}
+
+fn segments_of(pgdata: &Path, timeline: u32) -> Vec<u64> {
+    let all = segment::list(&pgdata.join("pg_wal"), SEGMENT as u32).unwrap();
+    all.iter().filter(|s| s.timeline == Timeline(timeline)).map(|s| s.number).collect()
+}
+
+/// A stopped server with four recycled segments, and the number of the segment in which its WAL ends.
+fn stopped_with_spare_segments(dir: &Path) -> (TestServer, u64) {
+    let mut server = TestServer::initdb(&bin15(), dir, "n1", SEGMENT_MB as u32);
+    server.start();
+    server.sql("create table t(v int)");
+    server.stop_fast();
+    let end = end_of(&server.pgdata);
+    let last = end.end.0 / SEGMENT;
+    forget_from(&server.pgdata, last + 1);
+    for number in last + 1..=last + 4 {
+        run_ok(Command::new("cp").arg(&end.files[0]).arg(file(&server.pgdata, 1, number)));
+    }
+    (server, last)
+}
+
+fn commit_in_four_segments(server: &TestServer) {
+    for _ in 0..4 {
+        server.sql("insert into t values (1); select pg_switch_wal()");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spare_segments_get_the_new_timeline_and_commits_in_them_survive_a_crash() {
+    let dir = scratch();
+    let (mut server, last) = stopped_with_spare_segments(dir.path());
+    server.start_standby(None);
+    let (local, pgdata) = (attach(dir.path(), &server).await, server.pgdata.clone());
+    let params = PromoteParams { timeline: Timeline(3), rule: SyncRule::leader_only() };
+    let before_promotion = |_| async move {
+        assert_eq!(segments_of(&pgdata, 3), [last + 1, last + 2, last + 3, last + 4]);
+        assert!(segments_of(&pgdata, 1).iter().all(|number| *number <= last));
+        Ok(())
+    };
+    local.promoter.promote(params, before_promotion).await.unwrap();
+    commit_in_four_segments(&server);
+    server.crash();
+    let end = end_of(&server.pgdata);
+    assert!(end.timeline == Timeline(3) && end.end.0 / SEGMENT >= last + 4, "{end:?}");
+    server.start_standby(None);
+    wait_until("the replay of every commit", || server.sql("select count(*) from t") == "4");
+}
+
+#[test]
+fn spare_segments_of_an_aborted_promotion_are_not_left_for_the_archiver() {
+    let dir = scratch();
+    let (mut server, last) = stopped_with_spare_segments(dir.path());
+    move_spare_segments(&server.pgdata, 3);
+    server.start();
+    commit_in_four_segments(&server);
+    server.stop_fast();
+    // WAL of an abandoned timeline is kept.
+    fs::copy(file(&server.pgdata, 1, last), file(&server.pgdata, 2, last)).unwrap();
+    assert!(segments_of(&server.pgdata, 3).contains(&(last + 2)));
+    move_spare_segments(&server.pgdata, 5);
+    assert!(segments_of(&server.pgdata, 3).iter().all(|number| *number > last + 4));
+    assert_eq!(segments_of(&server.pgdata, 2), [last]);
+}
+
+#[test]
+fn the_segments_of_a_torn_record_are_not_spare() {
+    let dir = scratch();
+    let (server, message) = crashed_with_a_long_record(dir.path());
+    forget_from(&server.pgdata, message.0 / SEGMENT + 2);
+    let before = segments_of(&server.pgdata, 1);
+    assert!(before.contains(&(end_of(&server.pgdata).end.0 / SEGMENT + 1)));
+    move_spare_segments(&server.pgdata, 3);
+    assert_eq!(segments_of(&server.pgdata, 1), before);
 }

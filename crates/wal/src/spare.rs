@@ -4,45 +4,63 @@
 //! each one (`RemoveNonParentXlogFiles` in xlog.c). There can be `max_wal_size` of them. Renaming them beforehand
 //! takes a single flush.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use cluster::Timeline;
 
 use crate::control_file::ControlFile;
 use crate::error::WalError;
-use crate::page;
+use crate::page::{self, WalFormat};
 use crate::position::WalPosition;
-use crate::record::PageSource as _;
-use crate::segment::{self, Segment, SegmentReader};
+use crate::segment::{self, Segment};
 
 /// Renames the segments beyond `log` to `timeline`, durably. The standby must not be receiving WAL. If it is not
-/// promoted after all, later checkpoints recycle the files again.
+/// promoted after all, PostgreSQL recycles the files again, or a later call removes them.
 ///
 /// # Errors
 /// `Read`, `Write`, `Sync`, `Control`.
 pub fn move_to(pgdata: &Path, log: &WalPosition, timeline: Timeline) -> Result<(), WalError> {
     let (pg_wal, form) = (pgdata.join("pg_wal"), ControlFile::read(pgdata)?.form()?);
-    let name = |segment: Segment| segment.file_name(form.segment_bytes);
+    let path = |segment: Segment| pg_wal.join(segment.file_name(form.segment_bytes));
     let first = form.segment_of(log.end.0) + 1;
-    let start = form.segment_start(first);
-    let mut pages = SegmentReader::new(&pg_wal, &form, &log.lineage);
-    if pages.page(start)?.is_some_and(|page| page::validate_header(page, start, &form, &log.lineage).is_ok())
-    {
-        // The next segment has WAL, such as part of an incomplete record. That is left to PostgreSQL.
-        return Ok(());
-    }
-    let mut spare = segment::list(&pg_wal, form.segment_bytes)?;
-    spare.retain(|segment| segment.timeline == log.lineage.timeline && segment.number >= first);
-    for &segment in &spare {
-        let from = pg_wal.join(name(segment));
-        // Under a higher number, no page of the file has the address that a reader expects.
-        let to = pg_wal.join(name(Segment { timeline, number: segment.number + 1 }));
-        let is_whole = fs::metadata(&from).is_ok_and(|file| file.len() == u64::from(form.segment_bytes));
-        let awaits_archiving = pg_wal.join(format!("archive_status/{}.ready", name(segment))).exists();
-        if is_whole && !awaits_archiving && !to.exists() {
-            fs::rename(&from, &to).map_err(WalError::write("rename a file to", &to))?;
+    let mut next = Segment { timeline: log.lineage.timeline, number: first };
+    for segment in segment::list(&pg_wal, form.segment_bytes)? {
+        // A promotion keeps every file up to its switch point, and a checkpoint then has it archived.
+        let is_stray = segment.number < first && !log.lineage.contains(segment.timeline);
+        if is_stray
+            && is_movable(&pg_wal, &form, segment)
+            && is_unused(&path(segment), form.segment_start(segment.number))
+        {
+            fs::remove_file(path(segment)).map_err(WalError::write("remove", path(segment)))?;
+        }
+        // No number is skipped: other members take the last gap for the start of the WAL that we can send.
+        let to = path(Segment { timeline, ..segment });
+        // WAL arrives in order, so only the first file is read. Each read may have to wait for the disk.
+        let is_spare = segment == next
+            && is_movable(&pg_wal, &form, segment)
+            && (segment.number > first || is_unused(&path(segment), form.segment_start(first)));
+        if is_spare && !to.exists() {
+            fs::rename(path(segment), &to).map_err(WalError::write("rename a file to", &to))?;
+            next.number += 1;
         }
     }
-    if spare.is_empty() { Ok(()) } else { segment::sync(&pg_wal, &[]) }
+    if next.number == first { Ok(()) } else { segment::sync(&pg_wal, &[]) }
+}
+
+/// Whether `segment` has its full size and does not wait for the archiver.
+fn is_movable(pg_wal: &Path, form: &WalFormat, segment: Segment) -> bool {
+    let name = segment.file_name(form.segment_bytes);
+    fs::symlink_metadata(pg_wal.join(&name)).is_ok_and(|file| file.len() == u64::from(form.segment_bytes))
+        && !pg_wal.join(format!("archive_status/{name}.ready")).exists()
+}
+
+/// Whether the file begins with something other than the WAL at `start`.
+fn is_unused(path: &Path, start: u64) -> bool {
+    /// The offset of `xlp_pageaddr`.
+    const ADDRESS: usize = 8;
+    let mut header = [0; page::SHORT_HEADER];
+    File::open(path).and_then(|file| file.read_exact_at(&mut header, 0)).is_ok()
+        && page::u64_at(&header, ADDRESS) != start
 }
