@@ -206,10 +206,10 @@ impl Prober {
     /// Whether the primary that answered the last probe has ended without being killed by the agent. After a backend
     /// crash the postmaster is left alone, and does not exit until it has freed the shared buffers.
     fn has_primary_crashed(&self, postmaster: Option<i32>) -> bool {
-        let was_connected = self.pg.shared.lock().strong_count() > 0;
-        was_connected
-            && self.parts.last_seen.report().state == ServerState::Primary
-            && postmaster.is_none_or(|pid| tree::pids(&self.pg.site.dir.pgdata()) == [pid])
+        let Some(sql) = self.pg.shared.lock().upgrade() else { return false };
+        // The list alone proves nothing: it omits processes while the agent is short of file descriptors.
+        self.parts.last_seen.report().state == ServerState::Primary
+            && postmaster.is_none_or(|pid| sql.is_closed() && tree::pids(&self.pg.site.dir.pgdata()) == [pid])
     }
 
     async fn ask(&self, kept: &mut Option<Arc<SqlConnection>>) -> Result<ProbeResult> {
