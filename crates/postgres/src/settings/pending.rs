@@ -32,6 +32,16 @@ struct PendingState {
     reloaded: Option<Instant>,
 }
 
+impl PendingState {
+    /// After a reload the intervals double, until one reading is late enough to be final.
+    fn is_current(&self, now: Instant) -> bool {
+        let Some(seen) = self.seen else { return false };
+        let after_reload = self.reloaded.map(|at| seen.saturating_duration_since(at));
+        let age_max = after_reload.filter(|after| *after <= AFTER_RELOAD).unwrap_or(AGE_MAX);
+        now.saturating_duration_since(seen) < age_max
+    }
+}
+
 /// Caches the settings that wait for a restart.
 pub struct PendingRestart {
     pg: Arc<Instance>,
@@ -57,12 +67,7 @@ impl PendingRestart {
     pub async fn pending_restart(&self, sql: &SqlConnection) -> Result<(Vec<String>, bool)> {
         {
             let known = self.known.lock();
-            // The longer ago the reload, the less likely it is still on its way.
-            let age_max = match known.reloaded.map(|at| at.elapsed()) {
-                Some(since) if since <= AFTER_RELOAD => since / 2,
-                _ => AGE_MAX,
-            };
-            if known.seen > known.reloaded && known.seen.is_some_and(|at| at.elapsed() < age_max) {
+            if known.is_current(Instant::now()) {
                 return Ok((known.names.clone(), known.limit_falls));
             }
         }
@@ -80,5 +85,23 @@ impl PendingRestart {
         let name = text(row, "name")?;
         let wanted = self.pg.config().in_force(&self.pg.site.dir, self.pg.differences());
         compare_limit(name, text(row, "setting")?, wanted.get(name)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_reading_long_after_a_reload_is_final() {
+        let start = Instant::now();
+        let at = |s: u64| start + Duration::from_secs(s);
+        for (seen, now, current) in
+            [(9, 10, false), (12, 13, true), (12, 14, false), (14, 28, true), (14, 29, false)]
+        {
+            let known =
+                PendingState { seen: Some(at(seen)), reloaded: Some(at(10)), ..PendingState::default() };
+            assert_eq!(known.is_current(at(now)), current, "read at {seen}, now {now}");
+        }
     }
 }
