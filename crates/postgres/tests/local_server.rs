@@ -8,10 +8,11 @@ mod real;
 use std::collections::BTreeMap;
 
 use cluster::report::ServerState;
-use cluster::{Lsn, MemberId, SyncRule, Timeline};
+use cluster::{Lsn, MemberId, SyncRule, Term, Timeline};
 use guard::tree;
 use postgres::PromoteParams;
 use postgres::RunAs;
+use postgres::layout::{SYNC_CONF, UPSTREAM_CONF};
 use real::local_server::attach;
 use real::{TestServer, bin15, scratch, wait_until};
 use wal::history;
@@ -192,6 +193,42 @@ async fn a_promotion_and_its_barrier_open_no_connection() {
     local.prober.probe().await;
     assert!(local.sync.barrier(&rule, real::LIMIT).await.unwrap() > first);
     assert!(connections() > before);
+}
+
+async fn wait_until_the_upstream_is_cleared(server: &TestServer) {
+    while !server.sql("show primary_conninfo").is_empty() {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_without_a_stream_is_reloaded_even_if_no_election_follows() {
+    let dir = scratch();
+    let mut server = TestServer::initdb(&bin15(), dir.path(), "n1", 1);
+    let conf = format!("{}include '{UPSTREAM_CONF}'\n", server.pgdata_text("postgresql.conf"));
+    let upstream =
+        format!("primary_conninfo = 'host={0} passfile=''{0}/repl-t1.pass'''\n", dir.path().display());
+    let rule = postgres::quote::setting_line("synchronous_standby_names", postgres::config::NOBODY);
+    for (name, text) in [
+        ("postgresql.conf", conf),
+        (UPSTREAM_CONF, upstream),
+        (SYNC_CONF, rule),
+        ("standby.signal", String::new()),
+    ] {
+        std::fs::write(server.pgdata.join(name), text).unwrap();
+        RunAs::for_server().unwrap().own(&server.pgdata.join(name)).unwrap();
+    }
+    server.start();
+    assert_eq!(
+        server.sql("show primary_conninfo").split('\'').find_map(postgres::layout::term_of_passfile),
+        Some(Term(1))
+    );
+    let local = attach(dir.path(), &server).await;
+    let began = std::time::Instant::now();
+    local.follower.cut().await.unwrap();
+    assert!(!server.pgdata_text(UPSTREAM_CONF).contains("repl-t1.pass"));
+    tokio::time::timeout(real::LIMIT, wait_until_the_upstream_is_cleared(&server)).await.unwrap();
+    assert!(began.elapsed().as_millis() >= 250, "the reload was not deferred");
 }
 
 async fn wait_until_a_session_is_blocked(server: &TestServer) {

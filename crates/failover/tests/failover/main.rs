@@ -7,6 +7,7 @@ mod opening;
 mod operations;
 mod rds;
 mod reinit;
+mod rejoining;
 mod restarts;
 mod standby;
 mod vip;
