@@ -192,7 +192,7 @@ pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let limit = FOLLOW_LIMIT + view.added_failure_timeout();
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, limit));
     // A rewound server may need WAL that no member has any more. A second clone would change nothing.
-    let clone_helps = view.me.rebuilt != view.term() || view.me.rebuilt_by == Some(RebuildMethod::Rewind);
+    let clone_helps = view.me.rebuilt != view.term() || view.me.rewound;
     view.other_leader().filter(|_| stranded && clone_helps && !view.timers.link.is_lossy(view.now))
 }
 

@@ -75,6 +75,8 @@ pub struct LocalState {
     pub took_turn: Term,
     /// The directory was just rewound or cloned towards this term's leader.
     pub rebuilt: Term,
+    /// The last rebuild was a rewind.
+    pub rewound: bool,
     /// The method of the rebuild that just succeeded, until the history has recorded it.
     pub rebuilt_by: Option<RebuildMethod>,
     /// The cluster that ours follows, if any.
@@ -144,6 +146,7 @@ impl LocalState {
             killed: None,
             took_turn: Term(0),
             rebuilt: Term(0),
+            rewound: false,
             rebuilt_by: None,
             tracking: SourceTracking::default(),
             sound: false,
@@ -261,6 +264,7 @@ impl LocalState {
     pub(crate) fn achieve(&mut self, now: Time, action: Action, outcome: ActionOutcome) {
         // A WAL witness has no database to rewind or copy.
         self.rebuilt_by = rebuild_method(&action).filter(|_| self.kind == Kind::Data).or(self.rebuilt_by);
+        self.rewound = rebuild_method(&action).map_or(self.rewound, |method| method == RebuildMethod::Rewind);
         match (action, outcome) {
             (Action::Recruit { .. } | Action::FastForward { .. }, ActionOutcome::Recruited(answer)) => {
                 self.recruited = Some(answer);

@@ -40,7 +40,7 @@ fn a_member_without_wal_is_recloned_after_a_rewind_but_not_after_a_clone() {
     let clones = |method, ms| {
         let mut scene = without_wal_for(ms);
         scene.state.members.get_mut(&node("n3")).expect("it is a member").state = MemberState::Clone;
-        (scene.me.rebuilt, scene.me.rebuilt_by) = (Term(1), Some(method));
+        (scene.me.rebuilt, scene.me.rewound) = (Term(1), method == RebuildMethod::Rewind);
         scene.me.stranded_by = stranded_by(&scene.view()).cloned();
         matches!(rejoin(&scene.view()).action, Some(Action::Clone { .. }))
     };
