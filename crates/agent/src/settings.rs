@@ -46,6 +46,10 @@ pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<SharedSnapshot>, s
             }
             continue;
         }
+        if primary && done.as_ref().is_some_and(|(.., was_primary)| !was_primary) {
+            // The clients that waited for the promotion go first.
+            tokio::time::sleep(LOOK).await;
+        }
         let reloads = done.as_ref().is_some_and(|(_, reloads, ..)| *reloads != now.1);
         match local.settings.keep_configured(reloads).await {
             Ok(()) => (done, said) = (Some(now), String::new()),
