@@ -134,8 +134,7 @@ class PatroniStage:
     def _write_configuration(self, name):
         """JSON is YAML."""
         clients = "samenet" if self.network.bridge else "127.0.0.1/32"
-        shared = {"use_pg_rewind": True, "remove_data_directory_on_rewind_failure": True}
-        shared |= {"parameters": self.parameters} if self.parameters else {}
+        shared = {"use_pg_rewind": True} | ({"parameters": self.parameters} if self.parameters else {})
         trust = [f"{kind} all {clients} trust" for kind in ("host all", "host replication")]
         with open(self._file(name, "yml"), "w") as file:
             json.dump({
@@ -150,6 +149,7 @@ class PatroniStage:
                     "connect_address": f"{self.address[name]}:{self.postgres[name]}",
                     "data_dir": self._file(name, "data"), "bin_dir": self.bin_dir,
                     "pgpass": self._file(name, "pgpass"), "basebackup": {"checkpoint": "fast"},
+                    "remove_data_directory_on_rewind_failure": True,
                     "authentication": {"superuser": {"username": "postgres", "password": "bench"},
                                        "replication": {"username": "replicator", "password": "bench"}},
                     "pg_hba": ["local all all trust"] + trust,
