@@ -180,8 +180,8 @@ impl<'a> View<'a> {
         Some(u64::try_from(self.now.since(heard.at).as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The history of the elected leader: its own word once it has opened the
-    /// reserved timeline, else what it must become from its election.
+    /// The timeline history of the elected primary: as reported once it is on the reserved timeline,
+    /// otherwise as predicted from its election.
     pub(crate) fn leader_lineage(&self) -> Option<Lineage> {
         let election = self.state.election()?;
         let said = &self.leader_report()?.server.as_ref()?.lineage;
@@ -191,8 +191,13 @@ impl<'a> View<'a> {
         if said.timeline != election.parent_tli {
             return None;
         }
+        let end = match election.opened {
+            Some(opening) => opening.switch_lsn,
+            // The elected position is only a lower bound, so a standby that has already switched would seem diverged.
+            None if self.server().is_some_and(|own| own.lineage.timeline == election.tli) => return None,
+            None => election.base.lsn,
+        };
         let mut lineage = said.clone();
-        let end = election.base.lsn;
         lineage.ancestors.push(cluster::lineage::Branch { timeline: election.parent_tli, end });
         lineage.timeline = election.tli;
         Some(lineage)

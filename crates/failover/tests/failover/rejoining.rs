@@ -2,8 +2,9 @@
 
 use cluster::command::MemberState;
 use cluster::election_state::RebuildMethod;
+use cluster::lineage::Branch;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
-use cluster::{Action, Lineage, Term, Timeline};
+use cluster::{Action, Lineage, Lsn, Term, Timeline};
 use failover::rejoin::{rejoin, stranded_by};
 
 use crate::clarifications::{Fixture, at, id, node};
@@ -47,4 +48,27 @@ fn a_member_without_wal_is_recloned_after_a_rewind_but_not_after_a_clone() {
     assert!(!clones(RebuildMethod::Rewind, 44_999));
     assert!(clones(RebuildMethod::Rewind, 45_000));
     assert!(!clones(RebuildMethod::Clone, 45_000));
+}
+
+#[test]
+fn a_report_from_before_the_promotion_does_not_make_a_standby_give_up_its_vote() {
+    let leaves = |opened: bool, own_switch_offset: u64| {
+        let mut scene = without_wal_for(0);
+        let election = scene.state.elections.last_mut().expect("n1 was elected");
+        let (parent, timeline, switch) = (election.parent_tli, election.tli, election.base.lsn.0 + 120);
+        election.opened.as_mut().expect("its term is open").switch_lsn = Lsn(switch);
+        election.opened.take_if(|_| !opened);
+
+        let lineage = Lineage { timeline: parent, ..Lineage::default() };
+        let stale = ServerReport { state: ServerState::Starting, lineage, ..ServerReport::default() };
+        scene.peers.get_mut(&node("n1")).expect("it has just reported").report.server = Some(stale);
+        let ancestors = vec![Branch { timeline: parent, end: Lsn(switch + own_switch_offset) }];
+        scene.me.server.as_mut().expect("n3 has a server").lineage = Lineage { ancestors, timeline };
+
+        let decision = rejoin(&scene.view());
+        decision.wants_out || decision.command.is_some()
+    };
+    assert!(!leaves(true, 0));
+    assert!(!leaves(false, 0));
+    assert!(leaves(true, 8), "this standby has diverged");
 }

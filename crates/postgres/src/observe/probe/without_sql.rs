@@ -33,7 +33,7 @@ impl Prober {
         let has_run = (last.is_some() || self.pg.pid_file_says_ready()) && state != Some('Z');
         let no_socket = matches!(why, Error::Unreachable(_)) && !has_run;
         if state != Some('T') && (matches!(why, Error::NotReady(_)) || no_socket) {
-            return ProbeResult { server: self.starting(postmaster_pid), ..ProbeResult::default() };
+            return ProbeResult { server: self.starting(postmaster_pid, last), ..ProbeResult::default() };
         }
         let last = last.unwrap_or_default();
         let features = self.pg.differences();
@@ -57,10 +57,12 @@ impl Prober {
     }
 
     /// The other members need the history of an elected server to start their own recovery
-    /// alongside it.
-    fn starting(&self, postmaster_pid: u32) -> ServerReport {
-        let (lineage, end) =
-            self.parts.scanner.last_scan().map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
+    /// alongside it. A server that is going down is reported this way too: its last scan may predate its promotion.
+    fn starting(&self, postmaster_pid: u32, last: Option<ServerReport>) -> ServerReport {
+        let as_primary =
+            last.filter(|last| last.state == ServerState::Primary).map(|last| (last.lineage, last.end));
+        let scanned = || self.parts.scanner.last_scan().map(|scan| (scan.lineage, scan.end));
+        let (lineage, end) = as_primary.or_else(scanned).unwrap_or_default();
         ServerReport { state: ServerState::Starting, postmaster_pid, lineage, end, ..ServerReport::default() }
     }
 
