@@ -226,7 +226,10 @@ class PatroniStage:
             raise RuntimeError(f"Patroni did not switch over: {response}") from error
 
     def kill_postmaster(self, name):
-        processes.send(processes.postmaster_of(self._file(name, "data")), signal.SIGKILL)
+        # A signal to pid 0 would go to our own process group.
+        if not (pid := processes.postmaster_of(self._file(name, "data"))):
+            raise RuntimeError(f"{name} has no postmaster to kill")
+        processes.send(pid, signal.SIGKILL)
 
     def kill_node(self, name):
         """Patroni and PostgreSQL together, as when their host is lost."""
