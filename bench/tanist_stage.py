@@ -34,6 +34,7 @@ class TanistStage:
         self.binary, self.dir, self.isolate = binary, os.path.join(folder, "playground"), isolate
         self.settings = WITNESS if witness else "defaults"
         self._freezer = None
+        self.second_proxy = None
         began = time.monotonic()
         options = ["--isolate"] if isolate else []
         options += ["--nodes", "2", "--wal-witness"] if witness else []
@@ -169,11 +170,14 @@ class TanistStage:
     def logs(self):
         """Files that tell what happened."""
         names = ("tanist.log", "log/postgres.log")
-        return [os.path.join(self.dir, node, name) for node in self.nodes for name in names]
+        proxies = glob.glob(os.path.join(self.dir, "*proxy.log"))
+        return proxies + [os.path.join(self.dir, node, name) for node in self.nodes for name in names]
 
     def close(self):
         """Ends everything, and removes folder and namespaces."""
         self.release_agent(None)
+        if self.second_proxy:
+            processes.end(self.second_proxy)
         try:
             self._json("playground", "down", "--wipe", "--dir", self.dir, limit=UP_SECONDS)
         except (RuntimeError, ValueError, subprocess.TimeoutExpired) as error:

@@ -11,7 +11,7 @@ from typing import Any
 import alternate
 import load
 import processes
-from psycopg2.extensions import parse_dsn
+from psycopg2.extensions import make_dsn, parse_dsn
 
 PGBOUNCER = """[databases]
 postgres = host={host} port={port}
@@ -38,12 +38,28 @@ def start_pgbouncer(floor: Any, program: str) -> str:
     return f"{floor.dsn} host=127.0.0.1 port={port}"
 
 
+def start_proxy_without_settling(tanist: Any) -> str:
+    """Starts a copy of the playground's proxy that reads no transaction IDs, and returns its connection string."""
+    port = processes.free_ports(1)[0]
+    folder = Path(tanist.document["dir"])
+    head, pool = re.sub(r"(?m)^listen.*\n", "", (folder / "proxy.toml").read_text()).split("[pool]\n")
+    config = folder / "second-proxy.toml"
+    config.write_text(f'listen = ["127.0.0.1:{port}"]\n{head}[pool]\nsettle_commits = false\n{pool}')
+    tanist.second_proxy = processes.start([folder / "tanist", "proxy", "--config", config],
+                                          config.with_suffix(".log"), cwd="/")
+    processes.wait_until(lambda: processes.listens(port), 30, "the second proxy listens")
+    return str(make_dsn(tanist.dsn, port=port))
+
+
 def measure(tanist: Any, floor: Any, pgbouncer: str | None, rounds: int, seconds: int) -> Iterator[dict[str, Any]]:
     """Yields the TPS of Tanist and its peer, for each path in each round."""
     program = pgbouncer or subprocess.check_output([Path(__file__).with_name("pgbouncer")], text=True).strip()
     version = subprocess.check_output([program, "--version"], text=True).splitlines()[0]
+    pooler = start_pgbouncer(floor, program)
     paths = {"direct, against plain servers": [tanist.server_dsn(tanist.leader()), floor.dsn],
-             f"through the proxy, against {version}": [tanist.dsn, start_pgbouncer(floor, program)]}
+             f"through the proxy, against {version}": [tanist.dsn, pooler],
+             f"through the proxy with `pool.settle_commits = false` (no target), against {version}":
+                 [start_proxy_without_settling(tanist), pooler]}
     floor.write("pgpass", "".join("{host}:{port}:*:*:{password}\n".format(**parse_dsn(dsn))
                                   for pair in paths.values() for dsn in pair))
     environment = {"PATH": os.environ["PATH"], "PGPASSFILE": str(floor.dir / "pgpass")}
