@@ -1,5 +1,6 @@
 """The comparison of Tanist, Patroni and the floor: cluster setup, and one run of one event."""
 
+import contextlib
 import os
 import threading
 import time
@@ -15,14 +16,17 @@ from floor_stage import PARAMETERS, WAL_SEGMENT_MB, FloorStage
 from machine import bin_dir
 from patroni_stage import PatroniStage
 from probe import TABLE, Probe, answer, longest_gap, missing_rows
-from processes import wait_until
+from processes import NotInTime, wait_until
 from tanist_stage import TanistStage
 
 CONTENDERS = ("tanist", "floor", "patroni")
 EVENTS = ("switchover", "postmaster", "node", "link")
 DEFAULT_BUFFERS = "128MB"
 WRITES_SECONDS = 150
-HEALED_SECONDS = 600
+HEALTHY_SECONDS = 600
+# The limit for healing after an event. It grows in proportion above the default scale.
+HEALED_SECONDS = 180
+DEFAULT_SCALE = 100
 POLL_SECONDS = 0.1
 WINDOW_SECONDS = 1.0
 
@@ -57,7 +61,7 @@ def create(product: str, size: Size, binary: str, folder: str) -> Any:
             answer(dsn, "create extension pg_prewarm")
             load.initialize(dsn, size.scale)
             answer(dsn, "checkpoint")
-        read_back(stage, [], 0)
+        read_back(stage, [], 0, stage.databases, wait_until_healthy(stage))
         query = f"select pg_size_bytes(current_setting('shared_buffers')) = pg_size_bytes('{size.shared_buffers}')"
         if not all(answer(stage.server_dsn(name), query)[0] for name in stage.databases):
             raise RuntimeError("shared_buffers is not in effect on every member")
@@ -79,18 +83,30 @@ def healthy_primary(stage: Any) -> str | None:
 
 def wait_until_healthy(stage: Any) -> str:
     """Waits for two streaming quorum standbys, and returns the primary's connection string."""
-    leader = wait_until(lambda: healthy_primary(stage), HEALED_SECONDS, "healthy", POLL_SECONDS)
+    leader = wait_until(lambda: healthy_primary(stage), HEALTHY_SECONDS, "healthy", POLL_SECONDS)
     return str(stage.server_dsn(leader))
 
 
-def read_back(stage: Any, acks: list[Any], run: int) -> int:
+def streaming_members(stage: Any, primary: str) -> list[str]:
+    """The primary, and the standbys that stream from it and accept connections."""
+    # Tanist appends a number to the name: n2_1.
+    query = "select array(select split_part(application_name, '_', 1) from pg_stat_replication where state = 'streaming')"
+    names = [primary]
+    for name in sorted(set(answer(stage.server_dsn(primary), query)[0]) & set(stage.databases)):
+        with contextlib.suppress(psycopg2.OperationalError):
+            answer(stage.server_dsn(name), "select 1")
+            names.append(name)
+    return names
+
+
+def read_back(stage: Any, acks: list[Any], run: int, names: list[str], primary_dsn: str) -> int:
     """Waits for replay, and returns the largest number of acknowledged rows that a member lacks."""
-    members = {name: stage.server_dsn(name) for name in stage.databases}
-    return int(max(missing_rows(acks, run, members, wait_until_healthy(stage)).values()))
+    members = {name: stage.server_dsn(name) for name in names}
+    return int(max(missing_rows(acks, run, members, primary_dsn).values()))
 
 
 def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
-    """Runs one event, and leaves the cluster healthy for the next."""
+    """Runs one event. The cluster is healthy afterward, unless the result has the key `failed`."""
     dsn = wait_until_healthy(stage)
     if size.scale:
         answer(dsn, "truncate pgbench_history")
@@ -118,9 +134,13 @@ def play(size: Size, stage: Any, event: str, run: int) -> dict[str, Any]:
         for client in clients:
             if client.is_alive():
                 client.join()
+    if "failed" in result:
+        checked, dsn = streaming_members(stage, result["new"]), stage.server_dsn(result["new"])
+    else:
+        checked, dsn = stage.databases, wait_until_healthy(stage)
     return result | {"errors": probe.errors + sum(client.errors for client in clients) - before,
                      "messages": probe.messages, "acknowledged": len(probe.acks),
-                     "lost": read_back(stage, probe.acks, run)}
+                     "checked": checked, "lost": read_back(stage, probe.acks, run, checked, dsn)}
 
 
 def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
@@ -136,9 +156,15 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
     repaired = time.monotonic()
     if event == "link":
         stage.heal(old)
-    if event == "node" or stage.product == "floor":
-        stage.start_node(old)
-    new = wait_until(lambda: healthy_primary(stage), HEALED_SECONDS, "two standbys", POLL_SECONDS)
+    limit = HEALED_SECONDS * max(size.scale, DEFAULT_SCALE) // DEFAULT_SCALE
+    unhealed = {}
+    try:
+        if event == "node" or stage.product == "floor":
+            stage.start_node(old)
+        new = wait_until(lambda: healthy_primary(stage), limit, "two standbys", POLL_SECONDS)
+    except NotInTime as error:
+        unhealed = {"failed": str(error), "tolerant_s": None, "rejoin_s": None}
+        new = wait_until(stage.leader, WRITES_SECONDS, "a primary", POLL_SECONDS)
     healed = time.monotonic()
 
     resumed = min(ack[1] for ack in probe.acks if ack[1] > began and ack[2] != server)
@@ -159,14 +185,14 @@ def measure(size: Size, stage: Any, event: str, probe: Any) -> dict[str, Any]:
               "tps": baseline, "recovered_s": recovered and recovered - start, "tolerant_s": healed - start,
               "start_monotonic_s": start, "rejoin_s": healed - repaired, "old": old, "new": new}
     if stage.product == "tanist":
-        lines = steps.read(stage.dir, old, new, began + epoch)
+        lines = steps.read(stage.document["dir"], old, new, began + epoch)
         result["steps"] = steps.divide(lines, event == "switchover", start + epoch, end + epoch)
         result["rewound"] = any("done action=Rewind" in text for _, _, text in lines)
         result["copied"] = any("cloned the data directory" in text for _, _, text in lines)
         result["timeline"] = [f"{(at - epoch - start) * 1000:.0f} ms {source}: {text}" for at, source, text in lines]
     else:
         result |= {"rewound": stage.rewinds > rewinds, "copied": stage.copies > copies}
-    return result
+    return result | unhealed
 
 
 def commit_times(dsn: str, epoch: float) -> list[float]:

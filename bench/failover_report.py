@@ -17,10 +17,11 @@ Run = dict[str, Any]
 Case = tuple[str, dict[str, list[Run]]]
 Rows = Iterator[list[str]]
 
-SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. Of the floor's times, only the downtime is optimized.
+SETUP = """Clients reach Tanist through its proxy, and tuned Patroni through HAProxy. The **floor** is three plain servers with quorum commit, failed over by a script that knows the fault in advance. Four clients each insert a row every 2 ms. The **large** database adds 16 pgbench clients at full speed, at scale {scale} in {shared_buffers} of shared buffers. [bench/README.md](../../bench/README.md) defines the contenders and the columns. Times are medians unless marked. In the times until a failure is tolerated and until a member has rejoined, a failed run counts as never finishing. Of the floor's times, only the downtime is optimized.
 
 Through Tanist's proxy, the four clients queue behind the held pgbench clients, whereas on the floor they have their own connections. The floor leaves the renaming of recycled WAL segments to PostgreSQL, which flushes after each one during a promotion; Tanist renames them beforehand with one flush."""
 TARGETS = f"""The ratios of events compare median downtimes. Detection is the default timeout of {DETECTION_SECONDS} s. The proxy's CPU time per transaction is [measured separately](proxy-benchmarks.md): it must be at most 1.0 times PgBouncer's with simple queries (aim: 0.92), and 0.8 times with prepared statements (aim: 0.7)."""
+MISSED = "[Performance](../internals/performance.md) explains the missed targets.\n"
 
 
 def seconds(value: float | None) -> str:
@@ -33,7 +34,23 @@ def run_in_words(run: Run) -> str:
 
 
 def middle(runs: list[Run], key: str) -> float:
-    return float(median(inf if run[key] is None else run[key] for run in runs))
+    return float(median(inf if run.get(key) is None else run[key] for run in runs))
+
+
+def measured(runs: list[Run]) -> list[Run]:
+    """The runs that have results, including those that failed to heal."""
+    return [run for run in runs if "gap_s" in run]
+
+
+def number(runs: list[Run]) -> str:
+    found = len(measured(runs))
+    return str(found) if found == len(runs) else f"{found} of {len(runs)}"
+
+
+def healing(runs: list[Run], key: str) -> str:
+    """The median of all runs, in which a failed one counts as infinite."""
+    failed = sum("failed" in run for run in runs)
+    return seconds(middle(runs, key)) + (f" ({failed} of {len(runs)} failed)" if failed else "")
 
 
 def section(title: str, text: str, columns: list[str], rows: Iterable[list[str]]) -> str:
@@ -42,19 +59,20 @@ def section(title: str, text: str, columns: list[str], rows: Iterable[list[str]]
 
 
 def select(runs: list[Run], size: str, event: str) -> dict[str, list[Run]]:
-    """The completed runs of each contender that has any."""
-    found = [run for run in runs if "failed" not in run and (run["size"], run["event"]) == (size, event)]
-    return {product: own for product in CONTENDERS if (own := [run for run in found if run["product"] == product])}
+    """All runs of each contender that has any results."""
+    found = [run for run in runs if (run["size"], run["event"]) == (size, event)]
+    return {product: own for product in CONTENDERS if measured(own := [run for run in found if run["product"] == product])}
 
 
 def downtime(cases: list[Case]) -> Rows:
     for name, contenders in cases:
-        for product, runs in contenders.items():
-            yield [name, product.capitalize(), str(len(runs)), seconds(middle(runs, "gap_s")),
+        for product, own in contenders.items():
+            runs = measured(own)
+            yield [name, product.capitalize(), number(own), seconds(middle(runs, "gap_s")),
                    seconds(max(run["gap_s"] for run in runs)), f"{middle(runs, 'errors'):g}",
                    str(sum(run["lost"] for run in runs)), f"{middle(runs, 'tps'):.0f}",
-                   *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s", "tolerant_s")),
-                   count(runs, "rewound")]
+                   *(seconds(middle(runs, key)) for key in ("later_gap_s", "recovered_s")),
+                   healing(own, "tolerant_s"), count(runs, "rewound")]
 
 
 def judge(value: float | None, required: float, aim: float) -> list[str]:
@@ -74,7 +92,7 @@ def total(runs: list[Run], key: str) -> float | None:
 def downtime_targets(runs: list[Run], names: Mapping[str, str]) -> Rows:
     for size in SIZES:
         for event in EVENTS:
-            name, found = f"{names[event]}, {size}", select(runs, size, event)
+            name, found = f"{names[event]}, {size}", select(measured(runs), size, event)
             ours, floor, patroni = (middle(found[who], "gap_s") if who in found else None for who in CONTENDERS)
             detection = DETECTION_SECONDS if event in ("node", "link") else 0
             yield [name, "(Tanist − detection) / floor" if detection else "Tanist / floor",
@@ -86,12 +104,12 @@ def downtime_targets(runs: list[Run], names: Mapping[str, str]) -> Rows:
 
 def other_targets(results: Mapping[str, Any]) -> Rows:
     ours = [run for run in results["failover"] if run["product"] == "tanist"]
-    completed = [run for run in ours if "failed" not in run]
-    yield ["all events", "failed runs", *judge(len(ours) - len(completed) if ours else None, 0, 0)]
+    completed = measured(ours)
+    yield ["all events", "failed runs", *judge(sum("failed" in run for run in ours) if ours else None, 0, 0)]
     yield ["all events", "rows lost", *judge(total(completed, "lost"), 0, 0)]
     yield ["all events", "runs with a full copy", *judge(total(completed, "copied"), 0, 0)]
     for path in ("direct", "through the proxy"):
-        ratios = [run["tanist"] / run["peer"] for run in results["throughput"] if run["path"].startswith(path)]
+        ratios = [run["tanist"] / run["peer"] for run in results["throughput"] if run["path"].startswith(f"{path},")]
         yield [f"write throughput, {path}", "Tanist / peer", *judge(median(ratios) if ratios else None, 0.97, 1)]
     agents = [cost for name, cost in results["rest"].get("tanist defaults", {}).items() if name.startswith("agent")]
     yield ["idle agent", "resident MB", *judge(middle(agents, "resident_kb") / 1000 if agents else None, 20, 15)]
@@ -116,9 +134,11 @@ def rejoin(runs: list[Run], event: str, scale: int) -> Rows:
     tenth, large = select(runs, "tenth", event), select(runs, "large", event)
     for shown, contenders in ((scale // 10, tenth), (scale, large)):
         for product, own in contenders.items():
-            took, smaller = middle(own, "rejoin_s"), tenth.get(product) if contenders is large else None
-            yield [product.capitalize(), str(shown), str(len(own)), count(own, "rewound"), count(own, "copied"),
-                   seconds(took), f"{took / middle(smaller, 'rejoin_s'):.2f}" if smaller else ""]
+            took = middle(own, "rejoin_s")
+            smaller = middle(tenth[product], "rejoin_s") if contenders is large and product in tenth else inf
+            yield [product.capitalize(), str(shown), number(own),
+                   count(measured(own), "rewound"), count(measured(own), "copied"),
+                   healing(own, "rejoin_s"), "" if inf in (took, smaller) else f"{took / smaller:.2f}"]
 
 
 def throughput(rounds: list[Run]) -> Rows:
@@ -132,7 +152,7 @@ def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     """The sections in Markdown; those without results are empty."""
     runs, scale = results["failover"], results["scale"]
     cases = [(f"{names[event]}, {size}", select(runs, size, event)) for size in SIZES for event in EVENTS]
-    ours = {name: contenders["tanist"] for name, contenders in cases if "tanist" in contenders}
+    ours = {name: measured(contenders["tanist"]) for name, contenders in cases if "tanist" in contenders}
     fault = "link" if any(run["event"] == "link" for run in runs) else "node"
     return [
         section("Downtime", SETUP.format(**results),
@@ -141,6 +161,7 @@ def sections(results: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
                 downtime(cases)),
         section("Targets", TARGETS, ["Subject", "Measure", "Result", "Required", "Aim", "Verdict"],
                 [*downtime_targets(runs, names), *other_targets(results)]),
+        MISSED,
         section("Steps of Tanist's downtime", "Median milliseconds, from the logs of the agents, servers and proxy.",
                 ["Step", *ours], breakdown(list(ours.values()))),
         section("Rejoining", f"Time from {REPAIRS[fault]} until it is a quorum standby, under pgbench load.",

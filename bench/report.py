@@ -6,6 +6,7 @@ counted, never left out, and what was not measured has no row.
 Touches nothing: results in, text out.
 """
 
+import re
 from statistics import median
 
 import failover_report
@@ -23,6 +24,8 @@ NAMES = {
 TARGETS = {"switchover": 1.5, "postmaster": 1.5, "node": 3.0, "agent": 5.0, "link": 5.0}
 WITNESS = ("tanist", "2 nodes and a WAL witness")
 PEERS = (("patroni", "defaults"), ("patroni", "tuned"))
+MEMORY = {"resident_kb": "Resident, MB", "file_kb": "Of which file-backed, MB",
+          "proportional_kb": "Proportional (PSS), MB", "private_kb": "Private, MB"}
 INTERVALS = (
     ("node", "back_s", "old primary restarted, until streaming"),
     ("link", "back_s", "partition ended, until the old primary streams"),
@@ -156,17 +159,18 @@ def other_facts(runs):
 
 def at_rest(results):
     lines = []
+    keys = [key for key in MEMORY if all(key in p for found in results["rest"].values() for p in found.values())]
     for who, processes in results["rest"].items():
         for kind in ("agent", "guard", "etcd", "haproxy"):
             found = [p for what, p in processes.items() if what.split()[0] == kind]
             if found:
-                lines.append(f"| {who} | {kind} | {len(found)} | {median(p['resident_kb'] for p in found) / 1000:.1f} "
-                             f"| {median(p['private_kb'] for p in found) / 1000:.2f} "
+                memory = " | ".join(f"{median(p[key] for p in found) / 1000:.1f}" for key in keys)
+                lines.append(f"| {who} | {kind} | {len(found)} | {memory} "
                              f"| {median(p['cpu_percent'] for p in found):.2f} "
                              f"| {max(p['cpu_percent'] for p in found):.2f} |")
     table = ["## Idle resource use", "", "Median per process, with three members and no clients.", "",
-             "| Product | Process | Count | Resident, MB | Private, MB | CPU, % of a core | Maximum CPU |",
-             "|---|---|---|---|---|---|---|", *lines]
+             f"| Product | Process | Count | {' | '.join(MEMORY[key] for key in keys)} | CPU, % of a core | Maximum CPU |",
+             "|---" * (5 + len(keys)) + "|", *lines]
     size = results["binary"]
     bare = f", {size['stripped_bytes'] / 1e6:.1f} MB without symbols" if size["stripped_bytes"] else ""
     text = "\n".join(table) + "\n" if lines else "## Binary\n"
@@ -190,8 +194,19 @@ def busy(results):
 
 def failures(results):
     failed = [r for r in results["failover"] + results["runs"] if "failed" in r]
-    if not failed:
-        return ""
-    lines = [f"- {', '.join(r[key] for key in ('product', 'size', 'settings', 'event') if key in r)}, "
-             f"run {r['run']}: {r['failed']}" for r in failed]
-    return "## Failed runs\n\n" + "\n".join(lines) + "\n"
+    return "## Failed runs\n\n" + "".join(f"- {failure(run)}\n" for run in failed) if failed else ""
+
+
+def failure(run):
+    """Describes a failed run. In the raw results, the reason can start with the class of an exception."""
+    reason = re.sub(r"^[A-Z]\w+: ?", "", run["failed"])
+    what, _, limit = reason.partition(": not within ")
+    if what == "two standbys":
+        outcome = f"resumed writes, but had no second standby within {limit}"
+    else:
+        outcome = f'did not reach the state "{what}" within {limit}' if limit else f'failed with the message "{reason}"'
+    who = f" of {run['product'].capitalize()}" if "product" in run else ""
+    case = ", ".join([NAMES.get(run["event"], run["event"]), *(run[key] for key in ("size", "settings") if key in run)])
+    kept = (f" Its downtime was {seconds(run['gap_s'])}, and its rows were checked on "
+            f"{len(run['checked'])} of 3 members." if "checked" in run else "")
+    return f"Run {run['run']}{who} ({case}) {outcome}.{kept}"

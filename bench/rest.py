@@ -33,6 +33,7 @@ def cost(stage, minutes):
     seconds = time.monotonic() - began
     hertz = os.sysconf("SC_CLK_TCK")
     return {what: {"resident_kb": field(pid, "status", "VmRSS"), "private_kb": private(pid),
+                   "file_kb": field(pid, "status", "RssFile"), "proportional_kb": field(pid, "smaps_rollup", "Pss"),
                    "cpu_percent": 100 * (ticks(pid) - before[what]) / hertz / seconds}
             for what, pid in pids.items()}
 

@@ -49,7 +49,8 @@ def options():
     parser.add_argument("--parts", default=",".join(PARTS), help="comma-separated subset of %(default)s")
     parser.add_argument("--events", default=",".join(known), help="comma-separated subset of " + ",".join(known))
     parser.add_argument("--runs", type=int, default=5, help="runs of each event, and rounds of throughput")
-    parser.add_argument("--scale", type=int, default=100, help="pgbench scale of the large database, a multiple of 10")
+    parser.add_argument("--scale", type=int, default=failover.DEFAULT_SCALE,
+                        help="pgbench scale of the large database, a multiple of 10")
     parser.add_argument("--shared-buffers", default="2GB", help="shared_buffers in large, rejoin and throughput")
     parser.add_argument("--seconds", type=int, help=f"duration of pgbench before an event (default: {WARM_SECONDS}), "
                                                     f"and of a round (default: {ROUND_SECONDS})")
@@ -121,7 +122,7 @@ class Bench:
         for i in range(self.chosen.peer_runs if product == "patroni" else self.chosen.runs):
             for event in played:
                 self.compare_one(product, size, event, i + 1)
-                failures = failures + 1 if "failed" in self.results["failover"][-1] else 0
+                failures = 0 if "gap_s" in self.results["failover"][-1] else failures + 1
                 if failures == FAILURES_IN_A_ROW_MAX:
                     say(f"skipped: the remaining runs of {product} {size.name}: {failures} failed in a row")
                     return
@@ -195,6 +196,8 @@ class Bench:
         except Exception as error:  # a failed run is a result; Ctrl-C is not an Exception
             say(f"{name} {i}: FAILED: {traceback.format_exc()}")
             self.results["runs"].append({"event": name, "run": i, "failed": self.in_words(error)})
+            if self.stage:
+                self.results["runs"][-1]["logs"] = self.keep_logs(f"{name}-{i}")
         self.leave()
         self.save()
 
