@@ -13,7 +13,7 @@ use cluster::election_state::RebuildMethod;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
-use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
+use cluster::{Action, Durability, Lineage, MemberId, Term, Time, Timeline};
 
 use crate::replication::upstream;
 use crate::state::View;
@@ -96,11 +96,11 @@ pub(crate) fn barred(
 fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision {
     let term = view.term();
     let following = view.me.following.as_ref();
-    let reconnects = view.me.streamed == term
+    let in_reconnect_grace = view.me.streamed == term
         && server.work.is_none()
         && view.me.not_streaming_since.is_some_and(|t| view.now.since(t) < RECONNECT_GRACE);
     let told = following.is_some_and(|(t, l, at)| {
-        *t == term && l == leader && (reconnects || view.now.since(*at) < FOLLOW_AGAIN)
+        *t == term && l == leader && (in_reconnect_grace || view.now.since(*at) < FOLLOW_AGAIN)
     });
     // A restart that is under way has the server down; it is not broken off.
     let restarting =
@@ -163,10 +163,13 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
         return RejoinStep::Wait(WaitReason::LeaderLineage(view.term()));
     };
     match (diverged(server, &lineage), unable || view.me.stranded_by.as_ref() == Some(leader)) {
+        // Without a running primary, we keep our vote for the next election. We do not attach either: that would bind
+        // us to the rule of this term, which then could not open without us.
+        (true, _) | (_, true) if !view.leader_is_up() => {
+            RejoinStep::Wait(WaitReason::Opening(leader.node.clone()))
+        }
         (true, _) if rewound_enough(view) => RejoinStep::Clone,
         (true, _) => RejoinStep::Rewind,
-        // Attaching would bind it to the rule of this term, which then could not open without it.
-        (false, true) if !view.leader_is_up() => RejoinStep::Wait(WaitReason::Opening(leader.node.clone())),
         (false, true) => RejoinStep::Clone,
         (false, false) => RejoinStep::Follow,
     }
@@ -180,7 +183,8 @@ fn rewound_enough(view: &View<'_>) -> bool {
 /// false on 15 and older (C-11).
 fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
     let unknown = server.lineage.timeline == Timeline(0);
-    !unknown && !server.lineage.can_follow(server.end, leader)
+    let history_file_missing = leader.ancestors.is_empty() && leader.timeline == server.lineage.timeline;
+    !unknown && !history_file_missing && !server.lineage.can_follow(server.end, leader)
 }
 
 /// The leader, if our server runs and has long got no WAL from it although it answers us. A new copy
@@ -193,7 +197,30 @@ pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, limit));
     // A rewound server may need WAL that no member has any more. A second clone would change nothing.
     let clone_helps = view.me.rebuilt != view.term() || view.me.rewound;
-    view.other_leader().filter(|_| stranded && clone_helps && !view.timers.link.is_lossy(view.now))
+    let due = stranded && clone_helps && !view.timers.link.is_lossy(view.now);
+    view.other_leader().filter(|_| due && !lets_another_clone_first(view))
+}
+
+/// If no standby streams, the fault may be the primary's, and then every clone fails too. So the first standby by name
+/// tries alone, and the others stay eligible for a failover. In quorum mode, commits wait for a clone, so all try.
+fn lets_another_clone_first(view: &View<'_>) -> bool {
+    let standbys = || {
+        let others = view.state.member_ids().filter(|(id, m)| {
+            let is_active = matches!(m.state, MemberState::Voter | MemberState::Clone | MemberState::Catchup);
+            m.kind == Kind::Data
+                && is_active
+                && !m.maintenance
+                && id.node != view.me.node
+                && !view.state.is_led_by(&id.node)
+        });
+        others.filter_map(|(id, _)| {
+            Some((view.fresh(&id, view.timing().patience_ms)?.server.as_ref()?, id.node))
+        })
+    };
+    view.state.settings.durability != Durability::Quorum
+        && view.my_member().is_some_and(Member::is_data_voter)
+        && standbys().all(|(server, _)| server.streaming != Some(view.term()))
+        && standbys().any(|(server, node)| !server.unfit && node < view.me.node)
 }
 
 /// A standby with nothing to replay that has got no WAL for `limit`. The time in which we heard of no leader

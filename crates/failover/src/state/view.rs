@@ -191,12 +191,8 @@ impl<'a> View<'a> {
         if said.timeline != election.parent_tli {
             return None;
         }
-        let end = match election.opened {
-            Some(opening) => opening.switch_lsn,
-            // The elected position is only a lower bound, so a standby that has already switched would seem diverged.
-            None if self.server().is_some_and(|own| own.lineage.timeline == election.tli) => return None,
-            None => election.base.lsn,
-        };
+        // The elected position is only a lower bound of the switch point.
+        let end = election.opened.map_or(election.base.lsn, |opening| opening.switch_lsn);
         let mut lineage = said.clone();
         lineage.ancestors.push(cluster::lineage::Branch { timeline: election.parent_tli, end });
         lineage.timeline = election.tli;

@@ -4,7 +4,7 @@ use cluster::command::MemberState;
 use cluster::election_state::RebuildMethod;
 use cluster::lineage::Branch;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
-use cluster::{Action, Lineage, Lsn, Term, Timeline};
+use cluster::{Action, Durability, Lineage, Lsn, Term, Timeline};
 use failover::rejoin::{rejoin, stranded_by};
 
 use crate::clarifications::{Fixture, at, id, node};
@@ -50,25 +50,52 @@ fn a_member_without_wal_is_recloned_after_a_rewind_but_not_after_a_clone() {
     assert!(!clones(RebuildMethod::Clone, 45_000));
 }
 
+fn on_timeline_2(switch: u64) -> Lineage {
+    Lineage { ancestors: vec![Branch { timeline: Timeline(1), end: Lsn(switch) }], timeline: Timeline(2) }
+}
+
+/// Whether n3, which left timeline 1 at `switch`, gives up its vote. Timeline 2 began at 9,000.
+fn leaves(switch: u64, state: ServerState, lineage: Lineage) -> bool {
+    let mut scene = without_wal_for(0);
+    let opening = scene.state.elections.last_mut().and_then(|election| election.opened.as_mut());
+    opening.expect("the term is open").switch_lsn = Lsn(9_000);
+    let primary = ServerReport { state, lineage, ..ServerReport::default() };
+    scene.peers.get_mut(&node("n1")).expect("it has just reported").report.server = Some(primary);
+    scene.me.server.as_mut().expect("n3 has a server").lineage = on_timeline_2(switch);
+    let decision = rejoin(&scene.view());
+    decision.wants_out || decision.command.is_some()
+}
+
 #[test]
-fn a_report_from_before_the_promotion_does_not_make_a_standby_give_up_its_vote() {
-    let leaves = |opened: bool, own_switch_offset: u64| {
-        let mut scene = without_wal_for(0);
-        let election = scene.state.elections.last_mut().expect("n1 was elected");
-        let (parent, timeline, switch) = (election.parent_tli, election.tli, election.base.lsn.0 + 120);
-        election.opened.as_mut().expect("its term is open").switch_lsn = Lsn(switch);
-        election.opened.take_if(|_| !opened);
+fn an_outdated_or_missing_history_of_the_primary_is_not_divergence() {
+    for state in [ServerState::Starting, ServerState::Primary] {
+        for timeline in [Timeline(1), Timeline(2)] {
+            assert!(
+                !leaves(9_000, state, Lineage { timeline, ..Lineage::default() }),
+                "{state:?}, {timeline}"
+            );
+        }
+    }
+}
 
-        let lineage = Lineage { timeline: parent, ..Lineage::default() };
-        let stale = ServerReport { state: ServerState::Starting, lineage, ..ServerReport::default() };
-        scene.peers.get_mut(&node("n1")).expect("it has just reported").report.server = Some(stale);
-        let ancestors = vec![Branch { timeline: parent, end: Lsn(switch + own_switch_offset) }];
-        scene.me.server.as_mut().expect("n3 has a server").lineage = Lineage { ancestors, timeline };
+#[test]
+fn a_diverged_standby_keeps_its_vote_until_the_primary_runs() {
+    assert!(!leaves(9_008, ServerState::Down, on_timeline_2(9_000)));
+    assert!(leaves(9_008, ServerState::Primary, on_timeline_2(9_000)));
+}
 
-        let decision = rejoin(&scene.view());
-        decision.wants_out || decision.command.is_some()
+#[test]
+fn asynchronous_standbys_without_wal_are_not_all_recloned_at_once() {
+    let gives_up = |own: &str, other: &str, streaming: Option<Term>| {
+        let mut scene = without_wal_for(45_000);
+        scene.state.settings.durability = Durability::Async;
+        (scene.me.node, scene.me.vows.member) = (node(own), Some(id(own)));
+        scene.receive_report(other, NOW_MS, &[], None);
+        let server = ServerReport { state: ServerState::Standby, streaming, ..ServerReport::default() };
+        scene.peers.get_mut(&node(other)).expect("it has just reported").report.server = Some(server);
+        stranded_by(&scene.view()).is_some()
     };
-    assert!(!leaves(true, 0));
-    assert!(!leaves(false, 0));
-    assert!(leaves(true, 8), "this standby has diverged");
+    assert!(gives_up("n2", "n3", None));
+    assert!(!gives_up("n3", "n2", None));
+    assert!(gives_up("n3", "n2", Some(Term(1))));
 }
