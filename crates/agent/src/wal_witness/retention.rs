@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use cluster::Lsn;
 use cluster::command::{Kind, MemberState};
+use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
 use failover::ControllerEvent;
 use tokio::sync::{Notify, mpsc};
@@ -55,13 +56,14 @@ pub async fn probe(
     }
 }
 
-/// How far each data node that follows or leads is known to have come; `None`: it
-/// was never heard.
+/// How far each data node that follows or leads is known to have come; `None` if it has
+/// not reported a current position. A server that starts or stops reports an old one.
 #[must_use]
 pub fn positions(snapshot: &Snapshot) -> Vec<Option<Lsn>> {
     let follows = |s: &MemberState| matches!(s, MemberState::Voter | MemberState::Catchup);
     let data = snapshot.state.members.iter().filter(|(_, m)| m.kind == Kind::Data && follows(&m.state));
-    let end = |n| Some(snapshot.reports.get(n)?.0.server.as_ref()?.end);
+    let is_current = |s: &&ServerReport| s.state != ServerState::Starting && s.end > Lsn::ZERO;
+    let end = |n| Some(snapshot.reports.get(n)?.0.server.as_ref().filter(is_current)?.end);
     data.map(|(n, _)| end(n)).collect()
 }
 
@@ -75,7 +77,7 @@ fn needed_from(snapshot: &Snapshot, begin: Lsn) -> Option<Lsn> {
 mod tests {
     use super::*;
     use cluster::command::Member;
-    use cluster::report::{Report, ServerReport};
+    use cluster::report::Report;
     use cluster::{ClusterState, MemberId, NodeId};
 
     fn snapshot(all: &[(&str, Kind, MemberState, Option<u64>)]) -> Snapshot {
@@ -112,6 +114,11 @@ mod tests {
         assert_eq!(at(&two, 100), Some(300));
         assert_eq!(at(&two, 400), Some(900), "what n2 needs is not here");
         assert_eq!(at(&[data("n1", Some(900)), data("n2", None)], 100), None, "n2 may be anywhere");
+        assert_eq!(at(&[data("n1", Some(900)), data("n2", Some(0))], 100), None, "n2 could not read its WAL");
+        let mut stopping = snapshot(&two);
+        let (report, _) = stopping.reports.get_mut(&NodeId::new("n2").unwrap()).unwrap();
+        report.server.as_mut().unwrap().state = ServerState::Starting;
+        assert_eq!(needed_from(&stopping, Lsn(400)), None, "n2 may have come further");
         let others = [
             data("n1", Some(900)),
             ("n2", Kind::Data, Registered, None),

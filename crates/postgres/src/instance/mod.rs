@@ -258,9 +258,9 @@ impl Instance {
         Ok(())
     }
 
-    /// Whether there is a data directory at all.
+    /// Whether there is a data directory. One that cannot be read must not be taken for empty and replaced.
     pub(crate) fn has_data(&self) -> bool {
-        self.site.dir.pgdata().join("PG_VERSION").exists()
+        self.site.dir.pgdata().join("PG_VERSION").try_exists().unwrap_or(true)
     }
 
     pub(crate) fn check_version(&self) -> Result<()> {

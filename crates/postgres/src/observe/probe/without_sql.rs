@@ -13,6 +13,7 @@ use os::durable;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
+use wal::control_file::ControlFile;
 
 use crate::blocking::off_loop;
 use crate::config::upstream;
@@ -46,7 +47,8 @@ impl Prober {
             last
         } else if promoted {
             let lineage = self.pg.newest_lineage(Timeline(0)).unwrap_or_default();
-            ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() }
+            let sysid = ControlFile::read(&self.pg.site.dir.pgdata()).map_or(0, |control| control.sysid);
+            ServerReport { state: ServerState::Primary, lineage, sysid, ..ServerReport::default() }
         } else {
             self.standby_by_files(last).await
         };
