@@ -181,9 +181,9 @@ async fn a_promotion_and_its_barrier_open_no_connection() {
         Ok(())
     };
     local.promoter.promote(params, validate).await.unwrap();
-    let first = local.sync.barrier(&rule, real::LIMIT).await.unwrap();
+    let first = local.sync.opening_barrier(&rule, real::LIMIT).await.unwrap();
     let absent = SyncRule::new(["n2_1".parse().unwrap()].into(), 1).unwrap();
-    let unproven = local.sync.barrier(&absent, std::time::Duration::ZERO).await;
+    let unproven = local.sync.opening_barrier(&absent, std::time::Duration::ZERO).await;
     assert!(matches!(unproven, Err(postgres::Error::Hung { .. })), "{unproven:?}");
     assert_eq!(local.prober.probe().await.server.state, ServerState::Primary);
     assert_eq!(connections(), before);
@@ -191,7 +191,7 @@ async fn a_promotion_and_its_barrier_open_no_connection() {
     server.sql("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'tanist'");
     wait_until("the end of the probe's session", || ours(&server).is_empty());
     local.prober.probe().await;
-    assert!(local.sync.barrier(&rule, real::LIMIT).await.unwrap() > first);
+    assert!(local.sync.opening_barrier(&rule, real::LIMIT).await.unwrap() > first);
     assert!(connections() > before);
 }
 

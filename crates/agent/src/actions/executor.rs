@@ -167,7 +167,7 @@ impl ActionContext {
     /// Where nobody acknowledges it for long, somebody may have changed our roles' passwords: no standby could log in
     /// then, and no term would ever open.
     async fn barrier(&self, rule: &SyncRule) -> Result<Lsn> {
-        let mut proving = pin!(self.local.sync.barrier(rule, BARRIER_LIMIT));
+        let mut proving = pin!(self.local.sync.opening_barrier(rule, BARRIER_LIMIT));
         if let Ok(proven) = timeout(ROLES_AFTER, &mut proving).await {
             return proven;
         }

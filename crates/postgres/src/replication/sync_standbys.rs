@@ -75,19 +75,15 @@ impl SyncStandbys {
     /// # Errors
     /// `Hung` when the limit passes first.
     pub async fn barrier(&self, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
-        let sql = self.pg.shared_sql().await?;
-        let lsn = emit(&sql).await?;
-        let began = Instant::now();
-        while !acked(&senders(&sql).await?, rule, lsn) {
-            if began.elapsed() > limit {
-                return Err(Error::Hung {
-                    what: "receive acknowledgments from the synchronous standbys",
-                    limit,
-                });
-            }
-            tokio::time::sleep((began.elapsed() / 32).clamp(POLL / 2, POLL * 5)).await;
-        }
-        Ok(lsn)
+        replicate_record(&self.pg.sql().await?, rule, limit).await
+    }
+
+    /// As `barrier`, while clients wait for a term to open. It saves a login, but a slow flush delays the probe.
+    ///
+    /// # Errors
+    /// `Hung` when the limit passes first.
+    pub async fn opening_barrier(&self, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
+        replicate_record(&*self.pg.shared_sql().await?, rule, limit).await
     }
 
     /// M2: puts `to` in force on every walsender and proves it. Gives the
@@ -240,6 +236,18 @@ fn in_time(began: Instant) -> Result<()> {
 
 fn acked(senders: &[WalSender], rule: &SyncRule, lsn: Lsn) -> bool {
     rule.is_acked_by(senders.iter().filter(|s| s.flush >= lsn).filter_map(|s| s.member.as_ref()))
+}
+
+async fn replicate_record(sql: &SqlConnection, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
+    let lsn = emit(sql).await?;
+    let began = Instant::now();
+    while !acked(&senders(sql).await?, rule, lsn) {
+        if began.elapsed() > limit {
+            return Err(Error::Hung { what: "receive acknowledgments from the synchronous standbys", limit });
+        }
+        tokio::time::sleep((began.elapsed() / 32).clamp(POLL / 2, POLL * 5)).await;
+    }
+    Ok(lsn)
 }
 
 /// Writes a record and gives a position behind its commit. It also makes
