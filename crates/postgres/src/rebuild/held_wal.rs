@@ -4,7 +4,8 @@
 //! removes that WAL there, and `pg_rewind` then deletes it here too. Recent minor releases spare the segments from
 //! the checkpoint record on, but a spread checkpoint has its redo point long before its record.
 //!
-//! The segments are held open. This needs no second directory on the WAL volume, and a crash leaves nothing behind.
+//! The segments are held open. This needs no second directory on the WAL volume, and a crash leaves at most one
+//! scratch file, which the next rebuild removes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -54,9 +55,8 @@ impl HeldWal {
         let numbers = form.segment_of(needed.start.0)..form.segment_of(needed.end.0);
         let newest = self.segments.iter_mut().rev().filter(|(number, _)| numbers.contains(*number));
         for ((_, (_, file)), _) in newest.zip(0..COPIED_BYTES_MAX / u64::from(form.segment_bytes)) {
-            let copied = copy(file, &scratch);
+            *file = copy(file, &scratch).map_err(Error::file("write", &scratch))?;
             fs::remove_file(&scratch).map_err(Error::file("remove", &scratch))?;
-            *file = copied.map_err(Error::file("write", &scratch))?;
         }
         Ok(())
     }
@@ -96,7 +96,8 @@ fn create(path: &Path) -> io::Result<File> {
 fn copy(from: &mut File, to: &Path) -> io::Result<File> {
     let mut target = create(to)?;
     from.rewind()?;
-    io::copy(from, &mut target)?;
+    // After a failure the volume may be full, so the space is given back.
+    io::copy(from, &mut target).inspect_err(|_| drop(fs::remove_file(to)))?;
     Ok(target)
 }
 
