@@ -1,4 +1,4 @@
-//! Hands the recycled WAL segments of a standby over to its next timeline.
+//! Renames the recycled WAL segments of a standby for its next timeline.
 //!
 //! A promotion renames or removes every segment beyond the end of WAL before it accepts writes, and flushes after
 //! each one (`RemoveNonParentXlogFiles` in xlog.c). There can be `max_wal_size` of them. Renaming them beforehand

@@ -1,4 +1,4 @@
-//! Hands the cells to the jobs in order, from where an earlier run stopped.
+//! Assigns the cells to the jobs in order, from where an earlier run stopped.
 
 use std::collections::VecDeque;
 use std::fs;
