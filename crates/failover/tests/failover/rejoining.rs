@@ -4,6 +4,7 @@ use cluster::command::MemberState;
 use cluster::election_state::RebuildMethod;
 use cluster::lineage::Branch;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
+use cluster::state::Opening;
 use cluster::{Action, Durability, Lineage, Lsn, Term, Timeline};
 use failover::rejoin::{rejoin, stranded_by};
 
@@ -57,8 +58,8 @@ fn on_timeline_2(switch: u64) -> Lineage {
 /// Whether n3, which left timeline 1 at `switch`, gives up its vote. Timeline 2 began at 9,000.
 fn leaves(switch: u64, state: ServerState, lineage: Lineage) -> bool {
     let mut scene = without_wal_for(0);
-    let opening = scene.state.elections.last_mut().and_then(|election| election.opened.as_mut());
-    opening.expect("the term is open").switch_lsn = Lsn(9_000);
+    let election = scene.state.elections.last_mut().expect("n1 was elected");
+    election.opened = Some(Opening { switch_lsn: Lsn(9_000), next_xid: 0 });
     let primary = ServerReport { state, lineage, ..ServerReport::default() };
     scene.peers.get_mut(&node("n1")).expect("it has just reported").report.server = Some(primary);
     scene.me.server.as_mut().expect("n3 has a server").lineage = on_timeline_2(switch);
