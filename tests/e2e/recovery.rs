@@ -183,6 +183,33 @@ fn a_primary_that_cannot_be_observed_is_left_alone() {
 }
 
 #[test]
+fn a_stopped_backend_causes_a_failover_only_if_it_blocks_the_wal() {
+    run_test(async {
+        let cluster = TestCluster::begin("wal-lock", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let postmaster = cluster.stage.pids(&leader).postmaster;
+        // A backend sleeps for `commit_delay` while it holds the WAL write lock.
+        let setup = "CREATE TABLE delayed (); SET commit_delay = 100000; SET commit_siblings = 0; \
+            SET synchronous_commit = local";
+        let client = session(&cluster, &leader, setup).await;
+        let pid: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+        let is_killed_while_stopped = async || {
+            wait_until_it_has_lasted(1).await;
+            let _stopped = process::freeze(&[pid]);
+            wait_until_it_has_lasted(6).await;
+            cluster.stage.pids(&leader).postmaster != postmaster
+        };
+        assert!(!is_killed_while_stopped().await, "the backend was idle");
+
+        let commits = "DO $$ BEGIN LOOP INSERT INTO delayed DEFAULT VALUES; COMMIT; END LOOP; END $$";
+        tokio::spawn(async move { client.batch_execute(commits).await });
+        wait_until_async(is_killed_while_stopped, "the blocked primary to be killed").await;
+        cluster.next_term(term).await;
+        cluster.end().await;
+    });
+}
+
+#[test]
 fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
     run_test(async {
         let mut cluster = TestCluster::begin("repair", 3).await;

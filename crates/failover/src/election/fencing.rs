@@ -98,7 +98,9 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
         lasts(view.me.hung_since, HUNG_LIMIT + view.added_failure_timeout()) && !on(Mutant::HungForever);
     let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view));
     misplaced
-        .or(hung.then_some("its postmaster was stopped or accepted no connections"))
+        .or(hung.then_some(
+            "its postmaster was stopped or accepted no connections, or a stopped process blocked its WAL",
+        ))
         .or(nowhere.then_some("no synchronous standby replied, and replacing them requires a new term"))
         .or_else(|| isolation::is_isolated(view).then_some("its standbys could not reach it"))
 }

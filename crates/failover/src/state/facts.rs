@@ -51,7 +51,7 @@ pub struct LocalState {
     pub prepared: Term,
     /// Last sign of life of the leader's PostgreSQL: WAL or an answer on its port.
     pub leader_alive: Option<Time>,
-    /// Since when our postmaster has answered nobody (stopped or hung).
+    /// Since when our postmaster has been stopped or unresponsive, or a stopped process has blocked the WAL.
     pub hung_since: Option<Time>,
     /// Our host's disk has kept nothing for `STALL_LIMIT`.
     pub stalled: bool,

@@ -1,5 +1,6 @@
 //! What our server is like right now.
 
+mod wal_stall;
 mod without_sql;
 
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub struct ProbeResult {
     pub server: ServerReport,
     /// While it is primary.
     pub leading: Option<LeaderReport>,
-    /// The postmaster is stopped, or neither accepts connections nor writes WAL.
+    /// The postmaster is stopped, or neither accepts connections nor writes WAL; or a stopped process blocks the WAL.
     pub hung: bool,
     /// Milliseconds since the walreceiver last heard its leader.
     pub wal_silent_ms: Option<u64>,
@@ -78,8 +79,10 @@ const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_
     r.pid, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
     (extract(epoch FROM clock_timestamp() - {reply_time}) * 1000)::int8 AS reply_age, \
     (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag, \
-    (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep') AS waiters \
-    FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
+    w.waiters, w.wal_contended \
+    FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid, \
+    (SELECT count(*) FILTER (WHERE wait_event = 'SyncRep') AS waiters, \
+        bool_or(wait_event_type = 'LWLock' AND wait_event ILIKE 'WAL%') AS wal_contended FROM pg_stat_activity) w";
 
 /// Ends the transactions that may block replay, if replay is blocked. Only a lock conflict names
 /// its holder; a snapshot or a buffer pin may belong to any open transaction. Before PostgreSQL 13
@@ -191,7 +194,7 @@ impl Prober {
         match asked {
             Ok(mut probe) => {
                 probe.server.postmaster_pid = pid.unsigned_abs();
-                probe.hung = !sleeps && tree::state_of(pid) == Some('T');
+                probe.hung |= !sleeps && tree::state_of(pid) == Some('T');
                 self.parts.last_seen.remember(&probe.server);
                 probe
             }
@@ -252,6 +255,9 @@ impl Prober {
             let overridden =
                 self.parts.sync.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
             probe.server.trouble = overridden.map(|why| why.to_string());
+            probe.hung = standbys.first().is_some_and(|r| text(r, "wal_contended") == Some("t"))
+                && probe.server.end == self.parts.last_seen.report().end
+                && wal_stall::is_holder_stopped(sql).await;
         }
         (probe.server.pending_restart, probe.server.limit_falls) =
             self.parts.pending.pending_restart(sql).await?;
