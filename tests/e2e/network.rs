@@ -7,7 +7,9 @@ use fault_matrix::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 
-use crate::harness::{FULL_COPY, REWIND, TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside};
+use crate::harness::{
+    FULL_COPY, REWIND, TestCluster, WAIT_TIMEOUT, may_be_root, run_test, sql_beside, tanist, wait_until,
+};
 
 async fn isolated(name: &str) -> TestCluster {
     TestCluster::begin_with(name, |options| options.isolate = true).await
@@ -39,6 +41,7 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
         cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
         assert!(!write_beside(&cluster, &leader), "the old leader acknowledged beside the new one");
         cluster.writes_flow().await;
+        wait_until(|| cluster.stage.pids(&leader).postmaster.is_none(), "the guard to kill the server").await;
         fault::heal(&cluster.stage, &leader).unwrap();
         let status = cluster.stage.wait_whole(WAIT_TIMEOUT).await.unwrap();
         assert_ne!(status.leader.as_deref(), Some(leader.name.as_str()));
@@ -47,6 +50,14 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
             let is_cloned = fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino();
             assert!(line.contains(if is_cloned { FULL_COPY } else { REWIND }), "{line}");
         }
+        let history = tanist(&cluster, &["history", "--since", &since.to_string()]);
+        assert!(!history.contains("is not in recovery"), "{history}");
+        // Only the old primary waited for the new one.
+        let new = status.leader.unwrap();
+        assert!(
+            !history.lines().any(|l| l.contains("outage: commits need") && l.contains(&new)),
+            "{history}"
+        );
         cluster.end().await;
     });
 }

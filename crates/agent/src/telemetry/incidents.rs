@@ -32,10 +32,14 @@ pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<SharedSnapshot>
         let free = submitting.as_ref().is_none_or(JoinHandle::is_finished);
         let Some(incident) = incidents.next(&me, seen).filter(|_| free) else { continue };
         let command = Command { at_ms: seen.wall_ms, by: me.clone(), change: Change::Record(incident) };
-        let store = store.clone();
+        let (store, term) = (store.clone(), snapshot.state.ctl.term);
+        let submit = async move {
+            // A partitioned primary must not record its own outage once it has been replaced.
+            if store.read().await?.ctl.term == term { store.submit(command).await.map(drop) } else { Ok(()) }
+        };
         // In a task of its own: a store without a majority must not delay the next look.
         submitting = Some(tokio::spawn(async move {
-            if let Ok(Err(why)) = timeout(SUBMIT_LIMIT, store.submit(command)).await {
+            if let Ok(Err(why)) = timeout(SUBMIT_LIMIT, submit).await {
                 tracing::debug!(%why, "could not record an incident in the history");
             }
         }));

@@ -100,6 +100,9 @@ pub fn missing_wal(state: &ClusterState, report: &Report, stalls: &Stalls) -> Op
         ServerState::Empty => Some("its data directory is empty"),
         ServerState::Down => Some("PostgreSQL is not running"),
         ServerState::Starting => Some("PostgreSQL is starting"),
+        ServerState::Primary if report.leading.as_ref().is_some_and(|l| l.term < state.ctl.term) => {
+            Some("it has not reported since it was replaced as the primary")
+        }
         ServerState::Promoting | ServerState::Primary => Some("PostgreSQL is not in recovery"),
         ServerState::Standby if server.streaming != Some(state.ctl.term) => Some("it is not streaming"),
         ServerState::Standby => stalls.of_standby(&report.member.node).map(|_| "its WAL stream has stalled"),
