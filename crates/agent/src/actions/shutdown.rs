@@ -57,7 +57,12 @@ impl ShutdownHandler {
         let mut handler = Some(self);
         while let Some(event) = events.recv().await {
             if event != GuardEvent::Stopping {
-                tracing::warn!(?event, "received an event from the guard");
+                if let GuardEvent::PostmasterEnded { pid, how } = &event {
+                    // Also in every switchover, where the agent kills it after the shutdown checkpoint.
+                    tracing::info!(pid, how, "the postmaster has ended");
+                } else {
+                    tracing::warn!(?event, "received an event from the guard");
+                }
                 probe.notify_one();
             } else if let Some(handler) = handler.take() {
                 tokio::spawn(handler.run());

@@ -198,8 +198,9 @@ pub async fn maintain_slots_and_roles(
         let snapshot = shared.snapshot();
         let running = snapshot.reports.get(&view.me()).and_then(|(r, _)| Some(r.server.as_ref()?.state));
         let Some(state @ (ServerState::Standby | ServerState::Primary)) = running else { continue };
-        if state == ServerState::Primary
-            && view.leads()
+        if state == ServerState::Standby {
+            local.roles.forget_written();
+        } else if view.leads()
             && let Err(why) = local.roles.repair_objects().await
         {
             let why = why.to_string();

@@ -166,6 +166,11 @@ impl Roles {
         Ok(())
     }
 
+    /// For a standby: another primary rewrites the roles, which is no reason for a warning after a promotion.
+    pub fn forget_written(&self) {
+        *self.written.lock() = None;
+    }
+
     /// Records the roles as they were just written.
     async fn note_roles(&self, sql: &SqlConnection) -> Result<()> {
         let written = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
