@@ -105,9 +105,9 @@ def downtime_targets(runs: list[Run], names: Mapping[str, str]) -> Rows:
 def other_targets(results: Mapping[str, Any]) -> Rows:
     ours = [run for run in results["failover"] if run["product"] == "tanist"]
     completed = measured(ours)
-    yield ["all events", "failed runs", *judge(sum("failed" in run for run in ours) if ours else None, 0, 0)]
-    yield ["all events", "rows lost", *judge(total(completed, "lost"), 0, 0)]
-    yield ["all events", "runs with a full copy", *judge(total(completed, "copied"), 0, 0)]
+    yield ["all of Tanist's runs", "failed runs", *judge(sum("failed" in run for run in ours) if ours else None, 0, 0)]
+    yield ["all of Tanist's runs", "rows lost", *judge(total(completed, "lost"), 0, 0)]
+    yield ["all of Tanist's runs", "runs with a full copy", *judge(total(completed, "copied"), 0, 0)]
     for path in ("direct", "through the proxy"):
         ratios = [run["tanist"] / run["peer"] for run in results["throughput"] if run["path"].startswith(f"{path},")]
         yield [f"write throughput, {path}", "Tanist / peer", *judge(median(ratios) if ratios else None, 0.97, 1)]
