@@ -122,7 +122,7 @@ async fn is_cloned_after_diverging(cluster: &TestCluster) -> bool {
     let (old, term) = (cluster.leader().await, cluster.term().await);
     let pgdata = cluster.stage.plan.node_dir(&old).join("pgdata");
     // Held open, so that no new directory gets its number.
-    let directory = fs::File::open(&pgdata).unwrap();
+    let directory = fs::File::open(pgdata.join("base")).unwrap();
     wait_until_done(cluster, &old, "CREATE TABLE IF NOT EXISTS astray AS SELECT 0 AS n").await;
     for node in others(cluster, &old) {
         fault::kill_node(&cluster.stage, node);
@@ -141,7 +141,7 @@ async fn is_cloned_after_diverging(cluster: &TestCluster) -> bool {
     wait_until_true(cluster, &old, "SELECT count(*) = 1 FROM astray").await;
     assert_eq!(logged(cluster, "log/postgres.log", "trigger file found"), 0);
     let line = cluster.wait_until_rejoined(&old, since).await;
-    let is_cloned = fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino();
+    let is_cloned = fs::metadata(pgdata.join("base")).unwrap().ino() != directory.metadata().unwrap().ino();
     assert!(line.contains(if is_cloned { FULL_COPY } else { REWIND }), "{line}");
     is_cloned
 }

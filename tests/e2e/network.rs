@@ -33,7 +33,7 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
         assert!(write_beside(&cluster, &leader), "a write beside the leader");
         let (pgdata, since) = (cluster.stage.plan.node_dir(&leader).join("pgdata"), cluster.revision().await);
         // Held open, so that a re-cloned directory cannot reuse its inode.
-        let directory = fs::File::open(&pgdata).unwrap();
+        let directory = fs::File::open(pgdata.join("base")).unwrap();
         fault::cut(&cluster.stage, &leader).unwrap();
         // On a slow machine the server may be fenced before it commits this.
         let diverged =
@@ -47,7 +47,8 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
         assert_ne!(status.leader.as_deref(), Some(leader.name.as_str()));
         if diverged.is_ok() {
             let line = cluster.wait_until_rejoined(&leader, since).await;
-            let is_cloned = fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino();
+            let is_cloned =
+                fs::metadata(pgdata.join("base")).unwrap().ino() != directory.metadata().unwrap().ino();
             assert!(line.contains(if is_cloned { FULL_COPY } else { REWIND }), "{line}");
         }
         let history = tanist(&cluster, &["history", "--since", &since.to_string()]);
