@@ -94,6 +94,12 @@ pub struct Opening {
 }
 
 impl Election {
+    /// Where this election's timeline left its parent. Until the term opens, this is only a lower bound.
+    #[must_use]
+    pub fn earliest_switch(&self) -> Lsn {
+        self.opened.map_or(self.base.lsn, |opening| opening.switch_lsn)
+    }
+
     /// Whether this election's timeline may leave its parent at `end`: where it
     /// did, once opened; before that not below the position it was elected on.
     #[must_use]

@@ -12,7 +12,7 @@ use cluster::command::{Change, Kind, Member, MemberState};
 use cluster::election_state::RebuildMethod;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{ServerReport, ServerState};
-use cluster::state::Phase;
+use cluster::state::{Election, Phase};
 use cluster::{Action, Durability, Lineage, MemberId, Term, Time, Timeline};
 
 use crate::replication::upstream;
@@ -338,7 +338,7 @@ fn caught_up(view: &View<'_>, server: &ServerReport) -> bool {
     // A leader may have to wait for us before it can open: then the position it
     // was elected on is what its timeline begins at.
     let election = view.state.election().filter(|e| server.lineage.timeline == e.tli);
-    let switch = election.map(|e| e.opened.as_ref().map_or(e.base.lsn, |o| o.switch_lsn));
+    let switch = election.map(Election::earliest_switch);
     let end = view.leader_leading().map(|l| l.end);
     // Copied anew while a rule went on naming us, we count again only with all
     // that we ever acknowledged: what the leader had after the copy was made.

@@ -191,9 +191,8 @@ impl<'a> View<'a> {
         if said.timeline != election.parent_tli {
             return None;
         }
-        // The elected position is only a lower bound of the switch point.
-        let end = election.opened.map_or(election.base.lsn, |opening| opening.switch_lsn);
         let mut lineage = said.clone();
+        let end = election.earliest_switch();
         lineage.ancestors.push(cluster::lineage::Branch { timeline: election.parent_tli, end });
         lineage.timeline = election.tli;
         Some(lineage)
