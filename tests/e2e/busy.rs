@@ -1,0 +1,1 @@
+//! A busy or starved primary keeps its role.

@@ -1,0 +1,1 @@
+//! Applications keep writing when a host loses power, including the host of their proxy.
