@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use cluster::policy::{DetectionOutOfRange, compare_limit, is_logical, senders_min};
+use cluster::policy::{DetectionOutOfRange, compare_limit, is_logical, senders_min, slots_min};
 use cluster::state::OldSettings;
 use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
 use schemars::JsonSchema;
@@ -173,9 +173,11 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
     if is_logical(&old.parameters) && !is_logical(&new.parameters) {
         all.push("Each server drops its logical slots at its next start.".to_string());
     }
-    for name in ["max_wal_senders", "max_replication_slots"] {
+    let members = state.members.len();
+    for (name, least) in
+        [("max_wal_senders", senders_min(members)), ("max_replication_slots", slots_min(members))]
+    {
         let asked = new.parameters.get(name).filter(|value| old.parameters.get(name) != Some(value));
-        let least = senders_min(state.members.len());
         if asked.and_then(|value| value.trim().parse().ok()).is_some_and(|asked: usize| asked < least) {
             all.push(format!("PostgreSQL runs with {name} = {least}, the minimum for this cluster."));
         }

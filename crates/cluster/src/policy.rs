@@ -138,11 +138,16 @@ pub const LIMITS: [&str; 5] = [
     "max_locks_per_transaction",
 ];
 
-/// Fewest walsenders, and slots, of a server among so many `members`: one stream and one clone (two
-/// walsenders) for each, a half-open old one each, and a few for others. Raising them takes a restart,
-/// so a small cluster gets room to grow: each idle one costs about a kilobyte.
+/// The minimum `max_wal_senders`: two for each member, for a clone or for a stream and a half-open one.
+/// It rises in large steps, because a standby must restart to follow a primary with a higher value.
 #[must_use]
 pub fn senders_min(members: usize) -> usize {
+    (members.max(1) * 2).next_multiple_of(24)
+}
+
+/// The minimum `max_replication_slots`. Members need not agree on it.
+#[must_use]
+pub fn slots_min(members: usize) -> usize {
     (members * 4 + 8).max(24)
 }
 

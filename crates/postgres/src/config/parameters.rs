@@ -1,10 +1,11 @@
 //! Which settings are ours, which are only our defaults, and which the cluster
 //! may choose. docs/reference/postgresql-settings.md gives the reason for each.
 //!
-//! Never touches a file.
+//! Never writes a file.
 
 use cluster::Promotion;
-use cluster::policy::senders_min;
+use cluster::policy::{senders_min, slots_min};
+use wal::control_file::ControlFile;
 
 use crate::config::host::HostCapabilities;
 use crate::config::{Archiving, ServerConfig, StandbyMinimums};
@@ -97,8 +98,8 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, features: &VersionFeatures) -
     set("listen_addresses", config.listen.join(","));
     set("port", config.port.to_string());
     set("unix_socket_directories", dir.sockets().display().to_string());
-    set("max_wal_senders", at_least(config, "max_wal_senders", config.floor.max_wal_senders));
-    set("max_replication_slots", at_least(config, "max_replication_slots", 0));
+    set("max_wal_senders", at_least(config, "max_wal_senders", senders_needed(config, dir)));
+    set("max_replication_slots", at_least(config, "max_replication_slots", slots_min(config.members)));
     for (name, floor) in raised(config) {
         set(name, floor.to_string());
     }
@@ -157,10 +158,17 @@ pub const ON_COMMAND_LINE: [(&str, &str); 5] = [
     ("hot_standby", "on"),
 ];
 
-/// The larger of what we need, what the cluster asks for and what the WAL demands.
-fn at_least(config: &ServerConfig, name: &str, floor: u32) -> String {
+/// Version 0.1 configured as many WAL senders as slots. A cluster that runs with that many keeps them.
+fn senders_needed(config: &ServerConfig, dir: &NodeDir) -> usize {
+    let recorded = ControlFile::read(&dir.pgdata()).map_or(0, |control| control.limits.max_wal_senders);
+    let kept = slots_min(config.members).min(recorded as usize);
+    senders_min(config.members).max(kept).max(config.floor.max_wal_senders as usize)
+}
+
+/// The cluster's setting, raised to `needed`.
+fn at_least(config: &ServerConfig, name: &str, needed: usize) -> String {
     let asked: usize = config.parameters.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(0);
-    senders_min(config.members).max(asked).max(floor as usize).to_string()
+    needed.max(asked).to_string()
 }
 
 /// Cluster-wide parameters that are below the floor on this standby: the floor wins until
