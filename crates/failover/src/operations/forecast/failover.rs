@@ -5,12 +5,14 @@ use alloc::vec::Vec;
 
 use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
 use cluster::recruited::is_valid;
+use cluster::report::ServerReport;
 use cluster::{ClusterState, CommandRefusal, MemberId, NodeId, Position, Term, Timeline};
 use derive_more::Display;
 
 use super::evidence::{expected_evidence, required_position};
 use super::loss::{self, Loss};
 use super::refusal::{AbsentMember, ForecastError};
+use super::switchover::LAG_BYTES_MAX;
 use crate::election::ballot::{best, fit, opening_rule};
 use crate::election::fast_forward::short;
 use crate::state::{ALIVE_MS, ClusterSnapshot, REACHABLE_MS};
@@ -84,7 +86,8 @@ pub fn failover(
     Ok(FailoverForecast { term: asked.term, leader: leader.node, position: base, loss })
 }
 
-/// Where only one who can't lead has all that is needed, the others fetch it first.
+/// Where only one who can't lead has all that is needed, the others fetch it first. So does a named
+/// member that streams or is close: under load, its last report is nearly always behind another.
 pub(super) fn fast_forwarded(
     snapshot: ClusterSnapshot<'_>,
     after: &ClusterState,
@@ -93,7 +96,12 @@ pub(super) fn fast_forwarded(
 ) -> Vec<Evidence> {
     let term = after.ctl.term;
     let heard = |m: &MemberId| snapshot.is_reachable(m);
-    let Some((holder, behind)) = short(after, term, &evidence, needed, heard, heard) else {
+    let keeps_up = |s: &ServerReport| s.streaming.is_some() || needed.lsn.bytes_past(s.end) < LAG_BYTES_MAX;
+    let server = |node: &NodeId| snapshot.reports.get(node).and_then(|(r, _)| r.server.as_ref());
+    let named = after.ctl.preferred.as_ref().filter(|node| server(node).is_some_and(keeps_up));
+    let named = named.filter(|_| after.ctl.written_off.is_empty());
+    let may_lead = |m: &MemberId| heard(m) && named.is_none_or(|node| m.node == *node);
+    let Some((holder, behind)) = short(after, term, &evidence, needed, heard, may_lead) else {
         return evidence;
     };
     let (position, lineage) = (holder.position, holder.lineage.clone());
