@@ -36,7 +36,7 @@ fn new_settings(server: &ServerReport) -> Option<String> {
 
 fn unsynced_slots(server: &ServerReport) -> Option<String> {
     let names = &server.unsynced_slots;
-    (!names.is_empty()).then(|| format!("logical slot {} not synchronized yet", names.join(", ")))
+    (!names.is_empty()).then(|| format!("logical slot {} not synchronized", names.join(", ")))
 }
 
 fn kind(tags: &Tags, from: Option<&NodeId>) -> [Option<String>; 7] {

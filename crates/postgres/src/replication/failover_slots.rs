@@ -13,7 +13,8 @@ use crate::error::{Error, Result};
 use crate::instance::Instance;
 use crate::quote::literal;
 
-const ORIGINALS: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \
+/// Includes slots without `failover`: they are never copied, so every change of primary loses them.
+const ORIGINALS: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary \
     AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL";
 const COPIES: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AND NOT temporary \
     AND invalidation_reason IS NULL";
@@ -24,7 +25,7 @@ const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
 /// Assists PostgreSQL's own slot synchronization.
 pub struct FailoverSlots {
     pg: Arc<Instance>,
-    /// The leader's failover slots of which PostgreSQL has made no copy here yet.
+    /// The leader's logical slots of which PostgreSQL has made no copy here yet.
     unsynced: Mutex<Vec<String>>,
 }
 
@@ -33,7 +34,7 @@ impl FailoverSlots {
         Self { pg, unsynced: Mutex::default() }
     }
 
-    /// The names of the slots that our server, as a leader, wants copied.
+    /// The names of the slots that the next primary must have.
     ///
     /// # Errors
     /// `Sql` and its kin; `NotReady` on a standby.

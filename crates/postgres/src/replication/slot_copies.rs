@@ -32,8 +32,9 @@ const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush
     FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL";
 const NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary \
     AND confirmed_flush_lsn IS NOT NULL AND restart_lsn IS NOT NULL";
-const FAILOVER_NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \
-    AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL AND (synced OR NOT pg_is_in_recovery())";
+const FAILOVER_NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' \
+    AND NOT temporary AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL \
+    AND (synced OR NOT pg_is_in_recovery())";
 const STANDBY: &str = "SELECT pg_last_wal_replay_lsn() AS replay, \
     current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS room \
     WHERE pg_is_in_recovery()";

@@ -62,7 +62,7 @@ fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &
     if let Some(slot) = server.and_then(ServerReport::lacking_slot) {
         let how = match server.is_some_and(|s| s.unsynced_slots.is_empty()) {
             true => alloc::format!("run 'tanist restart {node}' to copy the slot"),
-            false => "the slot is copied once its subscriber advances".into(),
+            false => "it needs failover = true and a subscriber that advances".into(),
         };
         return Some(alloc::format!("{node} would lose logical slot {slot} ({how})"));
     }
