@@ -107,6 +107,13 @@ pub enum Action {
         /// The leader.
         leader: MemberId,
     },
+    /// Resume WAL replay that an operator has paused.
+    ResumeReplay,
+    /// Check that a clone could begin, without touching the server or its data.
+    CheckClone {
+        /// The primary.
+        leader: MemberId,
+    },
     /// Make the directory anew from the leader.
     Clone {
         /// The leader's term.

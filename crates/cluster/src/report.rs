@@ -217,8 +217,11 @@ pub struct ServerReport {
     pub end: Lsn,
     /// How far it has replayed; equals `end` on a primary.
     pub replay: Lsn,
-    /// Replay is paused by hand.
+    /// Replay is paused, by an operator or because of `limits_too_low`.
     pub replay_paused: bool,
+    /// PostgreSQL has paused replay because the primary has a higher limit, such as `max_connections`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub limits_too_low: bool,
     /// Milliseconds since the last replayed commit, 0 when caught up.
     pub replay_lag_ms: u64,
     /// A walreceiver streams, from this leader's term.
@@ -234,7 +237,7 @@ pub struct ServerReport {
     /// Among them are limits that fall, and none that rise: the leader's restart has to come first.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub limit_falls: bool,
-    /// The leader's failover slots (PostgreSQL 17 and newer) of which it has no copy that would
+    /// The leader's logical slots (PostgreSQL 17 and newer) of which it has no copy that would
     /// outlast a promotion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsynced_slots: Vec<String>,
@@ -256,6 +259,12 @@ pub struct ServerReport {
 }
 
 impl ServerReport {
+    /// Whether an operator has paused replay. A restart would end the pause.
+    #[must_use]
+    pub fn is_paused_by_operator(&self) -> bool {
+        self.replay_paused && !self.limits_too_low
+    }
+
     /// The name of a logical slot that would be lost if this server came to lead.
     #[must_use]
     pub fn lacking_slot(&self) -> Option<&str> {

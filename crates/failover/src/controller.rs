@@ -24,7 +24,7 @@ use crate::decide::decide;
 use crate::election::{ballot, fencing, suspicion, switchover, wal_trust};
 use crate::lease::{self, Lease, LeaseTable, RequestId};
 use crate::operations::{level, restart};
-use crate::replication::{isolation, rejoin, sync_standbys, upstream};
+use crate::replication::{isolation, pause, reclone, rejoin, sync_standbys, upstream};
 use crate::state::retry::{self, ActionError, preempts};
 use crate::state::{ActionOutcome, LocalState, PeerReport, Timers, View};
 use crate::verdict::{Decision, WaitReason};
@@ -336,6 +336,7 @@ impl Controller {
                 }
                 effects.perform = Some(action.clone());
                 self.running = Some(action);
+                self.local.repair.action_began = now;
             }
         }
         let may_submit = !self.submitting && now >= self.resubmit_at;
@@ -387,7 +388,11 @@ impl Controller {
         let isolated = isolation::is_isolated(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
         let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
+        let (clone_due, pause_blocks) = (reclone::is_due(&view), pause::blocks_commits(&view));
+        let held_back = clone_due && reclone::held_back(&view).is_some();
         self.local.wal = wal_trust::observe(&view);
+        self.local.repair.observe(now, clone_due, held_back);
+        self.local.pause_blocks_since = pause_blocks.then(|| self.local.pause_blocks_since.unwrap_or(now));
         let w = &mut self.timers;
         w.upstream = upstream;
         w.isolated = if isolated { term } else { w.isolated };

@@ -9,3 +9,4 @@ pub(crate) mod switchover;
 pub(crate) mod wal_trust;
 
 pub use ballot::evidence;
+pub use switchover::hand_over;

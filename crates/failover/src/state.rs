@@ -6,6 +6,7 @@ mod facts;
 mod own_wal;
 mod packet_loss;
 mod progress;
+mod repair;
 pub mod retry;
 mod snapshot;
 mod source;

@@ -116,9 +116,12 @@ pub enum WaitReason {
     /// Reads that were granted under the rule before must come to their end (C-21).
     #[display("for read leases from the previous synchronous standbys to expire")]
     Reads,
-    /// Members of a standby cluster are rebuilt one at a time.
+    /// Members are rebuilt one at a time if the fault may be common to all.
     #[display("for {_0} to be rebuilt first")]
     Rebuilt(NodeId),
+    /// An operator has paused replay, and no commit needs this standby.
+    #[display("for an operator to resume WAL replay")]
+    ReplayPaused,
     /// The cluster that ours follows must answer.
     #[display("for the source cluster")]
     Source,

@@ -105,7 +105,7 @@ impl ActionContext {
         &self,
         how: RebuildMethod,
         work: impl Future<Output = Result<u64>>,
-        harmless: fn(&Error) -> bool,
+        harmless: impl Fn(&Error) -> bool,
     ) -> Result<()> {
         let before = self.durable_state.current().rebuilding;
         self.persist(|v| v.rebuilding = Some(how))?;
@@ -131,6 +131,12 @@ impl ActionContext {
         }
         Ok(())
     }
+}
+
+/// Whether a clone failed before it replaced the old data directory.
+pub(crate) fn precedes_replacement(why: &Error) -> bool {
+    why.is_of_the_storage()
+        || matches!(why, Error::ProgramFailed { .. } | Error::BadCopy(_) | Error::Archive { .. })
 }
 
 pub(crate) fn cancelled_error(why: impl ToString) -> Error {

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::archive::keep_position;
-use super::context::{ActionContext, cancelled_error};
+use super::context::{ActionContext, cancelled_error, precedes_replacement};
 use super::routing::is_handed_over;
 use super::slot_copies;
 use crate::base::clock;
@@ -134,6 +134,11 @@ impl ActionContext {
                 self.local.lifecycle.stop_that(*pid, |p| self.report_progress(p)).await?;
                 self.follow(*term, leader).await?;
             }
+            Action::ResumeReplay => {
+                tracing::warn!("resuming paused WAL replay because commits are waiting for this standby");
+                self.local.follower.resume_replay().await?;
+            }
+            Action::CheckClone { leader } => self.check_clone(leader).await?,
             Action::Rewind { leader, .. } => self.rebuild(leader, RebuildMethod::Rewind).await?,
             Action::Clone { leader, .. } => self.rebuild(leader, RebuildMethod::Clone).await?,
             Action::Track { term, address, method } => self.track(*term, address, *method).await?,
@@ -340,6 +345,16 @@ impl ActionContext {
         Ok(())
     }
 
+    async fn check_clone(&self, leader: &MemberId) -> Result<()> {
+        let address = self.upstream_address(leader).await?;
+        let checked = self.local.rebuilder.check_copy(self.copy_order(&address)).await;
+        // If the server is down, the status goes on showing why.
+        if checked.is_err() && self.local.site().guard.status().await?.postmaster.is_some() {
+            self.local.failures.note_rebuild(checked.as_ref().err());
+        }
+        checked
+    }
+
     async fn rebuild(&self, leader: &MemberId, how: RebuildMethod) -> Result<()> {
         let address = self.upstream_address(leader).await?;
         let (rebuilder, progress) = (&self.local.rebuilder, |p| self.report_progress(p));
@@ -349,7 +364,10 @@ impl ActionContext {
                 RebuildMethod::Clone => rebuilder.copy_from(self.copy_order(&address), progress).await,
             }
         };
-        self.while_rebuilding(how, work, |_| false).await
+        // The old data may be tried again, unless an operator has asked to replace it.
+        let requested = self.view.state().members.get(&self.view.me()).is_some_and(|m| m.reinit);
+        let may_return = how == RebuildMethod::Clone && !requested;
+        self.while_rebuilding(how, work, |why| may_return && precedes_replacement(why)).await
     }
 }
 

@@ -7,7 +7,7 @@ use cluster::standby_cluster::{FollowAction, SourceServer};
 use cluster::{Term, Timeline};
 use postgres::{CloneParams, Error, Result, SourceCredentials};
 
-use super::context::ActionContext;
+use super::context::{ActionContext, precedes_replacement};
 use crate::standby_cluster::{password, probe_at};
 
 impl ActionContext {
@@ -29,15 +29,7 @@ impl ActionContext {
             FollowAction::Clone => {
                 let order = self.order(address, self.observe_source(&access, address).await.ok());
                 let copy = self.local.rebuilder.copy_from(order, |p| self.report_progress(p));
-                // Such a failure comes before the old directory is touched.
-                let harmless = |e: &Error| {
-                    e.is_of_the_storage()
-                        || matches!(
-                            e,
-                            Error::ProgramFailed { .. } | Error::BadCopy(_) | Error::Archive { .. }
-                        )
-                };
-                self.while_rebuilding(RebuildMethod::Clone, copy, harmless).await
+                self.while_rebuilding(RebuildMethod::Clone, copy, precedes_replacement).await
             }
         }
     }

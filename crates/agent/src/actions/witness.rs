@@ -43,6 +43,8 @@ impl ActionContext {
                 self.while_rebuilding(RebuildMethod::Clone, work, |_| false).await?;
             }
             Action::Stop => witness.cut().await?,
+            // It has no database to copy, and no replay.
+            Action::CheckClone { .. } | Action::ResumeReplay => {}
             Action::Initdb
             | Action::StartCut
             | Action::HandOver { .. }

@@ -15,7 +15,8 @@ use cluster::recruited::is_valid;
 use cluster::report::{RecruitReply, ServerState};
 use cluster::state::Phase;
 use cluster::{
-    ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term, Timeline,
+    Action, ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term,
+    Timeline,
 };
 
 use crate::election::wal_trust;
@@ -37,6 +38,10 @@ const STAND_IN: Duration = Duration::from_millis(600);
 const YIELDED: Duration = Duration::from_secs(5);
 /// The candidate that an operator named gets so long to become fit.
 const PREFERRED_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same while it fetches the WAL that it lacks.
+const PREFERRED_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// After so many terms in a row that did not open, the rule also names members that have diverged.
+const UNOPENED_TERMS_MAX: usize = 3;
 /// WAL that takes about a tenth of a second to replay.
 const BRIEF_REPLAY_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -139,7 +144,17 @@ pub(crate) fn named(state: &ClusterState) -> Option<&NodeId> {
 
 /// Whether the candidate that an operator named may still become fit.
 pub(crate) fn awaits_preferred(view: &View<'_>) -> bool {
-    view.now.since(view.timers.phase_since) < PREFERRED_TIMEOUT
+    let fetches = view.state.ctl.preferred.as_ref().is_some_and(|node| {
+        if *node == view.me.node {
+            return matches!(view.running, Some(Action::FastForward { .. }));
+        }
+        let report = view.state.member_id(node).and_then(|id| view.fresh(&id, view.timing().suspicion_ms));
+        report.and_then(|r| r.progress.as_ref()).is_some_and(|p| p.what == "fast-forward")
+    });
+    let timeout = if fetches { PREFERRED_FETCH_TIMEOUT } else { PREFERRED_TIMEOUT };
+    // No member can be chosen, or fetch WAL, before enough positions are known. In async that takes seconds.
+    let since = view.timers.recruited_since.unwrap_or(view.now);
+    view.now.since(if view.state.ctl.preferred.is_some() { since } else { view.timers.phase_since }) < timeout
 }
 
 /// Whether it lives, and does not yield to others, who then get so long.
@@ -255,10 +270,13 @@ pub(crate) fn opening_rule(
     let acks = state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
     // The last term may have waited in vain for these same standbys.
     if acks > 0 && state.elections.last().is_some_and(|e| e.opened.is_none()) {
+        // A diverged member can be re-cloned before the term opens only if the rule names it.
+        let unopened = state.elections.iter().rev().take_while(|e| e.opened.is_none()).count();
+        let is_spare = |m: &Member| {
+            sync_standbys::is_rebuilt_spare(m) || (unopened >= UNOPENED_TERMS_MAX && m.is_wal_voter())
+        };
         let spares = all.iter().filter(|e| e.promise == state.ctl.term && e.member != *leader);
-        let spares = spares
-            .map(|e| &e.member)
-            .filter(|m| state.member(m).is_some_and(sync_standbys::is_rebuilt_spare));
+        let spares = spares.map(|e| &e.member).filter(|m| state.member(m).is_some_and(is_spare));
         standbys.extend(spares.filter(|m| across(m)).cloned());
     }
     SyncRule::new(standbys, acks).unwrap_or_else(|_| SyncRule::leader_only())

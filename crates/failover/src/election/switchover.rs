@@ -41,7 +41,7 @@ pub fn due<'a>(view: &View<'a>) -> Option<&'a Switchover> {
 pub fn hand_over(view: &View<'_>) -> Option<Decision> {
     let target = due(view)?;
     let Some(to) = &target.to else { return Some(aim(view)) };
-    if *to != view.me.node && !is_ready(view, to) {
+    if *to != view.me.node && (!is_ready(view, to) || blocking_slot(view, target).is_some()) {
         return Some(Decision::wait(WaitReason::Successor(to.clone())));
     }
     let term = view.term();
@@ -86,6 +86,9 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
     if view.now.since(progress.advanced_at) < READY_LIMIT || handing_over {
         return None;
     }
+    if let Some(why) = blocking_slot(view, target) {
+        return Some(Change::CancelSwitchover { why });
+    }
     let why = match (checkpoint_failure(view, &progress), &target.to) {
         (Some(why), _) => alloc::format!("the preliminary checkpoint failed: {why}"),
         _ if view.me.leading.is_none() => "the primary could not be queried".to_string(),
@@ -119,23 +122,33 @@ fn aim(view: &View<'_>) -> Decision {
     }
 }
 
-/// One with every logical slot, where there is one.
+/// The best standby that is ready and has every logical slot.
 fn best_successor(view: &View<'_>) -> Option<MemberId> {
-    let others = || view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
-    let ready = || others().filter(|id| is_ready(view, &id.node));
-    successors(view)
-        .choose(ready().filter(|id| !lacks_a_slot(view, id)))
-        .or_else(|| successors(view).choose(ready()))
+    successors(view).choose(ready_standbys(view).filter(|id| lacking_slot(view, id).is_none()))
 }
 
-fn lacks_a_slot(view: &View<'_>, member: &MemberId) -> bool {
-    let report = view.fresh(member, view.timing().suspicion_ms);
-    report.and_then(|r| r.server.as_ref()?.lacking_slot()).is_some()
+fn ready_standbys<'a>(view: &'a View<'_>) -> impl Iterator<Item = MemberId> + 'a {
+    view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node && is_ready(view, &id.node))
 }
 
-/// Whether a switchover without a name would cost a logical slot now.
-pub(crate) fn would_lose_a_slot(view: &View<'_>) -> bool {
-    best_successor(view).is_some_and(|heir| lacks_a_slot(view, &heir))
+fn lacking_slot<'a>(view: &View<'a>, member: &MemberId) -> Option<&'a str> {
+    view.fresh(member, view.timing().suspicion_ms)?.server.as_ref()?.lacking_slot()
+}
+
+/// Describes a logical slot that a switchover to `to`, or else to any standby, would lose.
+pub(crate) fn lost_slot(view: &View<'_>, to: Option<&NodeId>) -> Option<String> {
+    let successor = match to {
+        Some(to) => view.state.member_id(to),
+        None => best_successor(view).or_else(|| successors(view).choose(ready_standbys(view))),
+    }?;
+    let slot = lacking_slot(view, &successor)?;
+    Some(alloc::format!("{} would lose logical slot {slot}", successor.node))
+}
+
+/// An immediate switchover to a named member was checked when it was requested, or comes from a primary
+/// that is stopping anyway.
+fn blocking_slot(view: &View<'_>, target: &Switchover) -> Option<String> {
+    lost_slot(view, target.to.as_ref()).filter(|_| target.to.is_none() || target.at_ms.is_some())
 }
 
 /// Whether a switchover without a name has somebody to go to now.

@@ -68,7 +68,8 @@ fn move_away(view: &View<'_>, plan: &ScheduledTask) -> Option<Result<Change, For
         return Some(Err(why));
     }
     if view.wall_ms.saturating_sub(plan.at_ms) > TAKE_OVER_MS_MAX {
-        return Some(Err(CommandRefusal::LeaderStays(view.me.node.clone()).into()));
+        let slot = switchover::lost_slot(view, None).map(|why| CommandRefusal::NoCandidate(why.into()));
+        return Some(Err(slot.unwrap_or_else(|| CommandRefusal::LeaderStays(view.me.node.clone())).into()));
     }
     let free = view.state.ctl.target.is_none() && switchover::has_ready(view);
     free.then_some(Ok(Change::Switchover { to: None, at_ms: None }))

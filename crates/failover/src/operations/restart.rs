@@ -51,7 +51,7 @@ pub fn follow_suit(view: &View<'_>) -> Option<Decision> {
         return back.then(|| Decision::ask(Change::Restarted { member: me }));
     }
     let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);
-    if !stands || whose_turn(view) != Some(&view.me.node) {
+    if !stands || server.is_paused_by_operator() || whose_turn(view) != Some(&view.me.node) {
         return None;
     }
     let enough = missing(view.state, view.leader_leading(), view.timing().shrink_ms, &me).is_none();
@@ -109,7 +109,7 @@ pub fn lead(view: &View<'_>) -> Option<Change> {
     }
     let in_place = view.state.restart_leader_first
         || !has_successors(view.state, next)
-        || switchover::would_lose_a_slot(view);
+        || switchover::lost_slot(view, None).is_some();
     let to = in_place.then(|| next.clone());
     (in_place || switchover::has_ready(view)).then_some(Change::Switchover { to, at_ms: None })
 }
@@ -125,6 +125,10 @@ fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
     let lasts = view.timers.failing_since.is_some_and(|since| view.now.since(since) >= FAILED_LIMIT);
     if let Some(why) = failing(view).filter(|_| lasts) {
         return Some(alloc::format!("PostgreSQL on {next} failed to restart ({why})"));
+    }
+    let old = view.state.members.get(next)?.restart;
+    if server_of(view, next).is_some_and(|s| s.is_paused_by_operator() && old == Some(s.postmaster_pid)) {
+        return Some(alloc::format!("WAL replay is paused on {next}"));
     }
     if view.now.since(*since) < TURN_LIMIT {
         return None;

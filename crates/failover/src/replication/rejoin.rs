@@ -1,4 +1,4 @@
-//! Coming (back) to a leader: follow, rewind, re-clone, in that order, bounded.
+//! Coming (back) to a leader: follow, rewind, re-clone, in that order.
 //!
 //! A member whose WAL has left the leader's history must be rebuilt, and a
 //! member that is rebuilt throws a vote away: so it leaves the commit rule
@@ -13,11 +13,12 @@ use cluster::election_state::RebuildMethod;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::{Election, Phase};
-use cluster::{Action, Durability, Lineage, MemberId, Term, Time, Timeline};
+use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
 
-use crate::replication::upstream;
+use crate::replication::reclone::{self, RecloneStep};
+use crate::replication::{pause, upstream};
 use crate::state::View;
-use crate::state::retry::{CLONE_TRIES_MAX, FOLLOW_TRIES_MAX, REWIND_TRIES_MAX};
+use crate::state::retry::{REWIND_TRIES_MAX, backoff};
 use crate::verdict::{Decision, WaitReason};
 
 /// Closer than this to the leader's end, and past its switch, is caught up.
@@ -34,11 +35,13 @@ pub(crate) const STUCK_LIMIT: Duration = Duration::from_secs(3);
 const INTERRUPTED_LIMIT: Duration = Duration::from_secs(30);
 /// Longest that a stopped server waits for a term to open without it.
 const START_DEFERRAL: Duration = Duration::from_millis(400);
-/// A server whose recovery has failed this often is cloned again.
-const FAILED_RECOVERIES_MAX: u32 = 5;
 /// A standby that runs and does not stream from a primary that it reaches for so long
 /// (its WAL is gone there, say) is rebuilt.
 pub(crate) const FOLLOW_LIMIT: Duration = Duration::from_secs(45);
+/// The same directly after a clone, when another is unlikely to help.
+const CLONED_FOLLOW_LIMIT: Duration = Duration::from_secs(600);
+/// How the reason for the quarantine of another cluster's data directory begins.
+const FOREIGN: &str = "the data directory belongs to another cluster";
 
 /// What a member that does not lead has to do about its server.
 #[must_use]
@@ -47,7 +50,9 @@ pub fn rejoin(view: &View<'_>) -> Decision {
         return Decision::wait(WaitReason::Membership);
     };
     let Some(server) = view.server() else { return Decision::wait(WaitReason::FirstProbe) };
-    if let Some(decision) = barred(view, &me, record, server) {
+    if let Some(decision) =
+        barred(view, &me, record, server).or_else(|| pause::decide(view, record, server, leader))
+    {
         return decision;
     }
     match next_step(view, record, server, leader) {
@@ -59,7 +64,30 @@ pub fn rejoin(view: &View<'_>) -> Decision {
         RejoinStep::Wait(why) => Decision::wait(why),
         RejoinStep::Rewind => rebuild(view, &me, record, leader, false),
         RejoinStep::Clone => rebuild(view, &me, record, leader, true),
+        RejoinStep::Repair => repair(view, &me, record, server, leader),
     }
+}
+
+/// Works toward a clone, and tries the old data whenever that has to wait.
+fn repair(
+    view: &View<'_>,
+    me: &MemberId,
+    record: &Member,
+    server: &ServerReport,
+    leader: &MemberId,
+) -> Decision {
+    let decision = match reclone::next_step(view) {
+        RecloneStep::Follow(waiting) => {
+            Decision { wants_out: waiting == Some(WaitReason::LeavingRule), waiting, ..Decision::default() }
+        }
+        RecloneStep::Check => Decision::act(view, Action::CheckClone { leader: leader.clone() }),
+        RecloneStep::Clone => rebuild(view, me, record, leader, true),
+    };
+    if decision.action.is_some() || decision.command.is_some() {
+        return decision;
+    }
+    let retry = follow(view, &upstream::choose(view, leader), server);
+    Decision { action: retry.action, waiting: decision.waiting.or(retry.waiting), ..decision }
 }
 
 /// Whether our server is down and running standbys can open the term. Streaming to a server that has to catch up
@@ -85,6 +113,10 @@ pub(crate) fn barred(
     if let MemberState::Quarantined { why } = &record.state
         && !record.reinit
     {
+        let is_ours_again = why.starts_with(FOREIGN) && server.sysid == view.state.sysid;
+        if is_ours_again || server.state == ServerState::Empty {
+            return Some(leave_first(view, me, true));
+        }
         return Some(stopped(server, WaitReason::Operator(why.clone())));
     }
     foreign(view, me, record, server)
@@ -95,6 +127,11 @@ pub(crate) fn barred(
 /// then in case something was lost.
 fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision {
     let term = view.term();
+    // A start succeeds if the server accepts connections before its recovery fails.
+    if server.recovery_failed && view.now < view.me.repair.failed_at + backoff(view.me.failed_recoveries) {
+        let why = server.trouble.clone().unwrap_or_default();
+        return Decision::wait(WaitReason::Retry { what: "follow", why });
+    }
     let following = view.me.following.as_ref();
     let in_reconnect_grace = view.me.streamed == term
         && server.work.is_none()
@@ -115,7 +152,7 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision
 /// Told whom to follow, with that leader's server up, and it gets nowhere. One
 /// that was reading a record which its old leader never finished asks for the
 /// segment in which that would go on, beyond the place where the new timeline
-/// begins, for ever; a start reads again from what is whole. Tried once a term.
+/// begins, for ever; a start reads again from what is whole. Tried once until it streams.
 fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
     let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
     let interrupted = INTERRUPTED_LIMIT + view.added_failure_timeout();
@@ -130,6 +167,7 @@ enum RejoinStep {
     Follow,
     Rewind,
     Clone,
+    Repair,
     Wait(WaitReason),
 }
 
@@ -154,15 +192,14 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
     if server.streaming == Some(view.term()) {
         return RejoinStep::Follow;
     }
-    let unable = is_unable(view);
-    if view.me.rebuilt == view.term() && !unable {
-        let stranded = view.me.stranded_by.as_ref() == Some(leader) && view.leader_is_up();
-        return if stranded { RejoinStep::Clone } else { RejoinStep::Follow };
+    let clone_due = reclone::is_due(view);
+    if view.me.rebuilt == view.term() && !reclone::keeps_failing(view) {
+        return if clone_due && view.leader_is_up() { RejoinStep::Repair } else { RejoinStep::Follow };
     }
     let Some(lineage) = view.leader_lineage() else {
         return RejoinStep::Wait(WaitReason::LeaderLineage(view.term()));
     };
-    match (diverged(server, &lineage), unable || view.me.stranded_by.as_ref() == Some(leader)) {
+    match (diverged(server, &lineage), clone_due) {
         // Without a running primary, we keep our vote for the next election. We do not attach either: that would bind
         // us to the rule of this term, which then could not open without us.
         (true, _) | (_, true) if !view.leader_is_up() => {
@@ -170,7 +207,7 @@ fn next_step(view: &View<'_>, record: &Member, server: &ServerReport, leader: &M
         }
         (true, _) if rewound_enough(view) => RejoinStep::Clone,
         (true, _) => RejoinStep::Rewind,
-        (false, true) => RejoinStep::Clone,
+        (false, true) => RejoinStep::Repair,
         (false, false) => RejoinStep::Follow,
     }
 }
@@ -193,34 +230,10 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.failure_timeout());
     let observed = view.leader_leading().is_some();
-    let limit = FOLLOW_LIMIT + view.added_failure_timeout();
+    let cloned = view.me.rebuilt == view.term() && !view.me.rewound;
+    let limit = if cloned { CLONED_FOLLOW_LIMIT } else { FOLLOW_LIMIT } + view.added_failure_timeout();
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, limit));
-    // A rewound server may need WAL that no member has any more. A second clone would change nothing.
-    let clone_helps = view.me.rebuilt != view.term() || view.me.rewound;
-    let due = stranded && clone_helps && !view.timers.link.is_lossy(view.now);
-    view.other_leader().filter(|_| due && !lets_another_clone_first(view))
-}
-
-/// If no standby streams, the fault may be the primary's, and then every clone fails too. So the first standby by name
-/// tries alone, and the others stay eligible for a failover. In quorum mode, commits wait for a clone, so all try.
-fn lets_another_clone_first(view: &View<'_>) -> bool {
-    let standbys = || {
-        let others = view.state.member_ids().filter(|(id, m)| {
-            let is_active = matches!(m.state, MemberState::Voter | MemberState::Clone | MemberState::Catchup);
-            m.kind == Kind::Data
-                && is_active
-                && !m.maintenance
-                && id.node != view.me.node
-                && !view.state.is_led_by(&id.node)
-        });
-        others.filter_map(|(id, _)| {
-            Some((view.fresh(&id, view.timing().patience_ms)?.server.as_ref()?, id.node))
-        })
-    };
-    view.state.settings.durability != Durability::Quorum
-        && view.my_member().is_some_and(Member::is_data_voter)
-        && standbys().all(|(server, _)| server.streaming != Some(view.term()))
-        && standbys().any(|(server, node)| !server.unfit && node < view.me.node)
+    view.other_leader().filter(|_| stranded && !view.timers.link.is_lossy(view.now))
 }
 
 /// A standby with nothing to replay that has got no WAL for `limit`. The time in which we heard of no leader
@@ -233,12 +246,6 @@ fn starves(view: &View<'_>, server: &ServerReport, limit: Duration) -> bool {
     (server.state == ServerState::Standby || started) && waits && !upstream::is_replaying(view)
 }
 
-/// It has failed to start, or to stay up, again and again because of its data.
-fn is_unable(view: &View<'_>) -> bool {
-    view.me.failures.get("follow").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX)
-        || view.me.failed_recoveries >= FAILED_RECOVERIES_MAX
-}
-
 /// A database with another system identifier is somebody else's.
 fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerReport) -> Option<Decision> {
     let known = view.state.sysid;
@@ -246,7 +253,7 @@ fn foreign(view: &View<'_>, me: &MemberId, record: &Member, server: &ServerRepor
         return None;
     }
     let why = alloc::format!(
-        "the data directory belongs to another cluster (system identifier {}, expected {known}); move it \
+        "{FOREIGN} (system identifier {}, expected {known}); move it \
          aside, or run 'tanist reinit {}' to replace it",
         server.sysid,
         me.node
@@ -274,7 +281,7 @@ fn stopped(server: &ServerReport, why: WaitReason) -> Decision {
 
 fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, clone: bool) -> Decision {
     if record.state != MemberState::Clone {
-        return leave_first(view, me);
+        return leave_first(view, me, reclone::is_due(view) || view.server_state() == ServerState::Empty);
     }
     // A leader whose opening waits for us can only be helped by a copy of it.
     if view.phase() != Phase::Open && !view.leader_is_up() {
@@ -291,10 +298,8 @@ fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, c
         return Decision::wait(WaitReason::LeaderCheckpoint);
     }
     if clone {
-        let tries = view.me.failures.get("clone");
-        if let Some(f) = tries.filter(|f| f.count >= CLONE_TRIES_MAX) {
-            let why = alloc::format!("cloning failed {} times: {}", f.count, f.why);
-            return Decision::wait(WaitReason::Operator(why));
+        if let Some(f) = view.me.failures.get("clone").filter(|_| view.now < view.me.repair.next_clone) {
+            return Decision::wait(WaitReason::Retry { what: "clone", why: f.why.clone() });
         }
         return Decision::act(view, Action::Clone { term, leader });
     }
@@ -303,8 +308,12 @@ fn rebuild(view: &View<'_>, me: &MemberId, record: &Member, leader: &MemberId, c
 
 /// C-10: out of every rule that we may have acknowledged under, then our
 /// position counts no longer, and only then the directory may be touched.
-fn leave_first(view: &View<'_>, me: &MemberId) -> Decision {
-    let attached = view.me.vows.attached;
+///
+/// An `unusable` standby that nothing can replace stays in the rule, like a sole standby. The store cannot
+/// see that commits are already blocked, so the request names no term that would bind the member.
+fn leave_first(view: &View<'_>, me: &MemberId, unusable: bool) -> Decision {
+    let attached =
+        if unusable && reclone::cannot_be_replaced(view) { Term(0) } else { view.me.vows.attached };
     if view.state.is_bound(me, attached) {
         return Decision { wants_out: true, ..Decision::wait(WaitReason::LeavingRule) };
     }

@@ -46,6 +46,11 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Decision {
         let address = address(view, follows, server);
         Decision::act(view, Action::Track { term: view.term(), address, method })
     };
+    if server.is_paused_by_operator() && !record.reinit {
+        let why = Some(format!("WAL replay is paused on {}", me.node));
+        let command = (view.state.next_restart() == Some(&me.node)).then_some(Change::CancelRestart { why });
+        return Decision { command, ..Decision::wait(WaitReason::ReplayPaused) };
+    }
     let waiting = match rebuild(view, follows, record, server) {
         Ok(Some(_)) if record.state != MemberState::Clone => return Decision::ask(stand(MemberState::Clone)),
         Ok(Some(_)) if view.me.tracking.look.is_none() => return Decision::default(),
@@ -99,8 +104,10 @@ fn stream(
     if still && tracking.source_server().is_some_and(short) && tracking.restarted != tracking.leading() {
         return Some(FollowAction::Restart);
     }
-    // PostgreSQL pauses where the source has raised a limit; resumed, it ends, and starts with that limit.
-    let well = server.streaming == Some(view.term()) && !server.replay_paused;
+    if server.limits_too_low {
+        return Some(FollowAction::Restart);
+    }
+    let well = server.streaming == Some(view.term());
     let Some((term, to, at)) = &tracking.told else {
         return (!well || tracking.look.is_some()).then_some(FollowAction::Stream);
     };
@@ -148,6 +155,9 @@ fn rebuild(
         // Two that asked in the same moment: the first by name goes on.
         let first = record.state != MemberState::Clone || report.member.node < view.me.node;
         let at_it = matches!(report.source, Some(Ok(_))) && standing == Some(&MemberState::Clone);
+        // A member whose clone has failed with its old data intact does not hold back the others.
+        let has_failed = |s: &ServerReport| s.trouble.is_some() && s.state != ServerState::Empty;
+        let first = first && !report.server.as_ref().is_some_and(has_failed);
         if at_it && (first || report.vows.rebuilding.is_some()) {
             return Err(WaitReason::Rebuilt(report.member.node.clone()));
         }

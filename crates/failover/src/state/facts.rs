@@ -13,6 +13,7 @@ use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Term, 
 
 use crate::state::own_wal::OwnWal;
 use crate::state::progress::ProgressEstimate;
+use crate::state::repair::Repair;
 use crate::state::retry::{ActionError, ActionFailures, kind_of};
 use crate::state::source::SourceTracking;
 
@@ -59,7 +60,7 @@ pub struct LocalState {
     pub not_streaming_since: Option<Time>,
     /// Whom our server was last told to follow, in which term, and when.
     pub following: Option<(Term, MemberId, Time)>,
-    /// The newest term in which our server was restarted to follow its leader.
+    /// The newest term in which our server was restarted to follow its leader, until it streams.
     pub restarted: Term,
     /// The newest term in which it was seen to stream.
     pub streamed: Term,
@@ -67,6 +68,10 @@ pub struct LocalState {
     pub stranded_by: Option<MemberId>,
     /// How often its recovery has failed since it last kept up with a primary or was rebuilt.
     pub failed_recoveries: u32,
+    /// The attempts to repair it.
+    pub repair: Repair,
+    /// Since when its replay has been paused while the primary lacks synchronous standbys.
+    pub pause_blocks_since: Option<Time>,
     /// The running server was started for a promotion, and has replayed its WAL.
     pub started: bool,
     /// The term in which we killed our server, and why.
@@ -142,6 +147,8 @@ impl LocalState {
             streamed: Term(0),
             stranded_by: None,
             failed_recoveries: 0,
+            repair: Repair::default(),
+            pause_blocks_since: None,
             started: false,
             killed: None,
             took_turn: Term(0),
@@ -177,10 +184,10 @@ impl LocalState {
     ) {
         let recovers = matches!(server.state, ServerState::Standby | ServerState::Starting);
         let idle = recovers && server.streaming != Some(term);
-        // One that replays its own WAL or the archive's is neither stuck nor stranded, however long that takes.
+        // A server that is paused, or replays its own WAL or the archive's, is neither stuck nor stranded.
         let archive = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
-        let fed = archive || server.work.is_some();
-        self.note_recovery(&server);
+        let fed = archive || server.work.is_some() || server.replay_paused;
+        self.note_recovery(now, &server);
         self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
         self.tracking.probed(now, server.replay);
         if self.server.as_ref().is_some_and(|old| ![0, server.postmaster_pid].contains(&old.postmaster_pid)) {
@@ -190,13 +197,14 @@ impl LocalState {
         self.leading = leading;
     }
 
-    fn note_recovery(&mut self, server: &ServerReport) {
+    fn note_recovery(&mut self, now: Time, server: &ServerReport) {
         let had_failed = self.server.as_ref().is_some_and(|before| before.recovery_failed);
         if server.recovery_failed && !had_failed {
             self.failed_recoveries = self.failed_recoveries.saturating_add(1);
+            self.repair.failed_at = now;
         }
         if let Some(term) = server.streaming {
-            (self.streamed, self.stranded_by) = (term, None);
+            (self.streamed, self.stranded_by, self.restarted) = (term, None, Term(0));
         }
         if server.state == ServerState::Primary || (server.streaming.is_some() && server.replay >= server.end)
         {
@@ -226,6 +234,10 @@ impl LocalState {
         if !matches!(standing, Some(MemberState::Clone | MemberState::Catchup)) {
             self.sound = standing == Some(&MemberState::Voter);
         }
+        let reinit = |s: &ClusterState| s.members.get(&self.node).is_some_and(|m| m.reinit);
+        if before.ctl.term != state.ctl.term || reinit(before) != reinit(state) {
+            (self.repair.checked, self.repair.next_clone) = (None, Time::default());
+        }
         if before.ctl.target.is_some() && state.ctl.target.is_none() {
             // Buffers get dirty again before the next switchover.
             self.prepared = Term(0);
@@ -246,9 +258,14 @@ impl LocalState {
         match outcome {
             Ok(outcome) => {
                 self.failures.remove(kind);
-                self.achieve(now, action, outcome);
+                self.achieve(now, action.clone(), outcome);
             }
             Err(error) => self.fail(now, kind, error),
+        }
+        self.repair.on_action_ended(now, &action, self.failures.get(kind).map_or(0, |f| f.count));
+        if matches!(action, Action::Track { method: FollowAction::Rewind | FollowAction::Clone, .. }) {
+            // After a failed rebuild too: the old data may work again by now.
+            self.failures.remove("follow-source");
         }
     }
 
@@ -296,10 +313,7 @@ impl LocalState {
                 FollowAction::Stream | FollowAction::Restart => {
                     self.tracking.sent(now, term, address, method);
                 }
-                FollowAction::Rewind | FollowAction::Clone => {
-                    self.rebuilt = term;
-                    self.failures.remove("follow-source");
-                }
+                FollowAction::Rewind | FollowAction::Clone => self.rebuilt = term,
             },
             // Something went wrong with it since.
             (Action::Fence { .. }, _) => self.rebuilt = Term(0),
@@ -312,6 +326,8 @@ impl LocalState {
                 | Action::Promote { .. }
                 | Action::Barrier { .. }
                 | Action::ChangeRule { .. }
+                | Action::ResumeReplay
+                | Action::CheckClone { .. }
                 | Action::Stop,
                 _,
             ) => {}

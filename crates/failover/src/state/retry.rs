@@ -17,8 +17,6 @@ pub(crate) const FOLLOW_TRIES_MAX: u32 = 8;
 /// Failures of `pg_rewind` after it had begun before the directory is cloned
 /// instead: it leaves behind what can't be trusted (its documentation, "Warning").
 pub(crate) const REWIND_TRIES_MAX: u32 = 1;
-/// Tries of a base backup before an operator is asked (`reinit` starts anew).
-pub(crate) const CLONE_TRIES_MAX: u32 = 30;
 
 /// Why a deed could not be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,9 +45,13 @@ pub struct ActionFailures {
 impl ActionFailures {
     /// When the next try may begin.
     pub(crate) fn next_try(&self) -> Time {
-        let doublings = self.count.saturating_sub(1).min(8);
-        self.at + (RETRY_FIRST * (1 << doublings)).min(RETRY_LONGEST)
+        self.at + backoff(self.count)
     }
+}
+
+/// The wait after so many consecutive failures.
+pub(crate) fn backoff(failures: u32) -> Duration {
+    (RETRY_FIRST * (1 << failures.saturating_sub(1).min(8))).min(RETRY_LONGEST)
 }
 
 /// The kind of an action: failures are counted by it.
@@ -68,6 +70,8 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::ChangeRule { .. } => "change-rule",
         Action::Follow { .. } => "follow",
         Action::Restart { .. } => "restart",
+        Action::ResumeReplay => "resume-replay",
+        Action::CheckClone { .. } => "check-clone",
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",
         Action::Checkpoint { .. } => "checkpoint",
@@ -132,6 +136,8 @@ pub(crate) fn leaves_following(action: &Action) -> bool {
         action,
         Action::Follow { .. }
             | Action::Restart { .. }
+            | Action::ResumeReplay
+            | Action::CheckClone { .. }
             | Action::Barrier { .. }
             | Action::ChangeRule { .. }
             | Action::Checkpoint { .. }

@@ -1,6 +1,6 @@
 //! Decisions of a standby that receives no WAL from a running primary.
 
-use cluster::command::MemberState;
+use cluster::command::{Change, MemberState};
 use cluster::election_state::RebuildMethod;
 use cluster::lineage::Branch;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
@@ -38,7 +38,7 @@ fn a_standby_whose_stream_has_ended_gets_a_second_to_reconnect() {
 }
 
 #[test]
-fn a_member_without_wal_is_recloned_after_a_rewind_but_not_after_a_clone() {
+fn a_member_without_wal_is_recloned_after_a_rewind_and_much_later_after_a_clone() {
     let clones = |method, ms| {
         let mut scene = without_wal_for(ms);
         scene.state.members.get_mut(&node("n3")).expect("it is a member").state = MemberState::Clone;
@@ -49,6 +49,7 @@ fn a_member_without_wal_is_recloned_after_a_rewind_but_not_after_a_clone() {
     assert!(!clones(RebuildMethod::Rewind, 44_999));
     assert!(clones(RebuildMethod::Rewind, 45_000));
     assert!(!clones(RebuildMethod::Clone, 45_000));
+    assert!(clones(RebuildMethod::Clone, 600_000));
 }
 
 fn on_timeline_2(switch: u64) -> Lineage {
@@ -94,9 +95,28 @@ fn asynchronous_standbys_without_wal_are_not_all_recloned_at_once() {
         scene.receive_report(other, NOW_MS, &[], None);
         let server = ServerReport { state: ServerState::Standby, streaming, ..ServerReport::default() };
         scene.peers.get_mut(&node(other)).expect("it has just reported").report.server = Some(server);
-        stranded_by(&scene.view()).is_some()
+        scene.me.stranded_by = stranded_by(&scene.view()).cloned();
+        matches!(rejoin(&scene.view()).action, Some(Action::CheckClone { .. }))
     };
     assert!(gives_up("n2", "n3", None));
     assert!(!gives_up("n3", "n2", None));
     assert!(gives_up("n3", "n2", Some(Term(1))));
+}
+
+#[test]
+fn a_quarantine_ends_when_the_foreign_directory_is_gone() {
+    for (state, sysid, ends) in
+        [(ServerState::Down, 99, false), (ServerState::Down, 7, true), (ServerState::Empty, 0, true)]
+    {
+        let mut scene = without_wal_for(0);
+        scene.state.sysid = 7;
+        scene.me.server = Some(ServerReport { sysid: 99, ..ServerReport::default() });
+        let Some(Change::SetMemberState { state: quarantined, .. }) = rejoin(&scene.view()).command else {
+            panic!("the member was not quarantined")
+        };
+        scene.state.members.get_mut(&node("n3")).expect("it is a member").state = quarantined;
+        scene.me.server = Some(ServerReport { state, sysid, ..ServerReport::default() });
+        let command = rejoin(&scene.view()).command;
+        assert_eq!(matches!(command, Some(Change::SetMemberState { state: MemberState::Clone, .. })), ends);
+    }
 }

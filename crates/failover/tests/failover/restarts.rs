@@ -3,7 +3,9 @@
 use cluster::command::Change;
 use cluster::plan::{ScheduledTask, Task};
 use cluster::report::{LeaderReport, ServerReport, ServerState, StandbyProgress};
+use cluster::state::Switchover;
 use cluster::{Lsn, Term};
+use failover::election::hand_over;
 use failover::restart::{follow_suit, lead};
 
 use crate::clarifications::{Fixture, at, id, node};
@@ -96,5 +98,22 @@ fn a_delayed_replica_is_back_before_it_streams() {
         let member = scene.state.members.get_mut(&node("n3")).expect("it is a member");
         (member.restart, member.tags.delay_s) = (Some(OLD_PID), delay_s);
         assert_eq!(follow_suit(&scene.view()).and_then(|verdict| verdict.command), back);
+    }
+}
+
+#[test]
+fn scheduled_operations_do_not_move_the_primary_away_from_a_logical_slot() {
+    for slots in [vec![], vec!["cdc".to_string()]] {
+        let mut scene = restart_fixture(&[]);
+        for name in ["n2", "n3"] {
+            server(&mut scene, name).unsynced_slots.clone_from(&slots);
+        }
+        let task = Task::Maintain { node: node("n1"), on: true };
+        scene.state.plans.push(ScheduledTask { id: 1, at_ms: 0, task });
+        assert_eq!(failover::plans::due(&scene.view()), hands_over_to(None).filter(|_| slots.is_empty()));
+        for to in [None, Some(node("n2"))] {
+            scene.state.ctl.target = Some(Switchover { to, at_ms: Some(0), asked_ms: 0 });
+            assert_eq!(hand_over(&scene.view()).expect("it is due").waiting.is_none(), slots.is_empty());
+        }
     }
 }

@@ -23,7 +23,7 @@ use wal::control_file::ControlFile;
 use wal::history;
 
 use crate::command::command;
-use crate::config::{Archiving, ServerConfig, Transport};
+use crate::config::{Archiving, ServerConfig, StandbyMinimums, Transport};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, term_of_passfile};
 use crate::programs::Programs;
@@ -76,6 +76,8 @@ pub struct Instance {
     pub(crate) maintenance: tokio::sync::Mutex<Option<SqlConnection>>,
     /// The probe's connection, while its queries succeed.
     pub(crate) shared: Mutex<Weak<SqlConnection>>,
+    /// The limits that the server runs with, as last read.
+    pub(crate) running_limits: Mutex<Option<StandbyMinimums>>,
     /// How many reloads have been signaled.
     reloads: AtomicU64,
     config: Mutex<ServerConfig>,
@@ -87,6 +89,7 @@ impl Instance {
         Self {
             site,
             maintenance: tokio::sync::Mutex::default(),
+            running_limits: Mutex::default(),
             shared: Mutex::default(),
             reloads: AtomicU64::new(0),
             config: Mutex::new(config),

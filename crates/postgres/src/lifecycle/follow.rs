@@ -49,7 +49,7 @@ impl Follower {
     /// C-5: cuts the ack path for good. The credential goes first, so that a
     /// walreceiver which starts from an older reading of the configuration can't
     /// authenticate; then the settings; then every walreceiver process. On 11 and 12
-    /// a standby that had an upstream is stopped for it.
+    /// a standby that had an upstream is stopped for it, unless it is delayed and paused.
     ///
     /// # Errors
     /// `AckPathStays`, `Os`, `Guard`.
@@ -62,7 +62,9 @@ impl Follower {
         drop(self.feeding.lock());
         let needs_credential =
             upstream::term_on_disk(&self.pg.site.dir, self.pg.differences()).is_ok_and(|term| term.is_some());
-        self.lifecycle.set_upstream(None).await?;
+        if !(needs_credential && self.would_lose_pause().await) {
+            self.lifecycle.set_upstream(None).await?;
+        }
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
         let had_rule = self.sync.write_names(&self.pg.site.dir, None)?;
         if !self.pg.is_running().await? {
@@ -120,8 +122,7 @@ impl Follower {
             return self.lifecycle.start().await;
         }
         // Also when the file says so already: whoever wrote it may have died before it signalled.
-        self.pg.reload().await?;
-        self.resume_replay().await
+        self.pg.reload().await
     }
 
     /// Whether our server is to keep copies of the leader's logical slots. One that runs below
@@ -173,16 +174,22 @@ impl Follower {
         })
     }
 
-    /// A server whose replay is paused looks at its settings no more (finding 1),
-    /// so it would never come to the new leader: a pause ends with its term.
-    async fn resume_replay(&self) -> Result<()> {
-        // One that takes no connections yet has just started, and pauses do not survive that.
-        let Ok(sql) = self.pg.shared_sql().await else { return Ok(()) };
-        if sql.value("report whether replay is paused", "SELECT pg_is_wal_replay_paused()").await? == "t" {
-            tracing::warn!("resuming manually paused WAL replay to follow the new primary");
-            sql.rows("resume replay", "SELECT pg_wal_replay_resume()").await?;
+    /// Resumes WAL replay. A paused server does not connect to a primary.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn resume_replay(&self) -> Result<()> {
+        self.pg.shared_sql().await?.rows("resume replay", "SELECT pg_wal_replay_resume()").await.map(drop)
+    }
+
+    /// Whether this is a paused, delayed standby that would have to be stopped to change its upstream.
+    async fn would_lose_pause(&self) -> bool {
+        if self.pg.differences().upstream_reloads || self.pg.config().delay_s == 0 {
+            return false;
         }
-        Ok(())
+        let Ok(sql) = self.pg.shared_sql().await else { return false };
+        let paused = sql.value("report whether replay is paused", "SELECT pg_is_wal_replay_paused()").await;
+        paused.is_ok_and(|paused| paused == "t")
     }
 
     /// Whether the server was told to follow in `term`, and has not been cut off since.

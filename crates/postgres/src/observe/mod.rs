@@ -1,6 +1,7 @@
 //! Reports on the server: the periodic probe, statistics and diagnostics.
 
 pub mod diagnostics;
+mod pause;
 pub mod probe;
 mod recovery;
 mod reply_age;

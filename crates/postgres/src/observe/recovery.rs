@@ -10,6 +10,7 @@ use wal::control_file::{ControlFile, DbState};
 
 use crate::command::watched::progress;
 use crate::instance::{Instance, PROGRESS_EXPIRES, checkpoint_progress};
+use crate::observe::pause;
 
 /// What successive probes have seen of a server that replays or shuts down.
 #[derive(Debug)]
@@ -40,8 +41,9 @@ impl RecoveryProgress {
     }
 
     /// Fills in `work` for a server that is advancing through its own WAL or shutting down, and
-    /// estimates `replay` where SQL could not tell it.
+    /// estimates `replay` where SQL could not tell it. Also explains a pause.
     pub fn note_work(&self, server: &mut ServerReport) {
+        pause::explain(&self.pg, server);
         let mut recovery = self.recovery.lock();
         let starting = server.state == ServerState::Starting;
         if !starting && (server.state != ServerState::Standby || server.streaming.is_some()) {

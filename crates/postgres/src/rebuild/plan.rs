@@ -46,6 +46,15 @@ impl Rebuilder {
         }
     }
 
+    /// Checks that the primary admits this member and that a copy fits. Touches neither the server nor its data.
+    ///
+    /// # Errors
+    /// Why a clone would fail.
+    pub async fn check_copy(&self, params: CloneParams<'_>) -> Result<()> {
+        self.sources.try_replication(params.address).await?;
+        self.copy_obstacle(params.address, params.replica, params.may_discard).await?.map_or(Ok(()), Err)
+    }
+
     /// This host's volumes, after finishing an installation that a crash interrupted.
     pub(super) async fn settled_volumes(&self) -> Result<Volumes> {
         self.lifecycle.wait_for_data_dir().await;

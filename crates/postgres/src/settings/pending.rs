@@ -12,11 +12,13 @@ use cluster::policy::{compare_limit, leader_goes_first};
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 
+use crate::config::StandbyMinimums;
 use crate::error::Result;
 use crate::instance::Instance;
-use crate::sql::{SqlConnection, text};
+use crate::sql::{SqlConnection, read, text};
 
-pub const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
+pub const PENDING: &str = "SELECT name, setting, pending_restart FROM pg_settings \
+    WHERE pending_restart OR name LIKE 'max%' ORDER BY name";
 
 /// Longest that what we know is taken for new.
 const AGE_MAX: Duration = Duration::from_secs(15);
@@ -63,7 +65,8 @@ impl PendingRestart {
         self.known.lock().names.clone()
     }
 
-    /// Names of settings that wait for a restart, and `ServerReport::limit_falls`.
+    /// Names of settings that wait for a restart, and `ServerReport::limit_falls`. Also records the
+    /// limits in effect.
     pub async fn pending_restart(&self, sql: &SqlConnection) -> Result<(Vec<String>, bool)> {
         {
             let known = self.known.lock();
@@ -71,7 +74,10 @@ impl PendingRestart {
                 return Ok((known.names.clone(), known.limit_falls));
             }
         }
-        let rows = sql.rows("list settings pending restart", "EXECUTE tanist_pending").await?;
+        let mut rows = sql.rows("list settings pending restart", "EXECUTE tanist_pending").await?;
+        let setting = |name: &str| read(rows.iter().find(|r| text(r, "name") == Some(name))?, "setting");
+        *self.pg.running_limits.lock() = Some(StandbyMinimums::of(|name| setting(name).unwrap_or(u32::MAX)));
+        rows.retain(|row| text(row, "pending_restart") == Some("t"));
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
         let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.compare_pending_limit(row)));

@@ -18,7 +18,7 @@ use failover::suspicion::LATE_MAX;
 use crate::base::clock::{Micros, ms, us};
 use crate::base::mutation::Env;
 use crate::base::network::HostIndex;
-use crate::base::server::Process;
+use crate::base::server::{Obstacle, Process};
 use crate::base::wal::Wal;
 use crate::state::event::SimEvent;
 use crate::state::history::ObservedEvent;
@@ -403,6 +403,8 @@ impl World {
             report.streaming = self.streams_in(at);
             report.upstream = self.upstream(at).map(|up| self.hosts[up].name.clone());
             report.replay_paused = s.replay_paused;
+            report.limits_too_low = s.has_any(&[Obstacle::Limits]);
+            report.recovery_failed = s.recovery_failed;
         }
         // Its process, by the count of its lives.
         report.postmaster_pid = if s.runs() { s.life } else { 0 };

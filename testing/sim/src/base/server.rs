@@ -141,6 +141,27 @@ pub struct Server {
     pub by_user: bool,
     /// Replay, checkpoint and copy that take long.
     pub backlog: Backlog,
+    /// What keeps it from working as a standby.
+    pub obstacles: BTreeSet<Obstacle>,
+    /// Its last run ended because recovery failed.
+    pub recovery_failed: bool,
+}
+
+/// What keeps a server from working as a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// Its host lacks a directory: recovery fails, and so does the check before a clone.
+    Directory,
+    /// The primary refuses its replication connections.
+    Login,
+    /// A clone passes the check and then fails.
+    Copy,
+    /// Recovery fails until it is re-cloned.
+    Damage,
+    /// The primary lacks the WAL that it needs, until it is re-cloned.
+    Gap,
+    /// Replay is paused until it restarts with the primary's limits.
+    Limits,
 }
 
 impl Server {
@@ -162,6 +183,10 @@ impl Server {
         self.runs() && !self.stopped.contains(&process)
     }
 
+    pub(crate) fn has_any(&self, obstacles: &[Obstacle]) -> bool {
+        obstacles.iter().any(|obstacle| self.obstacles.contains(obstacle))
+    }
+
     /// Makes a fresh directory: `initdb` leaves one record on timeline 1.
     pub fn initdb(&mut self, sysid: u64, id: u32) {
         let life = self.life + 1;
@@ -180,6 +205,7 @@ impl Server {
         }
         self.life += 1;
         self.stopped.clear();
+        self.obstacles.remove(&Obstacle::Limits);
         self.replay_paused = false;
         self.waiting.clear();
         self.flushing.clear();

@@ -2,6 +2,7 @@
 
 use super::{Fault, guard, host, pause_host};
 use crate::base::network::LinkConditions;
+use crate::base::server::Obstacle;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -25,11 +26,14 @@ fn calm(world: &mut World) {
     world.store.slow_reload = 0;
     for at in 0..world.hosts.len() {
         world.hosts[at].disk.heal();
+        // Only the agent can remove these.
+        let lasting = [Obstacle::Damage, Obstacle::Gap, Obstacle::Limits];
+        world.hosts[at].server.obstacles.retain(|obstacle| lasting.contains(obstacle));
         pause_host::resume(world, at);
         guard::thaw(world, at);
         host::on(world, at);
         if world.hosts[at].server.runs() {
-            world.hosts[at].server.replay_paused = false;
+            world.hosts[at].server.replay_paused = world.hosts[at].server.has_any(&[Obstacle::Limits]);
             world.thaw_processes(at);
         }
         if world.hosts[at].agent.stopped {

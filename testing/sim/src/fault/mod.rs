@@ -17,6 +17,7 @@ mod heal_all;
 mod host;
 pub(crate) mod invalid_commands;
 mod loss;
+pub(crate) mod obstruct;
 pub(crate) mod operator;
 mod pause_host;
 mod port;
@@ -123,7 +124,7 @@ pub const FAULTS: [Fault; 24] = [
 /// What is wrong with it.
 pub fn act(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let verb = line.word(0);
-    for fault in FAULTS.iter().chain([&slow::FAULT]).filter(|f| f.verbs.contains(&verb)) {
+    for fault in FAULTS.iter().chain([&slow::FAULT, &obstruct::FAULT]).filter(|f| f.verbs.contains(&verb)) {
         if let Some(done) = (fault.act)(world, line) {
             if done.is_ok() {
                 world.counts.faults += u64::from(fault.name != "calm");

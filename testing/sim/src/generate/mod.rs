@@ -174,6 +174,7 @@ fn with_ending(mut text: String, seed: u64, rng: &mut Rng, topology: &Topology) 
          expect rule {everybody} within {WHOLE_WITHIN}\nexpect serving within {SERVE_WITHIN}\n"
     );
     outages(&mut text, rng, topology, everybody);
+    crate::fault::obstruct::epilogue(&mut text, seed, everybody);
     crate::fault::slow::epilogue(&mut text, seed, topology, everybody);
     let _ = write!(text, "expect serving within {SERVE_WITHIN}\nwait 4s\nend\n");
     text

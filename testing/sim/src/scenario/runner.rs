@@ -363,6 +363,15 @@ fn says_so(w: &World) -> bool {
     leading.is_some_and(|l| l.writable)
 }
 
+/// Whether every standby is a voter that streams and replays.
+fn is_replicating(w: &World) -> bool {
+    w.hosts.iter().filter(|h| h.kind == Kind::Data && !w.truth.is_led_by(&h.name)).all(|h| {
+        let state = w.truth.members.get(&h.name).map_or(&MemberState::Removed, |m| &m.state);
+        let replays = h.server.receiver.is_some() && !h.server.replay_paused;
+        *state == MemberState::Removed || (*state == MemberState::Voter && replays)
+    })
+}
+
 fn rule_size(w: &World) -> Option<usize> {
     let stable = w.truth.rules.len() == 1 && w.truth.ctl.phase == Phase::Open;
     w.truth.newest_rule().filter(|_| stable).map(|r| r.rule.standbys().len())
@@ -401,6 +410,10 @@ fn condition(line: &ScenarioLine) -> Result<ExpectationCheck, String> {
                 let from = w.places.get(&down).and_then(|at| w.upstream(*at));
                 from.is_some_and(|at| w.hosts[at].name == up)
             })
+        }
+        "replicating" => Box::new(is_replicating),
+        "replay-paused" => {
+            Box::new(move |w| w.hosts.iter().any(|h| h.name.as_str() == word && h.server.replay_paused))
         }
         "gone" => {
             let node = line.node(2)?;

@@ -40,6 +40,9 @@ pub enum ForecastError {
     /// A standby cluster would lose by it.
     #[display("{}", _0.what)]
     Standby(StandbyError),
+    /// A restart would end an operator's pause.
+    #[display("WAL replay is paused on {_0}, and a restart would resume it")]
+    ReplayPaused(NodeId),
     /// Commits would have to wait for a server that is to be restarted.
     #[display("too few synchronous standbys while {node} is stopped: {there} available, {needed} required")]
     Awaited {
@@ -63,6 +66,7 @@ impl ForecastError {
             Self::NoMajority { .. } => "TAN0124",
             Self::Standby(why) => why.code,
             Self::Needed(_) => "TAN0625",
+            Self::ReplayPaused(_) => "TAN0131",
             Self::Awaited { .. } => "TAN0633",
         }
     }
@@ -73,6 +77,9 @@ impl ForecastError {
         match self {
             Self::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
             Self::Needed(needed) => needed.advice(),
+            Self::ReplayPaused(node) => {
+                alloc::format!("Run SELECT pg_wal_replay_resume() on {node}, or name only the other members")
+            }
             Self::Awaited { .. } => {
                 "Restore another standby first. For a restart, --yes proceeds and blocks writes until the \
                  standby is back"

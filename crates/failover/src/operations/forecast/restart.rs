@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use cluster::command::{Change, Command, Kind, Member};
+use cluster::report::ServerReport;
 use cluster::state::Phase;
 use cluster::{CommandRefusal, Durability, NodeId};
 
@@ -59,6 +60,10 @@ pub fn restart(
         return Err(
             CommandRefusal::NothingToDo("PostgreSQL is not running on any of these members".into()).into()
         );
+    }
+    let server = |node: &NodeId| snapshot.alive(node).and_then(|r| r.server.as_ref());
+    if let Some(node) = up.iter().find(|n| server(n).is_some_and(ServerReport::is_paused_by_operator)) {
+        return Err(ForecastError::ReplayPaused((*node).clone()));
     }
     if !order.anyway {
         up.iter().try_for_each(|n| must_not_be_awaited(snapshot, n))?;

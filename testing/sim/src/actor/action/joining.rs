@@ -7,7 +7,7 @@ use cluster::{MemberId, Term};
 use super::{StepResult, done, failed};
 use crate::base::clock::ms;
 use crate::base::network::HostIndex;
-use crate::base::server::{Process, SyncStandbyNames};
+use crate::base::server::{Obstacle, Process, SyncStandbyNames};
 use crate::state::history::ObservedEvent;
 use crate::world::World;
 
@@ -56,7 +56,6 @@ impl World {
                 (s.credential, s.upstream) = (Some(term), Some((up, term)));
                 if self.hosts[at].server.runs() {
                     self.sighup(at);
-                    self.hosts[at].server.replay_paused = false;
                     self.replay(at);
                     return done();
                 }
@@ -64,6 +63,13 @@ impl World {
             }
             _ => self.start(at, step > 3),
         }
+    }
+
+    pub(super) fn check_clone(&self, at: HostIndex, leader: &MemberId) -> StepResult {
+        let host = &self.hosts[at];
+        let reached = self.places.get(&leader.node).is_some_and(|up| self.network.connects(at, *up));
+        let obstructed = host.disk.full || host.server.has_any(&[Obstacle::Directory, Obstacle::Login]);
+        if reached && !obstructed { done() } else { failed("a clone cannot begin", false) }
     }
 
     /// The mark stands on disk before the first byte is changed.
@@ -91,8 +97,15 @@ impl World {
         if self.hosts[at].disk.full {
             return failed("no room", false);
         }
+        let obstructed =
+            self.hosts[at].server.has_any(&[Obstacle::Directory, Obstacle::Login, Obstacle::Copy]);
         match step {
             0 => StepResult::Step(self.fsync(at)),
+            3 if obstructed && how == RebuildMethod::Clone => {
+                // The old directory is intact.
+                self.hosts[at].vows.rebuilding = None;
+                failed("the base backup failed", false)
+            }
             1 => {
                 self.hosts[at].vows.rebuilding = Some(how);
                 let life = self.hosts[at].agent.life;
@@ -133,7 +146,10 @@ impl World {
             s.replayed = s.wal.records.len();
         }
         (s.sysid, s.backlog.copy, s.backlog.redo) = (sysid, 0, 0);
-        s.checkpointed = checkpointed;
+        if how == RebuildMethod::Clone {
+            s.obstacles.clear();
+        }
+        (s.checkpointed, s.recovery_failed) = (checkpointed, false);
         s.state = ServerState::Down;
         (s.names, s.upstream, s.credential) = (SyncStandbyNames::Placeholder, None, None);
         s.signal_file = true;

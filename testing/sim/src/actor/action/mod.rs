@@ -173,6 +173,12 @@ impl World {
                 }
                 self.follow(at, running.step, term, &leader, false)
             }
+            Action::ResumeReplay => {
+                self.hosts[at].server.replay_paused = false;
+                self.replay(at);
+                done()
+            }
+            Action::CheckClone { leader } => self.check_clone(at, &leader),
             Action::Rewind { leader, .. } => self.rebuild(at, running.step, &leader, RebuildMethod::Rewind),
             Action::Clone { leader, .. } => self.rebuild(at, running.step, &leader, RebuildMethod::Clone),
             Action::Track { .. } => unreachable!("no simulated cluster follows another"),

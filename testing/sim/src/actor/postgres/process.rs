@@ -6,7 +6,7 @@ use super::stream::READ_FIRST;
 use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
 use crate::base::network::HostIndex;
-use crate::base::server::{CommitWaiter, Process, SyncStandbyNames};
+use crate::base::server::{CommitWaiter, Obstacle, Process, SyncStandbyNames};
 use crate::state::event::SimEvent;
 use crate::state::history::ObservedEvent;
 use crate::world::World;
@@ -33,7 +33,7 @@ impl World {
             s.wal.half_streamed = None;
         }
         s.life += 1;
-        s.state = ServerState::Starting;
+        (s.state, s.recovery_failed) = (ServerState::Starting, false);
         let life = s.life;
         let (redo, now) = (s.backlog.redo, self.now);
         self.hosts[at].server.backlog.replayed_at = now + redo;
@@ -51,6 +51,10 @@ impl World {
             return self.after(ms(50), SimEvent::Ready(at, life));
         }
         if host.disk.full {
+            return self.kill_server(at);
+        }
+        if host.server.has_any(&[Obstacle::Directory, Obstacle::Damage]) {
+            self.hosts[at].server.recovery_failed = true;
             return self.kill_server(at);
         }
         self.hosts[at].server.recover();

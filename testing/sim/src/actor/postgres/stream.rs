@@ -5,7 +5,7 @@ use cluster::{MemberId, Term};
 
 use crate::base::clock::{Micros, ms};
 use crate::base::network::HostIndex;
-use crate::base::server::{Process, WalReceiver};
+use crate::base::server::{Obstacle, Process, WalReceiver};
 use crate::base::wal::{Record, SEGMENT};
 use crate::state::event::SimEvent;
 use crate::state::history::ObservedEvent;
@@ -60,6 +60,7 @@ impl World {
             && !source.paused
             && !source.server.stopped.contains(&Process::Postmaster)
             && !source.server.shutting_down
+            && !standby.server.has_any(&[Obstacle::Login, Obstacle::Gap])
             && !standby.disk.full;
         if !admitted || !takes || !self.network.connects(down, up) {
             return false;

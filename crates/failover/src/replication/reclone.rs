@@ -1,0 +1,124 @@
+//! Decides when to re-clone a standby that has not diverged, but keeps failing or receives no WAL.
+//!
+//! The cause may lie outside its data and end at any time, while a clone takes hours and costs the
+//! standby its vote. So the standby keeps trying to follow, and is re-cloned only if a check has shown
+//! that a clone can begin, and it has failed once more since.
+
+use core::time::Duration;
+
+use cluster::command::{Kind, Member, MemberState};
+use cluster::report::{Report, ServerState};
+use cluster::state::Phase;
+use cluster::{Durability, MemberId};
+
+use crate::state::View;
+use crate::state::retry::FOLLOW_TRIES_MAX;
+use crate::verdict::WaitReason;
+
+/// Failed recoveries after which the data is suspected.
+const FAILED_RECOVERIES_MAX: u32 = 5;
+/// How long a running standby may take to connect after a successful check.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The wait after a failed check or clone.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The head start of each standby over the next, if none streams.
+const HEAD_START: Duration = Duration::from_secs(15);
+
+/// The next step toward a clone.
+pub(crate) enum RecloneStep {
+    /// Try the old data again, with the reason why there is no clone yet.
+    Follow(Option<WaitReason>),
+    Check,
+    Clone,
+}
+
+pub(crate) fn next_step(view: &View<'_>) -> RecloneStep {
+    if let Some(why) = held_back(view) {
+        return RecloneStep::Follow(Some(why));
+    }
+    let repair = view.me.repair;
+    let has_failed_since = |at| {
+        if view.server_state() == ServerState::Down {
+            return repair.failed_at > at;
+        }
+        let is_idle =
+            view.me.not_streaming_since.is_some_and(|t| view.now.since(t.max(at)) >= CONNECT_TIMEOUT);
+        view.me.stranded_by.is_some() && is_idle
+    };
+    match repair.checked {
+        None if has_left(view) => RecloneStep::Clone,
+        None => RecloneStep::Check,
+        // Another attempt would bind the standby to a term that is waiting to open.
+        Some((at, true)) if has_failed_since(at) || view.phase() != Phase::Open => RecloneStep::Clone,
+        Some((at, false)) if has_failed_since(at) && view.now.since(at) >= CHECK_INTERVAL => {
+            RecloneStep::Check
+        }
+        Some(_) => {
+            let failure = view.me.failures.get("check-clone").or(view.me.failures.get("clone"));
+            RecloneStep::Follow(failure.map(|f| WaitReason::Retry { what: "clone", why: f.why.clone() }))
+        }
+    }
+}
+
+/// Whether the standby seems to need a clone.
+pub(crate) fn is_due(view: &View<'_>) -> bool {
+    keeps_failing(view) || view.me.stranded_by.as_ref().is_some_and(|by| view.other_leader() == Some(by))
+}
+
+/// Whether the server has repeatedly failed to start or to stay up, possibly because of its data.
+pub(crate) fn keeps_failing(view: &View<'_>) -> bool {
+    view.me.failures.get("follow").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX)
+        || view.me.failed_recoveries >= FAILED_RECOVERIES_MAX
+}
+
+/// What a clone has to wait for. If no standby streams, they probably share one cause. Then one is cloned
+/// at a time, and the others return at once if the cause ends.
+pub(crate) fn held_back(view: &View<'_>) -> Option<WaitReason> {
+    let me = view.my_id().filter(|_| !has_left(view))?;
+    let is_cloning = |r: &&Report| {
+        r.vows.rebuilding.is_some()
+            && (r.progress.is_some() || r.server.as_ref().is_some_and(|s| s.trouble.is_none()))
+    };
+    let none_streams = !another_streams(view);
+    // This comes first: a request to leave the rule would end an unopened term, and that clone with it.
+    if let Some(other) = other_standbys(view).find(is_cloning).filter(|_| none_streams) {
+        return Some(WaitReason::Rebuilt(other.member.node.clone()));
+    }
+    if view.state.is_bound(&me, view.me.vows.attached) && !cannot_be_replaced(view) {
+        return Some(WaitReason::LeavingRule);
+    }
+    let waited = view.me.repair.due_since.map_or(Duration::ZERO, |since| view.now.since(since));
+    let turns = usize::try_from(waited.as_secs() / HEAD_START.as_secs()).unwrap_or(usize::MAX);
+    let ahead = other_standbys(view).filter(|r| r.member.node < me.node).nth(turns);
+    ahead
+        .filter(|_| none_streams && view.phase() == Phase::Open)
+        .map(|r| WaitReason::Rebuilt(r.member.node.clone()))
+}
+
+/// Whether the primary will never release this synchronous standby, because it has no other that streams.
+pub(crate) fn cannot_be_replaced(view: &View<'_>) -> bool {
+    view.state.settings.durability == Durability::Quorum
+        && view.phase() == Phase::Open
+        && view.me.kind == Kind::Data
+        && view.leader_leading().is_some()
+        && !another_streams(view)
+}
+
+fn has_left(view: &View<'_>) -> bool {
+    view.my_member().is_some_and(|m| m.state == MemberState::Clone)
+}
+
+fn another_streams(view: &View<'_>) -> bool {
+    other_standbys(view).any(|r| r.server.as_ref().is_some_and(|s| s.streaming == Some(view.term())))
+}
+
+/// The reachable standbys that could acknowledge commits, by name.
+fn other_standbys<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a Report> {
+    let counts = |(id, m): &(MemberId, &Member)| {
+        m.kind.keeps_wal()
+            && (m.acknowledges() || m.may_stand_in())
+            && id.node != view.me.node
+            && view.other_leader().is_some_and(|l| l != id && view.state.counts_for(&l.node, &id.node))
+    };
+    view.state.member_ids().filter(counts).filter_map(|(id, _)| view.fresh(&id, view.timing().patience_ms))
+}

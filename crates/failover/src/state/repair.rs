@@ -1,0 +1,48 @@
+//! What an agent remembers of its attempts to repair a standby.
+
+use core::time::Duration;
+
+use cluster::{Action, Time};
+
+/// Clones that may fail in a row before they are spaced by their duration.
+const PROMPT_CLONES_MAX: u32 = 3;
+/// The longest wait between two clones.
+const CLONE_PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// The progress of a repair.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Repair {
+    /// Since when the standby has seemed to need a clone.
+    pub due_since: Option<Time>,
+    /// When its start or recovery last failed.
+    pub failed_at: Time,
+    /// When a clone was last found to be possible (true) or not.
+    pub checked: Option<(Time, bool)>,
+    /// When the latest action began.
+    pub action_began: Time,
+    /// The earliest time for the next clone.
+    pub next_clone: Time,
+}
+
+impl Repair {
+    /// Records the end of an action that has now failed `failures` times in a row.
+    pub(crate) fn on_action_ended(&mut self, now: Time, action: &Action, failures: u32) {
+        if matches!(action, Action::CheckClone { .. }) {
+            self.checked = Some((now, failures == 0));
+        } else if matches!(action, Action::Follow { .. }) && failures > 0 {
+            self.failed_at = now;
+        } else if matches!(action, Action::Clone { .. }) && failures > 0 {
+            self.checked = Some((now, false));
+            // A clone that always fails near its end must not load the primary all the time.
+            if failures >= PROMPT_CLONES_MAX {
+                self.next_clone = now + (now.since(self.action_began) * 4).min(CLONE_PAUSE_MAX);
+            }
+        }
+    }
+
+    /// A check is forgotten when the clone is no longer due or has to wait, since the cause may end meanwhile.
+    pub(crate) fn observe(&mut self, now: Time, is_due: bool, is_held_back: bool) {
+        self.due_since = is_due.then(|| self.due_since.unwrap_or(now));
+        self.checked = self.checked.filter(|_| is_due && !is_held_back);
+    }
+}

@@ -1,0 +1,72 @@
+//! Keeps one standby or all of them from working: `obstruct n2 login`, `obstruct standbys directory`.
+//!
+//! `calm` ends `directory`, `login` and `copy`. The agents have to repair `damage`, `gap` and `limits`.
+
+use core::fmt::Write as _;
+
+use cluster::command::Kind;
+use cluster::report::ServerState;
+
+use super::{Fault, host_at};
+use crate::base::rng::Rng;
+use crate::base::server::Obstacle;
+use crate::base::syntax::ScenarioLine;
+use crate::world::World;
+
+pub(super) const FAULT: Fault = Fault {
+    name: "obstruct",
+    verbs: &["obstruct"],
+    draw: |_, _| None,
+    act: |world, line| Some(obstruct(world, line)),
+};
+
+/// Simulations that obstruct all standbys, per mille.
+const STORMS: u64 = 40;
+
+const OBSTACLES: [(&str, Obstacle); 6] = [
+    ("directory", Obstacle::Directory),
+    ("login", Obstacle::Login),
+    ("copy", Obstacle::Copy),
+    ("damage", Obstacle::Damage),
+    ("gap", Obstacle::Gap),
+    ("limits", Obstacle::Limits),
+];
+
+/// Appends the fault to some simulations. It has its own generator, so that the others do not depend on it.
+pub(crate) fn epilogue(text: &mut String, seed: u64, everybody: &str) {
+    let mut rng = Rng::new(seed ^ 0x0B57);
+    if !rng.chance(STORMS) {
+        return;
+    }
+    text.push_str("expect replicating within 150s\n");
+    for _ in 0..2 {
+        let _ = writeln!(text, "obstruct standbys {}", rng.of(&OBSTACLES).0);
+    }
+    let meanwhile =
+        *rng.of(&["", "", "crash leader agent\n", "crash n2 agent\n", "kill leader postmaster\n"]);
+    let _ = writeln!(text, "wait {}s\n{meanwhile}wait {}s\ncalm", rng.range(1, 60), rng.range(1, 30));
+    text.push_str("expect serving within 150s\nexpect replicating within 150s\n");
+    let _ = writeln!(text, "expect rule {everybody} within 60s");
+}
+
+fn obstruct(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
+    let (_, obstacle) =
+        OBSTACLES.into_iter().find(|(name, _)| *name == line.word(2)).ok_or("unknown obstacle")?;
+    let is_standby =
+        |at: &usize| world.hosts[*at].kind == Kind::Data && !world.truth.is_led_by(&world.hosts[*at].name);
+    let hosts = match line.word(1) {
+        "standbys" => (0..world.hosts.len()).filter(is_standby).collect(),
+        _ => vec![host_at(world, line, 1)?],
+    };
+    for at in hosts {
+        match obstacle {
+            Obstacle::Directory | Obstacle::Damage => world.kill_server(at),
+            Obstacle::Login | Obstacle::Gap => world.end_receiver(at),
+            Obstacle::Limits if world.hosts[at].server.state != ServerState::Standby => continue,
+            Obstacle::Limits => world.hosts[at].server.replay_paused = true,
+            Obstacle::Copy => {}
+        }
+        world.hosts[at].server.obstacles.insert(obstacle);
+    }
+    Ok(())
+}
