@@ -1,1 +1,93 @@
 //! A busy or starved primary keeps its role.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use drill::server::ConnectTarget;
+use fault_matrix::fault;
+use tokio::task::JoinSet;
+
+use crate::harness::{TestCluster, may_be_root, run_test, wait_until};
+
+const CPU_CONTROLLER: &str = "/sys/fs/cgroup/cpu";
+const SPIN: &str = "DO $$ BEGIN WHILE clock_timestamp() < now() + '8 s' LOOP END LOOP; END $$";
+
+/// A cgroup (v1) with 30% of a core. Its processes are released when it is dropped.
+struct CpuLimit(PathBuf);
+
+impl CpuLimit {
+    fn create() -> std::io::Result<Self> {
+        let limit = Self(format!("{CPU_CONTROLLER}/tanist-e2e-{}", std::process::id()).into());
+        fs::create_dir(&limit.0)?;
+        fs::write(limit.0.join("cpu.cfs_quota_us"), "30000").map(|()| limit)
+    }
+}
+
+impl Drop for CpuLimit {
+    fn drop(&mut self) {
+        for pid in fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default().lines() {
+            let _ = fs::write(format!("{CPU_CONTROLLER}/cgroup.procs"), pid);
+        }
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[test]
+fn a_primary_that_is_overloaded_under_a_cpu_limit_is_reported_and_kept() {
+    if !may_be_root("a CPU limit") {
+        return;
+    }
+    let Ok(limit) = CpuLimit::create() else {
+        let _ = writeln!(std::io::stderr(), "skipped: a CPU limit: it needs the cpu controller of cgroup v1");
+        return;
+    };
+    run_test(async {
+        let cluster = TestCluster::begin("cpu-limit", 3).await;
+        let (primary, term) = (cluster.leader().await, cluster.term().await);
+        let server = ConnectTarget::new(&cluster.stage.url_of(&primary)).unwrap();
+        let mut clients = Vec::new();
+        for _ in 0..60 {
+            clients.push(server.reach(Duration::from_secs(30)).await.unwrap());
+        }
+        for pid in guard::tree::family(cluster.stage.pids(&primary).guard.unwrap()) {
+            // A process may have exited, and a real-time guard cannot be moved.
+            let _ = fs::write(limit.0.join("cgroup.procs"), pid.to_string());
+        }
+        let stat = format!("/proc/{}/stat", cluster.stage.pids(&primary).agent.unwrap());
+        let nice = || fs::read_to_string(&stat).unwrap().split(' ').nth(18).map(String::from);
+        wait_until(|| nice().unwrap() != "-10", "the agent to notice the limit").await;
+        let queries: JoinSet<_> =
+            clients.into_iter().map(|c| async move { c.batch_execute(SPIN).await }).collect();
+        let overloaded = |status: &api::Status| status.problems.iter().any(|p| p.code == "TAN0511");
+        cluster.wait_until("the overload warning", overloaded).await;
+        queries.join_all().await.into_iter().for_each(Result::unwrap);
+        drop(limit);
+        cluster.wait_until("the warning to end", |status| !overloaded(status)).await;
+        cluster.writes_flow().await;
+        assert_eq!(cluster.term().await, term);
+    });
+}
+
+#[test]
+fn the_only_data_member_serves_without_its_agent() {
+    run_test(async {
+        let cluster = TestCluster::begin("only-member", 1).await;
+        let (primary, term) = (cluster.leader().await, cluster.term().await);
+        let postmaster = cluster.stage.pids(&primary).postmaster;
+        let deadline = Duration::from_millis(cluster::Timing::default().guard_deadline_ms);
+        let began = Instant::now();
+        wait_until(|| began.elapsed() > deadline / 2, "the promotion's deadline to be replaced").await;
+        let outlasted = || {
+            fault::freeze_agent(&cluster.stage, &primary);
+            began.elapsed() > deadline * 2
+        };
+        wait_until(outlasted, "the usual deadline to pass").await;
+        assert_eq!(cluster.stage.pids(&primary).postmaster, postmaster);
+        cluster.writes_flow().await;
+        fault::kill_agent(&cluster.stage, &primary);
+        cluster.whole().await;
+        assert_eq!(cluster.term().await, term);
+    });
+}

@@ -17,7 +17,7 @@ use cluster::command::{Change, Command};
 use cluster::report::Report;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Time};
 use failover::pace::{Pace, TICK};
-use failover::{Controller, ControllerEvent, Effects};
+use failover::{Controller, ControllerEvent, Effects, fencing};
 use guard::protocol::VipLease;
 use peers::subscribers::SubscriberLeaseRequest;
 use tokio::sync::{Notify, mpsc, watch};
@@ -29,6 +29,7 @@ use crate::actions::executor::Executor;
 use crate::actions::routing;
 use crate::base::build;
 use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::cpu_limits::Heartbeat;
 use crate::base::timer::Timer;
 
 /// A leader whose heartbeat is this late is looked at directly.
@@ -119,6 +120,7 @@ impl Agent {
             if gap > tick + LATE {
                 self.context.shared.late_turns.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's main loop was delayed");
+                self.context.view.cpu_limits.recheck.notify_one();
                 self.step(ControllerEvent::Late(gap - tick), &channels);
             }
             let tick_only = matches!(event, ControllerEvent::Tick);
@@ -268,9 +270,10 @@ impl Agent {
         if floats {
             self.context.vips.hold(self.hold(now));
         }
-        let confirmed = self.context.local.site().guard.confirmed_deadline_ms();
-        self.controller.set_confirmed_deadline(confirmed.map(|ms| Time(Duration::from_millis(ms))));
-        let _ = channels.guard.send(self.controller.guard_deadline(now));
+        let (guard, time) = (&self.context.local.site().guard, |ms| Time(Duration::from_millis(ms)));
+        self.controller.set_confirmed_deadline(guard.confirmed_deadline_ms().map(time));
+        let held = guard.held_deadline_ms().map(time);
+        let _ = channels.guard.send(fencing::deadline_to_arm(&self.controller.view(now, 0), held));
         if now.since(self.published) >= SNAPSHOT_EVERY {
             self.published = now;
             let (state, etcd) = (self.context.view.state(), self.etcd());
@@ -305,7 +308,9 @@ impl Agent {
         self.context.shared.periodic.on_heartbeat(now, self.heartbeat_interval());
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
-            self.context.peers.broadcast(peers::FrameKind::Report, &build::write(&report).into());
+            let cpu_limited = self.context.view.cpu_limits.contains(&self.me);
+            let heartbeat = build::write(&Heartbeat { report: &report, cpu_limited });
+            self.context.peers.broadcast(peers::FrameKind::Report, &heartbeat.into());
             self.said = Some(report);
         }
     }

@@ -97,7 +97,7 @@ pub async fn run(
     spawn_sync_tasks(&dispatcher, &store);
     runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events_tx.clone()));
     stamp::watch(&config, &local, (&store, &shared), &events_tx, &runtime);
-    let (known, asked) = ((store.clone(), shared.clone()), dispatcher.clone());
+    let (known, asked) = ((store.clone(), shared.clone(), view.clone()), dispatcher.clone());
     tokio::spawn(listener::to_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
     spawn_membership_tasks(&dispatcher, &store);
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
@@ -105,7 +105,7 @@ pub async fn run(
     let handler = ShutdownHandler::new(&config.name, &guard, &store, &peers, &shared);
     tokio::spawn(handler.listen(news, again.clone()));
     tokio::spawn(probes::read_store(store.clone(), read.clone(), events_tx.clone()));
-    tokio::spawn(probes::probe_leader(view.clone(), look.clone(), events_tx.clone()));
+    tokio::spawn(probes::probe_leader(view.clone(), shared.clone(), look.clone(), events_tx.clone()));
     let disk = watch_server(&config, &local, (&view, &shared), (&events_tx, &again), &runtime);
     if let Some(wal) = &wal {
         let (wal, view, shared) = (wal.clone(), view.clone(), shared.clone());
@@ -240,6 +240,7 @@ fn watch_server(
     }
     let known = (view.clone(), shared.clone());
     runtime.spawn(probes::probe(local.clone(), known, events.clone(), again.clone()));
+    runtime.spawn(probes::watch_cpu_limit(view.clone(), shared.clone()));
     overrides::watch(local.clone(), runtime.clone());
     runtime.spawn(probes::maintain_slots_and_roles(local.clone(), view.clone(), shared.clone()));
     DiskWatch::begin(config.data_dir.clone(), view.clone())

@@ -13,9 +13,10 @@ pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(20);
 /// Longest that listing the archive, or transferring a few of its files, may take.
 pub(crate) const TRANSFER_LIMIT: Duration = Duration::from_secs(600);
 
-/// A command with a niceness of at least `nice`. A child would otherwise inherit the agent's raised priority
+/// A command with a niceness `nice` above the server's. A child would otherwise inherit the agent's priority
 /// and its protection from the OOM killer, which would then choose the member's server first.
 pub(crate) fn background(program: &Path, nice: i32, run_as: RunAs) -> Command {
+    let nice = nice + guard::cgroup::priority::server_nice();
     let step = (nice - rustix::process::getpriority_process(None).unwrap_or(0)).max(0);
     let script = format!("echo 500 2>/dev/null >/proc/self/oom_score_adj; exec nice -n {step} \"$@\"");
     let mut command = shell(&script, run_as);

@@ -39,6 +39,7 @@ mod fleet;
 mod history;
 mod member;
 pub mod mutant;
+mod overload;
 pub mod plan;
 pub mod policy;
 mod protocol;

@@ -1,5 +1,5 @@
 //! The agent, as the guard holds it: a child that is started again when it dies,
-//! and killed when it falls silent.
+//! and killed when it falls silent, unless it is only waiting for a CPU.
 //!
 //! Knows nothing of what the agent does.
 
@@ -16,6 +16,8 @@ pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Longest that an agent may take to its first word: reading certificates, and
 /// asking PostgreSQL's programs for their version, on a host that is very busy.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Extra time for a silent agent that is waiting for a CPU. A new one would need more CPU time to start.
+const STARVATION_LIMIT: Duration = Duration::from_secs(60);
 /// Waits before an agent that keeps dying is started again: the first, and the longest.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 /// An agent that lived so long is not in a crash loop and is started again at once.
@@ -36,7 +38,20 @@ struct AgentProcess {
     heard: Option<Instant>,
     /// Not inherited by the next agent, which may be a version that never sets it.
     silence_timeout: Duration,
+    /// When the current silence was first examined, and the agent's CPU time then.
+    sample: Option<(Instant, Duration)>,
+    starved_at: Option<Instant>,
     killed: bool,
+}
+
+impl AgentProcess {
+    /// Whether it wants a CPU and gets little. A stopped or deadlocked agent wants none, and one in an
+    /// endless loop gets plenty.
+    fn is_starved(&mut self) -> bool {
+        let used = tree::cpu_time(self.pid);
+        let (since, used_before) = *self.sample.get_or_insert((Instant::now(), used));
+        used.saturating_sub(used_before) <= since.elapsed() / 4 && tree::is_runnable(self.pid)
+    }
 }
 
 impl AgentSupervisor {
@@ -61,7 +76,7 @@ impl AgentSupervisor {
     /// It has said something.
     pub fn record_request(&mut self) {
         if let Some(child) = &mut self.child {
-            child.heard = Some(Instant::now());
+            (child.heard, child.sample) = (Some(Instant::now()), None);
         }
     }
 
@@ -115,7 +130,14 @@ impl AgentSupervisor {
     }
 
     fn check_liveness(&mut self, limit: Duration, since: Instant) {
-        if since.elapsed() > limit && self.child.as_ref().is_some_and(|c| !c.killed) {
+        let silent = since.elapsed();
+        let Some(child) = self.child.as_mut().filter(|c| !c.killed && silent > limit / 2) else { return };
+        if child.is_starved() {
+            child.starved_at = Some(Instant::now());
+        }
+        // After it gets a CPU, it needs a moment to send its next request.
+        let excused = child.starved_at.is_some_and(|at| at.elapsed() < SILENCE_TIMEOUT / 2);
+        if silent > limit + if excused { STARVATION_LIMIT } else { Duration::ZERO } {
             say!("the agent has not responded for {limit:?}: killing it");
             self.kill();
         }
@@ -129,6 +151,8 @@ impl AgentSupervisor {
                     born: Instant::now(),
                     heard: None,
                     silence_timeout: SILENCE_TIMEOUT,
+                    sample: None,
+                    starved_at: None,
                     killed: false,
                 });
             }

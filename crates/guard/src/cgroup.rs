@@ -12,6 +12,7 @@
 //!
 //! Never turns a controller on, and never moves a process that is not the server's.
 
+pub mod priority;
 pub mod throttle;
 
 use std::fs::{self, File, OpenOptions};
@@ -72,7 +73,8 @@ impl Cgroup {
     #[must_use]
     pub fn pids(&self) -> Vec<i32> {
         let all = fs::read_to_string(self.dir.join("cgroup.procs")).unwrap_or_default();
-        all.lines().filter_map(|l| l.trim().parse().ok()).collect()
+        // A process of another pid namespace is listed as 0, which to `kill` means the caller's own group.
+        all.lines().filter_map(|l| l.trim().parse().ok()).filter(|pid| *pid > 0).collect()
     }
 
     /// Whether anything lives in it, or below it.

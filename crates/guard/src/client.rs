@@ -68,6 +68,8 @@ struct PendingRequests {
     deadline_ms: Option<u64>,
     /// The last deadline that the guard acknowledged.
     confirmed_ms: Option<u64>,
+    /// The deadline that the guard last reported, which may be from a previous agent.
+    reported_ms: Option<u64>,
     /// `timing.agent_silence_ms`, once the cluster state is known.
     silence_ms: Option<u64>,
     waiting: BTreeMap<u64, oneshot::Sender<Reply>>,
@@ -208,6 +210,13 @@ impl Client {
         pending.confirmed_ms.filter(|ms| Some(*ms) == pending.deadline_ms)
     }
 
+    /// The last deadline that the guard acknowledged, or else the one that a previous agent left it.
+    #[must_use]
+    pub fn held_deadline_ms(&self) -> Option<u64> {
+        let pending = self.pending.lock();
+        pending.confirmed_ms.or(pending.reported_ms)
+    }
+
     /// The virtual addresses are ours for so long.
     ///
     /// # Errors
@@ -309,7 +318,10 @@ impl Client {
     /// [`Error`].
     pub async fn status(&self) -> Result<GuardStatus> {
         match self.ask("report its status", &GuardCommand::Status).await? {
-            GuardResponse::Status(status) => Ok(status),
+            GuardResponse::Status(status) => {
+                self.pending.lock().reported_ms = status.deadline_ms;
+                Ok(status)
+            }
             GuardResponse::Done | GuardResponse::Started(_) | GuardResponse::Failed(_) => {
                 Err(failed("report its status", "unexpected response"))
             }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::cgroup::{Cgroup, throttle};
+use crate::cgroup::{Cgroup, priority, throttle};
 use crate::log::say;
 use crate::protocol::StartRequest;
 use crate::unit::{self, Unit};
@@ -200,7 +200,8 @@ impl ServerSupervisor {
             return Ok(pid);
         }
         let cgroup_procs = self.cgroup.as_ref().and_then(|c| c.open_procs().ok());
-        let pid = sys::spawn_postmaster(start, cgroup_procs).map_err(|e| e.to_string())?;
+        let pid =
+            sys::spawn_postmaster(start, cgroup_procs, priority::server_nice()).map_err(|e| e.to_string())?;
         self.postmaster = Some(pid);
         self.see_it_inside(pid);
         Ok(pid)

@@ -81,17 +81,16 @@ pub(crate) fn harden() {
     // What was touched stays; the rest of this large program is not brought in for it.
     let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     let _ = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault);
-    if !run_in_real_time() {
-        let _ = rustix::process::setpriority_process(None, NICE);
-    }
+    let _ = rustix::process::setpriority_process(None, NICE);
+    run_in_real_time();
 }
 
 /// The lowest real-time priority, which no child inherits.
-fn run_in_real_time() -> bool {
+fn run_in_real_time() {
     let lowest = libc::sched_param { sched_priority: 1 };
     // SAFETY: a plain system call that reads a value on our stack.
     unsafe {
-        libc::sched_setscheduler(0, libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK, &raw const lowest) == 0
+        libc::sched_setscheduler(0, libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK, &raw const lowest);
     }
 }
 
@@ -156,7 +155,11 @@ fn spawn_program(command: &[String], nice: i32, end: Signal, oom: &str) -> std::
 /// Starts a postmaster in a session of its own, as its user, with nothing of
 /// our environment, in the cgroup behind `cgroup_procs`. PDEATHSIG is set after the
 /// change of user, which clears it.
-pub(crate) fn spawn_postmaster(start: &StartRequest, cgroup_procs: Option<File>) -> std::io::Result<i32> {
+pub(crate) fn spawn_postmaster(
+    start: &StartRequest,
+    cgroup_procs: Option<File>,
+    nice: i32,
+) -> std::io::Result<i32> {
     // The directory is the server's user's: a link in it must not lead us to a file of root's.
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
@@ -174,13 +177,27 @@ pub(crate) fn spawn_postmaster(start: &StartRequest, cgroup_procs: Option<File>)
             // Whether it got in is looked at from outside.
             let _ = cgroup_procs.as_ref().map(|mut cgroup_procs| cgroup_procs.write(b"0"));
             let _ = rustix::process::setsid();
-            let _ = rustix::process::setpriority_process(None, 0);
+            set_cpu_priority(nice);
             rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
             Ok(())
         });
     }
     die_with_parent(&mut command, Signal::SIGQUIT);
     spawn(&mut command, "0")
+}
+
+/// Sets the nice value without lowering the I/O priority, which follows it by default (`ioprio_set(2)`).
+fn set_cpu_priority(nice: i32) {
+    const PROCESS: libc::c_long = 1;
+    const CLASS_SHIFT: u32 = 13;
+    const BEST_EFFORT_NORMAL: libc::c_long = (2 << CLASS_SHIFT) | 4;
+    // SAFETY: plain system calls with integer arguments.
+    unsafe {
+        if nice > 0 && libc::syscall(libc::SYS_ioprio_get, PROCESS, 0) >> CLASS_SHIFT == 0 {
+            libc::syscall(libc::SYS_ioprio_set, PROCESS, 0, BEST_EFFORT_NORMAL);
+        }
+    }
+    let _ = rustix::process::setpriority_process(None, nice);
 }
 
 pub(super) fn program(argv: &[String]) -> std::io::Result<Command> {

@@ -1,11 +1,13 @@
 //! The processes of one server, as /proc shows them: every one whose working
 //! directory is its data directory. That finds orphaned backends too, which
 //! outlive their postmaster and may still acknowledge (finding 3), and those
-//! that an earlier guard left.
+//! that an earlier guard left. A path alone identifies nothing, because a container may have
+//! another directory at the same path.
 
 use std::ffi::OsString;
 use std::fs;
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -26,10 +28,64 @@ const LATER: Duration = Duration::from_millis(200);
 #[must_use]
 pub fn pids(pgdata: &Path) -> Vec<i32> {
     let wanted = names(pgdata);
-    let inside = |pid: &i32| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| wanted.contains(&cwd));
-    let ours = |pid: &i32| inside(pid) && !is_at_a_terminal(*pid);
+    let ours = |pid: &i32| works_in(*pid, &wanted) && !is_at_a_terminal(*pid);
     let me = i32::try_from(std::process::id()).unwrap_or_default();
     all_processes().filter(|p| *p != me).filter(ours).filter(|p| !is_zombie(*p)).collect()
+}
+
+/// Whether `path` names the same file for process `pid` as for this one. True if the process cannot be inspected.
+#[must_use]
+pub fn shares_path(pid: i32, path: &Path) -> bool {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    !has_other_mounts(pid) || file_id(format!("/proc/{pid}/root{}", path.display())) == file_id(&path)
+}
+
+/// Whether process `pid` has the file at `path` open. A pid that was read from a file needs this check, because
+/// it may have been written in another pid namespace.
+#[must_use]
+pub fn has_open(pid: i32, path: &Path) -> bool {
+    let mut open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    file_id(path).is_ok_and(|wanted| open.any(|fd| file_id(fd.path()) == Ok(wanted)))
+}
+
+/// Whether at least `count` children of `parent` are running or waiting for a CPU.
+#[must_use]
+pub fn has_runnable_children(parent: i32, count: usize) -> bool {
+    let runnable =
+        all_processes().filter(|pid| state_of(*pid) == Some('R') && parent_of(*pid) == Some(parent));
+    runnable.take(count).count() == count
+}
+
+/// Whether any thread of a process is running or waiting for a CPU.
+pub(super) fn is_runnable(pid: i32) -> bool {
+    numbered_entries(format!("/proc/{pid}/task")).any(|thread| state_of(thread) == Some('R'))
+}
+
+/// The CPU time that all threads of a process have used, in steps of 10 ms.
+pub(super) fn cpu_time(pid: i32) -> Duration {
+    let ticks = |n| field(pid, n).and_then(|ticks| ticks.parse::<u64>().ok()).unwrap_or(0);
+    Duration::from_millis((ticks(11) + ticks(12)) * 10)
+}
+
+/// Whether the working directory of `pid` is the directory with these `names`.
+fn works_in(pid: i32, [name, removed]: &[PathBuf; 2]) -> bool {
+    let link = PathBuf::from(format!("/proc/{pid}/cwd"));
+    let same = |theirs: &Path, ours: &Path| !has_other_mounts(pid) || file_id(theirs) == file_id(ours);
+    match fs::read_link(&link) {
+        Ok(cwd) if cwd == *name => same(&link, name),
+        Ok(cwd) if cwd == *removed => name.parent().is_some_and(|parent| same(&link.join(".."), parent)),
+        Ok(_) | Err(_) => false,
+    }
+}
+
+fn has_other_mounts(pid: i32) -> bool {
+    let theirs = fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
+    theirs.is_some() && theirs != fs::read_link("/proc/self/ns/mnt").ok()
+}
+
+/// Device and inode. Errors are compared too, so that a server on a failed volume is still found.
+fn file_id(path: impl AsRef<Path>) -> Result<(u64, u64), Option<i32>> {
+    fs::metadata(path).map(|file| (file.dev(), file.ino())).map_err(|e| e.raw_os_error())
 }
 
 /// Whether somebody sits at a terminal there: an operator's shell that stands in
@@ -53,7 +109,11 @@ fn names(pgdata: &Path) -> [PathBuf; 2] {
 }
 
 fn all_processes() -> impl Iterator<Item = i32> {
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    numbered_entries("/proc")
+}
+
+pub(super) fn numbered_entries(dir: impl AsRef<Path>) -> impl Iterator<Item = i32> {
+    let all = fs::read_dir(dir).into_iter().flatten().flatten();
     all.filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok())
 }
 
@@ -148,16 +208,13 @@ pub fn kill_all(pgdata: &Path) -> bool {
 /// Removes the socket of a server that is dead, and its lock: PostgreSQL takes the
 /// lock for another's as long as anybody has the pid that it names, and its folder
 /// outlives a reboot. Only with nothing alive in this data directory, and only a lock that names it, or
-/// one that a crash left empty or garbled and whose socket accepts no connections.
+/// one that a crash left empty or garbled. A socket that accepts connections is kept: a container may share it.
 pub fn remove_stale_socket(pgdata: &Path, sockets: &Path, port: u16) {
     let socket = sockets.join(format!(".s.PGSQL.{port}"));
     let lock = sockets.join(format!(".s.PGSQL.{port}.lock"));
     let Some(text) = read_lock(&lock) else { return };
-    let stale = match locked_directory(&text) {
-        Some(dir) => names(pgdata).iter().any(|name| name == dir),
-        None => UnixStream::connect(&socket).is_err(),
-    };
-    if stale && !is_alive(pgdata) {
+    let stale = locked_directory(&text).is_none_or(|dir| names(pgdata).iter().any(|name| name == dir));
+    if stale && !is_alive(pgdata) && UnixStream::connect(&socket).is_err() {
         // If it can't be removed, PostgreSQL says why it does not start.
         let _ = fs::remove_file(socket);
         let _ = fs::remove_file(lock);
@@ -232,9 +289,11 @@ mod tests {
             assert!(!lock.exists() && !pid_file.exists(), "{damaged:?}");
         }
         let _listener = std::os::unix::net::UnixListener::bind(dir.path().join(".s.PGSQL.5501")).unwrap();
-        fs::write(&lock, "").unwrap();
-        remove_stale_socket(dir.path(), dir.path(), 5501);
-        assert!(lock.exists());
+        for text in [String::new(), format!("1\n{}\n", dir.path().display())] {
+            fs::write(&lock, text).unwrap();
+            remove_stale_socket(dir.path(), dir.path(), 5501);
+            assert!(lock.exists());
+        }
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Unit {
         line.write_all(b" ")?;
         let start: StartRequest = read(&line, LAUNCH_LIMIT)?;
         let signals = sys::take_signals()?;
-        let started = sys::spawn_postmaster(&start, None);
+        let started = sys::spawn_postmaster(&start, None, 0);
         writeln!(line, "{}", serde_json::to_string(&started.as_ref().map_err(ToString::to_string))?)?;
         let pid = Pid::from_raw(started?);
         let postmaster = watch(pid.as_raw())?;

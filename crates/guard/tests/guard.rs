@@ -405,7 +405,8 @@ fn the_server_runs_as_any_other_process_does() {
         after.split_whitespace().nth(field - 3).unwrap().to_string()
     };
     // proc(5): field 19 is the nice level, 41 the scheduling policy; 0 is everybody's.
-    assert_eq!((of(postmaster, 19), of(postmaster, 41)), ("0".into(), "0".into()));
+    let nice = if of(agent.pid, 19).starts_with('-') { 0 } else { guard::cgroup::priority::server_nice() };
+    assert_eq!((of(postmaster, 19), of(postmaster, 41)), (nice.to_string(), "0".into()));
     assert_eq!(of(agent.pid, 41), "0", "the agent runs in real time");
     let oom = std::fs::read_to_string(format!("/proc/{postmaster}/oom_score_adj")).unwrap();
     assert!(!oom.starts_with('-'), "the server is spared when memory runs out: {oom}");
@@ -509,4 +510,32 @@ fn a_virtual_address_goes_with_its_server_and_outlives_nobody() {
     let took = began.elapsed();
     kill(guarded.pid(), Signal::SIGCONT).unwrap();
     assert!(took < Duration::from_secs(4), "another may have had it by then: {took:?}");
+}
+
+#[test]
+fn a_process_in_another_mount_namespace_is_killed_only_in_the_same_directory() {
+    if !geteuid().is_root() {
+        return skipped("a process in another mount namespace", "it needs root");
+    }
+    let own_volume = "mount -t tmpfs none \"$(dirname $0)\" && mkdir $0";
+    for (before, after, ours) in
+        [(own_volume, ":", false), (own_volume, "rmdir $0", false), (":", ":", true), (":", "rm -r $0", true)]
+    {
+        let guarded = TestGuard::start(GuardSetup::default());
+        let mut agent = guarded.agent();
+        let script = format!("{before} && cd $0 && {after} && exec sleep 60");
+        let mut command = std::process::Command::new("setsid");
+        command.args(["unshare", "--mount", "sh", "-c", &script]).arg(guarded.pgdata());
+        let mut process = command.spawn().unwrap();
+        let pid = process.id().cast_signed();
+        let sleeps = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap() == "sleep\n";
+        agent.wait_until("the process to start", |_, _| sleeps());
+        assert_eq!(guard::tree::shares_path(pid, guarded.dir.path()), ours, "{script}");
+        let lock = guarded.dir.path().join(guard::LOCK_FILE);
+        assert!(guard::tree::has_open(guarded.pid().as_raw(), &lock) && !guard::tree::has_open(pid, &lock));
+        assert_eq!(agent.ask(&GuardCommand::Kill), GuardResponse::Done);
+        assert_eq!(lives(pid), !ours, "{script}");
+        process.kill().unwrap();
+        process.wait().unwrap();
+    }
 }

@@ -26,10 +26,11 @@ pub(crate) fn child_of(parent: i32, word: &str) -> Option<i32> {
     })
 }
 
-/// A process with both among its arguments; `ip netns exec` becomes what it runs.
+/// A process with both among its arguments, for which `config` is the same file as here.
+/// `ip netns exec` becomes what it runs.
 #[must_use]
 pub fn running(verb: &str, config: &str) -> Option<i32> {
-    everybody().find(|pid| has(*pid, &[verb, config]))
+    everybody().find(|pid| has(*pid, &[verb, config]) && guard::tree::shares_path(*pid, config.as_ref()))
 }
 
 /// Sends a signal; `false` if that failed.

@@ -59,7 +59,7 @@ members:
   minReadySeconds: 10
   # Covers a switchover and the shutdown checkpoint.
   terminationGracePeriodSeconds: 300
-  # Avoid a CPU limit: it stalls the agent together with PostgreSQL, which can cause a failover.
+  # You can add a CPU limit. The agent has priority over PostgreSQL within it, so overload slows the queries.
   resources:
     requests:
       cpu: 500m

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::MemberState;
-use cluster::report::ServerState;
+use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
 use failover::ControllerEvent;
 use failover::replay::is_urgent;
+use guard::cgroup::priority::{self, CpuGroup};
 use guard::log::wait_until_written;
 use guard::tree;
 use postgres::sql::SSL_REQUEST;
@@ -93,23 +94,55 @@ pub(crate) async fn until_next_probe(shared: &SharedSnapshot, moving: bool, agai
 }
 
 /// Looks at the leader's PostgreSQL while its agent is silent (C-23), or it itself.
-pub async fn probe_leader(view: ClusterView, asked: Arc<Notify>, events: EventSender) {
+pub async fn probe_leader(
+    view: ClusterView,
+    shared: Arc<SharedSnapshot>,
+    asked: Arc<Notify>,
+    events: EventSender,
+) {
     loop {
         asked.notified().await;
         let state = view.state();
         let Some(leader) = state.ctl.leader.clone().filter(|l| l.node != view.me()) else { continue };
         let address = state.member(&leader).map(|m| m.addresses.postgres.clone()).unwrap_or_default();
-        if answers(&address).await {
+        let snapshot = shared.snapshot();
+        let since_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
+        let may_be_starved = snapshot.reports.get(&leader.node).is_some_and(|(report, age_ms)| {
+            age_ms + since_ms > state.settings.timing.heartbeat_ms
+                && (view.cpu_limits.contains(&leader.node)
+                    || report.server.as_ref().is_some_and(ServerReport::is_overloaded))
+        });
+        if answers(&address, may_be_starved).await {
             let _ = events.send(ControllerEvent::LeaderAlive(Duration::ZERO));
         }
         sleep(LOOK).await;
     }
 }
 
-/// Whether a PostgreSQL answers there.
-async fn answers(address: &str) -> bool {
+/// Keeps track of whether this member has a CPU limit, which can be set while it runs.
+pub(crate) async fn watch_cpu_limit(view: ClusterView, shared: Arc<SharedSnapshot>) {
+    let mut group = CpuGroup::default();
+    loop {
+        let limited = group.is_limited();
+        if limited && !view.cpu_limits.contains(&view.me()) {
+            priority::raise_to_highest();
+        }
+        view.cpu_limits.set(&view.me(), limited);
+        tokio::select! {
+            () = shared.periodic.rest(ROUND) => {}
+            () = view.cpu_limits.recheck.notified() => {}
+        }
+    }
+}
+
+/// Whether a PostgreSQL answers there. If it `may_be_starved`, the kernel's handshake is enough: it shows
+/// that the host is up and the postmaster exists. Otherwise it is not, or a frozen primary would be replaced later.
+async fn answers(address: &str, may_be_starved: bool) -> bool {
     let asking = async {
         let mut stream = TcpStream::connect(address).await.ok()?;
+        if may_be_starved {
+            return Some(());
+        }
         stream.write_all(&SSL_REQUEST).await.ok()?;
         let mut byte = [0u8; 1];
         stream.read_exact(&mut byte).await.ok()?;

@@ -7,11 +7,11 @@
 
 use core::time::Duration;
 
-use cluster::command::Kind;
+use cluster::command::{Kind, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::report::ServerState;
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Durability, Term, Time, Timeline};
+use cluster::{Action, ClusterState, Durability, NodeId, Term, Time, Timeline};
 
 use crate::replication::isolation;
 use crate::state::View;
@@ -19,6 +19,12 @@ use crate::state::View;
 /// A postmaster that answers nobody for so long is as good as dead. Above P, so
 /// that a machine that is merely slow is left alone; it grows with P.
 const HUNG_LIMIT: Duration = Duration::from_millis(3500);
+
+/// How long standbys may get nothing from an overloaded primary, whose WAL senders wait for a CPU too.
+const OVERLOAD_LIMIT: Duration = Duration::from_secs(120);
+
+/// A deadline that never passes: about 139 years after the host started.
+pub const NEVER: Time = Time(Duration::from_millis(1 << 42));
 
 /// The fence that is due.
 #[must_use]
@@ -96,13 +102,15 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let lasts = |since: Option<Time>, limit| since.is_some_and(|t| view.now.since(t) >= limit);
     let hung =
         lasts(view.me.hung_since, HUNG_LIMIT + view.added_failure_timeout()) && !on(Mutant::HungForever);
-    let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view));
+    let grace = if server.is_overloaded() { OVERLOAD_LIMIT } else { Duration::ZERO };
+    let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view) + grace);
+    let isolated = || isolation::is_isolated(view) && isolation::should_hand_over(view, grace);
     misplaced
         .or(hung.then_some(
             "its postmaster was stopped or accepted no connections, or a stopped process blocked its WAL",
         ))
         .or(nowhere.then_some("no synchronous standby replied, and replacing them requires a new term"))
-        .or_else(|| isolation::is_isolated(view).then_some("its standbys could not reach it"))
+        .or_else(|| isolated().then_some("its standbys could not reach it"))
 }
 
 /// Whether our log is on another timeline than the one that we were elected on.
@@ -145,6 +153,39 @@ pub fn guard_deadline(view: &View<'_>) -> Option<Time> {
     }
     let proven = view.timers.grants_at.max(view.timers.store_read_at).max(view.timers.phase_since);
     Some(proven + reach)
+}
+
+/// The deadline to give a guard that holds `held`: `guard_deadline`, or `NEVER` while no other member could
+/// become the primary. A new member cannot copy the database without this agent, which has restored the
+/// deadline by then.
+#[must_use]
+pub fn deadline_to_arm(view: &View<'_>, held: Option<Time>) -> Option<Time> {
+    let (deadline, lifted) = (guard_deadline(view), held == Some(NEVER));
+    if !view.state.exists() {
+        return None;
+    }
+    // In async the deadline is the only fence, so a member counts as soon as it is registered.
+    let leased = needs_lease(view) || view.state.settings.durability == Durability::Async;
+    let replaceable =
+        other_copies(view.state, &view.me.node).any(|state| leased || *state == MemberState::Voter);
+    // A change to async waits for a deadline within the lease (`may_outlive_lease`).
+    let changing = leased && view.state.own_rules().count() > 1;
+    let elected = view.my_id().is_some() && view.state.ctl.leader == view.my_id();
+    if replaceable || changing || !elected {
+        return deadline.or(lifted.then(|| view.now + first_reach(view.state)));
+    }
+    // An expired deadline may mean that the cluster state is outdated.
+    deadline.map(|deadline| if lifted || deadline > view.now { NEVER } else { deadline })
+}
+
+/// The states of the data members other than `node`.
+pub(crate) fn other_copies<'a>(
+    state: &'a ClusterState,
+    node: &'a NodeId,
+) -> impl Iterator<Item = &'a MemberState> {
+    let others =
+        state.members.iter().filter(move |(name, member)| *name != node && member.kind == Kind::Data);
+    others.map(|(_, member)| &member.state).filter(|state| **state != MemberState::Removed)
 }
 
 /// How long after the read of the store that validates a promotion the server may run

@@ -15,6 +15,7 @@ use cluster::mutant::{Mutant, on};
 use cluster::report::{Report, Suspicion};
 use cluster::{MemberId, NodeId, Reason, Time};
 
+use crate::election::fencing;
 use crate::state::View;
 
 pub use crate::state::LATE_MAX;
@@ -61,6 +62,8 @@ pub fn begin_term(view: &View<'_>) -> Option<Change> {
     // Who only listens neither ends a term nor keeps one: a second site may be all that is cut off.
     let leader = view.other_leader().filter(|_| view.my_member().is_some_and(Member::votes))?;
     let since = view.timers.missing_since?;
+    // Ending the term of the only data member would just restart its server.
+    fencing::other_copies(view.state, &leader.node).next()?;
     let mine = missing(view)?;
     let waited = view.now.since(since);
     let turn = Duration::from_millis(view.turn_ms(TURN_MS));

@@ -1,9 +1,10 @@
-//! Decisions under a `failure_detection_ms` other than the default.
+//! Decisions under a `failure_detection_ms` other than the default, under overload, and without a successor.
 
+use cluster::command::{Kind, MemberState};
 use cluster::election_state::PendingPromotion;
 use cluster::report::{LeaderReport, ServerReport, ServerState};
 use cluster::{Action, ActiveRule, Durability, SyncRule, Term, Timing};
-use failover::{decide, fencing, rejoin};
+use failover::{decide, fencing, rejoin, suspicion};
 
 use crate::clarifications::{Fixture, at, id, node};
 
@@ -73,5 +74,71 @@ fn c26_async_takes_effect_only_after_a_longer_guard_deadline_is_replaced() {
         scene.timers.store_read_at = at(read_ms);
         scene.timers.confirmed_deadline = deadline_ms.map(at);
         assert_eq!(applies(&scene), expected, "read at {read_ms}, deadline {deadline_ms:?}");
+    }
+}
+
+fn make_others_witnesses(scene: &mut Fixture) {
+    scene.state.members.values_mut().skip(1).for_each(|member| member.kind = Kind::Witness);
+    scene.state.rules[0].rule = SyncRule::leader_only();
+}
+
+#[test]
+fn the_deadline_is_lifted_only_while_no_member_could_take_over() {
+    for (mode, other, expected) in [
+        (Durability::Quorum, MemberState::Clone, fencing::NEVER),
+        (Durability::Quorum, MemberState::Voter, at(13_000)),
+        (Durability::Async, MemberState::Removed, fencing::NEVER),
+        (Durability::Async, MemberState::Registered, at(12_000)),
+    ] {
+        let mut scene = primary(10_000);
+        make_others_witnesses(&mut scene);
+        (scene.state.rules[0].mode, scene.timers.store_read_at) = (mode, at(9_000));
+        let n2 = scene.state.members.get_mut(&node("n2")).expect("it is a member");
+        (n2.kind, n2.state) = (Kind::Data, other);
+        for held in [None, Some(fencing::NEVER)] {
+            assert_eq!(fencing::deadline_to_arm(&scene.view(), held), Some(expected), "{mode}");
+        }
+    }
+}
+
+#[test]
+fn an_expired_lease_neither_lifts_nor_restores_the_deadline() {
+    let mut scene = primary(10_000);
+    make_others_witnesses(&mut scene);
+    scene.state.rules[0].mode = Durability::Async;
+    assert_eq!(fencing::deadline_to_arm(&scene.view(), None), Some(at(3_000)));
+    assert_eq!(fencing::deadline_to_arm(&scene.view(), Some(fencing::NEVER)), Some(fencing::NEVER));
+}
+
+#[test]
+fn a_restarted_agent_that_knows_a_successor_restores_the_deadline_once() {
+    let mut scene = primary(10_000);
+    scene.me.server = None;
+    assert_eq!(fencing::deadline_to_arm(&scene.view(), Some(fencing::NEVER)), Some(at(13_000)));
+    assert_eq!(fencing::deadline_to_arm(&scene.view(), Some(at(12_000))), None);
+}
+
+#[test]
+fn witnesses_do_not_end_the_term_of_the_only_data_member() {
+    let mut scene = Fixture::of("n2", 10_000);
+    scene.timers.missing_since = Some(at(1_000));
+    assert!(suspicion::begin_term(&scene.view()).is_some());
+    make_others_witnesses(&mut scene);
+    assert_eq!(suspicion::begin_term(&scene.view()), None);
+}
+
+#[test]
+fn an_overloaded_primary_gets_more_time_to_reach_its_standbys() {
+    for (overloaded, silent_ms, killed) in
+        [(false, 10_000, true), (true, 10_000, false), (true, 150_000, true)]
+    {
+        let mut scene = primary(200_000);
+        scene.me.leading = Some(LeaderReport::default());
+        scene.me.server.as_mut().expect("it was probed").set_overloaded(overloaded);
+        scene.receive_report("n2", 200_000, &[("n1", 0)], None);
+        let report = &mut scene.peers.get_mut(&node("n2")).expect("it has reported").report;
+        report.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
+        report.leader_server_silent_ms = Some(silent_ms);
+        assert_eq!(fencing::fence(&scene.view()).is_some(), killed);
     }
 }

@@ -1,5 +1,6 @@
 //! What our server is like right now.
 
+mod overload;
 mod wal_stall;
 mod without_sql;
 
@@ -113,6 +114,7 @@ pub struct Prober {
     parts: ProbedParts,
     recovery: RecoveryProgress,
     installed: InstalledVersion,
+    overload: overload::OverloadDetector,
     /// The connection that is kept between probes.
     probing: tokio::sync::Mutex<Option<Arc<SqlConnection>>>,
     /// Held from the start of a probe until its result is delivered.
@@ -132,6 +134,7 @@ impl Prober {
             pg,
             parts,
             installed: InstalledVersion::default(),
+            overload: overload::OverloadDetector::default(),
             probing: tokio::sync::Mutex::default(),
             probe_order: tokio::sync::Mutex::default(),
             has_probed: AtomicBool::new(false),
@@ -142,7 +145,12 @@ impl Prober {
 
     /// Looks at the server; never fails, for not to be reached is a finding too.
     pub async fn probe(&self) -> ProbeResult {
+        let began = Instant::now();
         let mut probe = self.look().await;
+        let overloaded = self.overload.check(probe.server.postmaster_pid.cast_signed(), began.elapsed());
+        probe.server.set_overloaded(overloaded);
+        // Without an answer to the query, `hung` rests on timeouts alone.
+        probe.hung &= !overloaded || probe.leading.is_some();
         self.recovery.note_work(&mut probe.server);
         self.parts.failures.recall_failure(&mut probe.server);
         self.parts.archiver.report_archiving(&mut probe.server, probe.leading.as_mut());

@@ -49,11 +49,10 @@ pub(super) fn run(program: &Path, args: &[&str]) -> Result<String, String> {
     Err(os::last_lines(&output))
 }
 
-/// Another program that keeps servers up on this host.
-fn manager() -> Option<&'static str> {
+/// Another program that keeps servers up on this host. One in a container counts only if it can reach `pgdata`.
+fn manager(pgdata: &Path) -> Option<&'static str> {
     let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let lines = pids.filter_map(|pid| fs::read(pid.path().join("cmdline")).ok());
-    let words = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
+    let mut pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let base = |word: &str| word.rsplit('/').next().unwrap_or_default().to_string();
     let named = |line: String| {
         let mut words = line.split('\0');
@@ -63,7 +62,10 @@ fn manager() -> Option<&'static str> {
         let program = if first.starts_with("python") { script() } else { first };
         MANAGERS.iter().find(|name| **name == program).copied()
     };
-    words.filter_map(named).next()
+    pids.find_map(|pid| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        named(String::from_utf8_lossy(&line).into_owned()).filter(|_| guard::tree::shares_path(pid, pgdata))
+    })
 }
 
 /// Moves an empty folder the same way.
@@ -109,7 +111,7 @@ impl RunningServer {
                  another standby first"
                 .into()));
         }
-        if let Some(name) = manager() {
+        if let Some(name) = manager(&self.pgdata) {
             return Err(no(format!(
                 "{name} is running on this host and could restart or replace the server; pause and \
                  stop it first"

@@ -48,6 +48,10 @@ impl HostRelease {
         let pid = fs::read_to_string(&lock).unwrap_or_default();
         let guard = pid.trim().parse().ok().and_then(Pid::from_raw).filter(|_| is_held(&lock));
         let guard = guard.ok_or(HostError::NotToRelease("Tanist is not running; start it first".into()))?;
+        if !guard::tree::has_open(guard.as_raw_pid(), &lock) {
+            let why = "Tanist runs in another container or as another user; run this command there";
+            return Err(HostError::NotToRelease(why.into()));
+        }
         let main = || systemctl(&["show", "--value", "-p", "MainPID", UNIT]);
         let under_systemd = unit::is_booted() && main().is_ok_and(|main| main == pid.trim());
         let server = match &host.postgres {

@@ -85,8 +85,8 @@ pub fn check(name: &str, pgdata: Option<&Path>) -> Result<(), HostError> {
     if show("Type")? == "oneshot" {
         return Err(no("the unit does not run a server; specify one such as postgresql@15-main"));
     }
-    let runs_in = std::fs::read_link(format!("/proc/{}/cwd", show("MainPID")?)).ok();
-    if runs_in.is_some() && runs_in != pgdata.and_then(|p| p.canonicalize().ok()) {
+    let main: i32 = show("MainPID")?.trim().parse().unwrap_or(0);
+    if main != 0 && !pgdata.is_some_and(|pgdata| guard::tree::pids(pgdata).contains(&main)) {
         return Err(no("the unit is running another process, which would be stopped"));
     }
     text(POSTGRES, None).map(drop)

@@ -135,8 +135,10 @@ impl RunningServer {
             file.map_err(|_| no("the server is not running; start it so that its settings can be read"))?;
         // PostgreSQL, miscadmin.h: pid, directory, start, port, folder of the socket.
         let line = |n: usize| file.lines().nth(n).unwrap_or_default().trim().to_string();
-        let program = fs::read_link(format!("/proc/{}/exe", line(0)));
-        let bin = program.ok().and_then(|p| p.parent().map(Path::to_owned));
+        // A server in a container records a pid that belongs to another process here.
+        let pid = line(0).parse().ok().filter(|pid| guard::tree::pids(&pgdata).contains(pid));
+        let program = pid.and_then(|pid| fs::read_link(format!("/proc/{pid}/exe")).ok());
+        let bin = program.and_then(|p| p.parent().map(Path::to_owned));
         let bin = bin.ok_or_else(|| no("the process named in postmaster.pid is not running"))?;
         let port = line(3).parse().map_err(|_| no("postmaster.pid does not contain a port"))?;
         let (pgdata, socket) = (pgdata.clone(), line(4));

@@ -1,0 +1,106 @@
+//! Chooses PostgreSQL's nice value, so that busy queries cannot starve the guard and the agent.
+//!
+//! With privileges, those two raise their own priority. Without, they can only lower PostgreSQL's, which must
+//! happen before the load arrives and cannot be undone. A nice value ranks processes within one scheduling
+//! group (sched(7)), so it is lowered only where the host's other programs are in other groups.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{locate, locate_v1};
+use crate::tree;
+
+const LOWEST: i32 = 19;
+const HIGHEST: i32 = -20;
+
+/// The nice value for PostgreSQL, and for programs that must not outrank it. Called by the guard or the agent.
+#[must_use]
+pub fn server_nice() -> i32 {
+    let raised = rustix::process::getpriority_process(None).is_ok_and(|nice| nice < 0);
+    let mut own = CpuGroup::default();
+    let autogroup = read("/proc/sys/kernel/sched_autogroup_enabled").trim() == "1";
+    if !raised && own.dir().is_some_and(|dir| is_scheduled_apart(dir, autogroup)) { LOWEST } else { 0 }
+}
+
+/// Gives all threads of this process the highest priority, if it has the privilege. The agent needs a fixed
+/// amount of CPU time, which is a larger share under a limit.
+pub fn raise_to_highest() {
+    for thread in tree::numbered_entries("/proc/self/task") {
+        let _ = rustix::process::setpriority_process(rustix::process::Pid::from_raw(thread), HIGHEST);
+    }
+}
+
+/// The cgroup that controls this process's CPU time.
+#[derive(Default)]
+pub struct CpuGroup {
+    /// The text of `/proc/self/cgroup` from which `dir` was found. The list of mounts can be long.
+    membership: String,
+    dir: Option<PathBuf>,
+}
+
+impl CpuGroup {
+    /// Whether it or a visible group above it has a CPU limit now.
+    pub fn is_limited(&mut self) -> bool {
+        let is_group = |dir: &&Path| dir.join("cgroup.procs").exists();
+        self.dir().is_some_and(|dir| dir.ancestors().take_while(is_group).any(has_limit))
+    }
+
+    fn dir(&mut self) -> Option<&Path> {
+        let own = read("/proc/self/cgroup");
+        if own != self.membership {
+            let mounts = read("/proc/self/mountinfo");
+            self.dir = locate_v1("cpu", &own, &mounts).or_else(|| locate(&own, &mounts));
+            self.membership = own;
+        }
+        self.dir.as_deref()
+    }
+}
+
+/// Whether a server in the cgroup `dir` competes with the host's other programs as a group.
+fn is_scheduled_apart(dir: &Path, autogroup: bool) -> bool {
+    let has = |dir: &Path, file: &str| dir.join(file).exists();
+    // Only the root has `release_agent` in cgroup v1, and only the root lacks `cgroup.type` in v2.
+    let is_root =
+        |dir| has(dir, "release_agent") || (has(dir, "cgroup.controllers") && !has(dir, "cgroup.type"));
+    match dir.ancestors().find(|dir| is_root(dir) || has(dir, "cpu.weight") || has(dir, "cpu.shares")) {
+        // With autogroup each session is a group, until the member is moved under a limit.
+        Some(group) if is_root(group) => autogroup,
+        // A group with pid 1 is a container.
+        Some(group) => has_limit(group) || read(dir.join("cgroup.procs")).lines().any(|pid| pid == "1"),
+        None => false,
+    }
+}
+
+fn has_limit(group: &Path) -> bool {
+    ["cpu.max", "cpu.cfs_quota_us"].iter().any(|file| read(group.join(file)).starts_with(char::is_numeric))
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn priority_is_lowered_only_where_other_programs_gain_nothing() {
+        for (place, files, autogroup, expected) in [
+            ("v2 container", "own/cpu.weight= own/cpu.max=max own/cgroup.procs=1", false, true),
+            ("v2 service with a limit", "own/cpu.weight= own/cpu.max=50000", false, true),
+            ("v1 service with a limit", "own/cpu.shares= own/cpu.cfs_quota_us=50000", false, true),
+            ("v2 shared slice", "cpu.weight= cpu.max=max own/cgroup.procs=17", true, false),
+            ("v1 shared slice", "own/cpu.shares= own/cpu.cfs_quota_us=-1", true, false),
+            ("v1 root", "own/release_agent= own/cpu.shares= own/cgroup.procs=1", false, false),
+            ("v2 root with autogroup", "cgroup.controllers= own/cgroup.type=", true, true),
+            ("no controller", "own/cgroup.controllers= own/cgroup.type= own/cgroup.procs=1", true, false),
+        ] {
+            let top = tempfile::tempdir().unwrap();
+            fs::create_dir(top.path().join("own")).unwrap();
+            for (name, text) in files.split(' ').filter_map(|file| file.split_once('=')) {
+                fs::write(top.path().join(name), text).unwrap();
+            }
+            assert_eq!(is_scheduled_apart(&top.path().join("own"), autogroup), expected, "{place}");
+        }
+    }
+}
