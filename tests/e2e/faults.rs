@@ -3,11 +3,12 @@
 
 use std::num::NonZeroU8;
 use std::path::PathBuf;
+use std::process::Command;
 
 use fault_matrix::results::{CellOutcome, read};
 use fault_matrix::{RunOptions, run};
 
-use crate::harness::{binary, may_be_root, run_test, turn};
+use crate::harness::{TestCluster, binary, may_be_root, run_test, turn};
 
 /// On one cluster in each mode.
 const CELLS: [&str; 10] = [
@@ -53,5 +54,24 @@ fn a_part_of_the_fault_matrix_loses_nothing_and_heals() {
         assert_eq!(read(&asked.state).unwrap().len(), CELLS.len());
         assert!(run(&asked, |_| ()).await.unwrap().is_empty());
         std::fs::remove_dir_all(&dir).unwrap();
+    });
+}
+
+#[test]
+fn a_drill_breaks_only_a_temporary_wal_volume_and_removes_it() {
+    if !may_be_root("a volume drill") {
+        return;
+    }
+    run_test(async {
+        let cluster = TestCluster::begin("volume-drill", 3).await;
+        let (plan, standby) = (&cluster.stage.plan, cluster.standby().await);
+        let file = plan.dir.join("volume.toml");
+        let step = format!("fault = 'freeze-wal-volume', on = '{}', for_s = 1, calm_s = 0", standby.name);
+        std::fs::write(&file, format!("name = 'volume'\nstep = [{{ {step} }}]")).unwrap();
+        let output =
+            Command::new(binary()).arg("drill").arg(&file).arg("--dir").arg(&plan.dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(!plan.node_dir(&standby).join("pgdata/pg_wal").is_symlink());
+        assert!(!std::fs::read_to_string("/proc/mounts").unwrap().contains(plan.dir.to_str().unwrap()));
     });
 }

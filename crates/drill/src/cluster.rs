@@ -9,6 +9,7 @@ use api::status::MemberStatus;
 use api::{Client, ClientError, Status, endpoints};
 use playground::LocalCluster;
 use playground::clock;
+use playground::volume::WalVolume;
 
 use crate::error::DrillError;
 use crate::plan::{Fault, Step};
@@ -175,6 +176,13 @@ impl InitialState {
         let Some(node) = Self::aim(&self.status, step) else {
             return Some(format!("no member matches '{}'", step.on));
         };
+        if step.fault.needs_volume() {
+            let possible =
+                cluster.stage.is_some() && WalVolume::is_supported() && !node.role.ends_with("witness");
+            return (!possible).then(|| {
+                format!("{} requires a data member of a playground, root and loop devices", step.fault)
+            });
+        }
         if step.fault == Fault::JumpClock {
             return match (&cluster.stage, clock::library()) {
                 (None, _) => Some("jump-clock requires a playground".to_string()),

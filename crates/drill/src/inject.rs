@@ -2,8 +2,8 @@
 //! that one also undoes it when this process is gone.
 //!
 //! What a guard can't do on itself, bringing back a node of which every process is
-//! dead, or can't do at all, moving a clock, is done on playgrounds by a process
-//! of its own that waits for the end of the fault, whatever becomes of the drill.
+//! dead, or can't do at all, moving a clock or breaking a volume, is done on playgrounds by a
+//! process of its own that waits for the end of the fault, whatever becomes of the drill.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -15,6 +15,7 @@ use api::requests::{FaultBody, SwitchoverBody};
 use api::status::MemberStatus;
 use api::times::millis;
 use playground::clock::Clock;
+use playground::volume::WalVolume;
 use playground::{HEALTHY_LIMIT, LocalCluster, PlaygroundError};
 
 use crate::cluster::{InitialState, TargetCluster};
@@ -31,6 +32,7 @@ pub async fn inject(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -
     let Some(fault) = step.fault.by_guard() else {
         return match &cluster.stage {
             Some(local) if step.fault == Fault::JumpClock => jump(local, node, step.lasts()),
+            Some(local) if step.fault.needs_volume() => break_volume(local, node, step),
             Some(_) | None => switch_over(cluster).await,
         };
     };
@@ -54,7 +56,7 @@ async fn switch_over(cluster: &TargetCluster) -> Result<String, String> {
     done.map(|_| "the cluster, on request".to_string()).map_err(|e| e.to_string())
 }
 
-/// Makes ready what a fault needs that can only be had before it: a clock that can jump.
+/// Makes ready what a fault needs that can only be had before it: a clock that can jump, or a volume.
 ///
 /// # Errors
 /// Why it can't be had.
@@ -64,11 +66,15 @@ pub async fn prepare(
     step: &Step,
     node: &MemberStatus,
 ) -> Result<(), String> {
+    if let Some(local) = cluster.stage.as_ref().filter(|_| step.fault.needs_volume()) {
+        restart(local, &node.name, Vec::new(), WalVolume::attach).await.map_err(|e| e.to_string())?;
+        return restore_role(cluster, before, node).await;
+    }
     let Some(local) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
         return Ok(());
     };
     let clock = Clock::new(&clock_file(local, &node.name)).map_err(|e| e.to_string())?;
-    restart(local, &node.name, clock.environment()).await.map_err(|e| e.to_string())?;
+    restart(local, &node.name, clock.environment(), |_| Ok(())).await.map_err(|e| e.to_string())?;
     cluster.wait_whole(before, HEALTHY_LIMIT).await.map(|_| ())
 }
 
@@ -77,24 +83,55 @@ pub async fn prepare(
 /// # Errors
 /// Why the node could not be started again.
 pub async fn clean_up(cluster: &TargetCluster, step: &Step, node: &MemberStatus) -> Result<(), String> {
-    let Some(local) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
+    let Some(local) =
+        cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock || step.fault.needs_volume())
+    else {
         return Ok(());
     };
-    restart(local, &node.name, Vec::new()).await.map_err(|e| e.to_string())
+    restart(local, &node.name, Vec::new(), WalVolume::detach).await.map_err(|e| e.to_string())
 }
 
 async fn restart(
     local: &LocalCluster,
     node: &str,
     environment: Vec<(String, String)>,
+    while_stopped: fn(&WalVolume) -> Result<(), PlaygroundError>,
 ) -> Result<(), PlaygroundError> {
     let (local, name) = (local.clone(), node.to_string());
     let restarted = tokio::task::spawn_blocking(move || {
         let node = local.plan.node(&name).ok_or(PlaygroundError::NoNode(name.clone()))?;
         local.stop(node);
-        local.start_with(node, &environment)
+        let changed = while_stopped(&WalVolume::of(&local.plan, node));
+        local.start_with(node, &environment).and(changed)
     });
     restarted.await.unwrap_or_else(|e| Err(PlaygroundError::Material(e.to_string())))
+}
+
+/// Waits for a restarted member, and switches back to it if it was the primary.
+async fn restore_role(
+    cluster: &TargetCluster,
+    before: &InitialState,
+    node: &MemberStatus,
+) -> Result<(), String> {
+    cluster.wait_whole(before, HEALTHY_LIMIT).await?;
+    let status = cluster.client.current_status().await.map_err(|e| e.to_string())?;
+    if node.role != "leader" || status.leader.as_ref() == Some(&node.name) {
+        return Ok(());
+    }
+    let body = SwitchoverBody { to: node.name.parse().ok(), ..SwitchoverBody::default() };
+    cluster.client.call(endpoints::switchover(&body)).await.map_err(|e| e.to_string())?;
+    cluster.wait_handed_over(&status).await;
+    cluster.wait_whole(before, HEALTHY_LIMIT).await.map(drop)
+}
+
+fn break_volume(local: &LocalCluster, node: &MemberStatus, step: &Step) -> Result<String, String> {
+    let volume =
+        WalVolume::of(&local.plan, local.plan.node(&node.name).ok_or("the member is not in the playground")?);
+    later(step.lasts(), &volume.repair_command()).map_err(|e| e.to_string())?;
+    let broken = if step.fault == Fault::FillWalVolume { volume.fill() } else { volume.freeze() };
+    // A short fault may have taken longer to begin than the first repair waited.
+    later(step.lasts(), &volume.repair_command()).map_err(|e| e.to_string())?;
+    broken.map(|()| "the playground, on a temporary volume".to_string()).map_err(|e| e.to_string())
 }
 
 fn clock_file(local: &LocalCluster, node: &str) -> std::path::PathBuf {

@@ -131,13 +131,17 @@ pub enum Fault {
     SlowDisk,
     /// The wall clock jumps an hour ahead, and back.
     JumpClock,
+    /// Writes to the WAL volume do not complete.
+    FreezeWalVolume,
+    /// The WAL volume has no free space.
+    FillWalVolume,
 }
 
 impl Fault {
     /// What a host's guard calls it; `None` for what no guard makes.
     pub(crate) fn by_guard(self) -> Option<GuardFault> {
         match self {
-            Self::Switchover | Self::JumpClock => None,
+            Self::Switchover | Self::JumpClock | Self::FreezeWalVolume | Self::FillWalVolume => None,
             Self::KillPostmaster => Some(GuardFault::KillPostmaster),
             Self::KillNode => Some(GuardFault::KillNode),
             Self::KillAgent => Some(GuardFault::KillAgent),
@@ -148,11 +152,17 @@ impl Fault {
         }
     }
 
+    /// Whether the node's WAL is moved to a temporary volume for it.
+    pub(crate) fn needs_volume(self) -> bool {
+        matches!(self, Self::FreezeWalVolume | Self::FillWalVolume)
+    }
+
     fn needs_duration(self) -> bool {
         match self {
             Self::Switchover | Self::KillPostmaster | Self::KillNode => false,
             Self::KillAgent | Self::FreezeAgent | Self::FreezePostmaster => true,
             Self::CutNetwork | Self::SlowDisk | Self::JumpClock => true,
+            Self::FreezeWalVolume | Self::FillWalVolume => true,
         }
     }
 
@@ -169,6 +179,8 @@ impl Fault {
             Self::CutNetwork => format!("partition {node} from the network by dropping packets"),
             Self::SlowDisk => format!("throttle the disk of {node} to 25 writes per second"),
             Self::JumpClock => format!("move the wall clock of {node} one hour ahead"),
+            Self::FreezeWalVolume => format!("freeze the WAL volume of {node}"),
+            Self::FillWalVolume => format!("fill the WAL volume of {node}"),
         }
     }
 }

@@ -209,7 +209,7 @@ async fn take(
         cluster.wait_handed_over(&status).await;
     }
     let mut whole = cluster.wait_whole(before, HEAL_LIMIT).await;
-    if step.fault == Fault::JumpClock {
+    if step.fault == Fault::JumpClock || step.fault.needs_volume() {
         clean_up(cluster, step, &node).await?;
         whole = cluster.wait_whole(before, HEAL_LIMIT).await;
     }

@@ -2,10 +2,10 @@
 //!
 //! [`layout::ClusterOptions`] become a [`layout::Plan`] of ports and directories. A [`LocalCluster`] creates the files of that
 //! plan, and starts and stops its processes, optionally in network namespaces ([`netns`]). [`clock`] shifts the
-//! time of a node for drills.
+//! time of a node for drills, and [`volume`] gives it a WAL volume that can fail.
 //!
-//! Layers, from the bottom up: `error`; `netns` and `processes`; `layout`; `provision`; `local_cluster`; `document`
-//! and `clock`.
+//! Layers, from the bottom up: `error`; `netns` and `processes`; `layout`; `provision` and `volume`;
+//! `local_cluster`; `document` and `clock`.
 
 pub mod clock;
 mod document;
@@ -15,6 +15,7 @@ mod local_cluster;
 pub mod netns;
 pub mod processes;
 mod provision;
+pub mod volume;
 
 pub use document::{Document, NodeDocument, ProxyDocument};
 pub use error::{PlaygroundError, dir_error};

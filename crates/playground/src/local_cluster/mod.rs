@@ -22,6 +22,7 @@ use crate::layout::{
 use crate::netns::Network;
 use crate::processes::{Pids, child_of, running, send};
 use crate::provision::{program, reachable, write};
+use crate::volume::WalVolume;
 
 /// Longest that a cluster may take to be whole.
 pub const HEALTHY_LIMIT: Duration = Duration::from_secs(120);
@@ -319,7 +320,11 @@ impl LocalCluster {
     /// # Errors
     /// `Folder`.
     pub fn down(&self, wipe: bool) -> Result<(), PlaygroundError> {
+        // An interrupted drill may have left one.
+        let volumes: Vec<_> = self.plan.data_nodes().map(|node| WalVolume::of(&self.plan, node)).collect();
+        volumes.iter().for_each(WalVolume::repair);
         self.stop_all();
+        volumes.iter().try_for_each(WalVolume::detach)?;
         if let Some(network) = self.plan.network {
             network.remove(&self.plan.dir, self.plan.nodes.iter().map(|node| &node.name));
         }
