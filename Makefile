@@ -60,7 +60,7 @@ bench-proxy: ## measure the proxy against PgBouncer and HAProxy (half an hour; B
 	@$(MAKE) --no-print-directory release
 	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy --binary $(BINARY) $(BENCH)
 
-faults: ## run or resume the fault matrix on real clusters (root, an hour; ARGS="--jobs 2 --only link")
+faults: ## run or resume the fault matrix on real clusters (root, 90 minutes; ARGS="--jobs 2 --only link")
 	@tools/install test
 	@$(MAKE) --no-print-directory release
 	cargo run --locked --profile sim --package fault-matrix -- --binary $(BINARY) --state docs/internals/fault-matrix.jsonl --table docs/internals/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)

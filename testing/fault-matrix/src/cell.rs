@@ -6,12 +6,15 @@ use cluster::Durability;
 
 use crate::fault::link::Direction;
 use crate::fault::process::ProcessTarget;
+use crate::fault::volume::{Volume, VolumeFault};
 
 /// How long a link is cut, a disk full or hung, and a clock wrong.
 const CUT: Duration = Duration::from_secs(8);
 const FULL: Duration = Duration::from_secs(8);
 const HUNG: Duration = Duration::from_secs(10);
 const WRONG: Duration = Duration::from_secs(5);
+/// A volume fault outlasts the time for which an outage may go unexplained.
+const VOLUME: Duration = Duration::from_secs(25);
 /// Up to here a cell is a short one, or a middling one.
 const SHORT: Duration = Duration::from_secs(3);
 const MIDDLING: Duration = Duration::from_secs(12);
@@ -60,6 +63,8 @@ pub enum Fault {
     /// The same, on a node that no other node's packets reach meanwhile: a leader
     /// that was replaced has answers left to give when its disk goes on.
     DiskHungUnheard,
+    /// A volume other than that of the data directory.
+    Volume(Volume, VolumeFault),
     /// A wall clock that jumps by so many seconds, and back.
     Clock(i64),
     /// Power is lost everywhere.
@@ -97,6 +102,9 @@ pub fn all() -> Vec<Cell> {
     faults.extend([Fault::CutOneWay(Direction::In), Fault::CutOneWay(Direction::Out), Fault::PortClosed]);
     faults.extend([Fault::DiskFull, Fault::DiskHung, Fault::DiskHungUnheard]);
     faults.extend([Fault::Clock(JUMP), Fault::Clock(-JUMP)]);
+    for volume in Volume::ALL {
+        faults.extend(VolumeFault::ALL.map(|fault| Fault::Volume(volume, fault)));
+    }
     for target in TARGETS {
         faults.push(Fault::Process(target, ProcessFault::Kill));
         faults.extend(STOPS.map(|s| Fault::Process(target, ProcessFault::Stop(s))));
@@ -149,6 +157,11 @@ impl Cell {
             && matches!(self.fault, Fault::Process(ProcessTarget::Walsender, _) | Fault::PortClosed)
     }
 
+    /// Whether the members need separate volumes for the WAL and a tablespace.
+    pub(crate) fn needs_volumes(&self) -> bool {
+        matches!(self.fault, Fault::Volume(..))
+    }
+
     /// 0 short, 1 middling, 2 long.
     fn length(&self) -> u8 {
         u8::from(self.fault.lasts() > SHORT) + u8::from(self.fault.lasts() > MIDDLING)
@@ -175,6 +188,7 @@ impl Fault {
             Fault::DiskHungUnheard => "disk/hung-unheard".into(),
             Fault::Clock(seconds) if *seconds > 0 => "clock/ahead".into(),
             Fault::Clock(_) => "clock/behind".into(),
+            Fault::Volume(volume, fault) => format!("{}/{}", volume.label(), fault.label()),
             Fault::Power => "power".into(),
         }
     }
@@ -189,6 +203,7 @@ impl Fault {
             Fault::DiskFull => FULL,
             Fault::DiskHung | Fault::DiskHungUnheard => HUNG,
             Fault::Clock(_) => WRONG,
+            Fault::Volume(..) => VOLUME,
         }
     }
 }
@@ -203,8 +218,8 @@ mod tests {
         let cells = all();
         let ids: BTreeSet<String> = cells.iter().map(Cell::id).collect();
         assert_eq!(ids.len(), cells.len(), "two cells of one name");
-        // 9 processes x 4 blows x 2 roles, 5 cuts, 3 disks and 2 clocks x 2 roles, and power.
-        assert_eq!(cells.len(), 2 * (9 * 4 * 2 + 10 * 2 + 1));
+        // 9 processes x 4 blows x 2 roles, 5 cuts, 3 disks, 8 volumes and 2 clocks x 2 roles, and power.
+        assert_eq!(cells.len(), 2 * (9 * 4 * 2 + 18 * 2 + 1));
         assert_eq!(cells.iter().filter(|c| c.impossible().is_some()).count(), 2 * 2 * 4);
         assert_eq!(cells.iter().filter(|c| c.needs_cascade()).count(), 2 * (4 + 1));
         assert!(cells.windows(2).all(|w| w[0].length() <= w[1].length()));

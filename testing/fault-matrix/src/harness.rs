@@ -15,9 +15,10 @@ use playground::{LocalCluster, PlaygroundError, dir_error};
 use tokio::sync::Mutex;
 use tokio::task::block_in_place;
 
+use crate::availability;
 use crate::fault::disk::Disk;
 use crate::fault::process::ProcessTarget;
-use crate::fault::{disk, process};
+use crate::fault::{disk, process, volume};
 use crate::keys;
 use crate::keys::KeyWorkload;
 use crate::options::RunOptions;
@@ -50,6 +51,8 @@ pub struct Harness {
     pub stage: LocalCluster,
     /// Its nodes' disks, in order.
     pub disks: Vec<Disk>,
+    /// The disks for their WAL and tablespaces, once a cell has needed them.
+    pub volumes: Vec<Disk>,
     /// Its mode.
     pub mode: Durability,
     /// Cells that it has seen.
@@ -93,12 +96,24 @@ impl Harness {
             store: None,
         };
         let stage = LocalCluster::up(&options).await?;
-        let harness = Harness { stage, disks, mode, cells: 0, cascaded: None };
+        let harness = Harness { stage, disks, volumes: Vec::new(), mode, cells: 0, cascaded: None };
         let url = harness.url();
         let unhealthy = |why: String| harness.unhealthy(why);
         prepare(&url).await.map_err(unhealthy)?;
         keys::prepare(&url).await.map_err(unhealthy)?;
+        availability::prepare(&url).await.map_err(unhealthy)?;
         Ok(harness)
+    }
+
+    /// Gives each node separate volumes for its WAL and a tablespace.
+    ///
+    /// # Errors
+    /// Any `PlaygroundError`.
+    pub async fn add_volumes(&mut self) -> Result<(), PlaygroundError> {
+        let (primary, _) = self.roles().await?;
+        block_in_place(|| volume::create_tablespace(&self.stage, &primary))?;
+        self.volumes = block_in_place(|| volume::separate(&self.stage, &images(&self.stage.plan.dir)))?;
+        Ok(())
     }
 
     /// Where clients write.
@@ -253,7 +268,7 @@ impl Harness {
         let dir = self.stage.plan.dir.clone();
         block_in_place(|| {
             self.stage.down(false)?;
-            drop(self.disks);
+            drop((self.volumes, self.disks));
             clear_away(&dir)
         })
     }

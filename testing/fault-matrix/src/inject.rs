@@ -12,6 +12,7 @@ use tokio::task::block_in_place;
 use crate::cell::{Cell, Fault, ProcessFault, TargetRole};
 use crate::fault::link::Direction;
 use crate::fault::process::{FreezeFault, ProcessTarget};
+use crate::fault::volume::{Volume, VolumeFault};
 use crate::fault::{disk, link, power, process};
 use crate::harness::Harness;
 
@@ -91,7 +92,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     };
     let began = Instant::now();
     let active = block_in_place(|| begin(harness, cell, victim))?;
-    if cell.fault == Fault::DiskFull {
+    if let Fault::DiskFull | Fault::Volume(Volume::Wal, VolumeFault::Full) = cell.fault {
         write_log(harness, &victim.leader).await;
     }
     tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
@@ -99,7 +100,14 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
     match cell.fault {
         Fault::CutOff => crate::fault::heal(&harness.stage, &victim.node).map_err(words)?,
         Fault::Clock(_) => victim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
+        // Only a new mount repairs these, for which the member must let go of the volume.
+        Fault::Volume(volume, VolumeFault::ReadOnly | VolumeFault::Failing) => block_in_place(|| {
+            harness.stage.kill(&victim.node);
+            volume_of(harness, &victim.node, volume)?.remount().map_err(words)?;
+            harness.stage.start(&victim.node).map_err(words)
+        })?,
         Fault::Process(..)
+        | Fault::Volume(_, VolumeFault::Hung | VolumeFault::Full)
         | Fault::CutFromOne
         | Fault::CutOneWay(_)
         | Fault::PortClosed
@@ -156,12 +164,31 @@ fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault,
             let cut = link::cut(stage, node, &victim.others, Direction::In).map_err(words)?;
             Ok(ActiveFault::HungUnheard(hung, cut))
         }
+        Fault::Volume(volume, fault) => {
+            let disk = volume_of(harness, node, volume)?;
+            let active = match fault {
+                VolumeFault::Hung => disk.hang().map(ActiveFault::Hung),
+                VolumeFault::Full => disk.fill().map(ActiveFault::Full),
+                VolumeFault::ReadOnly => disk.make_read_only().map(|()| ActiveFault::Nothing),
+                VolumeFault::Failing => disk.fail().map(|()| ActiveFault::Nothing),
+            };
+            active.map_err(words)
+        }
         Fault::Clock(seconds) => {
             let clock = victim.clock.as_ref().ok_or("the fake clock was not set up".to_string())?;
             clock.set(seconds).map(|()| ActiveFault::Nothing).map_err(words)
         }
         Fault::Power => power::lose(stage, &harness.disks).map(|()| ActiveFault::Nothing).map_err(words),
     }
+}
+
+fn volume_of<'a>(harness: &'a Harness, node: &PlannedNode, volume: Volume) -> Result<&'a disk::Disk, String> {
+    let at = volume.mount_point(&harness.stage, node);
+    harness.volumes.iter().find(|disk| disk.at() == at).ok_or(format!(
+        "{} has no {}",
+        node.name,
+        volume.label()
+    ))
 }
 
 impl Victim {

@@ -7,6 +7,7 @@
 //!   cell.rs     what is broken, on which node, for how long
 //!   fault/      the faults themselves
 //!   keys.rs     the register and list workloads
+//!   availability.rs  whether each outage had a failover or a reported cause
 //!   options.rs  which cells to run, and where
 //!   harness.rs  the cluster under test, its disks and its load
 //!   inject.rs   begins, holds and ends the fault of one cell
@@ -18,6 +19,7 @@
 //! Asserts what must never happen, and that the cluster heals; reports times, and only
 //! holds them to outer bounds.
 
+mod availability;
 mod cell;
 pub mod fault;
 mod harness;

@@ -1,4 +1,4 @@
-//! Runs the fault matrix on real servers. It needs root, creates namespaces, mounts disks, and takes about an hour.
+//! Runs the fault matrix on real servers. It needs root, creates namespaces, mounts disks, and takes about 90 minutes.
 
 use std::num::NonZeroU8;
 use std::path::PathBuf;

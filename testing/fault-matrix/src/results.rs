@@ -12,6 +12,7 @@ use cluster::Durability;
 use playground::{PlaygroundError, dir_error};
 use serde::{Deserialize, Serialize};
 
+use crate::availability::UNEXPLAINED_LIMIT;
 use crate::cell::{Cell, TargetRole, all};
 use crate::harness::HEAL_LIMIT;
 
@@ -38,6 +39,9 @@ pub struct CellResult {
     pub wrong: Vec<String>,
     /// Longest time without an acknowledged row, from the fault on, milliseconds.
     pub away_ms: u64,
+    /// Longest time without a commit, a new term or a reported cause; `None` if the run did not check that.
+    #[serde(default)]
+    pub unexplained_ms: Option<u64>,
     /// From the end of the fault until the cluster was whole, and had been for half a second, milliseconds.
     pub healed_ms: u64,
     /// Terms that began.
@@ -95,10 +99,14 @@ fn table(lines: &BTreeMap<String, CellResult>) -> String {
     let count = |v| cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == v).count();
     let never = cells.iter().filter(|c| c.impossible().is_some()).count();
     let (pass, fail) = (count(CellOutcome::Pass), count(CellOutcome::Fail));
+    let partly =
+        lines.values().filter(|l| l.verdict == CellOutcome::Pass && l.unexplained_ms.is_none()).count();
     let mut out = format!(
         include_str!("results.md.in"),
         total = cells.len(),
-        pass = pass,
+        pass = pass - partly,
+        partly = partly,
+        unexplained_seconds = UNEXPLAINED_LIMIT.as_secs(),
         fail = fail,
         never = never,
         pending = cells.len() - pass - fail - never,
@@ -145,6 +153,7 @@ fn row(cell: &Cell, line: Option<&CellResult>) -> String {
     let empty = |verdict: &str| format!("| {fault} | {role} | {verdict} | | | | | |\n");
     let Some(l) = line else { return empty("not run") };
     let verdict = match l.verdict {
+        CellOutcome::Pass if l.unexplained_ms.is_none() => "rules 1-5",
         CellOutcome::Pass => "pass",
         CellOutcome::Fail => "**FAIL**",
         CellOutcome::NotRun => return empty(&format!("not run: {}", l.wrong.join("; "))),
@@ -185,6 +194,7 @@ mod tests {
             verdict,
             wrong: ["2 acknowledged rows lost".into()].into(),
             away_ms: 1234,
+            unexplained_ms: Some(0),
             healed_ms: 0,
             terms: 1,
             acknowledged: 10,
@@ -204,7 +214,7 @@ mod tests {
         assert!(failed.contains("kill: 2 acknowledged rows lost"));
         add(&path, &line(CellOutcome::Pass, "b")).unwrap();
         let passed = table(&read(&path).unwrap());
-        assert!(passed.contains("1 passed, 0 failed, 16 not applicable, 169 not run"), "{passed}");
+        assert!(passed.contains("1 passed, 0 failed, 16 not applicable, 201 not run"), "{passed}");
         assert_eq!(passed.matches("| walreceiver/kill |").count(), 2, "only on a standby, in each mode");
         assert!(passed.contains("`b`, PostgreSQL 15: 1 ") && !passed.contains("`a`"), "{passed}");
         assert!(passed.contains("| power | all | not run |"));

@@ -8,11 +8,13 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use drill::server::ConnectTarget;
 use playground::layout::find_postgres;
 use playground::{PlaygroundError, dir_error};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
+use crate::availability::{self, Availability, UNEXPLAINED_LIMIT};
 use crate::cell::Cell;
 use crate::harness::Harness;
 use crate::options::RunOptions;
@@ -30,7 +32,9 @@ const AWAY_LIMIT: Duration = Duration::from_secs(30);
 pub async fn run(asked: &RunOptions, tell: impl Fn(&str) + Sync) -> Result<Vec<CellResult>, PlaygroundError> {
     fs::create_dir_all(&asked.dir).map_err(dir_error(&asked.dir))?;
     let known = results::read(&asked.state)?;
-    let passed = |cell: &Cell| known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass);
+    let passed = |cell: &Cell| {
+        known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass && l.unexplained_ms.is_some())
+    };
     let pending = asked.cells().into_iter().filter(|cell| asked.again || !passed(cell)).collect();
     let queue = Queue {
         asked,
@@ -131,7 +135,9 @@ async fn one(
     harness: &mut Option<Harness>,
     cell: &Cell,
 ) -> Result<CellResult, PlaygroundError> {
-    if harness.as_ref().is_some_and(|s| s.mode != cell.mode)
+    if harness
+        .as_ref()
+        .is_some_and(|s| s.mode != cell.mode || !(s.volumes.is_empty() || cell.needs_volumes()))
         && let Some(other) = harness.take()
     {
         other.down().await?;
@@ -162,21 +168,38 @@ async fn one(
 
 async fn played(harness: &mut Harness, cell: &Cell, line: &mut CellResult) -> Result<(), String> {
     let before = |e: PlaygroundError| format!("before the fault: {e}");
+    if cell.needs_volumes() && harness.volumes.is_empty() {
+        harness.add_volumes().await.map_err(before)?;
+    }
     let victim = inject::victim(harness, cell).await.map_err(before)?;
     if cell.needs_cascade() {
         harness.cascade_from(&victim.node).await.map_err(before)?;
     }
     let status = harness.wait_whole().await.map_err(before)?;
     let loads = harness.load().await.map_err(before)?;
-    let (struck, ended) = inject::inject(harness, cell, &victim).await?;
-    let healed = harness.wait_whole().await;
-    let mut trouble = None;
-    match &healed {
-        Ok(_) => line.healed_ms = millis(ended.elapsed()),
-        Err(why) => trouble = Some(why.to_string()),
+    let server = ConnectTarget::new(&harness.url())?;
+    let fault_and_recovery = async {
+        let (struck, ended) = inject::inject(harness, cell, &victim).await?;
+        let recovery = async {
+            harness.wait_whole().await.map_err(|e| e.to_string())?;
+            line.healed_ms = millis(ended.elapsed());
+            harness.wait_until_writes_flow(&loads).await.map_err(|e| e.to_string())?;
+            availability::wait_until_commit(&server).await
+        };
+        Ok::<_, String>((struck, recovery.await.err()))
+    };
+    let mut seen = Availability::default();
+    let (struck, trouble) = tokio::select! {
+        outcome = fault_and_recovery => outcome?,
+        never = seen.watch(&harness.stage, &server, &loads.rows) => match never {},
+    };
+    line.unexplained_ms = Some(millis(seen.unexplained));
+    if seen.unexplained >= UNEXPLAINED_LIMIT {
+        line.wrong
+            .push(format!("no commit, failover or reported cause for {} s", seen.unexplained.as_secs()));
     }
-    if trouble.is_none() {
-        trouble = harness.wait_until_writes_flow(&loads).await.err().map(|e| e.to_string());
+    if cell.needs_volumes() && !seen.reported_volume_of(victim.node.name.as_str()) {
+        line.wrong.push("the status did not report the volume".into());
     }
     let (now, told) = told(harness, status.revision, status.term).await;
     line.terms = now.saturating_sub(status.term);
@@ -206,6 +229,7 @@ fn blank(asked: &RunOptions, cell: &Cell) -> CellResult {
         verdict: CellOutcome::Fail,
         wrong: Vec::new(),
         away_ms: 0,
+        unexplained_ms: None,
         healed_ms: 0,
         terms: 0,
         acknowledged: 0,

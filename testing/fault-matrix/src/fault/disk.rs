@@ -6,12 +6,13 @@
 //! A shut down one (FS_IOC_SHUTDOWN without flushing the log) has forgotten all
 //! that was not synced when it is mounted again, as after a power cut.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::stat::{major, minor};
+use playground::volume::{fill, run};
 use playground::{PlaygroundError, dir_error};
 
 /// Room on one, in bytes; the file takes only what is used.
@@ -30,13 +31,6 @@ const SHUT_DOWN: &str = "open(my $f, '<', $ARGV[0]) or die $!; my $how = pack('L
 pub struct Disk {
     image: PathBuf,
     at: PathBuf,
-}
-
-fn run(program: &str, arguments: &[&str]) -> Result<(), PlaygroundError> {
-    let disk = |why: String| PlaygroundError::Disk(format!("'{program} {}': {why}", arguments.join(" ")));
-    let out = Command::new(program).args(arguments).output().map_err(|e| disk(e.to_string()))?;
-    let why = String::from_utf8_lossy(&out.stderr).trim().to_string();
-    if out.status.success() { Ok(()) } else { Err(disk(why)) }
 }
 
 fn text(path: &Path) -> String {
@@ -61,7 +55,7 @@ impl Disk {
     }
 
     fn mount(&self) -> Result<(), PlaygroundError> {
-        run("mount", &["-o", "loop,noatime", &text(&self.image), &text(&self.at)])
+        run("mount", &["-o", "loop,noatime,errors=remount-ro", &text(&self.image), &text(&self.at)])
     }
 
     /// Where it is mounted.
@@ -76,15 +70,7 @@ impl Disk {
     /// `Folder`.
     pub fn fill(&self) -> Result<DiskFullFault, PlaygroundError> {
         let path = self.at.join(FILLER);
-        let file = OpenOptions::new().create(true).append(true).open(&path).map_err(dir_error(&path))?;
-        let full = DiskFullFault(path);
-        let mut end = 0;
-        for step in [64 << 20, 1 << 20, 4096] {
-            while fallocate(&file, FallocateFlags::empty(), end, step).is_ok() {
-                end += step;
-            }
-        }
-        Ok(full)
+        fill(&path).map(|()| DiskFullFault(path))
     }
 
     /// Makes it hang, until what is given back is dropped.
@@ -98,7 +84,28 @@ impl Disk {
 
     /// Forgets what was not synced. Everything that used it must be dead.
     pub(crate) fn lose_unsynced(&self) -> Result<(), PlaygroundError> {
-        run("perl", &["-e", SHUT_DOWN, &text(&self.at)])?;
+        self.fail()?;
+        self.remount()
+    }
+
+    /// Makes all I/O fail until `remount`.
+    pub(crate) fn fail(&self) -> Result<(), PlaygroundError> {
+        run("perl", &["-e", SHUT_DOWN, &text(&self.at)])
+    }
+
+    /// Reports a file system error, after which ext4 refuses writes until `remount`.
+    pub(crate) fn make_read_only(&self) -> Result<(), PlaygroundError> {
+        let device = fs::metadata(&self.at).map_err(dir_error(&self.at))?.dev();
+        let block = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
+        let name = block.ok().and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
+        let name = name.filter(|name| name.starts_with("loop"));
+        let name = name.ok_or_else(|| PlaygroundError::Disk("the test disk is not mounted".into()))?;
+        let trigger = PathBuf::from(format!("/sys/fs/ext4/{name}/trigger_fs_error"));
+        fs::write(&trigger, "fault matrix").map_err(dir_error(&trigger))
+    }
+
+    /// Every process that used the disk must have been killed.
+    pub(crate) fn remount(&self) -> Result<(), PlaygroundError> {
         self.unmount()?;
         self.mount()
     }

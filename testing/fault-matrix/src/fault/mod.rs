@@ -5,6 +5,7 @@ pub mod disk;
 pub mod link;
 pub mod power;
 pub mod process;
+pub mod volume;
 
 use nix::sys::signal::Signal;
 use playground::LocalCluster;
