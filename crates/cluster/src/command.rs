@@ -291,13 +291,57 @@ impl Change {
     /// is written beside the change in the log, for builds that can't read the change itself.
     #[must_use]
     pub fn level(&self) -> u32 {
-        if let Self::SetSettings { settings, .. } = self {
-            return settings.level().unwrap_or(FIRST_LEVEL);
+        // There is no wildcard, because a new change with an old level would stop older voters.
+        match self {
+            Self::SetSettings { settings, .. } => settings.level().unwrap_or(FIRST_LEVEL),
+            Self::CarryOut { change, .. } => change.level(),
+            Self::Backup(change) => match **change {
+                BackupChange::Request { .. }
+                | BackupChange::Claim { .. }
+                | BackupChange::Finish { .. }
+                | BackupChange::Fail { .. }
+                | BackupChange::Chain { .. } => BACKUP_LEVEL,
+            },
+            Self::Record(_) => INCIDENT_LEVEL,
+            Self::Standby(
+                StandbyChange::Begin { .. }
+                | StandbyChange::Follow { .. }
+                | StandbyChange::Demoted(_)
+                | StandbyChange::Promote { .. }
+                | StandbyChange::TakeOver { .. },
+            )
+            | Self::Claim { .. }
+            | Self::Rds { .. }
+            | Self::BeginTerm { .. }
+            | Self::Elect(_)
+            | Self::BeginAndElect(_)
+            | Self::Opened { .. }
+            | Self::RuleBegin { .. }
+            | Self::RuleEnd { .. }
+            | Self::AddMember { .. }
+            | Self::RemoveMember { .. }
+            | Self::Join { .. }
+            | Self::Reincarnate { .. }
+            | Self::SetMemberState { .. }
+            | Self::Reinit { .. }
+            | Self::Switchover { .. }
+            | Self::Aim { .. }
+            | Self::CancelSwitchover { .. }
+            | Self::Pause
+            | Self::Resume
+            | Self::SetTags { .. }
+            | Self::Maintain { .. }
+            | Self::Restart { .. }
+            | Self::Restarted { .. }
+            | Self::CancelRestart { .. }
+            | Self::Reload
+            | Self::Plan { .. }
+            | Self::Unplan { .. }
+            | Self::Invite { .. }
+            | Self::Redeem { .. }
+            | Self::Raise { .. }
+            | Self::Contest { .. } => FIRST_LEVEL,
         }
-        if matches!(self, Self::Backup(_)) {
-            return BACKUP_LEVEL;
-        }
-        if matches!(self, Self::Record(_)) { INCIDENT_LEVEL } else { FIRST_LEVEL }
     }
 }
 

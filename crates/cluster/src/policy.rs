@@ -2,6 +2,7 @@
 
 mod detection;
 mod diff;
+mod level;
 pub mod redact;
 
 use alloc::collections::BTreeMap;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString, VariantNames};
 
 pub use self::detection::DetectionOutOfRange;
-use crate::backup::{BACKUP_LEVEL, BackupSettings};
+use crate::backup::BackupSettings;
 use crate::mutant::{Mutant, on};
 
 /// Where a commit must be flushed before it is acknowledged.
@@ -105,9 +106,6 @@ impl Default for Settings {
     }
 }
 
-/// The compatibility level from which `Settings::proxy` and `CATCH_ALL_OFF` may be set.
-const PROXY_LEVEL: u32 = 3;
-
 /// The line of `Settings::hba` that turns the built-in catch-all rule off. It is a valid rule, so that a
 /// tool that copies the lines without knowing this one still refuses the same clients.
 pub const CATCH_ALL_OFF: &str = "host all all all reject # catch-all off";
@@ -179,20 +177,6 @@ pub fn leader_goes_first(ways: impl Iterator<Item = Ordering>) -> bool {
 }
 
 impl Settings {
-    /// The compatibility level that these settings need beyond the first, if any. An older build would drop
-    /// the fields that it does not know.
-    #[must_use]
-    pub fn level(&self) -> Option<u32> {
-        if self.backup != BackupSettings::default() {
-            return Some(BACKUP_LEVEL);
-        }
-        // An older build refuses a rule with a word that begins with '@', even in quotes or in its comment.
-        let rules = self.hba.iter().chain(&self.ident).filter(|line| !line.trim_start().starts_with('#'));
-        let mut words = rules.flat_map(|line| line.split([' ', '\t', ',']));
-        let has_at = words.any(|word| word.trim_start_matches('"').starts_with('@'));
-        (has_at || !self.proxy.is_empty() || !has_catch_all(&self.hba)).then_some(PROXY_LEVEL)
-    }
-
     /// Whether these settings can be lived with.
     ///
     /// # Errors
