@@ -1,7 +1,7 @@
-//! A cluster that the last release created keeps working with this build.
+//! A cluster that any release created keeps working with this build.
 //!
-//! The release is built from this repository's history, once, under `target/released`. `TANIST_E2E_RELEASED`
-//! names a binary to use instead.
+//! Each release is built from this repository's history, once, as `target/released/COMMIT/tanist`.
+//! `TANIST_E2E_RELEASED` names a directory to use instead of `target/released`.
 
 use std::fs;
 use std::io::Write;
@@ -21,16 +21,34 @@ use crate::harness::{
 };
 use crate::proxy::client;
 
-/// The commit of the last release.
-const RELEASE: &str = "c2a09d6";
-/// The protocol level of that release.
-const RELEASE_LEVEL: u32 = 1;
+struct Release {
+    commit: &'static str,
+    /// Its compatibility level.
+    level: u32,
+    /// The name of the package in `crates/cli`.
+    package: &'static str,
+}
+
+const RELEASES: [Release; 2] = [
+    Release { commit: "c2a09d6", level: 1, package: "cli" },
+    Release { commit: "7a4e9bcd", level: 4, package: "tanist" },
+];
+/// The level that introduced the `proxy.*` settings.
+const PROXY_LEVEL: u32 = 3;
 
 #[test]
-fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
-    let Some(released) = released() else { return };
+fn a_cluster_of_each_release_is_upgraded_host_by_host_under_load() {
+    released().for_each(|(release, program)| upgrade_host_by_host(release, program));
+}
+
+#[test]
+fn a_cluster_of_each_release_opens_after_a_full_stop() {
+    released().for_each(|(release, program)| upgrade_after_a_full_stop(release, program));
+}
+
+fn upgrade_host_by_host(release: &Release, program: &Path) {
     run_test(async {
-        let cluster = created_by(&released, "rolling").await;
+        let cluster = created_by(program, "rolling").await;
         install_this_build(&cluster);
         let (first, term) = (cluster.standby().await, cluster.term().await);
         reload(&cluster, &first).await;
@@ -45,8 +63,10 @@ fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
             assert_eq!(cluster.leader().await.name, to.name);
         }
         tanist(&cluster, &["settings", "set", "work_mem=7MB"]);
-        let refused = try_tanist(&cluster, &["settings", "set", "proxy.pool.size=5"]).unwrap_err();
-        assert!(refused.contains("TAN0130"), "{refused}");
+        match try_tanist(&cluster, &["settings", "set", "proxy.pool.size=5"]) {
+            Ok(_) => assert!(release.level >= PROXY_LEVEL),
+            Err(refused) => assert!(release.level < PROXY_LEVEL && refused.contains("TAN0130"), "{refused}"),
+        }
         assert!(old.iter().all(|node| !runs_this_build(&cluster, node)));
 
         // An old standby is upgraded by a restart, and the old primary by a reload.
@@ -54,7 +74,7 @@ fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
         cluster.stage.start(old[1]).unwrap();
         cluster.whole().await;
         reload(&cluster, old[0]).await;
-        is_upgraded(&cluster, "7MB").await;
+        is_upgraded(&cluster, release, "7MB").await;
         cluster.hand_over().await;
         cluster.writes_flow().await;
         // The proxy is still the old one.
@@ -62,11 +82,9 @@ fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
     });
 }
 
-#[test]
-fn a_cluster_of_the_last_release_opens_after_a_full_stop() {
-    let Some(released) = released() else { return };
+fn upgrade_after_a_full_stop(release: &Release, program: &Path) {
     run_test(async {
-        let cluster = created_by(&released, "full-stop").await;
+        let cluster = created_by(program, "full-stop").await;
         // One member is left with a crashed server, as by a power loss.
         fault::kill_node(&cluster.stage, &cluster.standby().await);
         cluster.stage.down(false).unwrap();
@@ -77,7 +95,7 @@ fn a_cluster_of_the_last_release_opens_after_a_full_stop() {
         cluster.whole().await;
         cluster.stage.start_proxy().unwrap();
         cluster.writes_flow().await;
-        is_upgraded(&cluster, "6MB").await;
+        is_upgraded(&cluster, release, "6MB").await;
         cluster.lose_leader().await;
         cluster.end().await;
     });
@@ -126,7 +144,7 @@ async fn reload(cluster: &TestCluster, node: &PlannedNode) {
 }
 
 /// Every member runs this build at its level, and has the settings that were made before.
-async fn is_upgraded(cluster: &TestCluster, work_mem: &str) {
+async fn is_upgraded(cluster: &TestCluster, release: &Release, work_mem: &str) {
     for node in cluster.stage.plan.data_nodes() {
         assert!(runs_this_build(cluster, node), "{}", node.name);
         let shown = || sql_beside(cluster, node, "SHOW work_mem").as_deref() == Ok(work_mem);
@@ -135,25 +153,25 @@ async fn is_upgraded(cluster: &TestCluster, work_mem: &str) {
     let through_proxy = client(&cluster.stage.document().write_url).await;
     assert_eq!(through_proxy.query_one("SHOW work_mem", &[]).await.unwrap().get::<_, &str>(0), work_mem);
     let level = cluster::state::LEVEL;
-    if level > RELEASE_LEVEL {
+    if level > release.level {
         let raised = async || tanist(cluster, &["history"]).contains(&format!("level {level}"));
         wait_until_async(raised, "the level to be raised").await;
     }
     assert!(!tanist(cluster, &["settings", "show"]).contains("resolve_autocommit"), "the defaults changed");
 }
 
-/// The binary of the last release; `None`, and the test is skipped, in a tree without that history.
-fn released() -> Option<PathBuf> {
-    static BUILT: OnceLock<Option<PathBuf>> = OnceLock::new();
-    BUILT.get_or_init(find_or_build).clone()
+/// Each release with its binary, except those missing from the Git history. All are built before any cluster starts.
+fn released() -> impl Iterator<Item = (&'static Release, &'static Path)> {
+    static BUILT: OnceLock<Vec<Option<PathBuf>>> = OnceLock::new();
+    let programs = BUILT.get_or_init(|| RELEASES.iter().map(find_or_build).collect());
+    RELEASES.iter().zip(programs).filter_map(|(release, program)| Some((release, program.as_deref()?)))
 }
 
-fn find_or_build() -> Option<PathBuf> {
-    if let Some(named) = std::env::var_os("TANIST_E2E_RELEASED") {
-        return Some(named.into());
-    }
+fn find_or_build(release: &Release) -> Option<PathBuf> {
+    let commit = release.commit;
     let target = binary().parent().and_then(Path::parent).unwrap().to_path_buf();
-    let dir = target.join("released").join(RELEASE);
+    let dir =
+        std::env::var_os("TANIST_E2E_RELEASED").map_or(target.join("released"), PathBuf::from).join(commit);
     let program = dir.join("tanist");
     if program.exists() {
         return Some(program);
@@ -163,32 +181,35 @@ fn find_or_build() -> Option<PathBuf> {
         git.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
         git
     };
-    if !git().args(["cat-file", "-e", RELEASE]).output().is_ok_and(|out| out.status.success()) {
-        let why = format!("an upgrade from {RELEASE}: it needs that commit ('git fetch --unshallow')");
+    if !git().args(["cat-file", "-e", commit]).output().is_ok_and(|out| out.status.success()) {
+        let why = format!("an upgrade from {commit}: it needs that commit ('git fetch --unshallow')");
         assert!(std::env::var_os("TANIST_REQUIRE_ALL").is_none(), "{why}");
         let _ = writeln!(std::io::stderr(), "skipped: {why}");
         return None;
     }
     let (source, archive) = (dir.join("source"), dir.join("source.tar"));
     fs::create_dir_all(&source).unwrap();
-    run(git().args(["archive", RELEASE, "--output"]).arg(&archive));
+    run(git().args(["archive", commit, "--output"]).arg(&archive));
     run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source));
-    build(&source, &target);
+    build(release, &source, &target);
     fs::rename(source.join("target/debug/tanist"), &program).unwrap();
     fs::remove_dir_all(&source).and_then(|()| fs::remove_file(&archive)).unwrap();
     Some(program)
 }
 
 /// Builds the workspace in `source` into its own `target`, with the dependencies already compiled in `shared`.
-fn build(source: &Path, shared: &Path) {
+fn build(release: &Release, source: &Path, shared: &Path) {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--quiet", "--locked", "--package", "cli"]).current_dir(source);
+    cargo.args(["build", "--quiet", "--locked", "--package", release.package]).current_dir(source);
     cargo.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_BUILD_BUILD_DIR", shared);
     // Cargo names artifacts by package, relative path and profile, so the old crates would overwrite today's.
     // A profile that nobody else uses gives them names of their own.
+    let units =
+        format!("codegen-units={}", 17 + RELEASES.iter().position(|r| r.commit == release.commit).unwrap());
     for entry in fs::read_dir(source.join("crates")).unwrap() {
-        let package = entry.unwrap().file_name().into_string().unwrap();
-        for setting in ["codegen-units=17", "debug=false", "incremental=false"] {
+        let directory = entry.unwrap().file_name().into_string().unwrap();
+        let package = if directory == "cli" { release.package } else { &directory };
+        for setting in [units.as_str(), "debug=false", "incremental=false"] {
             cargo.arg("--config").arg(format!("profile.dev.package.{package}.{setting}"));
         }
     }
