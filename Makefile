@@ -18,9 +18,9 @@ demo: ## run a local cluster under load through a switchover, a crash and a host
 check: ## check formatting, lints and house rules, and run the tests that need no server
 	@tools/check
 
-test: ## install the test dependencies and run everything that CI runs
+test: ## install the test dependencies and run everything that CI runs, or one step (ONLY=lint, e2e, ...)
 	@tools/install test
-	@tools/test
+	@tools/test $(ONLY)
 
 docs: ## regenerate the pages of docs/reference that come from the source code
 	TANIST_WRITE_DOCS=1 cargo test --locked --quiet --workspace --lib --bins --features tanist/aws reference_page_is_current
