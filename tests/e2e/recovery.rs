@@ -11,11 +11,11 @@ use tokio_postgres::{Client, NoTls};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, run_test, sql_beside, tanist, wait_until, wait_until_async};
 
-fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
+pub fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
     cluster.stage.plan.node_dir(node).join("pgdata")
 }
 
-fn server_log(cluster: &TestCluster, node: &PlannedNode) -> String {
+pub fn server_log(cluster: &TestCluster, node: &PlannedNode) -> String {
     std::fs::read_to_string(cluster.stage.plan.node_dir(node).join("log/postgres.log")).unwrap()
 }
 
@@ -38,14 +38,14 @@ async fn try_connect(
     Ok(client)
 }
 
-async fn session(cluster: &TestCluster, node: &PlannedNode, statements: &str) -> Client {
+pub async fn session(cluster: &TestCluster, node: &PlannedNode, statements: &str) -> Client {
     let client = try_connect(cluster, node, "postgres").await.unwrap();
     client.batch_execute(statements).await.unwrap();
     client
 }
 
 /// Lets a fault last: what is tested is that nothing happens meanwhile.
-async fn wait_until_it_has_lasted(seconds: u64) {
+pub async fn wait_until_it_has_lasted(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 

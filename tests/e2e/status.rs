@@ -47,7 +47,8 @@ fn a_frozen_stream_shows_on_every_agent_and_in_the_history() {
         kill(receiver, Signal::SIGCONT).unwrap();
         wait_until_recorded(&cluster, "outage ended").await;
         wait_until_recorded(&cluster, &format!("standby {} is back", standby.name)).await;
-        wait_until_every_agent(&cluster, "no problem", |s| s.problems.is_empty()).await;
+        let only_the_layout = |s: &Status| matches!(&s.problems[..], [p] if p.code == "TAN0752" && p.advice.contains("quorum-relaxed"));
+        wait_until_every_agent(&cluster, "no problem but the lack of a spare standby", only_the_layout).await;
         assert_eq!(cluster.term().await, term);
     });
 }

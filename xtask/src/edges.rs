@@ -28,7 +28,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     // Programs.
     ("doctor", &["api"]),
     ("agent", &["failover", "store", "peers", "postgres", "guard", "wal", "os", "rds", "integrations", "api",
-        "backup", "host-config", "text-file", "cluster", "reference-page"]),
+        "backup", "doctor", "host-config", "text-file", "cluster", "reference-page"]),
     ("proxy", &["route", "wire", "peers", "rds", "api", "host-config", "os", "text-file", "cluster", "reference-page"]),
     ("playground", &["api", "host-config", "peers", "postgres", "guard", "cluster"]),
     ("drill", &["playground", "checker", "api", "host-config", "text-file", "cluster"]),

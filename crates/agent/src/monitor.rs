@@ -1,5 +1,6 @@
 //! Background tasks that observe this host and the leader, and report to the main loop.
 
+pub(crate) mod checkup;
 pub(crate) mod disk_watch;
 pub(crate) mod overrides;
 pub(crate) mod probes;

@@ -243,8 +243,8 @@ impl Agent {
     /// Heartbeat, guard, and what people see.
     fn after_events(&mut self, channels: &Channels) {
         let now = clock::now();
-        if let Some(stalled) = self.context.disk.news(now) {
-            self.step(ControllerEvent::Stalled(stalled), channels);
+        for event in self.context.disk.news().into_iter().flatten() {
+            self.step(event, channels);
         }
         if self.pace(now).must_report() {
             self.speak();
@@ -308,9 +308,12 @@ impl Agent {
         self.context.shared.periodic.on_heartbeat(now, self.heartbeat_interval());
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
+            report.checkup.clone_from(&self.context.shared.checkup.lock());
             let cpu_limited = self.context.view.cpu_limits.contains(&self.me);
             let heartbeat = build::write(&Heartbeat { report: &report, cpu_limited });
             self.context.peers.broadcast(peers::FrameKind::Report, &heartbeat.into());
+            self.said = Some(report);
+        } else if let Some(report) = self.controller.withheld_report(now) {
             self.said = Some(report);
         }
     }

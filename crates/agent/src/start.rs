@@ -37,7 +37,7 @@ use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
-use crate::monitor::{overrides, probes, stamp};
+use crate::monitor::{checkup, overrides, probes, stamp};
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
 use crate::security::secrets::{SecretManager, SecretStore};
@@ -235,15 +235,17 @@ fn watch_server(
     (events, again): (&mpsc::UnboundedSender<ControllerEvent>, &Arc<Notify>),
     runtime: &Handle,
 ) -> Arc<DiskWatch> {
+    runtime.spawn(checkup::run(config.clone(), local.clone(), shared.clone()));
+    let disk = DiskWatch::begin(config, local.clone(), view.clone(), shared.clone());
     if config.kind != Kind::Data {
-        return Arc::default();
+        return disk;
     }
     let known = (view.clone(), shared.clone());
     runtime.spawn(probes::probe(local.clone(), known, events.clone(), again.clone()));
     runtime.spawn(probes::watch_cpu_limit(view.clone(), shared.clone()));
     overrides::watch(local.clone(), runtime.clone());
     runtime.spawn(probes::maintain_slots_and_roles(local.clone(), view.clone(), shared.clone()));
-    DiskWatch::begin(config.data_dir.clone(), view.clone())
+    disk
 }
 
 fn wal_witness(config: &HostConfig, identity: &Identity, secrets: &Keyring) -> Option<Arc<WalWitness>> {

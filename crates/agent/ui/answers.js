@@ -8,7 +8,7 @@ import { bytes, clock, exact, lasted, moment, sentence } from "./words.js";
 function choosing(s) {
   if (s.phase === "revoking") return "electing a primary";
   if (s.phase === "elected") return `${s.leader} is being promoted`;
-  const stalled = s.problems.find((p) => p.code === "TAN0626");
+  const stalled = s.problems.find((p) => p.code === "TAN0626" || p.code === "TAN0680");
   if (stalled) return stalled.what;
   const seats = s.members.filter((m) => m.standing !== "registered" && !m.tags?.no_vote);
   const heard = seats.filter((m) => m.state !== "unreachable").length;

@@ -2,6 +2,7 @@
 //! what it knows.
 
 mod backups;
+mod checks;
 mod member_problems;
 mod notes;
 mod problems;
@@ -78,24 +79,22 @@ fn of_members(
     let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase != Phase::Revoking);
     let leads = leader.and_then(|l| fresh(&l.node)).and_then(|r| r.leading.as_ref());
     let open = state.ctl.phase == Phase::Open && leads.is_some_and(|l| l.writable);
-    let stalled = leads.filter(|_| open).and_then(|l| stall(state, l, stalls));
-    let writable = open && stalled.is_none();
     let primary = leader.and_then(|l| fresh(&l.node));
+    let refused = || primary.filter(|_| state.ctl.phase == Phase::Open).and_then(checks::of_writes);
+    let stalled = leads.filter(|_| open).and_then(|l| stall(state, l, stalls)).or_else(refused);
+    let writable = open && stalled.is_none();
     let rule = weakest_rule(state);
     let names = rule.iter().flat_map(|r| r.standbys()).map(|m| m.node.to_string()).collect();
     let acks = rule.as_ref().map_or(0, cluster::SyncRule::acks);
     let present = state.members.iter().filter(|(_, m)| m.state != MemberState::Removed);
     let members: Vec<MemberStatus> =
         present.map(|(n, m)| member(state, n, m, (fresh(n), primary), stalls)).collect();
-    let several = members.iter().filter(|m| !m.role.ends_with("witness")).count() > 1;
-    let lonely = acks == 0 && state.settings.durability != Durability::Async && several;
-    // WAL without a base is no second copy ((g), C-15).
-    let data = |m: &MemberId| state.member(m).is_some_and(|m| m.kind == Kind::Data);
-    let baseless = acks > 0 && several && !rule.iter().flat_map(|r| r.standbys()).any(data);
+    let (lonely, baseless) = missing_copies(state, &members, rule.as_ref());
     let agents = state.members.iter().filter(|(n, m)| m.votes() && fresh(n).is_some()).count();
     let heard = who_agrees(state, agents, etcd);
     let of_each = of_each_member(state, &members, reports.keys().filter_map(fresh), open.then_some(stalls));
-    let mut problems = problems(state, (open, primary.is_some()), lonely, &members, of_each);
+    let mut problems =
+        problems(state, (open || stalled.is_some(), primary.is_some()), lonely, &members, of_each);
     problems.extend(stalled);
     if let Some(cause) = old_store(state, reports.keys().filter_map(fresh)) {
         // All else follows from it, and to wait or to copy a member anew would be bad advice.
@@ -109,7 +108,8 @@ fn of_members(
     let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
     problems.extend(near.map(|(_, l)| one_zone(state, l)));
     let troubled = members.iter().any(|m| m.role == "leader" && m.trouble.is_some());
-    let foresee = |leads| if troubled { FailoverReadiness::unknown() } else { outlook(state, leads, heard) };
+    let foresee =
+        |leads| if troubled { FailoverReadiness::unknown() } else { outlook(state, leads, heard, reports) };
     let status = Status {
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
@@ -136,6 +136,21 @@ fn of_members(
     standby::amend(status, state, reports)
 }
 
+/// Whether commits wait for no standby, and whether they wait only for WAL witnesses, although the cluster has
+/// several data members.
+fn missing_copies(
+    state: &ClusterState,
+    members: &[MemberStatus],
+    rule: Option<&cluster::SyncRule>,
+) -> (bool, bool) {
+    let several = members.iter().filter(|m| !m.role.ends_with("witness")).count() > 1;
+    let data = |m: &MemberId| state.member(m).is_some_and(|m| m.kind == Kind::Data);
+    match rule.filter(|rule| rule.acks() > 0) {
+        None => (several && state.settings.durability != Durability::Async, false),
+        Some(rule) => (false, several && !rule.standbys().iter().any(data)),
+    }
+}
+
 fn successor(switchover: &Switchover) -> String {
     switchover.to.as_ref().map_or(ANY_STANDBY.to_string(), ToString::to_string)
 }
@@ -154,7 +169,7 @@ fn of_each_member<'a>(
         let follower = report.filter(|_| m.role == "standby" || m.role == "wal-witness");
         let no_wal = follower.zip(stalls).and_then(|(report, stalls)| missing_wal(state, report, stalls));
         all.extend(of_member(state, m, no_wal));
-        all.extend(report.into_iter().flat_map(warnings));
+        all.extend(report.into_iter().flat_map(|r| warnings(r).chain(checks::of_host(r))));
     }
     all
 }

@@ -2,7 +2,7 @@
 //!
 //! Facts, and no opinion: what of them would hurt is for the `doctor` crate to say,
 //! which sees all members. Holds no password, and no value of a setting that could
-//! hold one. Asked for now and then, never at rest.
+//! hold one.
 
 use std::collections::BTreeMap;
 

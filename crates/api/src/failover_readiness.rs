@@ -5,10 +5,11 @@
 //! nobody here.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use cluster::command::{Kind, MemberState};
-use cluster::report::{LeaderReport, StandbyProgress};
-use cluster::{ClusterState, Durability, MemberId, SyncRule};
+use cluster::report::{LeaderReport, Report, StandbyProgress, VolumeFault};
+use cluster::{ClusterState, Durability, MemberId, NodeId, SyncRule};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,8 @@ pub struct FailoverReadiness {
     pub successor: Option<String>,
     /// Expected failover time (write downtime), in milliseconds.
     pub away_ms: Option<u64>,
-    /// Acknowledged bytes of WAL that would be lost with the primary; always 0 in the quorum modes.
+    /// Acknowledged bytes of WAL that would be lost with the primary; 0 in the quorum modes, unless
+    /// `synchronous_commit` is set below `on`.
     pub at_risk_bytes: u64,
     /// A summary for display.
     pub words: String,
@@ -74,7 +76,14 @@ impl FailureMargin {
 
 /// The forecast while `leads` takes writes; `heard` are the members whose agents are heard.
 #[must_use]
-pub fn outlook(state: &ClusterState, leads: &LeaderReport, heard: usize) -> FailoverReadiness {
+pub fn outlook(
+    state: &ClusterState,
+    leads: &LeaderReport,
+    heard: usize,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+) -> FailoverReadiness {
+    let report = |m: &MemberId| reports.get(&m.node).map(|(report, _)| report);
+    let volumes = |m: &MemberId| report(m).map_or(&[][..], |r| &r.volumes);
     let rule = state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let asynchronous = state.settings.durability == Durability::Async;
     let limit = state.settings.timing.shrink_ms;
@@ -83,12 +92,15 @@ pub fn outlook(state: &ClusterState, leads: &LeaderReport, heard: usize) -> Fail
     let fit = |p: &&StandbyProgress| {
         let member = state.member(&p.member);
         let able = member.is_some_and(|m| m.kind == Kind::Data && m.state == MemberState::Voter && m.leads());
-        able && replies(&p.member) && counts(&p.member)
+        able && replies(&p.member)
+            && counts(&p.member)
+            && !volumes(&p.member).iter().any(VolumeFault::blocks_writes)
     };
     let mut successors: Vec<&StandbyProgress> = leads.standbys.iter().filter(fit).collect();
-    // As an election chooses: most WAL, then priority, then by name.
+    // As an election chooses: most WAL, then sound volumes, then priority, then by name.
     let priority = |p: &StandbyProgress| state.member(&p.member).map(|m| m.tags.priority);
-    successors.sort_by_key(|p| (p.flush, priority(p), Reverse(p.member.clone())));
+    successors
+        .sort_by_key(|p| (p.flush, volumes(&p.member).is_empty(), priority(p), Reverse(p.member.clone())));
     let next = successors.last();
     // Alone, and not by choice: nobody else holds what was acknowledged.
     let lonely = rule.is_leader_only() && !asynchronous;
@@ -108,22 +120,21 @@ pub fn outlook(state: &ClusterState, leads: &LeaderReport, heard: usize) -> Fail
     // While failover is paused nobody takes over by itself, however many could.
     let paused = state.ctl.paused;
     let (next, may_fail) = if paused { (None, 0) } else { (next, survivable) };
+    let may_lose =
+        asynchronous || state.ctl.leader.as_ref().and_then(report).is_some_and(Report::has_weak_commits);
     let mut said = FailoverReadiness {
         may_fail: u32::try_from(may_fail).unwrap_or(u32::MAX),
         successor: next.filter(|_| !lonely).map(|p| p.member.node.to_string()),
         away_ms: next.filter(|_| !lonely).map(|p| missed + PROMOTION_MS + p.replay_lag_ms),
-        at_risk_bytes: successors
-            .last()
-            .filter(|_| asynchronous)
-            .map_or(0, |p| leads.end.bytes_past(p.flush)),
+        at_risk_bytes: successors.last().filter(|_| may_lose).map_or(0, |p| leads.end.bytes_past(p.flush)),
         words: String::new(),
     };
     said.words =
-        if paused && survivable > 0 { PAUSED.to_string() } else { describe(&said, lonely, asynchronous) };
+        if paused && survivable > 0 { PAUSED.to_string() } else { describe(&said, lonely, may_lose) };
     said
 }
 
-fn describe(o: &FailoverReadiness, lonely: bool, asynchronous: bool) -> String {
+fn describe(o: &FailoverReadiness, lonely: bool, may_lose: bool) -> String {
     if lonely {
         return "No synchronous standby: if the primary fails, writes stop until it returns.".to_string();
     }
@@ -135,7 +146,7 @@ fn describe(o: &FailoverReadiness, lonely: bool, asynchronous: bool) -> String {
         n => format!("{n} host failures"),
     };
     let lost = match o.at_risk_bytes {
-        0 if asynchronous => "possible loss of the latest commits".to_string(),
+        0 if may_lose => "possible loss of the latest commits".to_string(),
         0 => "no data loss".to_string(),
         n => format!("the loss of {} of committed WAL", bytes(n)),
     };
@@ -184,7 +195,7 @@ mod tests {
             standbys: names[1..=replying].iter().map(row).collect(),
             ..LeaderReport::default()
         };
-        outlook(&state, &leads, replying + 1)
+        outlook(&state, &leads, replying + 1, &BTreeMap::new())
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub struct Status {
     pub since_ms: u64,
     /// Why the current term began, in one sentence.
     pub why: String,
-    /// Whether the primary accepts writes and enough synchronous standbys acknowledge its commits.
+    /// Whether a new client can log in to the primary and commit.
     pub writable: bool,
     /// The durability mode.
     pub durability: String,
@@ -168,6 +168,19 @@ pub struct MemberStatus {
 }
 
 impl Status {
+    /// Why a running primary refuses or stalls new clients' commits, unless the standbys are the cause.
+    #[must_use]
+    pub fn write_failure(&self) -> Option<&Problem> {
+        self.problems.iter().find(|p| p.code == cluster::write_check::WRITE_FAILURE)
+    }
+
+    /// Whether the last change of primary is complete. A condition that any primary would have, such as
+    /// wraparound or a read-only default, may still stop writes.
+    #[must_use]
+    pub fn has_open_primary(&self) -> bool {
+        self.writable || self.write_failure().is_some()
+    }
+
     /// Why the cluster takes no writes, or which member is not a running voter; `None` if all is well.
     #[must_use]
     pub fn why_unhealthy(&self) -> Option<String> {

@@ -54,10 +54,12 @@ pub async fn wait_for_leader(
             eprintln!("{:>6} s  waiting {why}", began.elapsed().as_secs());
             waited = Some(why.clone());
         }
-        if now.term > before.term && now.writable {
+        if now.term > before.term && now.has_open_primary() {
             let leader = led_by(before, &now, change, to)?;
+            let writes =
+                now.write_failure().map_or(" and accepts writes".into(), |p| format!(", but {}", p.what));
             let said = format!(
-                "{leader} is the primary and accepts writes (term {}); completed in {} ms",
+                "{leader} is the primary{writes} (term {}); completed in {} ms",
                 now.term,
                 began.elapsed().as_millis()
             );
@@ -66,7 +68,7 @@ pub async fn wait_for_leader(
         if change == LeaderChange::Switchover
             && now.term == before.term
             && now.switchover.is_none()
-            && now.writable
+            && now.has_open_primary()
             && began.elapsed() > POLL_INTERVAL * 4
         {
             let events = client.history_since(0).await.unwrap_or_default();
@@ -84,7 +86,7 @@ async fn is_in_progress(client: &Client) -> bool {
     let [first, _, ..] = client.urls.as_slice() else { return false };
     let first = client.only(first.clone());
     let answer = tokio::time::timeout(FIRST_AGENT_LIMIT, first.current_status()).await;
-    matches!(answer, Ok(Ok(status)) if !status.writable || status.switchover.is_some())
+    matches!(answer, Ok(Ok(status)) if !status.has_open_primary() || status.switchover.is_some())
 }
 
 /// Who leads `now`, if that is what was asked for.

@@ -4,3 +4,4 @@ pub mod goal;
 pub mod health;
 pub mod raft_voters;
 pub mod recruited;
+pub mod write_check;

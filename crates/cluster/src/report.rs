@@ -4,6 +4,8 @@
 //! its sender only; orders travel as agreed state. The durable part is sent
 //! only after it is on disk: persist, then speak.
 
+mod checks;
+
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -17,6 +19,8 @@ use crate::protocol::lineage::Lineage;
 use crate::standby_cluster::SourceProbe;
 use crate::state::LEVEL;
 use crate::types::{Lsn, MemberId, NodeId, Position, StoreId, Term};
+
+pub use checks::{Checkup, ReportedProblem, VolumeCondition, VolumeContents, VolumeFault};
 
 /// In `ServerReport::pending_restart`, before the name of a slot that the server has no copy of yet.
 pub const UNCOPIED_SLOT: &str = "logical slot";
@@ -83,9 +87,21 @@ pub struct Report {
     /// What an observer sees of instances of RDS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rds: Option<Box<FleetObservation>>,
+    /// The sender's volumes that fail or are nearly full.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VolumeFault>,
+    /// The result of the sender's last periodic checks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkup: Option<Box<Checkup>>,
 }
 
 impl Report {
+    /// Whether a server, role or database setting lets sessions commit without waiting for a standby.
+    #[must_use]
+    pub fn has_weak_commits(&self) -> bool {
+        self.checkup.iter().flat_map(|checkup| &checkup.problems).any(|found| found.code == "TAN0760")
+    }
+
     /// The first word of an agent that knows nothing yet and hears nobody.
     #[must_use]
     pub fn first(member: MemberId) -> Self {
@@ -115,6 +131,8 @@ impl Report {
             build: String::new(),
             store: StoreId::default(),
             rds: None,
+            volumes: Vec::new(),
+            checkup: None,
         }
     }
 }
@@ -243,6 +261,9 @@ pub struct ServerReport {
     pub unsynced_slots: Vec<String>,
     /// Why it can't be started or reached, in one sentence.
     pub trouble: Option<String>,
+    /// On a primary, why a test login or commit fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_failure: Option<Box<ReportedProblem>>,
     /// It is down and must not be tried or made anew before an operator has looked:
     /// the directory is another major version's, say.
     pub unfit: bool,

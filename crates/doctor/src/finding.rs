@@ -79,6 +79,16 @@ impl Finding {
     }
 }
 
+impl From<Finding> for api::requests::Problem {
+    fn from(finding: Finding) -> Self {
+        Self {
+            code: finding.code,
+            what: finding.what,
+            advice: format!("{}; see 'tanist doctor'", finding.fix),
+        }
+    }
+}
+
 fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }

@@ -17,9 +17,12 @@ mod finding;
 #[cfg(test)]
 mod sample;
 
+use api::Status;
 use api::diagnostics::SkippedCheck;
+use api::requests::Problem;
 use serde::Serialize;
 
+pub use check::weakens_commits;
 pub use facts::{ClusterFacts, HostFacts};
 pub use finding::{Finding, Severity};
 
@@ -97,6 +100,27 @@ pub fn examine(facts: &ClusterFacts) -> Diagnosis {
     }
 }
 
+/// The critical findings of the checks that each agent runs regularly on its own host.
+pub fn examine_hosts(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
+    check::OF_HOSTS.iter().flat_map(|run| run(facts)).filter(|finding| finding.level == Severity::Danger)
+}
+
+/// Adds a problem to `status` if the cluster could not tolerate a host failure even with all its members running.
+/// A member that is down is a problem of its own.
+#[must_use]
+pub fn with_layout_problems(status: Status) -> Status {
+    if status.rds.is_some()
+        || status.why_unhealthy().is_some()
+        || status.members.iter().any(|m| m.maintenance)
+    {
+        return status;
+    }
+    let mut facts = ClusterFacts { status, ..ClusterFacts::default() };
+    let found: Vec<Finding> = check::OF_LAYOUT.iter().flat_map(|run| run(&facts)).collect();
+    facts.status.problems.extend(found.into_iter().map(Problem::from));
+    facts.status
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,6 +163,20 @@ mod tests {
         let said = examine(&facts).except(&["TAN0761".to_string(), "TAN0750".to_string()]);
         assert_eq!((said.hurts, said.findings.len()), (false, 0));
         assert_eq!(said.excepted, ["TAN0761"]);
+    }
+
+    #[test]
+    fn findings_that_status_repeats_are_listed_once() {
+        let mut facts = healthy();
+        facts.set("n2", "synchronous_commit", "off");
+        facts.server("n2").missing_libraries = vec!["absent".to_string()];
+        facts.status.members.truncate(2);
+        let before = examine(&facts).findings;
+        facts.status.problems = examine_hosts(&facts).map(Problem::from).collect();
+        facts.status = with_layout_problems(facts.status);
+        let codes: Vec<&str> = facts.status.problems.iter().map(|p| p.code.as_str()).collect();
+        assert_eq!(codes, ["TAN0756", "TAN0760", "TAN0751"]);
+        assert_eq!(examine(&facts).findings, before);
     }
 
     #[test]

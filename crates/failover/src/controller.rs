@@ -15,13 +15,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Change;
-use cluster::report::{LeaderReport, Progress, Report, ServerReport, WalTrust};
+use cluster::report::{LeaderReport, Progress, Report, ServerReport, VolumeFault, WalTrust};
 use cluster::standby_cluster::SourceProbe;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, ElectionState, MemberId, NodeId, Term, Time};
 
 use crate::decide::decide;
-use crate::election::{ballot, fencing, suspicion, switchover, wal_trust};
+use crate::election::{ballot, fencing, suspicion, switchover, volumes, wal_trust};
 use crate::lease::{self, Lease, LeaseTable, RequestId};
 use crate::operations::{level, restart};
 use crate::replication::{isolation, pause, reclone, rejoin, sync_standbys, upstream};
@@ -62,6 +62,8 @@ pub enum ControllerEvent {
     Hung(bool),
     /// Whether this host's disk has kept nothing that was written for `STALL_LIMIT`.
     Stalled(bool),
+    /// All current faults of this host's volumes.
+    Volumes(Vec<VolumeFault>),
     /// A linearizable read that started then showed this term.
     StoreRead(Time, Term),
     /// How far long work is.
@@ -195,9 +197,21 @@ impl Controller {
         speaks.then_some(report)
     }
 
-    /// Whether we lead with a disk that hangs.
+    /// The report for this agent's own status while `next_report` withholds it from the others.
+    #[must_use]
+    pub fn withheld_report(&self, now: Time) -> Option<Report> {
+        self.is_held_up(now).then(|| self.report(now))
+    }
+
+    /// Whether this primary should be replaced and cannot resign: a failed volume keeps its processes from exiting,
+    /// or its resignation from being stored. Without a replacement, it keeps reporting the fault instead.
     fn is_held_up(&self, now: Time) -> bool {
-        self.local.stalled && self.view(now, 0).i_lead()
+        let view = self.view(now, 0);
+        let limit = if self.local.volume_failed_since.is_some() { Duration::ZERO } else { STALL_LIMIT };
+        let cannot_resign = self.local.fencing.is_some_and(|(term, since)| {
+            term == view.term() && self.local.vows.resigned < term && now.since(since) >= limit
+        });
+        (self.local.stalled || cannot_resign) && view.i_lead() && volumes::is_replaceable(&view)
     }
 
     /// How long this agent process has run, in milliseconds.
@@ -245,6 +259,8 @@ impl Controller {
             build: self.local.build.clone(),
             store: self.state.store,
             rds: None,
+            volumes: self.local.volumes.clone(),
+            checkup: None,
         }
     }
 
@@ -292,6 +308,7 @@ impl Controller {
             }
             ControllerEvent::Hung(false) => self.local.hung_since = None,
             ControllerEvent::Stalled(stalled) => self.local.stalled = stalled,
+            ControllerEvent::Volumes(faults) => self.local.set_volumes(now, faults),
             ControllerEvent::StoreRead(started, term) if term == self.state.ctl.term => {
                 self.timers.store_read_at = started
             }
@@ -329,6 +346,9 @@ impl Controller {
             if self.running.as_ref().is_none_or(|r| *r != action && interrupts(r)) {
                 let kills = fencing::kill_by(&self.view(now, 0), &action);
                 self.local.killed = kills.or(self.local.killed);
+                if let Action::Fence { term } = action {
+                    self.local.fencing = self.local.fencing.filter(|(t, _)| *t == term).or(Some((term, now)));
+                }
                 self.local.progress = None;
                 // A deed that moves the server makes older knowledge of it void.
                 if !retry::leaves_following(&action) {

@@ -6,6 +6,7 @@ pub mod fencing;
 pub(crate) mod stuck;
 pub mod suspicion;
 pub(crate) mod switchover;
+pub(crate) mod volumes;
 pub(crate) mod wal_trust;
 
 pub use ballot::evidence;

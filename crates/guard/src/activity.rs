@@ -110,7 +110,7 @@ impl Activity {
         if computes || window.elapsed() >= CPU_WINDOW {
             self.cpu = Some((ticks, self.sampled_at));
         }
-        let switches = counter(pid, "status", "voluntary_ctxt_switches:").unwrap_or(0);
+        let switches = voluntary_switches(pid).unwrap_or(0);
         self.switches.take_if(|(before, _)| *before != switches);
         let (_, waiting_since) = *self.switches.get_or_insert((switches, self.sampled_at));
         let waits_for_disk = waits_for_disk && waiting_since.elapsed() < DISK_WAIT_LIMIT;
@@ -122,6 +122,11 @@ impl Activity {
         self.segment = self.segment.max(segment);
         Some(waits_for_disk || computes || io > latest || next_segment)
     }
+}
+
+/// How often a process has gone to sleep or been stopped.
+pub fn voluntary_switches(pid: i32) -> Option<u64> {
+    counter(pid, "status", "voluntary_ctxt_switches:")
 }
 
 /// The title of a process, as `ps` shows it.

@@ -281,6 +281,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the server refused to assign a transaction ID, to prevent wraparound.
+    #[must_use]
+    pub fn is_wraparound(&self) -> bool {
+        matches!(self, Self::Sql { sqlstate, message, .. } if sqlstate == "54000" && message.contains("wraparound"))
+    }
+
     /// Whether the data directory itself may be to blame, so that a new copy of it
     /// may be the cure. What a server or `pg_rewind` says is only known as text
     /// (always English, as we start them); in doubt the data is to blame.

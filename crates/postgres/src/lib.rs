@@ -9,7 +9,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `server` | Builds the parts and connects them into a [`LocalServer`] |
-//! | `observe` | The probe, [`stats`] and [`diagnostics`] |
+//! | `observe` | The probe with its write check, [`volumes`], [`stats`] and [`diagnostics`] |
 //! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive |
 //! | `lifecycle` | Start, stop, following a leader, promotion |
 //! | `replication` | Slots, synchronous standbys, connections to upstream servers |
@@ -49,7 +49,7 @@ pub use instance::{FailureTracker, Instance, ServerEnvironment, WalScanner};
 pub use layout::NodeDir;
 pub use lifecycle::{Follower, Lifecycle, PromoteParams, Promoter};
 pub use observe::probe::{ProbeResult, Prober};
-pub use observe::{diagnostics, stats, unlogged};
+pub use observe::{diagnostics, stats, unlogged, volumes};
 pub use os::RunAs;
 pub use programs::Programs;
 pub use rebuild::{CloneParams, InitdbOptions, Rebuilder, Volumes};

@@ -1,7 +1,7 @@
 //! Short conversations with our own server, through its socket, as `postgres`.
 //!
-//! Nothing of ours ever waits for a standby (`synchronous_commit = local`) or
-//! for ever: connecting and each question have a limit.
+//! Except in the write check, no session waits for a standby (`synchronous_commit = local`), and logins and
+//! queries have time limits.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,16 +27,20 @@ const BLOCKED_LOGIN_LIMIT: Duration = Duration::from_secs(300);
 /// Longest that an ordinary question may take.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// Whatever the server's defaults are: no standby answers at `serializable`, and nobody at all
-/// where a library for sessions is missing.
-const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=2s \
-    -c client_min_messages=error -c default_transaction_read_only=off -c statement_timeout=0 \
-    -c default_transaction_isolation=read\\ committed -c session_preload_libraries= -c local_preload_libraries= \
+/// Override the server's defaults in every session: no standby answers at `serializable`, and the periodic queries
+/// would flood a log of all statements.
+const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=error -c statement_timeout=0 \
+    -c default_transaction_isolation=read\\ committed \
     -c role=none -c idle_in_transaction_session_timeout=0 -c session_replication_role=replica \
-    -c standard_conforming_strings=on -c jit=off";
+    -c standard_conforming_strings=on -c jit=off \
+    -c log_statement=none -c log_duration=off -c log_min_duration_statement=-1 -c log_disconnections=off";
 /// The same for settings that exist only from some major version on.
 const OPTIONS_SINCE: [(u32, &str); 2] =
     [(14, "-c idle_session_timeout=0"), (17, "-c transaction_timeout=0 -c event_triggers=off")];
+
+/// Keep the agent's sessions working where those of clients would wait or fail.
+const EXEMPTIONS: &str = "-c synchronous_commit=local -c lock_timeout=2s -c default_transaction_read_only=off \
+    -c session_preload_libraries= -c local_preload_libraries=";
 
 /// `postgres` may not log in or does not exist (28000), or is no superuser (42501).
 const ROLE_UNUSABLE: [&str; 2] = ["28000", "42501"];
@@ -80,10 +84,8 @@ impl SqlConnection {
         if blocked().iter().any(|(other, _)| *other == key) {
             return Err(hung());
         }
-        let mut config = tokio_postgres::Config::new();
-        config.host_path(dir.sockets()).port(port).dbname(database).application_name("tanist");
-        config.options(options(dir));
-        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, Self::log_in(config)));
+        let config = login_config(dir, port, database, options(dir));
+        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, Self::log_in(config, [SUPERUSER, AGENT])));
         let Ok(ended) = timeout(CONNECT_LIMIT, &mut login).await else {
             blocked().push((key, login.abort_handle()));
             return Err(hung());
@@ -91,13 +93,21 @@ impl SqlConnection {
         ended.ok().and_then(std::result::Result::ok).ok_or_else(hung)?
     }
 
-    async fn log_in(config: tokio_postgres::Config) -> Result<Self> {
+    /// Connects without a time limit, and subject to the server's defaults that can stop a client.
+    pub(crate) async fn connect_as_client(dir: &NodeDir, port: u16) -> Result<Self> {
+        Self::log_in(login_config(dir, port, DATABASE, client_options(dir)), [AGENT, SUPERUSER]).await
+    }
+
+    async fn log_in(
+        config: tokio_postgres::Config,
+        [preferred, fallback]: [&'static str; 2],
+    ) -> Result<Self> {
         let as_role = async |role| config.clone().user(role).connect(NoTls).await;
         let unusable =
             |e: &tokio_postgres::Error| e.code().is_some_and(|c| ROLE_UNUSABLE.contains(&c.code()));
-        let connected = match as_role(SUPERUSER).await {
+        let connected = match as_role(preferred).await {
             Err(e) if unusable(&e) => {
-                as_role(AGENT).await.map_err(|second| if unusable(&second) { e } else { second })
+                as_role(fallback).await.map_err(|second| if unusable(&second) { e } else { second })
             }
             connected => connected,
         };
@@ -174,6 +184,16 @@ impl SqlConnection {
 /// Options of a login override the defaults of the role and of the database.
 #[must_use]
 pub fn options(dir: &NodeDir) -> String {
+    format!("{} {EXEMPTIONS}", client_options(dir))
+}
+
+fn login_config(dir: &NodeDir, port: u16, database: &str, options: String) -> tokio_postgres::Config {
+    let mut config = tokio_postgres::Config::new();
+    config.host_path(dir.sockets()).port(port).dbname(database).application_name("tanist").options(options);
+    config
+}
+
+fn client_options(dir: &NodeDir) -> String {
     let version = std::fs::read_to_string(dir.pgdata().join("PG_VERSION")).unwrap_or_default();
     let major: u32 = version.trim().parse().unwrap_or(0);
     let newer = OPTIONS_SINCE.iter().filter(|(since, _)| major >= *since).map(|(_, options)| *options);

@@ -96,7 +96,8 @@ impl ShutdownHandler {
             let input = snapshot.forecast_input();
             let step = shutdown.step(input, &self.me, clock::now(), clock::unix_ms());
             let status = snapshot.status();
-            if status.writable || status.source.is_some() || !matches!(step, ShutdownStep::Stop(_)) {
+            if status.has_open_primary() || status.source.is_some() || !matches!(step, ShutdownStep::Stop(_))
+            {
                 served = Instant::now();
             }
             let what = match step {

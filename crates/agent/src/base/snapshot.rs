@@ -11,12 +11,13 @@ use api::proxies::ProxyStatus;
 use api::status::EtcdStatus;
 use cluster::health::Stalls;
 use cluster::rds::observation::FleetObservation;
-use cluster::report::Report;
+use cluster::report::{Checkup, Report};
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
 use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
 use itertools::Itertools;
+use os::sync::Mutex;
 use peers::subscribers::Subscriber;
 use peers::{Principal, Subscribers};
 use tokio::sync::watch;
@@ -75,7 +76,7 @@ impl Snapshot {
         let mut status =
             status_with(&self.state, &self.reports, self.waiting.clone(), self.etcd.as_ref(), over_time);
         add_backups(&mut status, &self.state, &self.reports, clock::unix_ms());
-        status
+        doctor::with_layout_problems(status)
     }
 }
 
@@ -89,6 +90,8 @@ pub struct SharedSnapshot {
     pub(crate) stopping: AtomicBool,
     pub(crate) periodic: PeriodicSchedule,
     pub(crate) proxy_troubles: FailingProxies,
+    /// The result of the last periodic checks, for the next report.
+    pub(crate) checkup: Mutex<Option<Box<Checkup>>>,
     subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(FleetObservation, Ages, Instant)>>,
 }

@@ -1,80 +1,223 @@
-//! Whether this host's disk keeps what is written: a leader's agent writes a byte now
-//! and then and waits for it, in a thread that may wait for ever.
+//! Checks every volume of this member, in threads that may block indefinitely.
 //!
-//! A disk that hangs keeps commits from being acknowledged, and is no reason for
-//! anybody else to miss the leader, whose agent and port answer as ever.
+//! A member with a failed volume still sends heartbeats and accepts connections, so only its own agent can notice.
 
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cluster::Time;
-use failover::STALL_LIMIT;
+use cluster::command::Kind;
+use cluster::report::{ServerState, VolumeCondition, VolumeContents, VolumeFault};
+use failover::{ControllerEvent, STALL_LIMIT};
+use host_config::HostConfig;
+use os::sync::Mutex;
+use postgres::volumes::{self, Directory};
+use postgres::{LocalServer, RunAs};
 
-use crate::base::clock;
 use crate::base::cluster_view::ClusterView;
+use crate::base::paths::{store_dir, wal_dir};
+use crate::base::snapshot::SharedSnapshot;
 
-/// Between two looks at the disk.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two checks of the primary's essential volumes.
+const PRIMARY_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two checks of all other volumes.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The file in the agent's directory. Overwriting it needs no journal commit, which is slow on a busy volume.
 const FILE: &str = "disk.watch";
 
-/// What the thread is at, for the agent's loop, which asks on each of its turns.
+/// The results of the checks, which the main loop collects on each turn.
 #[derive(Debug, Default)]
 pub struct DiskWatch {
-    /// When the write began that is not done, in ms by our clock; 0 while there is none.
-    began: AtomicU64,
-    told: AtomicBool,
+    /// The database and the agent's directory.
+    essential: Mutex<Checks>,
+    /// Logs and the like have their own thread, so that a hang there does not hide a fault of the database.
+    auxiliary: Mutex<Checks>,
+    /// The arguments of the last `Stalled` and `Volumes` events.
+    reported: Mutex<(bool, Vec<VolumeFault>)>,
+}
+
+#[derive(Debug, Default)]
+struct Checks {
+    running: Option<RunningCheck>,
+    /// The faults of the last round.
+    found: Vec<VolumeFault>,
+    /// Those that the round before also had. A single one may be a tablespace that is being dropped.
+    confirmed: Vec<VolumeFault>,
+}
+
+#[derive(Debug)]
+struct RunningCheck {
+    directory: Directory,
+    since: Instant,
+    /// The volume holds the election state, without which a primary cannot resign.
+    is_own_volume: bool,
+}
+
+/// The directories of this member.
+#[derive(Clone)]
+struct Member {
+    config: Arc<HostConfig>,
+    local: Arc<LocalServer>,
+    shared: Arc<SharedSnapshot>,
 }
 
 impl DiskWatch {
-    /// Starts the thread. `dir` is the node's own directory, which has the promises, too.
+    /// Starts the threads, which end with the agent.
     #[must_use]
-    pub fn begin(dir: PathBuf, view: ClusterView) -> Arc<Self> {
+    pub fn begin(
+        config: &HostConfig,
+        local: Arc<LocalServer>,
+        view: ClusterView,
+        shared: Arc<SharedSnapshot>,
+    ) -> Arc<Self> {
         let this = Arc::new(Self::default());
-        let watch = this.clone();
-        let thread = std::thread::Builder::new().name("disk".into()).spawn(move || {
-            loop {
-                if view.leads() {
-                    watch.began.store(clock::boot_ms(clock::now()).max(1), Ordering::Relaxed);
-                    // What can't be written at all is no disk that hangs.
-                    let _ = write(&dir.join(FILE));
-                    watch.began.store(0, Ordering::Relaxed);
-                }
-                std::thread::sleep(PROBE_INTERVAL);
-            }
+        let member = Member { config: Arc::new(config.clone()), local, shared };
+        let (watch, same_member) = (this.clone(), member.clone());
+        repeat("disk", move || {
+            same_member.check_essential(&watch.essential);
+            if view.leads() { PRIMARY_INTERVAL } else { INTERVAL }
         });
-        thread.expect("the agent cannot run without the disk monitor thread");
+        let watch = this.clone();
+        repeat("other-disks", move || {
+            member.check_auxiliary(&watch.auxiliary);
+            INTERVAL
+        });
         this
     }
 
-    /// Whether the disk hangs, when that is news.
-    pub fn news(&self, now: Time) -> Option<bool> {
-        let since = self.began.load(Ordering::Relaxed);
-        let waited = Duration::from_millis(clock::boot_ms(now).saturating_sub(since));
-        let stalled = since != 0 && waited >= STALL_LIMIT;
-        if self.told.swap(stalled, Ordering::Relaxed) == stalled {
+    /// The events for the controller, if anything has changed since the last call.
+    pub fn news(&self) -> Option<[ControllerEvent; 2]> {
+        let (mut stalled, mut faults) = (false, Vec::new());
+        for checks in [&self.essential, &self.auxiliary] {
+            let checks = checks.lock();
+            let hung = checks.running.as_ref().filter(|check| check.since.elapsed() >= STALL_LIMIT);
+            stalled |= hung.is_some_and(|check| check.is_own_volume);
+            faults.extend(hung.map(|check| fault(&check.directory, VolumeCondition::Hung)));
+            faults.extend_from_slice(&checks.confirmed);
+        }
+        let mut reported = self.reported.lock();
+        if (reported.0, &reported.1) == (stalled, &faults) {
             return None;
         }
         let code = "TAN0624";
-        if stalled {
-            tracing::error!(
-                code,
-                ?STALL_LIMIT,
-                "disk writes are failing or stalled; a primary stops sending heartbeats so that the \
-                 cluster can fail over"
-            );
-        } else {
+        faults.iter().filter(|f| !reported.1.contains(f)).for_each(|f| tracing::error!(code, "{f}"));
+        if faults.is_empty() {
             tracing::warn!(code, "disk writes have recovered");
         }
-        Some(stalled)
+        *reported = (stalled, faults.clone());
+        Some([ControllerEvent::Volumes(faults), ControllerEvent::Stalled(stalled)])
     }
 }
 
-fn write(path: &Path) -> std::io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(false).open(path)?;
-    file.write_all_at(b"1", 0)?;
-    file.sync_data()
+impl Member {
+    fn check_essential(&self, checks: &Mutex<Checks>) {
+        let (site, own) = (self.local.site(), auxiliary(self.config.data_dir.clone()));
+        let mut round = Round::new(checks);
+        round.announce(&own, true);
+        round.own = self.own_device().map(|device| (device, own.path.join(FILE)));
+        if self.has_database() {
+            round.announce(&Directory { path: site.dir.pgdata(), contents: VolumeContents::Database }, false);
+            volumes::database_directories(&site.dir).iter().for_each(|dir| round.check(dir, site.run_as));
+        }
+        round.check(&own, RunAs::current());
+        round.finish();
+    }
+
+    fn check_auxiliary(&self, checks: &Mutex<Checks>) {
+        let site = self.local.site();
+        let mut round = Round::new(checks);
+        round.tested.extend(self.own_device());
+        let collector = self.has_database().then(|| volumes::collector_directory(&site.dir)).flatten();
+        collector.iter().for_each(|dir| round.check(dir, site.run_as));
+        for dir in [store_dir(&self.config), wal_dir(&self.config), site.dir.logs()].map(auxiliary) {
+            round.announce(&dir, false);
+            if dir.path.symlink_metadata().is_ok() {
+                round.check(&dir, RunAs::current());
+            }
+        }
+        round.finish();
+    }
+
+    fn own_device(&self) -> Option<u64> {
+        self.config.data_dir.metadata().ok().map(|found| found.dev())
+    }
+
+    /// Whether there is a data directory that is not being replaced.
+    fn has_database(&self) -> bool {
+        let snapshot = self.shared.snapshot();
+        let report = snapshot.reports.get(&self.config.name).map(|(report, _)| report);
+        let server = report.filter(|r| r.vows.rebuilding.is_none()).and_then(|r| r.server.as_ref());
+        self.config.kind == Kind::Data && server.is_some_and(|s| s.state != ServerState::Empty)
+    }
+}
+
+/// One pass over some directories, which writes to each volume once.
+struct Round<'a> {
+    checks: &'a Mutex<Checks>,
+    /// The device of the agent's directory, and the file to write there.
+    own: Option<(u64, PathBuf)>,
+    tested: BTreeSet<u64>,
+    found: Vec<VolumeFault>,
+}
+
+impl<'a> Round<'a> {
+    fn new(checks: &'a Mutex<Checks>) -> Self {
+        Self { checks, own: None, tested: BTreeSet::new(), found: Vec::new() }
+    }
+
+    /// Names the directory to report if the next calls do not return.
+    fn announce(&self, directory: &Directory, is_own_volume: bool) {
+        let check = RunningCheck { directory: directory.clone(), since: Instant::now(), is_own_volume };
+        self.checks.lock().running = Some(check);
+    }
+
+    fn check(&mut self, directory: &Directory, user: RunAs) {
+        let condition = self.test(directory, user).err().filter(|c| !volumes::is_inconclusive(c));
+        self.found.extend(condition.map(|condition| fault(directory, condition)));
+    }
+
+    fn test(&mut self, directory: &Directory, user: RunAs) -> Result<(), VolumeCondition> {
+        self.announce(directory, false);
+        let device = user.with_its_rights(|| directory.device())?;
+        if !self.tested.insert(device) {
+            return Ok(());
+        }
+        match self.own.as_ref().filter(|(own, _)| *own == device) {
+            Some((_, file)) => {
+                self.announce(directory, true);
+                volumes::check_file(File::options().write(true).create(true).truncate(false).open(file))?;
+            }
+            None => user.with_its_rights(|| directory.check_writes())?,
+        }
+        directory.check_space()
+    }
+
+    fn finish(self) {
+        let mut checks = self.checks.lock();
+        let repeated = |fault: &&VolumeFault| checks.found.iter().any(|earlier| earlier.path == fault.path);
+        let confirmed = self.found.iter().filter(repeated).cloned().collect();
+        *checks = Checks { running: None, found: self.found, confirmed };
+    }
+}
+
+/// Calls `round` in a new thread again and again, and sleeps for as long as it returns.
+fn repeat(name: &str, round: impl Fn() -> Duration + Send + 'static) {
+    let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
+        loop {
+            std::thread::sleep(round());
+        }
+    });
+    thread.expect("the agent cannot run without the disk monitor threads");
+}
+
+fn auxiliary(path: PathBuf) -> Directory {
+    Directory { path, contents: VolumeContents::Auxiliary }
+}
+
+fn fault(directory: &Directory, condition: VolumeCondition) -> VolumeFault {
+    let path = directory.path.display().to_string().replace(char::is_control, " ");
+    VolumeFault { path, contents: directory.contents, condition }
 }

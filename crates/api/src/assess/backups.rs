@@ -56,7 +56,7 @@ pub fn add_backups(
     if is_blocked {
         return;
     }
-    if let Some(primary) = primary.filter(|_| status.writable) {
+    if let Some(primary) = primary.filter(|_| status.has_open_primary()) {
         status.problems.extend(archiving(state, &primary.member.node, archive, now_ms));
     }
     status.problems.extend(state.backups.broken_chain.as_deref().map(broken_chain));

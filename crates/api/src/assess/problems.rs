@@ -95,7 +95,13 @@ pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
 /// Commits that nobody acknowledges: too few synchronous standbys reply, or their replies do not advance.
 pub(crate) fn stall(state: &ClusterState, leads: &LeaderReport, stalls: &Stalls) -> Option<Problem> {
     let silent = missing_acknowledgements(state, leads).map(|what| {
-        (what, "bring one of these standbys back online, or restore its connection to the primary's PostgreSQL port")
+        let has_one_standby = state.members.values().filter(|m| m.kind.keeps_wal() && m.has_membership()).count() == 2;
+        let advice = if has_one_standby && state.settings.durability == Durability::Quorum {
+            "bring the standby back online; to commit without it, run 'tanist settings set durability=quorum-relaxed', which requires a majority of the members"
+        } else {
+            "bring one of these standbys back online, or restore its connection to the primary's PostgreSQL port"
+        };
+        (what, advice)
     });
     let stuck = || {
         let what =

@@ -102,7 +102,7 @@ async fn takes_writes() -> bool {
     while began.elapsed() < WRITES_LIMIT {
         let client = host_config::HostConfig::load(Path::new(CONFIG)).map(|host| client::of_host(&host));
         if let Ok(client) = client
-            && client.current_status().await.is_ok_and(|status| status.writable)
+            && client.current_status().await.is_ok_and(|status| status.has_open_primary())
         {
             return true;
         }

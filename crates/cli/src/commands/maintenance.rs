@@ -63,7 +63,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId, changed: bool) -> Resu
         let Ok(now) = client.current_status().await else { continue };
         let member = now.members.iter().find(|m| m.name == node.as_str());
         let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
-        if free && (now.writable || now.source.is_some()) {
+        if free && (now.has_open_primary() || now.source.is_some()) {
             let said = format!("{node} is in maintenance and can be stopped safely");
             return Ok(CommandOutcome { said, term: now.term, dry_run: false, changed });
         }

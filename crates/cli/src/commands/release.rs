@@ -121,7 +121,7 @@ fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
             .then_some(())
             .ok_or(format!("the primary must be released first: run 'tanist release' on {}", leader.name));
     }
-    if leader.name != me || !status.writable {
+    if leader.name != me || !status.has_open_primary() {
         return Err("PostgreSQL on this host does not accept writes: see 'tanist status'".into());
     }
     if status.switchover.is_some() || !status.restarts.is_empty() || !status.plans.is_empty() {

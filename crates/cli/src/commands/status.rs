@@ -41,7 +41,10 @@ fn render(s: &Status, clock: &Clock, width: usize) -> String {
         add(&backups);
     }
     if s.problems.is_empty() {
-        out.push("No problems found.".to_string());
+        let is_exposed = s.outlook.may_fail == 0 && s.members.iter().any(|m| m.maintenance);
+        out.push(
+            if is_exposed { "A member is under maintenance." } else { "No problems found." }.to_string(),
+        );
     }
     for (what, advice) in s.problems.iter().map(|p| summary::problem(s, p)) {
         out.extend(output::wrap(&format!("! {}", what.as_ref().unwrap_or(&advice)), width));

@@ -34,6 +34,9 @@ pub fn headline(s: &Status, clock: &Clock) -> String {
         (Some(who), "open") if s.problems.iter().any(|p| p.code == UNACKNOWLEDGED) => {
             format!("Not writable: too few synchronous standbys acknowledge commits. {}.", leads(who))
         }
+        (Some(who), "open") if s.write_failure().is_some() => {
+            format!("Not writable: new clients cannot commit. {}.", leads(who))
+        }
         (Some(who), "open") if s.members.iter().any(MemberStatus::is_unobserved_primary) => {
             format!("Not known to be writable: the primary's agent cannot query PostgreSQL. {}.", leads(who))
         }

@@ -11,7 +11,8 @@ use core::time::Duration;
 
 use crate::protocol::election::Phase;
 use crate::protocol::sync_rule::SyncRule;
-use crate::report::{LeaderReport, Report, ServerState, StandbyProgress};
+use crate::query::write_check::WRITE_FAILURE;
+use crate::report::{LeaderReport, Report, ReportedProblem, ServerState, StandbyProgress, VolumeContents};
 use crate::state::ClusterState;
 use crate::types::{Lsn, MemberId, NodeId, Time};
 
@@ -90,6 +91,18 @@ pub fn missing_acknowledgements(state: &ClusterState, leading: &LeaderReport) ->
         (rule.acks() as usize).saturating_sub(rule.standbys().len() - missing.len()),
         missing.join(", ")
     ))
+}
+
+/// Why a new client cannot commit on the primary whose agent sent `report`.
+#[must_use]
+pub fn write_failure(report: &Report) -> Option<ReportedProblem> {
+    let volume = report.volumes.iter().find(|v| v.is_failure() && v.contents == VolumeContents::Database);
+    let of_volume = volume.map(|fault| ReportedProblem {
+        code: WRITE_FAILURE.into(),
+        what: format!("the primary cannot store new data: {fault}"),
+        advice: "repair the volume; a failover follows only if a standby's volumes are in order".into(),
+    });
+    of_volume.or_else(|| report.server.as_ref()?.write_failure.as_deref().cloned())
 }
 
 /// Why a standby whose agent sent `report` receives no WAL in the current term; `None` if it does.

@@ -13,13 +13,21 @@ pub fn weakened(facts: &ClusterFacts) -> Vec<Finding> {
     if facts.status.durability == "async" {
         return Vec::new();
     }
-    let Some(leader) = facts.leader() else { return Vec::new() };
-    let weak = leader.server.commit_overrides.iter().filter(|o| is_weak(&o.value));
-    let servers = facts.members().filter(|m| m.next(NAME).is_some_and(|v| is_weak(&v)));
-    weak.map(|o| by_name(&leader, o)).chain(servers.map(|m| by_server(&m))).collect()
+    let named = facts.leader().into_iter().flat_map(|leader| {
+        leader
+            .server
+            .commit_overrides
+            .iter()
+            .filter(|o| weakens_commits(&o.value))
+            .map(move |o| by_name(&leader, o))
+    });
+    let servers = facts.members().filter(|m| m.next(NAME).is_some_and(|v| weakens_commits(&v)));
+    named.chain(servers.map(|m| by_server(&m))).collect()
 }
 
-fn is_weak(value: &str) -> bool {
+/// Whether this value of `synchronous_commit` lets a commit return before a standby has flushed it.
+#[must_use]
+pub fn weakens_commits(value: &str) -> bool {
     !matches!(value.to_ascii_lowercase().as_str(), "on" | "true" | "yes" | "1" | "remote_apply")
 }
 
@@ -50,7 +58,7 @@ fn by_server(m: &MemberFacts<'_>) -> Finding {
         "TAN0760",
         format!("{} has {NAME} = {value}, set in {file}", m.name),
         format!("While {} is the primary, a failover can lose acknowledged commits.", m.name),
-        "reset synchronous_commit",
+        "reset synchronous_commit and reload the configuration",
     );
     if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
 }

@@ -32,10 +32,7 @@ pub fn read_only(facts: &ClusterFacts) -> Vec<Finding> {
         let found = Finding::danger(
             "TAN0781",
             format!("{} has {NAME} = on, set in {file}", m.name),
-            format!(
-                "While {} is the primary, writes fail, and 'tanist status' does not detect this.",
-                m.name
-            ),
+            format!("While {} is the primary, writes fail.", m.name),
             "reset default_transaction_read_only",
         );
         if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }

@@ -3,6 +3,12 @@
 use crate::facts::names;
 use crate::{ClusterFacts, Finding, Severity};
 
+/// The problems in `status` that come from checks in this crate. A new run of those checks supersedes them.
+const REPEATED: [&str; 11] = [
+    "TAN0750", "TAN0751", "TAN0752", "TAN0754", "TAN0755", "TAN0756", "TAN0760", "TAN0763", "TAN0776",
+    "TAN0779", "TAN0781",
+];
+
 /// What is wrong now. The code is the one of `status`.
 pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
     let finding = |p: &api::requests::Problem| {
@@ -24,6 +30,7 @@ pub fn known(facts: &ClusterFacts) -> Vec<Finding> {
         .problems
         .iter()
         .filter(|p| p.code != "TAN1075" || facts.repository().is_none())
+        .filter(|p| !REPEATED.contains(&p.code.as_str()))
         .map(finding)
         .collect()
 }
@@ -91,7 +98,10 @@ pub fn acknowledgements(facts: &ClusterFacts) -> Vec<Finding> {
     }
     let away: Vec<&str> =
         facts.followers().filter(|m| m.state != "streaming").map(|m| m.name.as_str()).collect();
-    let fix = if away.is_empty() {
+    let fix = if away.is_empty() && s.durability == "quorum" && s.sync.names.len() == 1 {
+        "add a standby with 'tanist member add NAME', or let the primary commit alone while its standby is down \
+         with 'tanist settings set durability=quorum-relaxed'".to_string()
+    } else if away.is_empty() {
         "add a standby with 'tanist member add NAME'".to_string()
     } else {
         format!(

@@ -24,6 +24,8 @@ mod versions;
 
 use crate::{ClusterFacts, Finding};
 
+pub use commits::weakens_commits;
+
 /// What a check can't do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prerequisite {
@@ -118,6 +120,23 @@ pub const ALL: [Check; 35] = [
     check("settings pending restart", Prerequisite::Hosts, parameters::pending),
     check("proxies", Prerequisite::Leader, proxies::absent),
 ];
+
+/// The checks that `status` repeats because they can be critical and need no new session. `margin::REPEATED` lists
+/// their codes.
+pub const OF_HOSTS: [fn(&ClusterFacts) -> Vec<Finding>; 8] = [
+    files::errors,
+    files::libraries,
+    parameters::uneven,
+    leading::whole,
+    leading::read_only,
+    commits::weakened,
+    disk::room,
+    certificates::ending,
+];
+
+/// The same for the checks that need only the status.
+pub const OF_LAYOUT: [fn(&ClusterFacts) -> Vec<Finding>; 3] =
+    [margin::successor, margin::voters, margin::acknowledgements];
 
 /// Additional checks for a cluster with a backup repository.
 pub const BACKUPS: [Check; 2] = [

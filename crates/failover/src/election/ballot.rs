@@ -19,7 +19,7 @@ use cluster::{
     Timeline,
 };
 
-use crate::election::wal_trust;
+use crate::election::{volumes, wal_trust};
 use crate::lease;
 use crate::replication::{isolation, sync_standbys};
 use crate::state::View;
@@ -119,17 +119,23 @@ pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Positi
         };
         let replayed = recruited.as_ref().map_or(Lsn::ZERO, |r| r.replay);
         let lacks_a_slot = server.as_ref().is_some_and(|s| s.lacking_slot().is_some());
-        CandidateReadiness { replayed, lacks_a_slot }
+        let (impaired, has_volume_fault) =
+            (volumes::is_impaired(view, member), !volumes::faults_of(view, member).is_empty());
+        CandidateReadiness { replayed, lacks_a_slot, impaired, has_volume_fault }
     };
     readiest(view.state, view.state.ctl.leader.as_ref(), &fits, awaits_preferred(view), readiness)
 }
 
-/// What decides between candidates with the same WAL position.
+/// What decides between candidates, apart from their WAL positions.
 #[derive(Clone, Copy, Default)]
 struct CandidateReadiness {
     replayed: Lsn,
     /// Its promotion would lose a logical slot.
     lacks_a_slot: bool,
+    /// A failed volume would block writes.
+    impaired: bool,
+    /// Any volume has a fault, even if it is only nearly full.
+    has_volume_fault: bool,
 }
 
 /// The member that an operator named: for this term, or for a switchover whose shutdown was not clean.
@@ -157,9 +163,14 @@ pub(crate) fn awaits_preferred(view: &View<'_>) -> bool {
     view.now.since(if view.state.ctl.preferred.is_some() { since } else { view.timers.phase_since }) < timeout
 }
 
-/// Whether it lives, and does not yield to others, who then get so long.
+/// Whether it is reachable. For `YIELDED`, a member that yields or has a failed volume leaves the role to others.
 pub(crate) fn may_be_chosen(view: &View<'_>, member: &MemberId) -> bool {
     let patient = view.now.since(view.timers.phase_since) < YIELDED;
+    // While failover is paused, only the former primary is allowed.
+    let is_required = view.state.ctl.paused || named(view.state) == Some(&member.node);
+    if patient && !is_required && volumes::is_outranked(view, member) {
+        return false;
+    }
     if member.node == view.me.node {
         return !(patient && isolation::yields(view));
     }
@@ -221,10 +232,17 @@ fn readiest<'a>(
     let allowed = fits.iter().filter(|e| !only_old || old == Some(&e.member));
     let key = |e: &&&Evidence| {
         let tags = state.member(&e.member).map(|m| m.tags.priority).unwrap_or_default();
-        let CandidateReadiness { replayed, lacks_a_slot } = readiness(&e.member);
+        let CandidateReadiness { replayed, lacks_a_slot, impaired, has_volume_fault } = readiness(&e.member);
         let backlog = e.position.map_or(0, |p| p.lsn.bytes_past(replayed));
         let replay = (Reverse(backlog / BRIEF_REPLAY_BYTES), !lacks_a_slot, tags, Reverse(backlog));
-        (Reverse(old == Some(&e.member)), e.position, replay, Reverse(e.member.clone()))
+        (
+            !impaired,
+            Reverse(old == Some(&e.member)),
+            e.position,
+            !has_volume_fault,
+            replay,
+            Reverse(e.member.clone()),
+        )
     };
     allowed.max_by_key(key).copied()
 }

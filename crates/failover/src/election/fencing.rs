@@ -13,6 +13,7 @@ use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, NodeId, Term, Time, Timeline};
 
+use crate::election::volumes;
 use crate::replication::isolation;
 use crate::state::View;
 
@@ -106,8 +107,9 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view) + grace);
     let isolated = || isolation::is_isolated(view) && isolation::should_hand_over(view, grace);
     misplaced
+        .or(volumes::must_resign(view).then_some("one of its volumes had failed"))
         .or(hung.then_some(
-            "its postmaster was stopped or accepted no connections, or a stopped process blocked its WAL",
+            "its postmaster was stopped or accepted no connections, or a hung process blocked commits",
         ))
         .or(nowhere.then_some("no synchronous standby replied, and replacing them requires a new term"))
         .or_else(|| isolated().then_some("its standbys could not reach it"))

@@ -19,6 +19,7 @@ use cluster::state::{Phase, Switchover};
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, SyncRule, Timeline};
 
 use crate::election::ballot::evidence;
+use crate::election::volumes;
 use crate::state::{SwitchoverProgress, View};
 use crate::verdict::{Decision, WaitReason};
 
@@ -104,6 +105,9 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
 /// Why `to` is not ready.
 fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     let id = view.state.member_id(to).filter(|id| view.fresh(id, view.timing().suspicion_ms).is_some());
+    if id.as_ref().is_some_and(|id| volumes::is_impaired(view, id)) {
+        return alloc::format!("a volume of {to} had failed");
+    }
     match id.map(|id| successors(view).lag_bytes(&id)) {
         None => alloc::format!("the agent of {to} was unreachable"),
         Some(Some(lag)) if lag >= READY_LAG_BYTES_MAX => {
@@ -201,7 +205,10 @@ fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let Some(id) = view.state.member_id(node) else { return false };
     let stays = view.state.member(&id).is_some_and(|m| m.is_data_voter() && !m.reinit);
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();
-    stays && heard && successors(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
+    stays
+        && heard
+        && !volumes::is_impaired(view, &id)
+        && successors(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
 }
 
 /// The old leader is its own successor: its server was only to be restarted. It opens under the

@@ -14,7 +14,7 @@ use alloc::string::{String, ToString};
 use core::time::Duration;
 
 use cluster::command::{Member, MemberState};
-use cluster::health::{Stalls, missing_acknowledgements, missing_wal};
+use cluster::health::{Stalls, missing_acknowledgements, missing_wal, write_failure};
 use cluster::incident::{INCIDENT_LEVEL, Incident, IncidentSubject};
 use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
@@ -195,9 +195,12 @@ fn lost_primary(snapshot: ClusterSnapshot<'_>) -> Option<SubjectHealth> {
 
 fn writes(own: &Report, seen: IncidentInput<'_>) -> Option<SubjectHealth> {
     let state = seen.scene.state;
+    let observed = || write_failure(own).map(|failure| faulty(failure.what));
     let Some(leading) = &own.leading else {
         let down = own.server.as_ref()?.state == ServerState::Down && state.ctl.target.is_none();
-        return down.then(|| faulty(format!("PostgreSQL is not running on the primary {}", own.member.node)));
+        return down
+            .then(|| faulty(format!("PostgreSQL is not running on the primary {}", own.member.node)))
+            .or_else(observed);
     };
     if leading.handing_over {
         return None;
@@ -205,7 +208,12 @@ fn writes(own: &Report, seen: IncidentInput<'_>) -> Option<SubjectHealth> {
     let stuck =
         |lasted| SubjectHealth::Faulty("the synchronous standbys acknowledge no commits".into(), lasted);
     let fault = missing_acknowledgements(state, leading).map(faulty);
-    Some(fault.or_else(|| seen.stalls.of_commits().map(stuck)).unwrap_or(SubjectHealth::Healthy))
+    Some(
+        fault
+            .or_else(|| seen.stalls.of_commits().map(stuck))
+            .or_else(observed)
+            .unwrap_or(SubjectHealth::Healthy),
+    )
 }
 
 fn standby(node: &NodeId, member: &Member, seen: IncidentInput<'_>) -> Option<SubjectHealth> {

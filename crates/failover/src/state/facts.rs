@@ -2,11 +2,12 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Kind, MemberState};
 use cluster::election_state::RebuildMethod;
-use cluster::report::{Grant, LeaderReport, Progress, RecruitReply, ServerReport, ServerState};
+use cluster::report::{Grant, LeaderReport, Progress, RecruitReply, ServerReport, ServerState, VolumeFault};
 use cluster::standby_cluster::FollowAction;
 use cluster::state::FIRST_LEVEL;
 use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Term, Time};
@@ -52,10 +53,16 @@ pub struct LocalState {
     pub prepared: Term,
     /// Last sign of life of the leader's PostgreSQL: WAL or an answer on its port.
     pub leader_alive: Option<Time>,
-    /// Since when our postmaster has been stopped or unresponsive, or a stopped process has blocked the WAL.
+    /// Since when our postmaster has been stopped or unresponsive, or a local fault has blocked commits.
     pub hung_since: Option<Time>,
     /// Our host's disk has kept nothing for `STALL_LIMIT`.
     pub stalled: bool,
+    /// The volumes that fail or are nearly full.
+    pub volumes: Vec<VolumeFault>,
+    /// Since when one of them has blocked writes.
+    pub volume_failed_since: Option<Time>,
+    /// The term that this agent last tried to resign by killing its server, and when it first tried.
+    pub fencing: Option<(Term, Time)>,
     /// Since when our standby runs without streaming from the current leader.
     pub not_streaming_since: Option<Time>,
     /// Whom our server was last told to follow, in which term, and when.
@@ -141,6 +148,9 @@ impl LocalState {
             leader_alive: None,
             hung_since: None,
             stalled: false,
+            volumes: Vec::new(),
+            volume_failed_since: None,
+            fencing: None,
             not_streaming_since: None,
             following: None,
             restarted: Term(0),
@@ -161,6 +171,12 @@ impl LocalState {
             progress: None,
             estimate: ProgressEstimate::default(),
         }
+    }
+
+    pub(crate) fn set_volumes(&mut self, now: Time, faults: Vec<VolumeFault>) {
+        let failed = faults.iter().any(VolumeFault::blocks_writes);
+        self.volume_failed_since = failed.then(|| self.volume_failed_since.unwrap_or(now));
+        self.volumes = faults;
     }
 
     /// Why we killed our server in `term`, if we did.

@@ -12,7 +12,7 @@ fn detection(ms: u64) -> Timing {
     Timing::default().with_failure_detection(ms).expect("the value is in range")
 }
 
-fn primary(now_ms: u64) -> Fixture {
+pub fn primary(now_ms: u64) -> Fixture {
     let mut scene = Fixture::of("n1", now_ms);
     scene.me.vows.promoting = Some(PendingPromotion { term: Term(1), next_xid: 0 });
     scene.me.server = Some(ServerReport { state: ServerState::Primary, ..ServerReport::default() });

@@ -11,3 +11,4 @@ mod rejoining;
 mod restarts;
 mod standby;
 mod vip;
+mod volumes;

@@ -280,9 +280,12 @@ impl Instance {
     /// The last line of `postmaster.pid`, which the postmaster writes once its handlers
     /// are there (PM_STATUS_READY and PM_STATUS_STANDBY of miscadmin.h).
     pub(crate) fn pid_file_says_ready(&self) -> bool {
+        matches!(self.pid_file_status().as_str(), "ready" | "standby")
+    }
+
+    pub(crate) fn pid_file_status(&self) -> String {
         let text = std::fs::read_to_string(self.site.dir.pgdata().join("postmaster.pid"));
-        let status = text.unwrap_or_default().lines().nth(7).unwrap_or_default().trim().to_string();
-        matches!(status.as_str(), "ready" | "standby")
+        text.unwrap_or_default().lines().nth(7).unwrap_or_default().trim().to_string()
     }
 
     /// What is specific to the server's major version.

@@ -1,4 +1,4 @@
-//! Questions to our own server that only `tanist doctor` asks: whatever would hurt
+//! Questions to our own server for `tanist doctor` and the periodic checks: whatever would hurt
 //! in the next failover and that the server knows of itself.
 //!
 //! PostgreSQL puts the answers together as JSON, with the names of the fields of the
@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 
 use crate::config::hba;
 use crate::error::{Error, Result};
+use crate::instance::Instance;
 use crate::layout::NodeDir;
 use crate::sql::SqlConnection;
 use crate::version::VersionFeatures;
@@ -187,6 +188,27 @@ pub async fn ask(dir: &NodeDir, port: u16, features: &VersionFeatures) -> Result
     }
     found.facts.insert("databases".to_string(), Value::Array(databases));
     Ok(found)
+}
+
+/// The facts for the periodic checks, which need no new session and whose cost does not grow with the database.
+/// `pg_wal` is listed only if `free_bytes` is below `max_wal_size`.
+///
+/// # Errors
+/// As `SqlConnection::rows`.
+pub async fn ask_critical(pg: &Instance, free_bytes: Option<u64>) -> Result<Map<String, Value>> {
+    let mut kept = pg.maintenance.lock().await;
+    let sql = match kept.take().filter(|sql| !sql.is_closed()) {
+        Some(sql) => sql,
+        None => pg.sql().await?,
+    };
+    let free = free_bytes.unwrap_or(u64::MAX);
+    let state = format!("{STATE} WHERE pg_size_bytes(current_setting('max_wal_size')) > {free}");
+    let (began, mut facts) = (Instant::now(), Map::new());
+    for query in [SETTINGS, FILE_ERRORS, LIBRARIES, COMMITS, &state] {
+        facts.extend(object(&sql, query, began).await?);
+    }
+    *kept = Some(sql);
+    Ok(facts)
 }
 
 async fn database(

@@ -7,3 +7,5 @@ mod recovery;
 mod reply_age;
 pub mod stats;
 pub mod unlogged;
+pub mod volumes;
+mod write_check;

@@ -1,7 +1,6 @@
 //! What our server is like right now.
 
 mod overload;
-mod wal_stall;
 mod without_sql;
 
 use std::sync::Arc;
@@ -9,8 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster::report::{LeaderReport, ServerReport, ServerState, StandbyProgress};
+use cluster::write_check::ActivitySample;
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
+use nix::sys::signal::Signal;
 use os::sync::Mutex;
 use tokio_postgres::SimpleQueryRow;
 use wal::WalPosition;
@@ -24,6 +25,7 @@ use crate::instance::{FailureTracker, Instance, LastSeen, WalScanner};
 use crate::layout::term_of_passfile;
 use crate::observe::recovery::RecoveryProgress;
 use crate::observe::reply_age::ReplyTracker;
+use crate::observe::write_check::{Observation, WriteCheck};
 use crate::programs::installed::InstalledVersion;
 use crate::replication::failover_slots::FailoverSlots;
 use crate::replication::pacing::{APPLICATION, Pacer};
@@ -40,12 +42,14 @@ pub struct ProbeResult {
     pub server: ServerReport,
     /// While it is primary.
     pub leading: Option<LeaderReport>,
-    /// The postmaster is stopped, or neither accepts connections nor writes WAL; or a stopped process blocks the WAL.
+    /// The postmaster is stopped, or neither accepts connections nor writes WAL; or clients cannot
+    /// commit for a reason that a failover would remove.
     pub hung: bool,
     /// Milliseconds since the walreceiver last heard its leader.
     pub wal_silent_ms: Option<u64>,
     /// Host and port of the server that WAL comes from.
     pub upstream: Option<(String, u16)>,
+    observation: Observation,
 }
 
 /// A new agent extends the guard's deadline only after its first probe, so that one does not wait
@@ -63,11 +67,17 @@ const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() END AS replayed, \
     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
     CASE WHEN pg_is_in_recovery() THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END AS replay_age, \
+    txid_snapshot_xmax(txid_current_snapshot()) AS completed_xid, pg_conf_load_time() AS config_loaded, \
+    s.waiters, s.has_writers, s.has_lock_waiters, \
     w.status, w.received_tli, w.conninfo, \
     a.wait_event AS waits, \
     (w.last_msg_send_time <> w.last_msg_receipt_time OR w.last_msg_receipt_time > a.backend_start + interval '1 s') AS heard, \
     (extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000)::int8 AS silent \
-    FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver w ON true \
+    FROM (SELECT count(*) FILTER (WHERE wait_event = 'SyncRep') AS waiters, \
+        bool_or(backend_xid IS NOT NULL AND state NOT LIKE 'idle%') AS has_writers, \
+        bool_or(wait_event_type = 'LWLock') AS has_lock_waiters \
+        FROM pg_stat_get_activity(CASE WHEN pg_is_in_recovery() THEN 0 END)) AS s \
+    LEFT JOIN pg_stat_wal_receiver w ON true \
     LEFT JOIN LATERAL pg_stat_get_activity(coalesce(w.pid, 0)) AS a ON true";
 
 /// What a walreceiver waits for that gets no WAL yet: an answer about the stream, or (15.20
@@ -79,11 +89,8 @@ const BEFORE_THE_STREAM: [&str; 3] =
 const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_lsn, r.flush_lsn, r.replay_lsn, s.slot_name, \
     r.pid, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
     (extract(epoch FROM clock_timestamp() - {reply_time}) * 1000)::int8 AS reply_age, \
-    (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag, \
-    w.waiters, w.wal_contended \
-    FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid, \
-    (SELECT count(*) FILTER (WHERE wait_event = 'SyncRep') AS waiters, \
-        bool_or(wait_event_type = 'LWLock' AND wait_event ILIKE 'WAL%') AS wal_contended FROM pg_stat_activity) w";
+    (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag \
+    FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
 
 /// Ends the transactions that may block replay, if replay is blocked. Only a lock conflict names
 /// its holder; a snapshot or a buffer pin may belong to any open transaction. Before PostgreSQL 13
@@ -125,6 +132,7 @@ pub struct Prober {
     answered: AtomicI32,
     /// When standbys last replied, where the server does not tell.
     replies: Mutex<ReplyTracker>,
+    write_check: Mutex<WriteCheck>,
 }
 
 impl Prober {
@@ -140,6 +148,7 @@ impl Prober {
             has_probed: AtomicBool::new(false),
             answered: AtomicI32::new(0),
             replies: Mutex::default(),
+            write_check: Mutex::default(),
         }
     }
 
@@ -151,6 +160,7 @@ impl Prober {
         probe.server.set_overloaded(overloaded);
         // Without an answer to the query, `hung` rests on timeouts alone.
         probe.hung &= !overloaded || probe.leading.is_some();
+        probe.hung |= self.write_check.lock().advance(&self.pg, &mut probe.server, &probe.observation);
         self.recovery.note_work(&mut probe.server);
         self.parts.failures.recall_failure(&mut probe.server);
         self.parts.archiver.report_archiving(&mut probe.server, probe.leading.as_mut());
@@ -163,6 +173,11 @@ impl Prober {
     pub async fn probe_in_order<T>(&self, deliver: impl FnOnce(ProbeResult) -> T) -> T {
         let _turn = self.probe_order.lock().await;
         deliver(self.probe().await)
+    }
+
+    /// The server-wide `synchronous_commit` that new sessions on the primary get, if it is known.
+    pub fn synchronous_commit(&self) -> Option<String> {
+        self.write_check.lock().synchronous_commit()
     }
 
     async fn look(&self) -> ProbeResult {
@@ -263,9 +278,9 @@ impl Prober {
             let overridden =
                 self.parts.sync.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
             probe.server.trouble = overridden.map(|why| why.to_string());
-            probe.hung = standbys.first().is_some_and(|r| text(r, "wal_contended") == Some("t"))
-                && probe.server.end == self.parts.last_seen.report().end
-                && wal_stall::is_holder_stopped(sql).await;
+        } else if self.pg.pid_file_status() == "stopping" {
+            // A smart shutdown refuses new clients, and would wait for this session indefinitely.
+            let _ = self.pg.site.guard.signal(Signal::SIGINT as i32).await;
         }
         (probe.server.pending_restart, probe.server.limit_falls) =
             self.parts.pending.pending_restart(sql).await?;
@@ -309,7 +324,7 @@ impl Prober {
         };
         // A walreceiver that gets nothing counts from its own start.
         let wal_silent_ms = read(row, "silent").filter(|_| streams);
-        Ok(ProbeResult { server, leading: None, hung: false, wal_silent_ms, upstream })
+        Ok(ProbeResult { server, wal_silent_ms, upstream, ..ProbeResult::default() })
     }
 
     fn primary(&self, row: &SimpleQueryRow, rows: &[SimpleQueryRow]) -> Result<ProbeResult> {
@@ -326,7 +341,7 @@ impl Prober {
             replay: end,
             ..ServerReport::default()
         };
-        let waiters = rows.first().and_then(|r| read(r, "waiters")).unwrap_or(0);
+        let waiters = read(row, "waiters").unwrap_or(0);
         let mut standbys: Vec<StandbyProgress> =
             rows.iter().filter(|r| !is_impostor(r)).filter_map(progress).collect();
         if !self.pg.differences().reply_time {
@@ -337,7 +352,15 @@ impl Prober {
             text(row, "archive_command").is_some_and(|command| self.pg.is_repository_command(command));
         let archiving = archives.then(Box::default);
         let leading = LeaderReport { end, standbys, waiters, archiving, ..LeaderReport::default() };
-        Ok(ProbeResult { server, leading: Some(leading), ..ProbeResult::default() })
+        let sample = read(row, "completed_xid").map(|completed_xid| ActivitySample {
+            completed_xid,
+            flushed: end,
+            has_writers: text(row, "has_writers") == Some("t"),
+            has_lock_waiters: text(row, "has_lock_waiters") == Some("t"),
+        });
+        let observation =
+            Observation { sample, config_loaded: read(row, "config_loaded").unwrap_or_default() };
+        Ok(ProbeResult { server, leading: Some(leading), observation, ..ProbeResult::default() })
     }
 
     /// A server that is down: read from its files, once until it starts again.

@@ -254,7 +254,13 @@ async fn replicate_record(sql: &SqlConnection, rule: &SyncRule, limit: Duration)
 /// standbys reply, which frees waiters after a change (finding 5).
 async fn emit(sql: &SqlConnection) -> Result<Lsn> {
     let what = "write a barrier record to the WAL";
-    sql.rows(what, "SELECT pg_logical_emit_message(true, 'tanist', 'barrier')").await?;
+    match sql.rows(what, "SELECT pg_logical_emit_message(true, 'tanist', 'barrier')").await {
+        // This form needs no transaction ID, but is slower: it leaves the flush to the WAL writer.
+        Err(why) if why.is_wraparound() => {
+            sql.rows(what, "SELECT pg_logical_emit_message(false, 'tanist', 'barrier')").await?
+        }
+        written => written?,
+    };
     let rows = sql.rows(what, "SELECT pg_current_wal_insert_lsn() AS lsn").await?;
     rows.first()
         .and_then(|r| read(r, "lsn"))

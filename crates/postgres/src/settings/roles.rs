@@ -67,7 +67,11 @@ impl Roles {
     /// `Sql` and its kin.
     pub async fn ensure_roles(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
-        self.write_roles(&self.pg.sql().await?).await
+        match self.write_roles(&self.pg.sql().await?).await {
+            // The roles were replicated, and `repair_objects` retries. Other members must not wait for a vacuum.
+            Err(why) if why.is_wraparound() => Ok(()),
+            written => written,
+        }
     }
 
     /// Where this server takes writes, our roles have the passwords in use when this returns.

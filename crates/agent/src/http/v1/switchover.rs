@@ -20,7 +20,7 @@ use crate::http::reply::{
 pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> CommandResult {
     require_membership(&api)?;
     let asked = request.body()?;
-    let is_writable = api.shared.status(&api.shared.aged()).writable;
+    let is_writable = api.shared.status(&api.shared.aged()).has_open_primary();
     let goal = Goal::Switchover { to: asked.to.as_ref(), at_ms: asked.at_ms, is_writable };
     let apply = async {
         let whom = forecast_switchover(&api, &asked).await?;
@@ -80,6 +80,13 @@ pub(crate) async fn failover(api: ApiState, request: Request<FailoverBody>) -> C
         accept_loss: asked.accept_loss.into_iter().collect(),
     };
     let forecast = forecast::failover(snapshot.forecast_input(), &asked_for).map_err(forecast_refusal)?;
+    let primary = snapshot.state.ctl.leader.as_ref().and_then(|leader| snapshot.reports.get(&leader.node));
+    let forecast = match primary.is_some_and(|(report, _)| report.has_weak_commits()) {
+        true => {
+            format!("{forecast}; however, commits with synchronous_commit below 'on' may be lost (TAN0760)")
+        }
+        false => forecast.to_string(),
+    };
     if asked.dry_run {
         return Ok(done(&snapshot.state, format!("Dry run: {forecast}"), true));
     }

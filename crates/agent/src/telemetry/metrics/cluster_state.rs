@@ -74,7 +74,7 @@ fn control(page: &mut MetricsPage, s: &Status, me: &str) {
     );
     let began = "Start of the current phase, in Unix seconds.";
     page.one("phase_start_time_seconds", "gauge", began, seconds(s.since_ms));
-    let writable = "1 if the primary accepts writes and commits are acknowledged.";
+    let writable = "1 if a new client can log in to the primary and commit.";
     page.one("writable", "gauge", writable, u8::from(s.writable));
     let lag = "In a standby cluster, this member's WAL lag behind the source. Absent if unknown.";
     page.family("source_lag_bytes", "gauge", lag);
@@ -98,7 +98,8 @@ fn outlook(page: &mut MetricsPage, s: &Status) {
         "Expected write downtime if the primary failed now. Absent if no standby can be promoted.",
     );
     s.outlook.away_ms.iter().for_each(|ms| page.value("promotion_seconds", &[], seconds(*ms)));
-    let at_risk = "Acknowledged WAL that would be lost with the primary. Always 0 with quorum durability.";
+    let at_risk = "Acknowledged WAL that would be lost with the primary. 0 with quorum durability, unless \
+         `synchronous_commit` is set below `on`.";
     page.one("at_risk_bytes", "gauge", at_risk, s.outlook.at_risk_bytes);
 }
 

@@ -48,7 +48,7 @@ async fn discover_agents(client: &mut Client) -> Result<bool> {
             client.urls.push(url);
         }
     }
-    Ok(status.writable)
+    Ok(status.has_open_primary())
 }
 
 async fn wait_for_end(mut client: Client, job: Job, mut run: BackupRun, quiet: bool) -> Result<BackupRun> {

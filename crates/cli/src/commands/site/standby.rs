@@ -166,7 +166,9 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
         return print_done(&done, json);
     }
     let follows = |s: &Status| s.source.as_ref().is_some_and(|source| !source.promoting);
-    let now = wait_until(client, "promotion", |s| s.term >= done.term && (s.writable || follows(s))).await?;
+    let now =
+        wait_until(client, "promotion", |s| s.term >= done.term && (s.has_open_primary() || follows(s)))
+            .await?;
     if follows(&now) {
         bail!(
             "TAN0698: the promotion was canceled, either by 'tanist site follow' or because the source cluster no longer reports that it is demoted. Check 'tanist status' on both clusters before trying again"

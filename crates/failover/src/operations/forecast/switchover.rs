@@ -66,6 +66,10 @@ fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &
         };
         return Some(alloc::format!("{node} would lose logical slot {slot} ({how})"));
     }
+    let volumes = snapshot.reports.get(node).map_or(&[][..], |(report, _)| &report.volumes);
+    if let Some(fault) = volumes.iter().find(|fault| fault.blocks_writes()) {
+        return Some(alloc::format!("on {node}, {fault}"));
+    }
     let Some(lag) = successors.lag_bytes(member) else {
         return Some(alloc::format!("{node} is not streaming from the primary"));
     };

@@ -1,0 +1,97 @@
+//! Runs the cheap critical checks of `tanist doctor` on this member regularly, for its reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::diagnostics::{Diagnostics, LIMITS, ServerDiagnostics, ServerSetting};
+use cluster::command::Kind;
+use cluster::report::{Checkup, ReportedProblem, ServerState};
+use doctor::{ClusterFacts, HostFacts};
+use failover::forecast::ALIVE_MS;
+use host_config::HostConfig;
+use peers::identity;
+use postgres::{LocalServer, diagnostics};
+use tokio::task::block_in_place;
+
+use crate::base::clock;
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::{SharedSnapshot, Snapshot};
+
+const INTERVAL: Duration = Duration::from_secs(6);
+/// The findings travel in every heartbeat. `tanist doctor` lists all of them.
+const PROBLEMS_PER_CODE_MAX: usize = 2;
+
+/// Runs until the agent ends.
+pub async fn run(config: HostConfig, local: Arc<LocalServer>, shared: Arc<SharedSnapshot>) {
+    let mut own = Diagnostics::default();
+    loop {
+        let awaits_server = config.kind == Kind::Data && own.server.is_none();
+        shared.periodic.rest(if awaits_server { ROUND * 2 } else { INTERVAL }).await;
+        own.answered_ms = clock::unix_ms();
+        block_in_place(|| {
+            let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path).ok());
+            own.certificate_ends_ms = ends.into_iter().flatten().min();
+            own.free_bytes = diagnostics::free_bytes(&local.site().dir.pgdata()).ok();
+        });
+        let state =
+            shared.snapshot().reports.get(&config.name).and_then(|(r, _)| Some(r.server.as_ref()?.state));
+        own.server = match state.filter(|_| config.kind == Kind::Data) {
+            // A server that does not answer keeps its earlier findings.
+            Some(ServerState::Primary | ServerState::Standby) => {
+                query(&local, own.free_bytes).await.or(own.server.take())
+            }
+            Some(_) | None => None,
+        };
+        let checkup = examine(config.name.as_str(), &own, &shared.snapshot());
+        *shared.checkup.lock() = Some(Box::new(checkup));
+    }
+}
+
+async fn query(local: &LocalServer, free_bytes: Option<u64>) -> Option<ServerDiagnostics> {
+    let facts = diagnostics::ask_critical(&local.pg, free_bytes).await;
+    let facts = facts.inspect_err(|why| tracing::debug!(%why, "could not run the periodic checks")).ok()?;
+    let mut server: ServerDiagnostics = serde_json::from_value(facts.into()).ok()?;
+    // Files that were corrected without a reload do not show the value that sessions still get.
+    let in_effect = local.prober.synchronous_commit().filter(|value| doctor::weakens_commits(value));
+    if let Some((setting, value)) = server.settings.get_mut("synchronous_commit").zip(in_effect)
+        && !doctor::weakens_commits(&setting.next)
+    {
+        (setting.next, setting.file) = (value, "the configuration that it last loaded".into());
+    }
+    Some(server)
+}
+
+fn examine(me: &str, own: &Diagnostics, snapshot: &Snapshot) -> Checkup {
+    let mut facts = ClusterFacts { status: snapshot.status(), ..ClusterFacts::default() };
+    let host = |checkup| HostFacts { checkup, ..HostFacts::default() };
+    // Limits differ for a while during a rolling restart.
+    if facts.status.leader.as_deref() == Some(me) && facts.status.restarts.is_empty() {
+        for (node, (report, _)) in snapshot.reports.iter().filter(|(_, (_, age))| *age < ALIVE_MS) {
+            facts.hosts.extend(report.checkup.as_ref().map(|c| (node.to_string(), host(with_limits(c)))));
+        }
+    }
+    facts.hosts.insert(me.to_string(), host(own.clone()));
+    let mut problems: Vec<ReportedProblem> = Vec::new();
+    for finding in doctor::examine_hosts(&facts) {
+        if problems.iter().filter(|p| p.code == finding.code).count() < PROBLEMS_PER_CODE_MAX {
+            let api::requests::Problem { code, what, advice } = finding.into();
+            problems.push(ReportedProblem { code, what, advice });
+        }
+    }
+    let limit = |name: &&str| {
+        let setting = own.server.as_ref()?.settings.get(*name)?;
+        Some((name.to_string(), (setting.running.parse().ok()?, setting.next.parse().ok()?)))
+    };
+    Checkup { problems, limits: LIMITS.iter().filter_map(limit).collect() }
+}
+
+/// The facts of another member, of which only the limits are known here.
+fn with_limits(checkup: &Checkup) -> Diagnostics {
+    let setting = |(running, next): &(u32, u32)| ServerSetting {
+        running: running.to_string(),
+        next: next.to_string(),
+        ..ServerSetting::default()
+    };
+    let settings = checkup.limits.iter().map(|(name, values)| (name.clone(), setting(values))).collect();
+    Diagnostics { server: Some(ServerDiagnostics { settings, ..Default::default() }), ..Default::default() }
+}

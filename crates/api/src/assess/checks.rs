@@ -1,0 +1,37 @@
+//! The problems that the members' own checks have found: test commits, volumes and critical settings.
+
+use cluster::health::write_failure;
+use cluster::report::{Report, ReportedProblem, VolumeCondition, VolumeFault};
+
+use super::problems::problem;
+use crate::requests::Problem;
+
+/// Why clients cannot write to the primary that sent `report`.
+pub(super) fn of_writes(report: &Report) -> Option<Problem> {
+    write_failure(report).as_ref().map(listed)
+}
+
+/// The faults of a member's volumes, and the critical checks that fail there.
+pub(super) fn of_host(report: &Report) -> impl Iterator<Item = Problem> {
+    let of_volume = |fault: &VolumeFault| {
+        let advice = match fault.condition {
+            VolumeCondition::NearlyFull | VolumeCondition::Full => {
+                "enlarge the volume, or free space and inodes on it; never remove files from pg_wal"
+            }
+            VolumeCondition::Missing => "mount the volume",
+            VolumeCondition::ReadOnly | VolumeCondition::Hung | VolumeCondition::Failing(_) => {
+                "check the volume's device, mount options and permissions, and read the kernel log of that host"
+            }
+        };
+        problem("TAN0681", format!("on {}, {fault}", report.member.node), advice)
+    };
+    report
+        .volumes
+        .iter()
+        .map(of_volume)
+        .chain(report.checkup.iter().flat_map(|checkup| &checkup.problems).map(listed))
+}
+
+fn listed(found: &ReportedProblem) -> Problem {
+    problem(&found.code, found.what.clone(), &found.advice)
+}

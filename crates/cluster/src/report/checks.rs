@@ -1,0 +1,99 @@
+//! The results of the checks that an agent runs on its own host.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A problem as `status` shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedProblem {
+    /// The error code.
+    pub code: String,
+    /// The fact and its cause.
+    pub what: String,
+    /// The remedy.
+    pub advice: String,
+}
+
+/// The result of the periodic run of `doctor`'s critical checks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Checkup {
+    /// The checks that failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ReportedProblem>,
+    /// The running and the configured value of each of `policy::LIMITS`, which the primary's agent compares.
+    pub limits: BTreeMap<String, (u32, u32)>,
+}
+
+/// A volume that does not work, or is about to fill up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeFault {
+    /// The directory that was checked.
+    pub path: String,
+    /// What the directory holds.
+    pub contents: VolumeContents,
+    /// What is wrong with it.
+    pub condition: VolumeCondition,
+}
+
+/// What a volume holds, which determines the effect of its failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeContents {
+    /// The data directory or the WAL, which every write needs.
+    Database,
+    /// A tablespace, which some writes need.
+    Tablespace,
+    /// The agent's own files or logs, without which PostgreSQL may still serve its clients.
+    Auxiliary,
+}
+
+/// What is wrong with a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeCondition {
+    /// It works, but has little space or few inodes left.
+    NearlyFull,
+    /// It has no space, inodes or quota left.
+    Full,
+    /// It is mounted read-only.
+    ReadOnly,
+    /// The expected files are not there.
+    Missing,
+    /// A check has not returned.
+    Hung,
+    /// A check failed with this error.
+    Failing(String),
+}
+
+impl VolumeFault {
+    /// Whether the volume has stopped working.
+    #[must_use]
+    pub fn is_failure(&self) -> bool {
+        self.condition != VolumeCondition::NearlyFull
+    }
+
+    /// Whether some or all writes of clients fail while this member is the primary.
+    #[must_use]
+    pub fn blocks_writes(&self) -> bool {
+        self.is_failure() && self.contents != VolumeContents::Auxiliary
+    }
+}
+
+impl fmt::Display for VolumeFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the volume of {} ", self.path)?;
+        match &self.condition {
+            VolumeCondition::NearlyFull => f.write_str("is nearly full"),
+            VolumeCondition::Full => f.write_str("is full"),
+            VolumeCondition::ReadOnly => f.write_str("is read-only"),
+            VolumeCondition::Missing => f.write_str("is missing or not mounted"),
+            VolumeCondition::Hung => f.write_str("does not complete writes"),
+            VolumeCondition::Failing(why) => write!(f, "cannot be written: {why}"),
+        }
+    }
+}

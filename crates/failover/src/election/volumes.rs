@@ -1,0 +1,68 @@
+//! How the condition of the members' volumes affects who is the primary.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use cluster::report::{VolumeCondition, VolumeFault};
+use cluster::{Durability, MemberId};
+
+use crate::state::View;
+
+/// How long a volume of the primary may fail while the test commit does not. The volume may only be slow, or filled
+/// by a temporary file that is about to be removed.
+const TOLERATED: Duration = Duration::from_secs(7);
+
+/// The faults that a member, which may be this one, last reported.
+pub(crate) fn faults_of<'a>(view: &View<'a>, member: &MemberId) -> &'a [VolumeFault] {
+    if member.node == view.me.node {
+        return &view.me.volumes;
+    }
+    view.peers.get(&member.node).map_or(&[], |heard| &heard.report.volumes)
+}
+
+/// Whether writes would fail with `member` as the primary.
+pub(crate) fn is_impaired(view: &View<'_>, member: &MemberId) -> bool {
+    faults_of(view, member).iter().any(VolumeFault::blocks_writes)
+}
+
+/// Whether `member` has a failed volume, and a reachable member without one could be promoted instead.
+pub(crate) fn is_outranked(view: &View<'_>, member: &MemberId) -> bool {
+    is_impaired(view, member) && alternatives(view, member).next().is_some()
+}
+
+/// Whether this primary must give up its role because of a failed volume.
+pub(crate) fn must_resign(view: &View<'_>) -> bool {
+    let (Some(since), Some(me)) = (view.me.volume_failed_since, view.my_id()) else { return false };
+    let commits_fail = view.server().is_some_and(|server| server.write_failure.is_some());
+    let limit = view.failure_timeout() + if commits_fail { Duration::ZERO } else { TOLERATED };
+    let lasted = view.now.since(since.max(view.timers.phase_since));
+    // Data that has filled this volume is about to fill a standby's that is nearly full.
+    let is_full = view.me.volumes.iter().any(|fault| fault.condition == VolumeCondition::Full);
+    let has_successor = alternatives(view, &me).any(|id| !is_full || faults_of(view, &id).is_empty());
+    view.i_lead() && !view.state.ctl.paused && lasted >= limit && has_successor && others_suffice(view)
+}
+
+/// Whether the other members could open a term alone, since the volume may keep this one from helping. Otherwise a
+/// resignation would also end the reads and writes that still work.
+fn others_suffice(view: &View<'_>) -> bool {
+    let is_other =
+        |id: &MemberId| id.node != view.me.node && view.fresh(id, view.timing().suspicion_ms).is_some();
+    let voters = || view.state.member_ids().filter(|(_, m)| m.votes());
+    let has_majority = (voters().filter(|(id, _)| is_other(id)).count() + 1) * 2 > voters().count();
+    let copies: Vec<MemberId> = view.wal_voters().map(|(id, _)| id).filter(is_other).collect();
+    has_majority
+        && view.state.rules.iter().all(|r| r.mode == Durability::Async || r.rule.is_blocked_by(&copies))
+        && (view.state.settings.durability != Durability::Quorum || copies.len() > 1)
+}
+
+/// Whether any other member could ever be promoted, judging by its volumes.
+pub(crate) fn is_replaceable(view: &View<'_>) -> bool {
+    view.data_voters().any(|(id, _)| id.node != view.me.node && !is_impaired(view, &id))
+}
+
+fn alternatives(view: &View<'_>, to: &MemberId) -> impl Iterator<Item = MemberId> {
+    let reachable =
+        |id: &MemberId| id.node == view.me.node || view.fresh(id, view.timing().suspicion_ms).is_some();
+    let eligible = view.data_voters().filter(move |(id, m)| id != to && m.leads()).map(|(id, _)| id);
+    eligible.filter(move |id| reachable(id) && !is_impaired(view, id))
+}

@@ -1,0 +1,64 @@
+//! Decisions about members whose volumes fail.
+
+use cluster::command::Change;
+use cluster::report::{RecruitReply, Report, VolumeCondition, VolumeContents, VolumeFault};
+use cluster::state::Phase;
+use cluster::{Action, Lineage, Lsn, Position, Term};
+use failover::{decide, fencing};
+
+use crate::clarifications::{Fixture, at, id, node};
+use crate::detection::primary;
+
+fn tablespace(condition: VolumeCondition) -> Vec<VolumeFault> {
+    vec![VolumeFault { path: "/srv/fast".into(), contents: VolumeContents::Tablespace, condition }]
+}
+
+fn report<'a>(scene: &'a mut Fixture, name: &str) -> &'a mut Report {
+    &mut scene.peers.get_mut(&node(name)).expect("it has reported").report
+}
+
+#[test]
+fn a_primary_with_a_full_volume_resigns_only_if_a_failover_would_help() {
+    let resigns = |change: fn(&mut Fixture)| {
+        let mut scene = primary(20_000);
+        (scene.me.volumes, scene.me.volume_failed_since) = (tablespace(VolumeCondition::Full), Some(at(0)));
+        for name in ["n2", "n3"] {
+            scene.receive_report(name, 20_000, &[("n1", 0)], None);
+        }
+        change(&mut scene);
+        fencing::fence(&scene.view()) == Some(Action::Fence { term: Term(1) })
+    };
+    assert!(resigns(|_| ()));
+    assert!(resigns(|s| report(s, "n2").volumes = tablespace(VolumeCondition::Hung)));
+    assert!(!resigns(|s| s.me.volume_failed_since = Some(at(15_000))), "it may be a temporary file");
+    assert!(!resigns(|s| s.state.ctl.paused = true));
+    assert!(!resigns(|s| drop(s.peers.remove(&node("n3")))), "the election could not finish without n1");
+    assert!(!resigns(|s| s
+        .peers
+        .values_mut()
+        .for_each(|p| p.report.volumes = tablespace(VolumeCondition::NearlyFull))));
+}
+
+#[test]
+fn an_election_prefers_sound_volumes_and_never_lacks_a_candidate_because_of_them() {
+    let elected = |of_n2, of_n3| {
+        let mut scene = Fixture::of("n2", 2_000);
+        let (term, position) = (Term(2), Some(Position::new(Term(1), Lsn(100))));
+        let reply = RecruitReply { term, position, lineage: Lineage::initdb(), replay: Lsn(100) };
+        (scene.state.ctl.term, scene.state.ctl.phase) = (term, Phase::Revoking);
+        (scene.me.vows.promise, scene.me.recruited, scene.me.volumes) = (term, Some(reply.clone()), of_n2);
+        scene.timers.ends.began = Some(at(0));
+        scene.receive_report("n3", 2_000, &[], None);
+        let other = report(&mut scene, "n3");
+        (other.vows.promise, other.recruited, other.volumes) = (term, Some(reply), of_n3);
+        let decision = decide(&scene.view());
+        let Some(Change::Elect(ballot)) = decision.command else { panic!("{decision:?}") };
+        ballot.leader
+    };
+    let (low, failed) =
+        (|| tablespace(VolumeCondition::NearlyFull), || tablespace(VolumeCondition::ReadOnly));
+    assert_eq!(elected(vec![], vec![]), id("n2"));
+    assert_eq!(elected(low(), vec![]), id("n3"));
+    assert_eq!(elected(failed(), low()), id("n3"));
+    assert_eq!(elected(failed(), failed()), id("n2"));
+}

@@ -1,0 +1,154 @@
+//! Observes whether a new client can log in to the primary and commit.
+//!
+//! Each probe drives the check, and never waits for it. At most one attempt runs at a time, because a blocked backend
+//! does not notice that its client has left, and further attempts would fill the connection table.
+
+mod attempt;
+mod processes;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::health::STALL_LIMIT;
+use cluster::report::{ReportedProblem, ServerReport, ServerState};
+use cluster::write_check::{ActivitySample, ClientActivity, StallCause, WRITE_FAILURE};
+use tokio::task::JoinSet;
+
+use crate::instance::Instance;
+use attempt::{Outcome, Refusal, SessionFacts};
+use processes::ProcessWatch;
+
+/// Between two attempts.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The same while nothing is suspect and `log_connections` is on, which a session cannot turn off.
+const LOGGED_INTERVAL: Duration = Duration::from_secs(60);
+/// Before an urgent attempt, and before the first, which must not compete with the clients that awaited a promotion.
+const SHORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The processes are examined once an attempt has taken this long.
+const EXAMINE_AFTER: Duration = Duration::from_millis(500);
+/// An attempt is replaced after this long, in case only its own backend is stuck.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(300);
+/// A refusal is reported after this many in a row.
+const REFUSALS_MIN: u32 = 2;
+
+/// The state of the check for one run of a primary.
+#[derive(Default)]
+pub(super) struct WriteCheck {
+    postmaster_pid: u32,
+    sample: Option<ActivitySample>,
+    /// The value of `pg_conf_load_time()` at the last attempt.
+    config_loaded: String,
+    attempt: JoinSet<Outcome>,
+    started: Option<Instant>,
+    /// When the oldest attempt since the last result began.
+    waiting_since: Option<Instant>,
+    has_result: bool,
+    processes: ProcessWatch,
+    facts: SessionFacts,
+    refusal: Option<Refusal>,
+    refusals: u32,
+}
+
+/// What the probe's own query saw.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Observation {
+    pub sample: Option<ActivitySample>,
+    pub config_loaded: String,
+}
+
+impl WriteCheck {
+    /// Advances the check and adds its result to `server`. Returns whether a failover would end a current failure.
+    pub fn advance(&mut self, pg: &Arc<Instance>, server: &mut ServerReport, seen: &Observation) -> bool {
+        if server.state != ServerState::Primary || server.postmaster_pid != self.postmaster_pid {
+            *self = Self { postmaster_pid: server.postmaster_pid, ..Self::default() };
+            return false;
+        }
+        let clients = ClientActivity::between(std::mem::replace(&mut self.sample, seen.sample), seen.sample);
+        if let Some(Ok(outcome)) = self.attempt.try_join_next() {
+            self.record(outcome);
+        } else if self.is_due(pg, clients, seen) {
+            (self.attempt, self.started) = (JoinSet::new(), Some(Instant::now()));
+            self.attempt
+                .spawn(attempt::run(pg.clone(), clients.needs_test_commit() || self.refusal.is_some()));
+            self.waiting_since = self.waiting_since.or(self.started);
+            self.config_loaded.clone_from(&seen.config_loaded);
+        }
+        let waited = self.waiting_since.map(|at| at.elapsed());
+        // Clients that pile up behind a stall can use up the connections, so that the attempt is refused.
+        let blocked = clients == ClientActivity::Contended && (waited.is_some() || self.refusal.is_some());
+        let cause = if blocked || waited >= Some(EXAMINE_AFTER) {
+            Some(StallCause::of(self.processes.examine(server.postmaster_pid), clients))
+        } else {
+            self.processes = ProcessWatch::default();
+            None
+        };
+        let stall = cause.filter(|_| waited >= Some(STALL_LIMIT)).map(describe);
+        let refusal = self.refusal.as_ref().filter(|_| self.refusals >= REFUSALS_MIN);
+        server.write_failure = stall.or(refusal.map(|r| (r.why.clone(), r.advice))).map(|(why, advice)| {
+            let what = format!("new clients cannot commit on the primary: {why}");
+            Box::new(ReportedProblem { code: WRITE_FAILURE.into(), what, advice: advice.into() })
+        });
+        server.warnings.extend(self.facts.wraparound_warning.clone());
+        cause.is_some_and(|cause| cause.calls_for_failover(clients)) || refusal.is_some_and(|r| r.is_local)
+    }
+
+    /// The server-wide `synchronous_commit` that the last test session got.
+    pub fn synchronous_commit(&self) -> Option<String> {
+        self.facts.synchronous_commit.clone()
+    }
+
+    fn is_due(&mut self, pg: &Instance, clients: ClientActivity, seen: &Observation) -> bool {
+        let elapsed = self.started.get_or_insert_with(Instant::now).elapsed();
+        if !self.attempt.is_empty() {
+            return elapsed >= ATTEMPT_LIMIT;
+        }
+        let is_urgent = !self.has_result
+            || clients == ClientActivity::Contended
+            || (1..REFUSALS_MIN).contains(&self.refusals);
+        let is_suspect = || {
+            clients.needs_test_commit()
+                || self.refusal.is_some()
+                || seen.config_loaded != self.config_loaded
+                || !pg.pid_file_says_ready()
+        };
+        (is_urgent && elapsed >= SHORT_INTERVAL)
+            || elapsed >= LOGGED_INTERVAL
+            || (elapsed >= INTERVAL && (!self.facts.logs_connections || is_suspect()))
+    }
+
+    fn record(&mut self, outcome: Outcome) {
+        (self.waiting_since, self.has_result) = (None, true);
+        if let Some(facts) = outcome.facts {
+            self.facts = facts;
+        }
+        self.refusals = if outcome.refusal.is_some() { self.refusals.saturating_add(1) } else { 0 };
+        self.refusal = outcome.refusal;
+    }
+}
+
+/// The cause in words, and its remedy.
+fn describe(cause: StallCause) -> (String, &'static str) {
+    match cause {
+        StallCause::Standbys => (
+            "commits are waiting for the synchronous standbys".into(),
+            "check the standbys' disks; with synchronous_commit = remote_apply, also check their replay",
+        ),
+        StallCause::CatalogLock => (
+            "logins are waiting for a lock on a system catalog".into(),
+            "end the transaction that holds the lock; pg_locks shows it in a session that is already open",
+        ),
+        StallCause::FrozenProcess(pid) => (
+            format!("PostgreSQL process {pid} is stopped or stuck in the kernel"),
+            "resume that process or check the host's disks; if the problem persists, run 'tanist failover'",
+        ),
+        StallCause::Deadlock => (
+            "processes are waiting for a lightweight lock that is not being released".into(),
+            "if the problem persists, run 'tanist failover'",
+        ),
+        StallCause::Slow => (
+            format!("a test login or commit has taken more than {} s", STALL_LIMIT.as_secs()),
+            "check the load on the primary's processors and disks, and the wait events in pg_stat_activity; \
+             if load is not the cause, run 'tanist failover'",
+        ),
+    }
+}

@@ -1,0 +1,130 @@
+//! One test session: it logs in with the server's defaults, as a client would, and commits if asked to.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_postgres::SimpleQueryRow;
+
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+use crate::sql::{SqlConnection, read, text};
+
+/// PostgreSQL 14 and later assign no transaction ID at this age. Older versions stop two million later.
+const STOP_AGE: i64 = i32::MAX as i64 - 3_000_000;
+/// The bounds of the age at which a warning begins. Between them, it is 1.1 times the age that forces a vacuum.
+const WARNING_AGE: (i64, i64) = (1_000_000_000, 2_050_000_000);
+
+/// A default that is set for Tanist's own role or database says nothing about other clients, and yields NULL.
+const FACTS: &str = "WITH own AS (SELECT split_part(unnest(setconfig), '=', 1) AS name FROM pg_db_role_setting \
+        WHERE setrole = session_user::text::regrole \
+        OR (setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database()))) \
+    SELECT current_setting('log_connections') AS log_connections, \
+    (SELECT current_setting('synchronous_commit') WHERE 'synchronous_commit' NOT IN (TABLE own)) AS synchronous_commit, \
+    (SELECT current_setting('transaction_read_only') WHERE 'default_transaction_read_only' NOT IN (TABLE own)) AS read_only, \
+    current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
+        - coalesce(current_setting('reserved_connections', true), '0')::int \
+        - (SELECT count(*) - 1 FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend') AS free_slots, \
+    greatest(current_setting('autovacuum_freeze_max_age')::int, \
+        current_setting('autovacuum_multixact_freeze_max_age')::int) AS freeze_age, \
+    datname, greatest(age(datfrozenxid), mxid_age(datminmxid)) AS age \
+    FROM pg_database WHERE datconnlimit <> -2 ORDER BY age DESC LIMIT 1";
+
+/// Takes a transaction ID, flushes WAL and waits for the standbys, without a table. The agent reports an error
+/// itself, so it is not repeated in the server's log.
+const COMMIT: &str = "SET LOCAL log_min_messages = fatal; \
+    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'; \
+    SELECT pg_logical_emit_message(true, 'tanist', '')";
+
+const FREE_A_CONNECTION: &str = "close idle sessions, connect through the proxy, or raise max_connections";
+const VACUUM: &str = "end old transactions, prepared transactions and unused replication slots, then run VACUUM \
+    in that database";
+
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub facts: Option<SessionFacts>,
+    pub refusal: Option<Refusal>,
+}
+
+#[derive(Default)]
+pub(super) struct SessionFacts {
+    pub logs_connections: bool,
+    pub synchronous_commit: Option<String>,
+    pub wraparound_warning: Option<String>,
+}
+
+/// The reason that the server turns a new client or its commit away.
+pub(super) struct Refusal {
+    pub why: String,
+    pub advice: &'static str,
+    /// Another primary would not do the same.
+    pub is_local: bool,
+}
+
+/// Has no time limit: the caller observes how long it takes.
+pub(super) async fn run(pg: Arc<Instance>, commit: bool) -> Outcome {
+    let mut facts = None;
+    let refusal = converse(&pg, commit, &mut facts).await.unwrap_or_else(|error| refusal_of(&error));
+    Outcome { facts, refusal }
+}
+
+async fn converse(pg: &Instance, commit: bool, facts: &mut Option<SessionFacts>) -> Result<Option<Refusal>> {
+    let sql = SqlConnection::connect_as_client(&pg.site.dir, pg.port()).await?;
+    let rows = sql.rows_within("run a query", FACTS, Duration::MAX).await?;
+    let row = rows.first().ok_or_else(|| Error::BadAnswer("the query returned no rows".into()))?;
+    *facts = Some(SessionFacts {
+        // PostgreSQL 18 shows the value as it was written.
+        logs_connections: !matches!(text(row, "log_connections"), Some("" | "off" | "false" | "no" | "0")),
+        synchronous_commit: text(row, "synchronous_commit").map(String::from),
+        wraparound_warning: wraparound_warning(row),
+    });
+    if commit || read(row, "age") >= Some(STOP_AGE) {
+        sql.run("commit", COMMIT).await?;
+    }
+    // Neither condition stops this session, but both stop an application.
+    let (why, advice) = if text(row, "read_only") == Some("on") {
+        ("default_transaction_read_only is on", "reset it; 'tanist doctor' shows where it is set")
+    } else if read::<i64>(row, "free_slots").is_some_and(|free| free <= 0) {
+        ("all connection slots that are not reserved are in use", FREE_A_CONNECTION)
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(Refusal { why: why.into(), advice, is_local: false }))
+}
+
+fn wraparound_warning(row: &SimpleQueryRow) -> Option<String> {
+    let (age, freeze_age): (i64, i64) = (read(row, "age")?, read(row, "freeze_age")?);
+    let database = text(row, "datname")?;
+    (age >= (freeze_age + freeze_age / 10).clamp(WARNING_AGE.0, WARNING_AGE.1)).then(|| {
+        let left = (STOP_AGE - age).max(0) / 1_000_000;
+        format!(
+            "TAN0682: database {database:?} has {left} million transaction or multixact IDs left before \
+             PostgreSQL refuses writes to prevent wraparound. {VACUUM}"
+        )
+    })
+}
+
+/// `None` if the error concerns only Tanist's own role or database, which the agent repairs.
+fn refusal_of(error: &Error) -> Option<Refusal> {
+    const READ_LOG: &str = "read the primary's PostgreSQL log";
+    if let Error::NotReady(why) = error {
+        return Some(Refusal { why: why.clone(), advice: READ_LOG, is_local: true });
+    }
+    let Error::Sql { message, sqlstate, .. } = error else {
+        return Some(Refusal { why: error.to_string(), advice: READ_LOG, is_local: false });
+    };
+    let (advice, is_local) = match sqlstate.as_str() {
+        // invalid_authorization_specification, invalid_catalog_name, object_not_in_prerequisite_state
+        "28000" | "3D000" | "55000" => return None,
+        // too_many_connections
+        "53300" => (FREE_A_CONNECTION, false),
+        // io_error
+        "58030" => ("check the primary's disks", true),
+        _ if error.is_wraparound() => (VACUUM, false),
+        _ => (READ_LOG, false),
+    };
+    Some(Refusal {
+        why: format!("{} ({sqlstate})", message.replace(char::is_control, " ")),
+        advice,
+        is_local,
+    })
+}
