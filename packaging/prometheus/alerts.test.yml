@@ -196,3 +196,18 @@ tests:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2m }
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 6m }
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 45m }
+
+  - name: the members' own checks
+    interval: 1m
+    input_series:
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN0681"}', values: '1x20' }
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN0682"}', values: '1x20' }
+      - { series: 'tanist_problem{cluster="shop",node="n1",code="TAN0760"}', values: '1x20' }
+      - { series: 'tanist_problem{cluster="single",node="n1",code="TAN0750"}', values: '1x20' }
+    promql_expr_test:
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="TanistCriticalCheckFails",cluster="shop"}', value: 1 }
+          - { labels: '{alertname="TanistVolumeFault",cluster="shop"}', value: 1 }
+          - { labels: '{alertname="TanistWraparoundApproaches",cluster="shop"}', value: 1 }

@@ -13,7 +13,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} is not writable"
           description: >-
-            A failover normally completes within seconds. Run 'tanist status' to see what blocks it; usually a
+            A failover normally completes within seconds. Run 'tanist status' for the cause; often a
             host must be restored. If that host is permanently lost, 'tanist failover --accept-loss NODE'
             proceeds without it. Add --dry-run first to see what could be lost.
 
@@ -142,6 +142,38 @@ groups:
           description: >-
             The agent's main loop ran late {{ $value | humanize }} times in 10 minutes. Long delays on the
             primary cause a failover. Check the host for competing processes, swapping and CPU steal time.
+
+      - alert: TanistVolumeFault
+        expr: max by (cluster) (tanist_problem{code="TAN0681"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A volume in cluster {{ $labels.cluster }} has failed or is nearly full"
+          description: >-
+            Run 'tanist status' for the member, the directory and the fault. Repair or enlarge the volume; the member
+            then recovers by itself.
+
+      - alert: TanistWraparoundApproaches
+        expr: max by (cluster) (tanist_problem{code="TAN0682"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A database of cluster {{ $labels.cluster }} is approaching transaction ID wraparound"
+          description: >-
+            PostgreSQL will refuse all writes, and a failover will not help. Run 'tanist status' for the database. End
+            old transactions, drop unused replication slots, and run VACUUM there.
+
+      - alert: TanistCriticalCheckFails
+        expr: max by (cluster, code) (tanist_problem{code=~"TAN07(54|55|56|60|63|76|79|81)"})
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Check {{ $labels.code }} fails in cluster {{ $labels.cluster }}"
+          description: >-
+            The next failover or restart could fail or lose commits. Run 'tanist doctor' for the finding and its fix.
 
       # The agents compare the backup ages with the cluster's schedule, so these rules need no thresholds.
       - alert: TanistArchivingFails
