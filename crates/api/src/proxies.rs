@@ -15,6 +15,9 @@ pub struct ProxyStatus {
     pub name: String,
     /// The proxy's first listen address.
     pub listens: String,
+    /// The proxy's first listen address for read-only clients; absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listens_read: Option<String>,
     /// Number of client connections.
     pub clients: u64,
     /// Number of clients that have a server connection.
@@ -39,6 +42,18 @@ pub struct ProxyStatus {
     /// Why a member's proxy has not applied all of the cluster's proxy settings; absent if it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings_pending: Option<String>,
+}
+
+/// The listen addresses of a member's own proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct MemberProxy {
+    /// Name of the member.
+    pub name: String,
+    /// The first listen address for read-write clients.
+    pub listens: String,
+    /// The first listen address for read-only clients; null if the proxy is too old to report it.
+    pub listens_read: Option<String>,
 }
 
 impl ProxyStatus {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failover_readiness::FailoverReadiness;
 use crate::operations::PlanStatus;
-use crate::proxies::ProxyStatus;
+use crate::proxies::{MemberProxy, ProxyStatus};
 use crate::requests::Problem;
 use crate::standby::SourceStatus;
 
@@ -66,6 +66,9 @@ pub struct Status {
     /// The latest report of each proxy that is connected to the responding agent.
     #[serde(default)]
     pub proxies: Vec<ProxyStatus>,
+    /// The members' own proxies that are connected to this agent; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub member_proxies: Vec<MemberProxy>,
     /// Members that a rolling restart has yet to restart, in order.
     #[serde(default)]
     pub restarts: Vec<String>,

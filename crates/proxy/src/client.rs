@@ -8,6 +8,7 @@ mod assign;
 mod cancel;
 pub(crate) mod context;
 pub(crate) mod global;
+mod heartbeat;
 pub(crate) mod info;
 pub(crate) mod login;
 mod orders;

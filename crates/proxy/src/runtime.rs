@@ -1,5 +1,6 @@
 //! Starts a proxy: identity, listeners, the threads that do it all.
 
+mod cut_off;
 mod presence;
 pub(crate) mod signals;
 
@@ -86,6 +87,7 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
         }
     }
     metrics::serve(&config, &reactor).await?;
+    tokio::task::spawn_local(cut_off::watch(reactor.clone()));
     tokio::task::spawn_local(presence::report_status(reactor.clone()));
     tokio::task::spawn_local(signals.handle_signals(reactor.clone()));
     if let Some(identity) = builder.identity.clone() {

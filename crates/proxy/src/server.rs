@@ -204,7 +204,7 @@ impl ServerConnection {
             }
             Poll::Ready(())
         };
-        while !self.socket.stream().is_dead() {
+        while !self.socket.stream().is_dead(false) {
             if timeout(CHECK_INTERVAL, std::future::poll_fn(|cx| poll(&mut self.socket, cx))).await.is_ok() {
                 return;
             }
@@ -233,7 +233,7 @@ impl ServerConnection {
         loop {
             let (tag, body) = match timeout(CHECK_INTERVAL, self.socket.message(ROW_BYTES_MAX)).await {
                 Ok(message) => message?,
-                Err(_) if self.socket.stream().is_dead() => return Err(io::ErrorKind::TimedOut.into()),
+                Err(_) if self.socket.stream().is_dead(false) => return Err(io::ErrorKind::TimedOut.into()),
                 Err(_) => continue,
             };
             match tag {

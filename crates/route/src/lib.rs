@@ -12,12 +12,13 @@
 //! | State of a server connection | [`backend`] ([`Backend`]), `expect` (the answers that it owes) |
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
 //! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
-//! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads) |
+//! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads), [`cut_off`] |
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
 
 pub mod backend;
+pub mod cut_off;
 mod expect;
 pub mod lease;
 pub mod merge;

@@ -18,6 +18,7 @@ use core::time::Duration;
 use cluster::NodeId;
 use cluster::state::Phase;
 
+use crate::cut_off::Contact;
 use crate::routes::{RouteMember, Routes, TermOpening};
 
 /// A word that is older says nothing about now: its agent has missed four keep-alives.
@@ -62,13 +63,26 @@ pub struct MergedRoutes {
     pub openings: Vec<TermOpening>,
     /// How old the newest word of each agent was when this was made.
     pub heard: BTreeMap<NodeId, Duration>,
+    /// How much of the cluster the reachable agents see.
+    pub contact: Contact,
 }
 
 impl MergedRoutes {
     /// Whether `other` would route anybody otherwise: ages and lags move all the time.
     #[must_use]
     pub fn routes_as(&self, other: &Self) -> bool {
-        let Self { cluster, term, phase, leader, handing_over, paused, members, openings, heard: _ } = self;
+        let Self {
+            cluster,
+            term,
+            phase,
+            leader,
+            handing_over,
+            paused,
+            members,
+            openings,
+            heard: _,
+            contact: _,
+        } = self;
         (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
             && (*term, *phase, *handing_over, *paused)
                 == (other.term, other.phase, other.handing_over, other.paused)
@@ -100,8 +114,10 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
     let current = |agent: &&AgentRoutes| Some(place_of(agent)) == top;
     let fresh = |agent: &&AgentRoutes| agent.age <= ROUTES_AGE_MAX;
     let newest = agents.values().filter(current).min_by_key(|agent| agent.age);
+    let contacts = agents.values().filter(current).filter(fresh).map(|agent| Contact::of(&agent.routes));
+    let contact = contacts.max().unwrap_or_default();
     let Some(newest) = newest else {
-        return MergedRoutes { leader: None, handing_over: false, heard, ..before.clone() };
+        return MergedRoutes { leader: None, handing_over: false, heard, contact, ..before.clone() };
     };
     let elected = newest.routes.elected();
     let own = elected.and_then(|leader| agents.get(leader)).filter(current);
@@ -117,6 +133,7 @@ pub fn merge(agents: &BTreeMap<NodeId, AgentRoutes>, before: &MergedRoutes) -> M
         members: best.routes.members.clone(),
         openings: best.routes.openings.clone(),
         heard,
+        contact,
     }
 }
 

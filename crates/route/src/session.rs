@@ -110,6 +110,7 @@ pub struct Session {
     owed: ReplyQueue,
     from_client: StreamPosition,
     from_server: StreamPosition,
+    heartbeats: bool,
     scanner: Scanner,
     pipeline: Pipeline,
     progress: RequestProgress,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::assess::{add_backups, status_with};
-use api::proxies::ProxyStatus;
+use api::proxies::{MemberProxy, ProxyStatus};
 use api::status::EtcdStatus;
 use cluster::health::Stalls;
 use cluster::rds::observation::FleetObservation;
@@ -182,7 +182,16 @@ impl SharedSnapshot {
     /// `/v1/status` as of `snapshot`, with the proxies that follow this agent now.
     #[must_use]
     pub fn status(&self, snapshot: &Snapshot) -> Status {
-        Status { proxies: self.proxy_statuses(), ..snapshot.status() }
+        let member_proxies = self
+            .proxy_statuses_of(|who| matches!(who, Principal::Node(_)))
+            .into_iter()
+            .map(|ProxyStatus { name, listens, listens_read, .. }| MemberProxy {
+                name,
+                listens,
+                listens_read,
+            })
+            .collect();
+        Status { proxies: self.proxy_statuses(), member_proxies, ..snapshot.status() }
     }
 
     /// How the clients of those proxies fare that follow this agent and told of late, by name.

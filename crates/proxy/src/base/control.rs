@@ -7,7 +7,7 @@ use std::task::Waker;
 
 #[derive(Debug, Default)]
 pub struct ClientControl {
-    signals: Cell<u8>,
+    signals: Cell<u16>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -27,13 +27,15 @@ pub enum ClientSignal {
     WaitNotice = 64,
     /// Check whether its server's host still acknowledges.
     CheckLiveness = 128,
+    /// Send a heartbeat, or disconnect if the proxy is cut off.
+    Heartbeat = 256,
     /// Look again: something that it waits for has come.
     Wake = 8,
 }
 
 impl ClientControl {
     pub fn give(&self, signal: ClientSignal) {
-        self.signals.set(self.signals.get() | signal as u8);
+        self.signals.set(self.signals.get() | signal as u16);
         if let Some(waker) = self.waker.borrow().as_ref() {
             waker.wake_by_ref();
         }
@@ -42,8 +44,8 @@ impl ClientControl {
     /// Whether this was asked since the last look.
     pub fn take(&self, signal: ClientSignal) -> bool {
         let was = self.signals.get();
-        self.signals.set(was & !(signal as u8));
-        was & signal as u8 != 0
+        self.signals.set(was & !(signal as u16));
+        was & signal as u16 != 0
     }
 
     /// Whether anything was asked.

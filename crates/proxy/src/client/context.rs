@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use crate::pool::global::is_full;
 use crate::pool::shared::SharedPool;
 use crate::pool::{Pool, PoolKey};
 use crate::topology::lease_gate::LeaseGate;
+use crate::topology::routing::{DatabaseLocation, RouteRequest};
 
 /// One client, for whoever wants something of it.
 pub struct ClientEntry {
@@ -44,6 +46,8 @@ pub struct ClientContext {
     pub lease: LeaseGate,
     /// Clients with a transaction on the primary.
     pub busy: Cell<usize>,
+    /// Why this proxy is cut off from the cluster, if it is.
+    pub cut_off: Cell<Option<&'static str>>,
     /// Scratch space for the bytes to be sent.
     pub(super) out: RefCell<SendPlans>,
     /// Cancel requests that are being forwarded to other proxies.
@@ -86,6 +90,7 @@ impl ClientContext {
             statement_cache: RefCell::new(statement_cache),
             lease: LeaseGate::default(),
             busy: Cell::new(0),
+            cut_off: Cell::new(None),
             out: RefCell::default(),
             forwards: Cell::new(0),
             turns: Cell::new(0),
@@ -127,6 +132,32 @@ impl ClientContext {
                 entry.control.give(ClientSignal::CheckLiveness);
             }
         }
+    }
+
+    /// Signals the clients that may be waiting and either want heartbeats or may have to try another proxy.
+    pub fn send_heartbeats(&self) {
+        let is_cut_off = self.cut_off.get().is_some();
+        self.order(ClientSignal::Heartbeat, |ClientEntry { info, .. }| {
+            (is_cut_off || info.heartbeats.get())
+                && (info.server.get() != 0 || info.waits.get().is_some() || info.in_doubt.get())
+        });
+    }
+
+    /// The error for a client that should try another proxy. A client on loopback or a Unix socket is assumed to have
+    /// no other, unless it asked for heartbeats.
+    pub(super) fn refusal(
+        &self,
+        wants: RouteRequest,
+        from: Option<SocketAddr>,
+        heartbeats: bool,
+    ) -> Option<String> {
+        let why = self.cut_off.get()?;
+        let is_remote = from.is_some_and(|from| !from.ip().to_canonical().is_loopback());
+        let routing = self.pooler.routing.borrow();
+        let needs_primary = wants.location == DatabaseLocation::Common
+            && routing.candidates(wants).iter().all(|server| Some(server) == routing.primary.as_ref());
+        (needs_primary && (is_remote || heartbeats))
+            .then(|| format!("TAN0845: this proxy is cut off: {why}. Connect to another proxy"))
     }
 
     /// What sessions of a user of a database follow.

@@ -41,6 +41,10 @@ pub struct ClientInfo {
     pub prepared: Cell<usize>,
     /// Whether, and what, it replicates.
     pub replication: Cell<Replication>,
+    /// Whether it asked for heartbeats.
+    pub(super) heartbeats: Cell<bool>,
+    /// Whether it waits for the outcome of a commit whose server was lost.
+    pub(super) in_doubt: Cell<bool>,
     seen: Cell<SessionCounters>,
     /// Since when it waits for the answer to a request.
     pub(super) busy_since: Cell<Option<Instant>>,
@@ -66,6 +70,8 @@ impl ClientInfo {
             pins: Cell::default(),
             prepared: Cell::new(0),
             replication: Cell::new(Replication::Off),
+            heartbeats: Cell::new(false),
+            in_doubt: Cell::new(false),
             seen: Cell::default(),
             busy_since: Cell::new(None),
             open_since: Cell::new(None),

@@ -17,7 +17,7 @@ use super::task::ClientTask;
 use super::{CLOSE_TIMEOUT, Client, startup_params};
 use crate::auth::{self, AuthRequest, Authenticator, LoginError};
 use crate::base::control::ClientControl;
-use crate::base::stats::count;
+use crate::base::stats::{TICK, count};
 use crate::config::settings::ClientTls;
 use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
@@ -26,6 +26,7 @@ use crate::net::origin::Origin;
 use crate::pool::parameter_cache::ServerParameters;
 use crate::pool::{Pool, PoolKey};
 use crate::server::QueryError;
+use crate::topology::routing::RouteRequest;
 
 /// What a client calls itself.
 const APPLICATION_NAME: &str = "application_name";
@@ -93,20 +94,43 @@ impl Login<'_> {
         self.ctx.has_slot(false)?;
         let mut settings = settings(startup)?;
         let asked = startup_params::take(&mut settings)?;
+        let heartbeats = startup_params::take_heartbeat(&mut settings)?;
         let (name, by_name) = self.ctx.config.resolve_database(&database);
         let target = asked.or(by_name).unwrap_or(self.target);
         let request = AuthRequest { origin, user: &user, database: name, target };
-        let pool = self.authenticate(socket, request).await?;
         let settings = Arc::new(settings);
-        let told = welcome(&pool, &settings).await?;
+        let admission = async {
+            let pool = self.authenticate(socket, request).await?;
+            welcome(&pool, &settings).await.map(|told| (pool, told))
+        };
+        let wants = RouteRequest::of(&self.ctx.config, name, target);
+        let (pool, told) = tokio::select! {
+            biased;
+            refusal = self.until_cut_off(wants, origin, heartbeats) => return Err(refusal),
+            admitted = admission => admitted?,
+        };
         let application = settings.get(APPLICATION_NAME).cloned().unwrap_or_default();
         let (handles, secret, slot) = self.register(&pool, version, origin, application)?;
         let mut out = Vec::new();
         auth::greeting(&mut out, told.iter(), handles.1.id, &secret);
         socket.write_all(&out).await?;
         let options = self.ctx.rules_of(&pool.key.database, &pool.key.user);
-        let session = Session::new(options, settings, told);
+        let mut session = Session::new(options, settings, told);
+        if heartbeats {
+            session.enable_heartbeats();
+            handles.1.heartbeats.set(true);
+        }
         Ok((pool, session, handles, slot))
+    }
+
+    /// Completes when the client should try another proxy. Only this SQLSTATE makes libpq try its next host.
+    async fn until_cut_off(&self, wants: RouteRequest, origin: &Origin, heartbeats: bool) -> LoginError {
+        loop {
+            if let Some(message) = self.ctx.refusal(wants, origin.addresses.0, heartbeats) {
+                return LoginError::Rejected("57P03", message);
+            }
+            tokio::time::sleep(TICK).await;
+        }
     }
 
     /// Lets a client prove who it is, and gives the pool that is for it then.

@@ -35,7 +35,10 @@ impl Client {
             }
         }
         if self.control.take(ClientSignal::CheckLiveness)
-            && self.server.as_ref().is_some_and(|s| s.socket.stream().is_dead())
+            && self
+                .server
+                .as_ref()
+                .is_some_and(|s| s.socket.stream().is_dead(s.led && self.ctx.cut_off.get().is_some()))
         {
             // Answers that arrived before the silence count.
             while self.poll_server(cx)? {}
@@ -49,6 +52,9 @@ impl Client {
         }
         if self.control.take(ClientSignal::WaitNotice) && self.waiting.is_some() {
             self.send_diagnostic(cx, &wait_timeout::wait_notice(&self.ctx.pooler, &self.pool));
+        }
+        if self.control.take(ClientSignal::Heartbeat) {
+            self.heartbeat(cx)?;
         }
         Ok(true)
     }

@@ -253,7 +253,7 @@ impl Relay {
         let _ = self.control.take(ClientSignal::Wake);
         let _ = self.control.take(ClientSignal::Timeout);
         let _ = self.control.take(ClientSignal::ServerDemoted);
-        if self.control.take(ClientSignal::CheckLiveness) && self.server.socket.stream().is_dead() {
+        if self.control.take(ClientSignal::CheckLiveness) && self.server.socket.stream().is_dead(false) {
             return Some(Diagnostic::fatal("08006", "the server's host is unreachable"));
         }
         if self.control.take(ClientSignal::Cancel) {

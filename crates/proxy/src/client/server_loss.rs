@@ -55,6 +55,7 @@ impl Client {
         let action = decide(&mut self.session, &mut out);
         self.socket.send(cx, &out.to_client, &[]).map_err(|_| SessionEnd)?;
         self.unread = true;
+        self.info.in_doubt.set(matches!(action, LossAction::Settle(_)));
         match action {
             LossAction::Goes => self.lost = None,
             LossAction::End => {

@@ -16,6 +16,17 @@ use crate::config::target::Target;
 pub const PREFIX: &str = "tanist.";
 /// `write`, `read` or `any`.
 pub const TARGET: &str = "tanist.target";
+/// `on` or `off`. It lacks [`PREFIX`], because older proxies refuse unknown names that have it.
+pub const HEARTBEAT: &str = "tanist_proxy.heartbeat";
+
+/// Removes [`HEARTBEAT`] from the settings, and returns whether it is on.
+pub fn take_heartbeat(settings: &mut Settings) -> Result<bool, LoginError> {
+    match settings.remove(HEARTBEAT).as_deref() {
+        Some("on") => Ok(true),
+        Some("off") | None => Ok(false),
+        Some(other) => Err(invalid(HEARTBEAT, other, "Available values: on, off.")),
+    }
+}
 
 /// Takes what is meant for the proxy out of a startup message's settings.
 ///

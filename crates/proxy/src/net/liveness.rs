@@ -34,9 +34,10 @@ pub fn keep_alive(socket: &TcpStream) -> io::Result<()> {
     SockRef::from(socket).set_tcp_keepalive(&keepalive)
 }
 
-/// Whether the peer's host has stopped acknowledging.
-pub fn is_dead(socket: &TcpStream) -> bool {
-    getsockopt(socket, TcpInfo).is_ok_and(|bytes| TcpProgress::read(&bytes).is_dead())
+/// Whether the peer's host has stopped acknowledging. If it `is_suspect` for other reasons, one unanswered segment
+/// suffices: with a high round-trip estimate, three can take 15 s.
+pub fn is_dead(socket: &TcpStream, is_suspect: bool) -> bool {
+    getsockopt(socket, TcpInfo).is_ok_and(|bytes| TcpProgress::read(&bytes).is_dead(is_suspect))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,9 +63,10 @@ impl TcpProgress {
         }
     }
 
-    fn is_dead(self) -> bool {
+    fn is_dead(self, is_suspect: bool) -> bool {
+        let retransmits_min = if is_suspect { 1 } else { UNANSWERED_MIN };
         // Not judged by `since_ack`: on a link that is cut one way, the peer's own retransmissions reset that.
-        let data_ignored = self.retransmits >= UNANSWERED_MIN && self.rto >= SILENCE_LIMIT;
+        let data_ignored = self.retransmits >= retransmits_min && self.rto >= SILENCE_LIMIT;
         let probes_ignored = self.probes >= UNANSWERED_MIN && self.since_ack >= SILENCE_LIMIT;
         data_ignored || probes_ignored
     }
@@ -87,7 +89,9 @@ mod tests {
         ];
         for (case, (retransmits, rto_ms, probes, ack_ms), dead) in cases {
             let [rto, since_ack] = [rto_ms, ack_ms].map(Duration::from_millis);
-            assert_eq!(TcpProgress { retransmits, rto, probes, since_ack }.is_dead(), dead, "{case}");
+            assert_eq!(TcpProgress { retransmits, rto, probes, since_ack }.is_dead(false), dead, "{case}");
         }
+        let slow = TcpProgress { retransmits: 1, rto: SILENCE_LIMIT, probes: 0, since_ack: SILENCE_LIMIT };
+        assert!(slow.is_dead(true) && !slow.is_dead(false));
     }
 }

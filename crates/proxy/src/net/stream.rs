@@ -142,8 +142,8 @@ impl Stream {
 
     /// Whether the other host has stopped acknowledging what is sent to it.
     #[must_use]
-    pub fn is_dead(&self) -> bool {
-        self.tcp().is_some_and(liveness::is_dead)
+    pub fn is_dead(&self, is_suspect: bool) -> bool {
+        self.tcp().is_some_and(|socket| liveness::is_dead(socket, is_suspect))
     }
 
     fn tcp(&self) -> Option<&TcpStream> {

@@ -44,6 +44,9 @@ impl Reactor {
             if old.primary != new.primary || old.holding != new.holding || old.term != new.term {
                 tracing::info!(term = new.term, primary = ?new.primary, holding = new.holding, "routes");
             }
+            if old.primary != new.primary && new.primary.is_some() {
+                self.frontend.cut_off.set(None);
+            }
             // Over RDS nothing but our letting go keeps a deposed primary from acknowledging.
             let led_away = old.primary != new.primary && (new.primary.is_some() || self.config.rds.is_some());
             (led_away || !old.standing.is_subset(&new.standing), new.holding)

@@ -44,6 +44,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let config = &reactor.config;
     let addresses = config.listen.iter().chain(&config.listen_read);
     let mut all = ProxyStatus { listens: addresses.take(1).cloned().collect(), ..ProxyStatus::default() };
+    all.listens_read = config.listen_read.first().cloned();
     all.enforces_hba = !config.auth.ignore_cluster_hba;
     all.trouble = reactor.pooler.primary_outage();
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());

@@ -9,6 +9,7 @@ mod console;
 mod follow;
 mod forced;
 mod harness;
+mod heartbeats;
 mod leader;
 mod limits;
 mod listeners;

@@ -21,6 +21,10 @@ use crate::plan::SendPlans;
 /// Messages up to so long are shown whole; of longer ones the parts go as they come.
 pub const WHOLE_BYTES: u64 = 16 << 10;
 
+/// The same limit for a client that receives heartbeats. PostgreSQL can keep the end of a row in its send buffer while
+/// it computes the next, and a heartbeat cannot be sent in the middle of a message.
+const HEARTBEAT_WHOLE_BYTES: u64 = 4 << 20;
+
 /// What may wait for the proof of a commit.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
@@ -52,7 +56,7 @@ impl Session {
                 Err(_) => return (at, ServerStep::Broken),
             };
             let message = Message { header, bytes, at };
-            if message.body().is_none() && header.bytes() <= WHOLE_BYTES {
+            if message.body().is_none() && header.bytes() <= self.whole_bytes() {
                 return (at, ServerStep::Whole(message.len()));
             }
             let answers = is_answer(header.tag) && self.reset != ResetState::Sent;
@@ -91,6 +95,27 @@ impl Session {
                 self.send_local_replies(out);
             }
         }
+    }
+
+    /// Declares that the client has asked for heartbeats.
+    pub fn enable_heartbeats(&mut self) {
+        self.heartbeats = true;
+    }
+
+    /// Whether a heartbeat may be sent now. A client does not read during COPY FROM STDIN, so they would accumulate.
+    #[must_use]
+    pub fn accepts_heartbeat(&self) -> bool {
+        self.heartbeats && !self.from_server.is_partly_forwarded() && !self.pipeline.is_copying()
+    }
+
+    /// Whether the server has yet to answer a request of the client.
+    #[must_use]
+    pub fn awaits_reply(&self) -> bool {
+        !self.owed.is_empty() && !self.is_inspecting()
+    }
+
+    fn whole_bytes(&self) -> u64 {
+        if self.heartbeats { HEARTBEAT_WHOLE_BYTES } else { WHOLE_BYTES }
     }
 
     /// Whether the first request is a read outside a transaction block that is kept to be run again.
