@@ -191,6 +191,16 @@ pub fn start_command(path: &Path) -> String {
     }
 }
 
+/// Tells the user how applications connect so that they survive the loss of a host.
+pub fn connect_hint(has_proxy: bool) -> String {
+    format!(
+        "An application that connects to one host stops when that host fails. When all hosts have joined,\n\
+         run a proxy on the application's host (recommended): tanist certs proxy NAME --to DIR\n\
+         or use a connection string that lists every host:    tanist export libpq{}",
+        if has_proxy { " --proxy" } else { "" }
+    )
+}
+
 /// What would happen to the server, and its users.
 pub fn takeover_plan(running: &RunningServer, layout: &HostLayout) -> Vec<String> {
     let (pgdata, port) = (running.pgdata.display(), running.port);

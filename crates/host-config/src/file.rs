@@ -71,7 +71,7 @@ pub fn text(config: &HostConfig) -> String {
     }
     if let Some(p) = &config.proxy {
         section(
-            "Clients can connect to the proxy on any host; it routes writes to the primary.",
+            "Routes clients to the primary. Clients should list every proxy: `tanist export libpq --proxy`.",
             "proxy",
             &of_proxy(p),
         );

@@ -1,11 +1,14 @@
-//! Connection strings that name every server, so that a driver finds the leader, or a standby, itself.
+//! Connection strings that name several hosts, with the timeouts that make each driver leave one that is lost.
 //!
 //! Names and meanings of the parameters are each driver's own: libpq's manual ("Connection
 //! Strings"), pgJDBC's, Npgsql's and pgx's documents.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::Server;
+use crate::Address;
+
+/// Asks a proxy for heartbeats, so that a connection with a running statement is never silent.
+const HEARTBEATS: &str = "options=-c%20tanist_proxy.heartbeat%3Don";
 
 /// Whom the connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,57 +28,144 @@ pub struct ConnectionString {
     pub speaks: &'static str,
     /// The string, without a password.
     pub text: String,
+    /// What its timeouts detect and what they can break, one sentence to a line.
+    pub note: &'static str,
 }
 
-/// For `user` and `database` on `servers`, in each driver's words.
-#[must_use]
-pub fn strings(servers: &[Server], want: SessionTarget, user: &str, database: &str) -> Vec<ConnectionString> {
-    let hosts = servers.iter().map(|s| s.postgres.to_string()).collect::<Vec<_>>().join(",");
-    let uri_hosts = hosts.replace('%', "%25");
-    let (user_part, name) = (encoded(user), encoded(database));
-    let (user, database) = (ado_net(user), ado_net(database));
-    let libpq = match want {
-        SessionTarget::Write => "read-write",
-        SessionTarget::Read => "prefer-standby",
-    };
-    let (jdbc, npgsql) = match want {
-        SessionTarget::Write => ("primary", "primary"),
-        SessionTarget::Read => {
-            ("preferSecondary&loadBalanceHosts=true", "prefer-standby;Load Balance Hosts=true")
+/// What to connect to, and how.
+#[derive(Clone, Copy, Debug)]
+pub struct Connection<'a> {
+    /// The addresses, in the order in which they are tried.
+    pub hosts: &'a [Address],
+    /// Whether they are Tanist proxies, which choose the server themselves.
+    pub is_proxy: bool,
+    /// Whether to omit the timeouts that can end a connection to a live host.
+    pub is_bulk: bool,
+    /// The server that a direct connection looks for.
+    pub target: SessionTarget,
+    /// The role.
+    pub user: &'a str,
+    /// The database.
+    pub database: &'a str,
+}
+
+const BULK_NOTE: &str =
+    "No stall ends the connection, but detecting a lost host can take 15 minutes or more.";
+
+impl Connection<'_> {
+    /// One string for each driver.
+    #[must_use]
+    pub fn strings(&self) -> [ConnectionString; 4] {
+        [self.libpq(), self.jdbc(), self.npgsql(), self.pgx()]
+    }
+
+    fn libpq(&self) -> ConnectionString {
+        // Keepalives cover the wait for a reply, and `tcp_user_timeout` covers unacknowledged data. It also replaces
+        // `keepalives_count` on Linux. Without heartbeats, it must exceed 2 s for a long query to survive a lost probe.
+        let probes = "keepalives_idle=1&keepalives_interval=1&keepalives_count=2";
+        let (timeouts, note) = match (self.is_bulk, self.is_proxy) {
+            (true, _) => {
+                ("keepalives_idle=10&keepalives_interval=5&keepalives_count=10".to_string(), BULK_NOTE)
+            }
+            (false, true) => (
+                format!("tcp_user_timeout=1500&{probes}&{HEARTBEATS}"),
+                "Leaves a silent host after about 2 s. Statements may run for any time.\n\
+                 A COPY FROM or large statement that stalls for 1.5 s fails, and one lost packet can close an idle connection.\n\
+                 Use --bulk for bulk loads, pg_restore and lossy networks.",
+            ),
+            (false, false) => (
+                format!("tcp_user_timeout=2200&{probes}"),
+                "Leaves a silent host after about 3 s. Statements may run for any time.\n\
+                 A COPY FROM or large statement that stalls for 2 s fails, and two lost packets can close a connection.\n\
+                 Use --bulk for bulk loads, pg_restore and lossy networks.",
+            ),
+        };
+        let text = format!("{}&{timeouts}", self.uri());
+        ConnectionString {
+            driver: "libpq",
+            speaks: "psql, psycopg, Ruby's pg, PHP, Perl's DBD::Pg",
+            text,
+            note,
         }
-    };
-    // A host that is gone refuses nobody, and without `tcp_user_timeout` a client waits 15 minutes for it. Linux
-    // also applies that limit to a live server that is not reading, as in a COPY behind a lock, so it is generous.
-    let patience = "connect_timeout=2&tcp_user_timeout=60000&keepalives_idle=10&keepalives_interval=5";
-    let one = |driver, speaks, text| ConnectionString { driver, speaks, text };
-    vec![
-        one(
-            "libpq",
-            "psql, psycopg, Ruby's pg, PHP, Perl's DBD::Pg",
-            format!("postgresql://{user_part}@{uri_hosts}/{name}?target_session_attrs={libpq}&{patience}"),
-        ),
-        one(
-            "jdbc",
-            "Java, Kotlin, Scala",
-            format!(
-                "jdbc:postgresql://{hosts}/{name}?user={user_part}&targetServerType={jdbc}&connectTimeout=2&hostRecheckSeconds=1&tcpKeepAlive=true"
+    }
+
+    fn jdbc(&self) -> ConnectionString {
+        let target = self.choose(
+            "&targetServerType=primary&hostRecheckSeconds=1",
+            "&targetServerType=preferSecondary&loadBalanceHosts=true&hostRecheckSeconds=1",
+        );
+        // pgJDBC can set neither keepalive intervals nor `TCP_USER_TIMEOUT`, which leaves only its read timeout.
+        // Closing a TLS socket waits for that timeout a second time.
+        let (timeouts, note) = match (self.is_bulk, self.is_proxy) {
+            (true, _) => ("connectTimeout=10".to_string(), BULK_NOTE),
+            (false, true) => (
+                format!("connectTimeout=1&socketTimeout=1&{HEARTBEATS}"),
+                "Leaves a silent host after 2 s. Statements may run for any time, because the proxy sends heartbeats.\n\
+                 Without them (proxies before 0.2.0, or within a row over 4 MB), a statement that is silent for 1 s fails.\n\
+                 So does a login. Use --bulk in those cases and for lossy networks.",
             ),
-        ),
-        one(
-            "npgsql",
-            ".NET",
-            format!(
-                "Host={hosts};Username={user};Database={database};Target Session Attributes={npgsql};Timeout=2;Host Recheck Seconds=1"
+            (false, false) => (
+                "connectTimeout=2&socketTimeout=30".to_string(),
+                "Leaves a silent host after 30 to 60 s. Any statement that returns nothing for 30 s also fails.\n\
+                 For longer statements, use --proxy or --bulk, or raise socketTimeout.",
             ),
-        ),
-        one(
-            "pgx",
-            "Go",
-            format!(
-                "postgresql://{user_part}@{uri_hosts}/{name}?target_session_attrs={libpq}&connect_timeout=2"
+        };
+        let (hosts, database, user) = (self.host_list(), encoded(self.database), encoded(self.user));
+        let text =
+            format!("jdbc:postgresql://{hosts}/{database}?user={user}{target}&tcpKeepAlive=true&{timeouts}");
+        ConnectionString { driver: "jdbc", speaks: "Java, Kotlin, Scala", text, note }
+    }
+
+    fn npgsql(&self) -> ConnectionString {
+        // Npgsql refuses a target with a single host.
+        let target = match self.hosts {
+            [_] => "",
+            _ => self.choose(
+                ";Target Session Attributes=primary;Host Recheck Seconds=1",
+                ";Target Session Attributes=prefer-standby;Load Balance Hosts=true;Host Recheck Seconds=1",
             ),
-        ),
-    ]
+        };
+        let (timeouts, note) = if self.is_bulk {
+            ("Timeout=10;Command Timeout=0;Tcp Keepalive Time=10;Tcp Keepalive Interval=5", BULK_NOTE)
+        } else {
+            (
+                "Timeout=2;Tcp Keepalive Time=1;Tcp Keepalive Interval=1",
+                "Leaves a silent host after about 10 s, or after Command Timeout if a statement was in transit.\n\
+                 That timeout, 30 s by default, also ends longer statements. Use --bulk for them.",
+            )
+        };
+        let (hosts, user, database) = (self.host_list(), ado_net(self.user), ado_net(self.database));
+        let text = format!("Host={hosts};Username={user};Database={database}{target};{timeouts}");
+        ConnectionString { driver: "npgsql", speaks: ".NET", text, note }
+    }
+
+    fn pgx(&self) -> ConnectionString {
+        // pgx would send libpq's TCP parameters to the server as settings.
+        let note = "New connections skip a silent host, but pgx has no parameter that ends an open one.\n\
+                    Give each statement a context deadline, or set TCP_USER_TIMEOUT and keepalives in DialFunc.";
+        ConnectionString { driver: "pgx", speaks: "Go", text: self.uri(), note }
+    }
+
+    fn uri(&self) -> String {
+        let target = self.choose("target_session_attrs=read-write&", "target_session_attrs=prefer-standby&");
+        let hosts = self.host_list().replace('%', "%25");
+        let (user, database) = (encoded(self.user), encoded(self.database));
+        let seconds = if self.is_bulk { 10 } else { 2 };
+        format!("postgresql://{user}@{hosts}/{database}?{target}connect_timeout={seconds}")
+    }
+
+    /// The parameters with which the driver chooses a server.
+    fn choose(&self, write: &'static str, read: &'static str) -> &'static str {
+        match (self.is_proxy, self.target) {
+            (true, _) => "",
+            (false, SessionTarget::Write) => write,
+            (false, SessionTarget::Read) => read,
+        }
+    }
+
+    fn host_list(&self) -> String {
+        self.hosts.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
+    }
 }
 
 /// A value in a connection string of .NET.
@@ -93,22 +183,31 @@ fn encoded(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Address;
+
+    fn direct(hosts: &[Address]) -> Connection<'_> {
+        let target = SessionTarget::Write;
+        Connection { hosts, is_proxy: false, is_bulk: false, target, user: "shop app", database: "shop" }
+    }
+
+    #[test]
+    fn only_bulk_strings_lack_timeouts_on_open_connections() {
+        for (is_proxy, is_bulk) in [(false, false), (false, true), (true, false), (true, true)] {
+            let [libpq, jdbc, ..] = Connection { is_proxy, is_bulk, ..direct(&[]) }.strings();
+            assert_eq!(libpq.text.contains("tcp_user_timeout"), !is_bulk);
+            assert_eq!(libpq.text.contains("target_session_attrs"), !is_proxy);
+            assert_eq!(jdbc.text.contains("socketTimeout"), !is_bulk);
+            assert_eq!(jdbc.text.contains(HEARTBEATS), is_proxy && !is_bulk);
+        }
+    }
 
     #[test]
     fn every_driver_is_told_every_server() {
-        let server = |name: &str, address| Server {
-            name: name.to_string(),
-            postgres: Address::parse(address).unwrap(),
-            api: None,
-            leads: false,
-        };
-        let servers = [server("n1", "db1:5432"), server("n2", "[fd00::2]:5433")];
-        let all = strings(&servers, SessionTarget::Write, "shop app", "shop");
+        let hosts = ["db1:5432", "[fd00::2]:5433"].map(|host| Address::parse(host).unwrap());
+        let all = direct(&hosts).strings();
         assert!(all.iter().all(|s| s.text.contains("db1:5432,[fd00::2]:5433")), "{all:?}");
         assert!(all[0].text.starts_with("postgresql://shop%20app@"), "{}", all[0].text);
         assert!(all[2].text.contains("Username=shop app;"), "{}", all[2].text);
-        let all = strings(&servers, SessionTarget::Write, "a;Host=\"b\"", "c?d&e=f");
+        let all = Connection { user: "a;Host=\"b\"", database: "c?d&e=f", ..direct(&hosts) }.strings();
         assert!(all[2].text.contains(r#"Username="a;Host=""b""";Database="c?d&e=f";"#), "{}", all[2].text);
         assert!(all[1].text.contains("/c%3Fd%26e%3Df?user=a%3BHost%3D%22b%22&"), "{}", all[1].text);
     }

@@ -14,7 +14,9 @@ use serde_json::json;
 use crate::client::{self, CONFIG};
 use crate::globals::Globals;
 use crate::output;
-use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command, takeover_plan};
+use crate::setup::{
+    HostArgs, StoreArgs, cluster_name, connect_hint, hand_over_unit, start_command, takeover_plan,
+};
 
 /// Longest that an adopted server is waited for.
 const WRITES_LIMIT: Duration = Duration::from_secs(60);
@@ -91,6 +93,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             "\nPostgreSQL was adopted as member {member} and is stopped. Start it now, then check 'tanist status': {start}"
         )
     };
+    let text = format!("{text}\n\n{}", connect_hint(layout.proxy));
     let document =
         json!({ "config": path, "start": start, "started": started, "plan": plan, "changed": true });
     output::finish(globals.json, &document, &text)

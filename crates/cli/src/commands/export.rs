@@ -2,6 +2,7 @@
 //!
 //! Printed, never put anywhere: where it belongs is the operator's to say.
 
+mod libpq;
 mod patroni_yaml;
 mod prometheus;
 mod routers;
@@ -25,7 +26,7 @@ pub enum Args {
     /// Print a PgBouncer databases section, for '%include' in pgbouncer.ini.
     Pgbouncer,
     /// Print multi-host connection strings for libpq, JDBC, Npgsql and pgx.
-    Libpq(routers::LibpqArgs),
+    Libpq(libpq::Args),
     /// Print a systemd unit file.
     Systemd(systemd::Args),
 }
@@ -37,7 +38,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         Args::Haproxy(args) => routers::haproxy(client, args, globals.json).await?,
         Args::PatroniYaml(args) => patroni_yaml::text(client, args, globals.json).await?,
         Args::Pgbouncer => routers::pgbouncer(client, globals.json).await?,
-        Args::Libpq(args) => routers::libpq(client, args, globals.json).await?,
+        Args::Libpq(args) => libpq::text(client, args, globals.json).await?,
         Args::Systemd(args) => systemd::text(args, globals.json)?,
     };
     output::print(text.trim_end());

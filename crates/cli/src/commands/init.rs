@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::globals::Globals;
 use crate::link_file::read_link;
 use crate::output;
-use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command};
+use crate::setup::{HostArgs, StoreArgs, cluster_name, connect_hint, hand_over_unit, start_command};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -58,8 +58,10 @@ pub fn init(args: &Args, fleet: Option<(&Fleet, bool)>, json: bool) -> Result<Ex
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let text = format!(
-        "Created cluster '{}' with this host as member {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
-        args.cluster, args.name
+        "Created cluster '{}' with this host as member {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME\n\n{}",
+        args.cluster,
+        args.name,
+        connect_hint(layout.proxy || fleet.is_some())
     );
     output::finish(json, &json!({ "config": path, "start": start, "changed": true }), &text)
 }

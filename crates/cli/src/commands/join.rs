@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::globals::Globals;
 use crate::output;
-use crate::setup::{HostArgs, hand_over_unit, start_command, takeover_plan};
+use crate::setup::{HostArgs, connect_hint, hand_over_unit, start_command, takeover_plan};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -60,8 +60,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     hand_over_unit(&path)?;
     let start = start_command(&path);
     let text = format!(
-        "This host is now member {} of cluster '{}'.\n\nStart it: {start}",
-        config.name, config.cluster
+        "This host is now member {} of cluster '{}'.\n\nStart it: {start}\n\n{}",
+        config.name,
+        config.cluster,
+        connect_hint(layout.proxy)
     );
     output::finish(globals.json, &json!({ "config": path, "start": start, "changed": true }), &text)
 }

@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::globals::Globals;
 use crate::output;
-use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command};
+use crate::setup::{HostArgs, StoreArgs, cluster_name, connect_hint, hand_over_unit, start_command};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The options that act on an existing restore.
@@ -160,8 +160,9 @@ fn print(summary: &Summary, outcome: Outcome, data_dir: &Path, json: bool) -> Re
             document["start"] = json!(start);
             let next = format!(
                 "This host is the first member of a new cluster. Backups are off, and the new password of \
-                 {SUPERUSER} is in {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME",
-                data_dir.join("secrets").join(postgres::secrets::SUPERUSER_FILE).display()
+                 {SUPERUSER} is in {}.\n\nStart it:         {start}\nAdd another host: tanist member add NAME\n\n{}",
+                data_dir.join("secrets").join(postgres::secrets::SUPERUSER_FILE).display(),
+                connect_hint(true)
             );
             ("restored", true, "Restored to", next)
         }

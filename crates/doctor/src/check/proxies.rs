@@ -23,8 +23,8 @@ pub fn absent(facts: &ClusterFacts) -> Vec<Finding> {
         format!("no proxy is connected to the cluster{direct}"),
         "Clients configured with a single host will not find the new primary after a failover.",
         format!(
-            "start 'tanist proxy' and connect through it, or list every host in the connection \
-             string: postgresql://{}/DATABASE?target_session_attrs=read-write",
+            "start 'tanist proxy' and connect through it, or use the connection string of \
+             'tanist export libpq', which lists {}",
             servers.join(",")
         ),
     )]

@@ -1,11 +1,9 @@
-//! Who stands between clients and servers: HAProxy, PgBouncer, or a driver that finds its way itself.
+//! Who stands between clients and servers: HAProxy or PgBouncer.
 
 use anyhow::{Result, anyhow, bail};
 use api::{Client, Status};
 use integrations::haproxy::{HealthCheck, Listeners};
-use integrations::libpq::{SessionTarget, strings};
 use integrations::{Address, Server};
-use serde_json::json;
 
 #[derive(clap::Args)]
 pub struct HaproxyArgs {
@@ -25,22 +23,6 @@ pub struct HaproxyArgs {
     login: Option<String>,
 }
 
-#[derive(clap::Args)]
-pub struct LibpqArgs {
-    /// Database user name.
-    #[arg(long, default_value = "app")]
-    user: String,
-    /// Database name.
-    #[arg(long, default_value = "postgres")]
-    database: String,
-    /// Prefer a standby, and use the primary if none is available.
-    #[arg(long)]
-    read: bool,
-    /// Print the connection string for this driver only [default: all drivers].
-    #[arg(long, value_parser = ["libpq", "jdbc", "npgsql", "pgx"])]
-    driver: Option<String>,
-}
-
 fn address(text: &str) -> Result<Address, String> {
     // HAProxy allows an address family before the host.
     let family = ["ipv4@", "ipv6@"].into_iter().find(|family| text.starts_with(family)).unwrap_or_default();
@@ -48,7 +30,7 @@ fn address(text: &str) -> Result<Address, String> {
     Ok(Address { host: format!("{family}{}", address.host), ..address })
 }
 
-fn unwritable(why: &str) -> anyhow::Error {
+pub(super) fn unwritable(why: &str) -> anyhow::Error {
     anyhow!("TAN0094: a value cannot be written in the exported format: {why}. Change it and export again")
 }
 
@@ -60,12 +42,12 @@ fn plain(text: &str) -> Result<String, String> {
     if fine { Ok(text.to_string()) } else { Err("use lower-case letters, digits and _".to_string()) }
 }
 
-fn is_local(address: &Address) -> bool {
+pub(super) fn is_local(address: &Address) -> bool {
     address.host.starts_with("127.") || address.host == "::1" || address.host == "localhost"
 }
 
 /// Members with a database whose addresses are known.
-fn servers(status: &Status) -> Result<Vec<Server>> {
+pub(super) fn servers(status: &Status) -> Result<Vec<Server>> {
     if status.rds.is_some() {
         bail!(
             "TAN0920: this export does not support RDS clusters, because only the Tanist proxy disconnects from a former primary in time. Set one up with 'tanist certs proxy'"
@@ -114,27 +96,13 @@ pub async fn pgbouncer(client: &Client, json: bool) -> Result<String> {
         bail!("TAN0816: the cluster has no primary. Try again when 'tanist status' shows one");
     };
     let text = integrations::pgbouncer::ini(&status.cluster, &leader.postgres, None);
+    // These apply to all of PgBouncer's databases and clients, so the included file must not override them.
+    let text = format!(
+        "; Set these in [pgbouncer], or statements hang when the primary's host is lost. They also end a\n\
+         ; COPY FROM that stalls for 2 s, so bulk loads should use 'tanist export libpq --bulk'.\n\
+         ;   tcp_user_timeout = 2200\n;   tcp_keepidle = 1\n;   tcp_keepintvl = 1\n{text}"
+    );
     Ok(if json { serde_json::to_string(&text)? } else { text })
-}
-
-pub async fn libpq(client: &Client, args: &LibpqArgs, json: bool) -> Result<String> {
-    let status = client.current_status().await?;
-    let want = if args.read { SessionTarget::Read } else { SessionTarget::Write };
-    let all = strings(&servers(&status)?, want, &args.user, &args.database);
-    let chosen: Vec<_> = all.iter().filter(|s| args.driver.as_ref().is_none_or(|d| d == s.driver)).collect();
-    if chosen.iter().any(|s| s.text.contains(char::is_control)) {
-        return Err(unwritable("Npgsql has no escape for the control character in --user or --database"));
-    }
-    Ok(match (&args.driver, json) {
-        (_, true) => {
-            json!(chosen.iter().map(|s| (s.driver, &s.text)).collect::<std::collections::BTreeMap<_, _>>())
-                .to_string()
-        }
-        (Some(_), false) => chosen.iter().map(|s| s.text.clone()).collect(),
-        (None, false) => {
-            chosen.iter().map(|s| format!("# {}: {}\n{}\n\n", s.driver, s.speaks, s.text)).collect()
-        }
-    })
 }
 
 #[cfg(test)]

@@ -91,7 +91,10 @@ pub const EXAMPLES: &[(&str, &str)] = &[
         "tanist import patroni patroni.yml --only settings >settings.toml",
     ),
     ("Save the alerting rules", "tanist export prometheus --alerts >alerts.yml"),
-    ("Print a JDBC connection string", "tanist export libpq --user app --database shop --driver jdbc"),
+    (
+        "Print a JDBC connection string",
+        "tanist export libpq --proxy --user app --database shop --driver jdbc",
+    ),
     ("Show instance shop and its read replicas", "tanist rds status shop --region us-east-1"),
     (
         "Create a cross-region read replica",
