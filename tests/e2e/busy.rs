@@ -14,19 +14,27 @@ use crate::harness::{TestCluster, may_be_root, run_test, wait_until};
 const CPU_CONTROLLER: &str = "/sys/fs/cgroup/cpu";
 const SPIN: &str = "DO $$ BEGIN WHILE clock_timestamp() < now() + '8 s' LOOP END LOOP; END $$";
 
-/// A cgroup (v1) with 30% of a core. Its processes are released when it is dropped.
+/// A cgroup (v1) with a CPU limit. Its processes are released when it is dropped.
 struct CpuLimit(PathBuf);
 
 impl CpuLimit {
-    fn create() -> std::io::Result<Self> {
-        let limit = Self(format!("{CPU_CONTROLLER}/tanist-e2e-{}", std::process::id()).into());
-        fs::create_dir(&limit.0)?;
-        fs::write(limit.0.join("cpu.cfs_quota_us"), "30000").map(|()| limit)
+    /// `None` if test `name` must be skipped.
+    fn create(name: &str, quota_us: u32, period_us: u32) -> Option<Self> {
+        may_be_root(name).then_some(())?;
+        let limit = Self(format!("{CPU_CONTROLLER}/tanist-e2e-{}-{name}", std::process::id()).into());
+        if fs::create_dir(&limit.0).is_err() {
+            let _ = writeln!(std::io::stderr(), "skipped: {name}: it needs the cpu controller of cgroup v1");
+            return None;
+        }
+        fs::write(limit.0.join("cpu.cfs_period_us"), period_us.to_string()).unwrap();
+        fs::write(limit.0.join("cpu.cfs_quota_us"), quota_us.to_string()).unwrap();
+        Some(limit)
     }
 }
 
 impl Drop for CpuLimit {
     fn drop(&mut self) {
+        let _ = fs::write(self.0.join("cpu.cfs_quota_us"), "-1");
         for pid in fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default().lines() {
             let _ = fs::write(format!("{CPU_CONTROLLER}/cgroup.procs"), pid);
         }
@@ -36,13 +44,7 @@ impl Drop for CpuLimit {
 
 #[test]
 fn a_primary_that_is_overloaded_under_a_cpu_limit_is_reported_and_kept() {
-    if !may_be_root("a CPU limit") {
-        return;
-    }
-    let Ok(limit) = CpuLimit::create() else {
-        let _ = writeln!(std::io::stderr(), "skipped: a CPU limit: it needs the cpu controller of cgroup v1");
-        return;
-    };
+    let Some(limit) = CpuLimit::create("cpu-limit", 35_000, 100_000) else { return };
     run_test(async {
         let cluster = TestCluster::begin("cpu-limit", 3).await;
         let (primary, term) = (cluster.leader().await, cluster.term().await);
@@ -89,5 +91,20 @@ fn the_only_data_member_serves_without_its_agent() {
         fault::kill_agent(&cluster.stage, &primary);
         cluster.whole().await;
         assert_eq!(cluster.term().await, term);
+    });
+}
+
+#[test]
+fn an_agent_that_waits_for_a_cpu_is_not_restarted() {
+    let Some(limit) = CpuLimit::create("starved-agent", 1_000, 1_000_000) else { return };
+    run_test(async {
+        let cluster = TestCluster::begin("starved-agent", 1).await;
+        let node = cluster.leader().await;
+        let (agent, began) = (cluster.stage.pids(&node).agent.unwrap(), Instant::now());
+        fs::write(limit.0.join("cgroup.procs"), agent.to_string()).unwrap();
+        wait_until(|| began.elapsed() > guard::SILENCE_TIMEOUT * 3, "the silence timeout to pass").await;
+        drop(limit);
+        cluster.whole().await;
+        assert_eq!(cluster.stage.pids(&node).agent, Some(agent));
     });
 }
