@@ -181,7 +181,7 @@ def layouts(installation: Installation) -> list[Layout]:
         Layout("Proxy on the application's host", local(6432), 1.2 * PARTITION_SECONDS),
         Layout("All proxies, libpq", export("--proxy"), 5),
         Layout("All proxies, JDBC", export("--proxy", driver="jdbc"), 5),
-        Layout("All servers, libpq", export(), 5),
+        Layout("All servers, libpq", export("--short-timeouts"), 5),
         Layout("Virtual IP", export("--proxy", "--host", f"{installation.virtual_ip}:6432"), 6),
         Layout("DNS", export("--proxy", "--host", "primary.db.test:6432")),
         Layout("HAProxy, health checks only", local(5000)),

@@ -72,7 +72,7 @@ fn exported_strings_leave_a_silent_host() {
         let (cluster, _proxies) = with_proxies("silent-host").await;
         let (primary, term) = (cluster.leader().await, cluster.term().await);
         let survivor = client(&proxy_url(&cluster, &cluster.standby().await)).await;
-        let urls = [export(&cluster, &["--proxy"]), export(&cluster, &[])];
+        let urls = [export(&cluster, &["--proxy"]), export(&cluster, &["--short-timeouts"])];
         assert!(urls[0].contains(&format!("@{}:", primary.address)), "{urls:?}");
         let patient = |url| format!("{url}&connect_timeout=60");
         let running = urls.each_ref().map(|url| psql(&cluster, &patient(url), "SELECT pg_sleep(3600)"));

@@ -40,8 +40,7 @@ fn stalled_readers_bulk_loads_and_standby_queries_are_waited_for() {
     run_test(async {
         let cluster = TestCluster::begin("stalls", 3).await;
         let (leader, standby) = (cluster.leader().await, cluster.standby().await);
-        let exported =
-            tanist(&cluster, &["export", "libpq", "--bulk", "--user", "postgres", "--driver", "libpq"]);
+        let exported = tanist(&cluster, &["export", "libpq", "--user", "postgres", "--driver", "libpq"]);
         let proxy = cluster.stage.document().write_url;
         let urls = [exported.trim(), proxy.as_str()];
         sql_beside(&cluster, &leader, "CREATE TABLE loaded (line text); CREATE TABLE queried ()").unwrap();

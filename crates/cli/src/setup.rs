@@ -197,7 +197,7 @@ pub fn connect_hint(has_proxy: bool) -> String {
         "An application that connects to one host stops when that host fails. When all hosts have joined,\n\
          run a proxy on the application's host (recommended): tanist certs proxy NAME --to DIR\n\
          or use a connection string that lists every host:    tanist export libpq{}",
-        if has_proxy { " --proxy" } else { "" }
+        if has_proxy { " --proxy" } else { " --short-timeouts" }
     )
 }
 

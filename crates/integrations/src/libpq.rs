@@ -19,6 +19,17 @@ pub enum SessionTarget {
     Read,
 }
 
+/// How soon a driver gives up an open connection. Linux applies the same limits to a live host that does not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timeouts {
+    /// Within seconds.
+    Short,
+    /// After a minute, or as the driver does by default.
+    Long,
+    /// Never because of a stall.
+    Bulk,
+}
+
 /// One driver's string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionString {
@@ -39,8 +50,8 @@ pub struct Connection<'a> {
     pub hosts: &'a [Address],
     /// Whether they are Tanist proxies, which choose the server themselves.
     pub is_proxy: bool,
-    /// Whether to omit the timeouts that can end a connection to a live host.
-    pub is_bulk: bool,
+    /// The timeouts of open connections.
+    pub timeouts: Timeouts,
     /// The server that a direct connection looks for.
     pub target: SessionTarget,
     /// The role.
@@ -49,6 +60,7 @@ pub struct Connection<'a> {
     pub database: &'a str,
 }
 
+const LONG_NOTE: &str = "An open connection to a silent host can hang for minutes. Use --proxy or --short-timeouts to limit that.";
 const BULK_NOTE: &str =
     "No stall ends the connection, but detecting a lost host can take 15 minutes or more.";
 
@@ -63,17 +75,21 @@ impl Connection<'_> {
         // Keepalives cover the wait for a reply, and `tcp_user_timeout` covers unacknowledged data. It also replaces
         // `keepalives_count` on Linux. Without heartbeats, it must exceed 2 s for a long query to survive a lost probe.
         let probes = "keepalives_idle=1&keepalives_interval=1&keepalives_count=2";
-        let (timeouts, note) = match (self.is_bulk, self.is_proxy) {
-            (true, _) => {
+        let (timeouts, note) = match (self.timeouts, self.is_proxy) {
+            (Timeouts::Long, _) => (
+                "tcp_user_timeout=60000&keepalives_idle=10&keepalives_interval=5".to_string(),
+                "Leaves a silent host only after 60 to 80 s. With --proxy or --short-timeouts, that takes seconds.",
+            ),
+            (Timeouts::Bulk, _) => {
                 ("keepalives_idle=10&keepalives_interval=5&keepalives_count=10".to_string(), BULK_NOTE)
             }
-            (false, true) => (
+            (Timeouts::Short, true) => (
                 format!("tcp_user_timeout=1500&{probes}&{HEARTBEATS}"),
                 "Leaves a silent host after about 2 s. Statements may run for any time.\n\
                  A COPY FROM or large statement that stalls for 1.5 s fails, and one lost packet can close an idle connection.\n\
                  Use --bulk for bulk loads, pg_restore and lossy networks.",
             ),
-            (false, false) => (
+            (Timeouts::Short, false) => (
                 format!("tcp_user_timeout=2200&{probes}"),
                 "Leaves a silent host after about 3 s. Statements may run for any time.\n\
                  A COPY FROM or large statement that stalls for 2 s fails, and two lost packets can close a connection.\n\
@@ -96,15 +112,16 @@ impl Connection<'_> {
         );
         // pgJDBC can set neither keepalive intervals nor `TCP_USER_TIMEOUT`, which leaves only its read timeout.
         // Closing a TLS socket waits for that timeout a second time.
-        let (timeouts, note) = match (self.is_bulk, self.is_proxy) {
-            (true, _) => ("connectTimeout=10".to_string(), BULK_NOTE),
-            (false, true) => (
+        let (timeouts, note) = match (self.timeouts, self.is_proxy) {
+            (Timeouts::Long, _) => ("connectTimeout=2".to_string(), LONG_NOTE),
+            (Timeouts::Bulk, _) => ("connectTimeout=10".to_string(), BULK_NOTE),
+            (Timeouts::Short, true) => (
                 format!("connectTimeout=1&socketTimeout=1&{HEARTBEATS}"),
                 "Leaves a silent host after 2 s. Statements may run for any time, because the proxy sends heartbeats.\n\
                  Without them (proxies before 0.2.0, or within a row over 4 MB), a statement that is silent for 1 s fails.\n\
                  So does a login. Use --bulk in those cases and for lossy networks.",
             ),
-            (false, false) => (
+            (Timeouts::Short, false) => (
                 "connectTimeout=2&socketTimeout=30".to_string(),
                 "Leaves a silent host after 30 to 60 s. Any statement that returns nothing for 30 s also fails.\n\
                  For longer statements, use --proxy or --bulk, or raise socketTimeout.",
@@ -125,14 +142,16 @@ impl Connection<'_> {
                 ";Target Session Attributes=prefer-standby;Load Balance Hosts=true;Host Recheck Seconds=1",
             ),
         };
-        let (timeouts, note) = if self.is_bulk {
-            ("Timeout=10;Command Timeout=0;Tcp Keepalive Time=10;Tcp Keepalive Interval=5", BULK_NOTE)
-        } else {
-            (
+        let (timeouts, note) = match self.timeouts {
+            Timeouts::Long => ("Timeout=2", LONG_NOTE),
+            Timeouts::Bulk => {
+                ("Timeout=10;Command Timeout=0;Tcp Keepalive Time=10;Tcp Keepalive Interval=5", BULK_NOTE)
+            }
+            Timeouts::Short => (
                 "Timeout=2;Tcp Keepalive Time=1;Tcp Keepalive Interval=1",
                 "Leaves a silent host after about 10 s, or after Command Timeout if a statement was in transit.\n\
                  That timeout, 30 s by default, also ends longer statements. Use --bulk for them.",
-            )
+            ),
         };
         let (hosts, user, database) = (self.host_list(), ado_net(self.user), ado_net(self.database));
         let text = format!("Host={hosts};Username={user};Database={database}{target};{timeouts}");
@@ -150,7 +169,7 @@ impl Connection<'_> {
         let target = self.choose("target_session_attrs=read-write&", "target_session_attrs=prefer-standby&");
         let hosts = self.host_list().replace('%', "%25");
         let (user, database) = (encoded(self.user), encoded(self.database));
-        let seconds = if self.is_bulk { 10 } else { 2 };
+        let seconds = if self.timeouts == Timeouts::Bulk { 10 } else { 2 };
         format!("postgresql://{user}@{hosts}/{database}?{target}connect_timeout={seconds}")
     }
 
@@ -186,13 +205,21 @@ mod tests {
 
     fn direct(hosts: &[Address]) -> Connection<'_> {
         let target = SessionTarget::Write;
-        Connection { hosts, is_proxy: false, is_bulk: false, target, user: "shop app", database: "shop" }
+        Connection {
+            hosts,
+            is_proxy: false,
+            timeouts: Timeouts::Long,
+            target,
+            user: "shop app",
+            database: "shop",
+        }
     }
 
     #[test]
     fn only_bulk_strings_lack_timeouts_on_open_connections() {
         for (is_proxy, is_bulk) in [(false, false), (false, true), (true, false), (true, true)] {
-            let [libpq, jdbc, ..] = Connection { is_proxy, is_bulk, ..direct(&[]) }.strings();
+            let timeouts = if is_bulk { Timeouts::Bulk } else { Timeouts::Short };
+            let [libpq, jdbc, ..] = Connection { is_proxy, timeouts, ..direct(&[]) }.strings();
             assert_eq!(libpq.text.contains("tcp_user_timeout"), !is_bulk);
             assert_eq!(libpq.text.contains("target_session_attrs"), !is_proxy);
             assert_eq!(jdbc.text.contains("socketTimeout"), !is_bulk);
@@ -205,6 +232,7 @@ mod tests {
         let hosts = ["db1:5432", "[fd00::2]:5433"].map(|host| Address::parse(host).unwrap());
         let all = direct(&hosts).strings();
         assert!(all.iter().all(|s| s.text.contains("db1:5432,[fd00::2]:5433")), "{all:?}");
+        assert!(all[0].text.contains("tcp_user_timeout=60000") && !all[1].text.contains("socketTimeout"));
         assert!(all[0].text.starts_with("postgresql://shop%20app@"), "{}", all[0].text);
         assert!(all[2].text.contains("Username=shop app;"), "{}", all[2].text);
         let all = Connection { user: "a;Host=\"b\"", database: "c?d&e=f", ..direct(&hosts) }.strings();

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use api::proxies::MemberProxy;
 use api::{Client, Status};
 use integrations::Address;
-use integrations::libpq::{Connection, ConnectionString, SessionTarget};
+use integrations::libpq::{Connection, ConnectionString, SessionTarget, Timeouts};
 
 use super::routers::{is_local, servers, unwritable};
 
@@ -24,7 +24,10 @@ pub struct Args {
     /// Use these addresses, such as a virtual IP or a DNS name [default: all servers or proxies].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
     host: Vec<Address>,
-    /// Omit the short timeouts, for bulk loads and lossy networks. Detecting a lost host then takes minutes.
+    /// Detect a lost host within seconds, which also ends statements that stall [default: with --proxy].
+    #[arg(long, conflicts_with = "bulk")]
+    short_timeouts: bool,
+    /// Omit the timeouts of open connections, for bulk loads and lossy networks. Detecting a lost host then takes minutes.
     #[arg(long)]
     bulk: bool,
     /// Prefer a standby, and use the primary if none is available.
@@ -39,7 +42,11 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
     let connection = Connection {
         hosts: &hosts(client, args).await?,
         is_proxy: args.proxy,
-        is_bulk: args.bulk,
+        timeouts: match (args.bulk, args.proxy || args.short_timeouts) {
+            (true, _) => Timeouts::Bulk,
+            (false, true) => Timeouts::Short,
+            (false, false) => Timeouts::Long,
+        },
         target: if args.read { SessionTarget::Read } else { SessionTarget::Write },
         user: &args.user,
         database: &args.database,
@@ -73,6 +80,12 @@ async fn hosts(client: &Client, args: &Args) -> Result<Vec<Address>> {
     let status = client.current_status().await?;
     let mut hosts = Vec::new();
     if args.proxy {
+        for old in status.member_proxies.iter().filter(|proxy| proxy.listens_read.is_none() && !args.bulk) {
+            eprintln!(
+                "# Upgrade and restart the proxy on {}: JDBC statements over 1 s would fail there.",
+                old.name
+            );
+        }
         for (name, address) in proxies(&status, args.read) {
             match address {
                 Some(address) => hosts.push(address),
