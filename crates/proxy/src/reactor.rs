@@ -178,44 +178,46 @@ impl Reactor {
                 }
             };
             tokio::select! {
-                           there = changed => {
-                               if !there {
-                                   return;
-                               }
-                               if let Some(routes) = routes.as_mut() {
-                                   followed = routes.borrow_and_update().clone();
-                                   self.follow(&followed);
-                               }
-                           }
-                           () = self.pooler.pumps.notified() => self.pooler.pump_all(),
-                           _ = pool_inbox.recv_many(&mut pool_jobs, JOBS_AT_ONCE) => {
-                               pool_jobs.drain(..).for_each(|job| job(&self.pooler));
-                           }
-                           _ = inbox.recv_many(&mut jobs, JOBS_AT_ONCE) => {
-                               // PAUSE must see a connection that another thread handed over before the question was sent.
-                               for _ in 0..pool_inbox.len() {
-                                   pool_inbox.try_recv().into_iter().for_each(|job| job(&self.pooler));
-                               }
-                               jobs.drain(..).for_each(|job| job(&self));
-                               if self.lifecycle.over.get() {
-                                   return;
-                               }
-                           }
-                           _ = ticks.tick() => {
-                               // Lags and ages wake nobody.
-                               let newest = routes.as_ref().map(|routes| routes.borrow().clone());
-                               if let Some(newest) = newest.filter(|n| !n.members.is_empty()) {
-                                   self.probe_standbys(&newest);
-                                   if self.reachability.take_changed() || !Arc::ptr_eq(&newest, &followed) {
-                                       followed = newest;
-                                       self.follow(&followed);
-                                   }
-                               }
-                               count = count.wrapping_add(1);
-                               self.tick(count.is_multiple_of(IDLE_CHECK_TICKS));
-            if count.is_multiple_of(HEARTBEAT_TICKS) { self.frontend.send_heartbeats(); }
-                           }
-                       }
+                there = changed => {
+                    if !there {
+                        return;
+                    }
+                    if let Some(routes) = routes.as_mut() {
+                        followed = routes.borrow_and_update().clone();
+                        self.follow(&followed);
+                    }
+                }
+                () = self.pooler.pumps.notified() => self.pooler.pump_all(),
+                _ = pool_inbox.recv_many(&mut pool_jobs, JOBS_AT_ONCE) => {
+                    pool_jobs.drain(..).for_each(|job| job(&self.pooler));
+                }
+                _ = inbox.recv_many(&mut jobs, JOBS_AT_ONCE) => {
+                    // PAUSE must see a connection that another thread handed over before the question was sent.
+                    for _ in 0..pool_inbox.len() {
+                        pool_inbox.try_recv().into_iter().for_each(|job| job(&self.pooler));
+                    }
+                    jobs.drain(..).for_each(|job| job(&self));
+                    if self.lifecycle.over.get() {
+                        return;
+                    }
+                }
+                _ = ticks.tick() => {
+                    // Lags and ages wake nobody.
+                    let newest = routes.as_ref().map(|routes| routes.borrow().clone());
+                    if let Some(newest) = newest.filter(|n| !n.members.is_empty()) {
+                        self.probe_standbys(&newest);
+                        if self.reachability.take_changed() || !Arc::ptr_eq(&newest, &followed) {
+                            followed = newest;
+                            self.follow(&followed);
+                        }
+                    }
+                    count = count.wrapping_add(1);
+                    self.tick(count.is_multiple_of(IDLE_CHECK_TICKS));
+                    if count.is_multiple_of(HEARTBEAT_TICKS) {
+                        self.frontend.send_heartbeats();
+                    }
+                }
+            }
         }
     }
 

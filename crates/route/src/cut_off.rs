@@ -16,7 +16,7 @@ pub enum Contact {
     /// No agent of the current term is reachable.
     #[default]
     NoAgent,
-    /// The agent reaches at most half of the members, so it may miss an election.
+    /// The agent reaches neither etcd nor a majority of the voting members, so it may miss an election.
     Minority,
     /// It reaches a majority, but no primary.
     Majority,
@@ -43,7 +43,7 @@ impl Contact {
     pub(crate) fn of(routes: &Routes) -> Self {
         let reached = || routes.members.iter().filter(|member| !member.unreachable);
         let is_primary = |member: &RouteMember| member.role == RouteRole::Leader;
-        if reached().count() * 2 <= routes.members.len() {
+        if !routes.has_quorum.unwrap_or_else(|| reached().count() * 2 > routes.members.len()) {
             Self::Minority
         } else if routes.leader.is_none() || !reached().any(is_primary) {
             Self::Majority

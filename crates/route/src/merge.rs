@@ -202,6 +202,7 @@ mod tests {
             if n == leader && phase != Phase::Revoking { RouteRole::Leader } else { RouteRole::Standby }
         };
         let routes = Routes {
+            has_quorum: None,
             cluster: "shop".to_string(),
             from: node(from),
             term,

@@ -44,6 +44,10 @@ pub struct Routes {
     pub handing_over: bool,
     /// Automatic failover is off.
     pub paused: bool,
+    /// Whether this agent would learn of an election: it reaches etcd, or a majority of the voting members.
+    /// Agents before 0.2.0 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_quorum: Option<bool>,
     /// Everybody with a seat.
     pub members: Vec<RouteMember>,
     /// The newest terms, oldest first. Empty while the present one is not open:
@@ -205,6 +209,8 @@ pub fn routes(
         None => false,
     };
     let registered = state.members.iter().filter(|(_, m)| m.has_membership());
+    let voters = || state.members.iter().filter(|(_, m)| m.votes());
+    let is_heard = |node: &NodeId| reports.get(node).is_some_and(|(_, age)| *age < REPORT_AGE_MS_MAX);
     let mut routes = Routes {
         cluster: state.cluster.clone(),
         from: me.clone(),
@@ -214,6 +220,7 @@ pub fn routes(
         leader: open.map(|l| l.node.clone()),
         handing_over: (ctl.target.is_some() || state.is_demoting()) && open.is_some_and(leaving),
         paused: ctl.paused,
+        has_quorum: Some(voters().filter(|(node, _)| is_heard(node)).count() * 2 > voters().count()),
         members: registered.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
     };
@@ -312,8 +319,19 @@ impl Routes {
     /// Whether `other` would route anybody otherwise: lags, which move all the time, don't count.
     #[must_use]
     pub fn routes_as(&self, other: &Self) -> bool {
-        let Self { cluster, from, term, phase, since_ms, leader, handing_over, paused, members, openings } =
-            self;
+        let Self {
+            cluster,
+            from,
+            term,
+            phase,
+            since_ms,
+            leader,
+            handing_over,
+            paused,
+            has_quorum: _,
+            members,
+            openings,
+        } = self;
         (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
             && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
             && (*handing_over, *paused) == (other.handing_over, other.paused)

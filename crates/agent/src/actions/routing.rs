@@ -82,7 +82,10 @@ impl RoutePublisher {
             resigned: published.resigned,
             handing_over: published.holding == Some(state.ctl.term),
         };
-        let now = routes(&state, &snapshot.reports, &self.view.me(), own);
+        let mut now = routes(&state, &snapshot.reports, &self.view.me(), own);
+        if snapshot.etcd.as_ref().is_some_and(|etcd| etcd.trouble.is_none()) {
+            now.has_quorum = Some(true);
+        }
         let new_settings =
             std::mem::replace(&mut published.settings_since, state.settings_since) != state.settings_since;
         let urgent = new_settings || published.told.as_ref().is_none_or(|told| !told.routes_as(&now));

@@ -192,6 +192,7 @@ fn start_agent(dir: &Path, postgres_port: u16) -> (Runtime, String) {
     let (peers, incoming) = runtime.block_on(Peers::start(config)).unwrap();
     let address = peers.listens_on().to_string();
     let routes = Routes {
+        has_quorum: None,
         cluster: "shop".to_string(),
         from: name.clone(),
         term: 1,

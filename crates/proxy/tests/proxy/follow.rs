@@ -109,6 +109,7 @@ impl MockAgents {
         let speakers = self.agents.iter().filter(|a| who.contains(&a.name));
         let all = speakers.map(|agent| {
             let mut routes = Routes {
+                has_quorum: None,
                 cluster: "shop".to_string(),
                 from: node(agent.name),
                 term,
