@@ -3,7 +3,6 @@
 pub(crate) mod build;
 pub(crate) mod clock;
 pub(crate) mod cluster_view;
-pub(crate) mod cpu_limits;
 pub(crate) mod digest;
 pub(crate) mod durable_state;
 pub(crate) mod error;

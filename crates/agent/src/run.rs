@@ -29,7 +29,6 @@ use crate::actions::executor::Executor;
 use crate::actions::routing;
 use crate::base::build;
 use crate::base::clock::{self, SUBMIT_LIMIT};
-use crate::base::cpu_limits::Heartbeat;
 use crate::base::timer::Timer;
 
 /// A leader whose heartbeat is this late is looked at directly.
@@ -120,7 +119,7 @@ impl Agent {
             if gap > tick + LATE {
                 self.context.shared.late_turns.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's main loop was delayed");
-                self.context.view.cpu_limits.recheck.notify_one();
+                self.context.shared.ran_late.notify_one();
                 self.step(ControllerEvent::Late(gap - tick), &channels);
             }
             let tick_only = matches!(event, ControllerEvent::Tick);
@@ -309,9 +308,8 @@ impl Agent {
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.context.shared.observed().map(|(observation, _)| Box::new(observation));
             report.checkup.clone_from(&self.context.shared.checkup.lock());
-            let cpu_limited = self.context.view.cpu_limits.contains(&self.me);
-            let heartbeat = build::write(&Heartbeat { report: &report, cpu_limited });
-            self.context.peers.broadcast(peers::FrameKind::Report, &heartbeat.into());
+            report.cpu_limited = self.context.shared.cpu_limited.load(Ordering::Relaxed);
+            self.context.peers.broadcast(peers::FrameKind::Report, &build::write(&report).into());
             self.said = Some(report);
         } else if let Some(report) = self.controller.withheld_report(now) {
             self.said = Some(report);

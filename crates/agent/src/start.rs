@@ -97,7 +97,7 @@ pub async fn run(
     spawn_sync_tasks(&dispatcher, &store);
     runtime.spawn(dispatcher.standby.clone().watch(store.clone(), events_tx.clone()));
     stamp::watch(&config, &local, (&store, &shared), &events_tx, &runtime);
-    let (known, asked) = ((store.clone(), shared.clone(), view.clone()), dispatcher.clone());
+    let (known, asked) = ((store.clone(), shared.clone()), dispatcher.clone());
     tokio::spawn(listener::to_peers(incoming, inbox, known, config.clone(), asked, events_tx.clone()));
     spawn_membership_tasks(&dispatcher, &store);
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
@@ -242,7 +242,7 @@ fn watch_server(
     }
     let known = (view.clone(), shared.clone());
     runtime.spawn(probes::probe(local.clone(), known, events.clone(), again.clone()));
-    runtime.spawn(probes::watch_cpu_limit(view.clone(), shared.clone()));
+    runtime.spawn(probes::watch_cpu_limit(shared.clone()));
     overrides::watch(local.clone(), runtime.clone());
     runtime.spawn(probes::maintain_slots_and_roles(local.clone(), view.clone(), shared.clone()));
     disk

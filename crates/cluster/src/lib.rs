@@ -39,7 +39,6 @@ mod fleet;
 mod history;
 mod member;
 pub mod mutant;
-mod overload;
 pub mod plan;
 pub mod policy;
 mod protocol;

@@ -87,6 +87,9 @@ pub struct Report {
     /// What an observer sees of instances of RDS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rds: Option<Box<FleetObservation>>,
+    /// The sender has a CPU limit, so the kernel can stall it as a whole, whatever the priority of its agent.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub cpu_limited: bool,
     /// The sender's volumes that fail or are nearly full.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeFault>,
@@ -133,6 +136,7 @@ impl Report {
             rds: None,
             volumes: Vec::new(),
             checkup: None,
+            cpu_limited: false,
         }
     }
 }
@@ -261,6 +265,9 @@ pub struct ServerReport {
     pub unsynced_slots: Vec<String>,
     /// Why it can't be started or reached, in one sentence.
     pub trouble: Option<String>,
+    /// It is slow because its own processes compete for the CPU. A timeout then proves no fault.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub overloaded: bool,
     /// On a primary, why a test login or commit fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_failure: Option<Box<ReportedProblem>>,

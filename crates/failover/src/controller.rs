@@ -261,6 +261,7 @@ impl Controller {
             rds: None,
             volumes: self.local.volumes.clone(),
             checkup: None,
+            cpu_limited: false,
         }
     }
 

@@ -8,20 +8,17 @@ use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
 use postgres::{Error as PostgresError, ProbeResult, SlotNeed, split_address};
 use wal::WalPosition;
 
-use crate::base::cpu_limits::CpuLimits;
-
 /// The newest agreed state, as this agent knows it.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
     me: NodeId,
     state: Arc<RwLock<Arc<ClusterState>>>,
-    pub(crate) cpu_limits: Arc<CpuLimits>,
 }
 
 impl ClusterView {
     #[must_use]
     pub fn new(me: NodeId) -> Self {
-        Self { me, state: Arc::default(), cpu_limits: Arc::default() }
+        Self { me, state: Arc::default() }
     }
 
     #[must_use]

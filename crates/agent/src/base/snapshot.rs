@@ -20,7 +20,7 @@ use itertools::Itertools;
 use os::sync::Mutex;
 use peers::subscribers::Subscriber;
 use peers::{Principal, Subscribers};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::clock;
 use super::failing_proxies::FailingProxies;
@@ -86,6 +86,9 @@ pub struct SharedSnapshot {
     snapshot: watch::Sender<Arc<Snapshot>>,
     /// How often the loop ran late.
     pub late_turns: AtomicU64,
+    /// Notified when it does, which may be the first sign of a new CPU limit.
+    pub(crate) ran_late: Notify,
+    pub(crate) cpu_limited: AtomicBool,
     /// The service is being stopped, so this member should not become the primary.
     pub(crate) stopping: AtomicBool,
     pub(crate) periodic: PeriodicSchedule,

@@ -15,7 +15,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::calls::Dispatcher;
 use super::{hba, verifier};
-use crate::base::cluster_view::ClusterView;
 use crate::base::snapshot::SharedSnapshot;
 use crate::membership::join;
 use crate::membership::other_store::ReportFilter;
@@ -25,7 +24,7 @@ use crate::wal_transfer;
 pub(crate) async fn to_peers(
     mut incoming: mpsc::Receiver<peers::IncomingMessage>,
     inbox: Option<RaftInbox>,
-    (store, shared, view): (Store, Arc<SharedSnapshot>, ClusterView),
+    (store, shared): (Store, Arc<SharedSnapshot>),
     config: HostConfig,
     dispatcher: Dispatcher,
     events: mpsc::UnboundedSender<ControllerEvent>,
@@ -42,10 +41,7 @@ pub(crate) async fn to_peers(
                     inbox.deliver(from, body);
                 }
             }
-            MessageKind::Report => {
-                view.cpu_limits.record_heartbeat(&from, &body);
-                reports.take(&from, &body);
-            }
+            MessageKind::Report => reports.take(&from, &body),
             MessageKind::Request => {
                 let store = store.clone();
                 reply(message.answer, async move {

@@ -1,10 +1,11 @@
 //! Tasks that probe the local server, the leader, the store and the guard for the main loop.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::command::MemberState;
-use cluster::report::{ServerReport, ServerState};
+use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
 use failover::ControllerEvent;
@@ -109,8 +110,7 @@ pub async fn probe_leader(
         let since_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
         let may_be_starved = snapshot.reports.get(&leader.node).is_some_and(|(report, age_ms)| {
             age_ms + since_ms > state.settings.timing.heartbeat_ms
-                && (view.cpu_limits.contains(&leader.node)
-                    || report.server.as_ref().is_some_and(ServerReport::is_overloaded))
+                && (report.cpu_limited || report.server.as_ref().is_some_and(|server| server.overloaded))
         });
         if answers(&address, may_be_starved).await {
             let _ = events.send(ControllerEvent::LeaderAlive(Duration::ZERO));
@@ -120,17 +120,16 @@ pub async fn probe_leader(
 }
 
 /// Keeps track of whether this member has a CPU limit, which can be set while it runs.
-pub(crate) async fn watch_cpu_limit(view: ClusterView, shared: Arc<SharedSnapshot>) {
+pub(crate) async fn watch_cpu_limit(shared: Arc<SharedSnapshot>) {
     let mut group = CpuGroup::default();
     loop {
         let limited = group.is_limited();
-        if limited && !view.cpu_limits.contains(&view.me()) {
+        if !shared.cpu_limited.swap(limited, Ordering::Relaxed) && limited {
             priority::raise_to_highest();
         }
-        view.cpu_limits.set(&view.me(), limited);
         tokio::select! {
             () = shared.periodic.rest(ROUND) => {}
-            () = view.cpu_limits.recheck.notified() => {}
+            () = shared.ran_late.notified() => {}
         }
     }
 }

@@ -11,7 +11,7 @@ pub(super) fn of_writes(report: &Report) -> Option<Problem> {
     write_failure(report).as_ref().map(listed)
 }
 
-/// The faults of a member's volumes, and the critical checks that fail there.
+/// The faults of a member's volumes, its overload, and the critical checks that fail there.
 pub(super) fn of_host(report: &Report) -> impl Iterator<Item = Problem> {
     let of_volume = |fault: &VolumeFault| {
         let advice = match fault.condition {
@@ -25,11 +25,15 @@ pub(super) fn of_host(report: &Report) -> impl Iterator<Item = Problem> {
         };
         problem("TAN0681", format!("on {}, {fault}", report.member.node), advice)
     };
-    report
-        .volumes
-        .iter()
-        .map(of_volume)
-        .chain(report.checkup.iter().flat_map(|checkup| &checkup.problems).map(listed))
+    let overload = report.server.as_ref().filter(|server| server.overloaded).map(|_| {
+        let what = format!(
+            "on {}, PostgreSQL responds slowly because its processes are waiting for a CPU",
+            report.member.node
+        );
+        problem("TAN0511", what, "run fewer queries at a time, add CPUs or raise the CPU limit")
+    });
+    let findings = report.checkup.iter().flat_map(|checkup| &checkup.problems);
+    report.volumes.iter().map(of_volume).chain(overload).chain(findings.map(listed))
 }
 
 fn listed(found: &ReportedProblem) -> Problem {

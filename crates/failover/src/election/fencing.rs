@@ -103,7 +103,7 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let lasts = |since: Option<Time>, limit| since.is_some_and(|t| view.now.since(t) >= limit);
     let hung =
         lasts(view.me.hung_since, HUNG_LIMIT + view.added_failure_timeout()) && !on(Mutant::HungForever);
-    let grace = if server.is_overloaded() { OVERLOAD_LIMIT } else { Duration::ZERO };
+    let grace = if server.overloaded { OVERLOAD_LIMIT } else { Duration::ZERO };
     let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view) + grace);
     let isolated = || isolation::is_isolated(view) && isolation::should_hand_over(view, grace);
     misplaced

@@ -134,7 +134,7 @@ fn an_overloaded_primary_gets_more_time_to_reach_its_standbys() {
     {
         let mut scene = primary(200_000);
         scene.me.leading = Some(LeaderReport::default());
-        scene.me.server.as_mut().expect("it was probed").set_overloaded(overloaded);
+        scene.me.server.as_mut().expect("it was probed").overloaded = overloaded;
         scene.receive_report("n2", 200_000, &[("n1", 0)], None);
         let report = &mut scene.peers.get_mut(&node("n2")).expect("it has reported").report;
         report.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });

@@ -157,7 +157,7 @@ impl Prober {
         let began = Instant::now();
         let mut probe = self.look().await;
         let overloaded = self.overload.check(probe.server.postmaster_pid.cast_signed(), began.elapsed());
-        probe.server.set_overloaded(overloaded);
+        probe.server.overloaded = overloaded;
         // Without an answer to the query, `hung` rests on timeouts alone.
         probe.hung &= !overloaded || probe.leading.is_some();
         probe.hung |= self.write_check.lock().advance(&self.pg, &mut probe.server, &probe.observation);
