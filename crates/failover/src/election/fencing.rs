@@ -168,8 +168,8 @@ pub fn deadline_to_arm(view: &View<'_>, held: Option<Time>) -> Option<Time> {
     }
     // In async the deadline is the only fence, so a member counts as soon as it is registered.
     let leased = needs_lease(view) || view.state.settings.durability == Durability::Async;
-    let replaceable =
-        other_copies(view.state, &view.me.node).any(|state| leased || *state == MemberState::Voter);
+    let replaceable = other_copies(view.state, &view.me.node)
+        .any(|state| leased || matches!(state, MemberState::Catchup | MemberState::Voter));
     // A change to async waits for a deadline within the lease (`may_outlive_lease`).
     let changing = leased && view.state.own_rules().count() > 1;
     let elected = view.my_id().is_some() && view.state.ctl.leader == view.my_id();

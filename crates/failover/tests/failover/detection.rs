@@ -86,6 +86,7 @@ fn make_others_witnesses(scene: &mut Fixture) {
 fn the_deadline_is_lifted_only_while_no_member_could_take_over() {
     for (mode, other, expected) in [
         (Durability::Quorum, MemberState::Clone, fencing::NEVER),
+        (Durability::Quorum, MemberState::Catchup, at(13_000)),
         (Durability::Quorum, MemberState::Voter, at(13_000)),
         (Durability::Async, MemberState::Removed, fencing::NEVER),
         (Durability::Async, MemberState::Registered, at(12_000)),

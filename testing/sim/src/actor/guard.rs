@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cluster::Time;
+use failover::fencing;
 
 use crate::base::clock::{Micros, ms};
 use crate::base::mutation::Env;
@@ -26,7 +27,7 @@ impl World {
             return;
         }
         host.agent.armed = now;
-        let deadline = host.agent.controller.guard_deadline(now);
+        let deadline = fencing::deadline_to_arm(&host.agent.controller.view(now, 0), host.guard.deadline);
         host.agent.until = deadline.or(host.agent.until);
         if host.guard.stopped {
             return self.keep_deadline_alone(at, now);
