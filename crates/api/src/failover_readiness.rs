@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use cluster::command::{Kind, MemberState};
-use cluster::report::{LeaderReport, Report, StandbyProgress, VolumeFault};
+use cluster::report::{LeaderReport, Report, StandbyProgress};
 use cluster::{ClusterState, Durability, MemberId, NodeId, SyncRule};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -84,6 +84,7 @@ pub fn outlook(
 ) -> FailoverReadiness {
     let report = |m: &MemberId| reports.get(&m.node).map(|(report, _)| report);
     let volumes = |m: &MemberId| report(m).map_or(&[][..], |r| &r.volumes);
+    let of_primary = state.ctl.leader.as_ref().map(volumes).unwrap_or_default();
     let rule = state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let asynchronous = state.settings.durability == Durability::Async;
     let limit = state.settings.timing.shrink_ms;
@@ -94,7 +95,7 @@ pub fn outlook(
         let able = member.is_some_and(|m| m.kind == Kind::Data && m.state == MemberState::Voter && m.leads());
         able && replies(&p.member)
             && counts(&p.member)
-            && !volumes(&p.member).iter().any(VolumeFault::blocks_writes)
+            && !volumes(&p.member).iter().any(|fault| fault.disqualifies(of_primary))
     };
     let mut successors: Vec<&StandbyProgress> = leads.standbys.iter().filter(fit).collect();
     // As an election chooses: most WAL, then sound volumes, then priority, then by name.

@@ -178,10 +178,10 @@ impl Status {
     }
 
     /// Whether the last change of primary is complete. A condition that any primary would have, such as
-    /// wraparound or a read-only default, may still stop writes.
+    /// wraparound or a read-only default, may still stop writes, but a volume fault may not.
     #[must_use]
     pub fn has_open_primary(&self) -> bool {
-        self.writable || self.write_failure().is_some()
+        self.writable || (self.write_failure().is_some() && self.problems.iter().all(|p| p.code != "TAN0681"))
     }
 
     /// Why the cluster takes no writes, or which member is not a running voter; `None` if all is well.

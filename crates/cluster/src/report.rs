@@ -268,6 +268,9 @@ pub struct ServerReport {
     /// It is slow because its own processes compete for the CPU. A timeout then proves no fault.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub overloaded: bool,
+    /// No client can commit, and a server process is stuck in the kernel. This counts as a failed volume.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub stuck_in_kernel: bool,
     /// On a primary, why a test login or commit fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_failure: Option<Box<ReportedProblem>>,

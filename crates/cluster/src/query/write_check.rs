@@ -68,8 +68,10 @@ pub struct StallEvidence {
     pub test_is_working: bool,
     /// The same for any process of the server.
     pub server_is_working: bool,
-    /// A process that a signal or a debugger has stopped, or that is stuck in the kernel.
+    /// A process that a signal or a debugger has stopped.
     pub frozen_pid: Option<i32>,
+    /// A process that has been in one uninterruptible wait for seconds.
+    pub stuck_pid: Option<i32>,
 }
 
 /// Why a test login or commit does not finish.
@@ -81,6 +83,8 @@ pub enum StallCause {
     CatalogLock,
     /// This process does not run, and may hold any lightweight lock.
     FrozenProcess(i32),
+    /// This process waits in the kernel, usually for a disk. Restarting the server on this host would not help.
+    KernelWait(i32),
     /// Processes wait for lightweight locks, and no process is running that could release them.
     Deadlock,
     /// No fault is visible, as on a server that is only overloaded.
@@ -99,6 +103,8 @@ impl StallCause {
             Self::Slow
         } else if let Some(pid) = evidence.frozen_pid {
             Self::FrozenProcess(pid)
+        } else if let Some(pid) = evidence.stuck_pid {
+            Self::KernelWait(pid)
         } else if clients == ClientActivity::Contended && !evidence.server_is_working {
             Self::Deadlock
         } else {
@@ -106,7 +112,7 @@ impl StallCause {
         }
     }
 
-    /// Whether the cause is confined to this server, and no client gets work done there.
+    /// Whether killing the server would remove the cause, and no client gets work done there.
     #[must_use]
     pub fn calls_for_failover(self, clients: ClientActivity) -> bool {
         matches!(self, Self::FrozenProcess(_) | Self::Deadlock) && clients != ClientActivity::Committing
@@ -144,6 +150,7 @@ mod tests {
             (StallEvidence { waits_for_lock: true, ..frozen }, Contended, false),
             (StallEvidence { test_is_working: true, ..frozen }, Contended, false),
             (StallEvidence { server_is_working: true, ..quiet }, Contended, false),
+            (StallEvidence { stuck_pid: Some(7), ..quiet }, Contended, false),
             (quiet, Contended, true),
             (quiet, Idle, false),
         ] {

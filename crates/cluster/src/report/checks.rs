@@ -82,6 +82,12 @@ impl VolumeFault {
     pub fn blocks_writes(&self) -> bool {
         self.is_failure() && self.contents != VolumeContents::Auxiliary
     }
+
+    /// Whether this makes a member worse than the primary, which has the faults `of_primary`.
+    #[must_use]
+    pub fn disqualifies(&self, of_primary: &[Self]) -> bool {
+        self.blocks_writes() && (self.contents == VolumeContents::Database || !of_primary.contains(self))
+    }
 }
 
 impl fmt::Display for VolumeFault {

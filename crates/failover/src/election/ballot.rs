@@ -120,7 +120,7 @@ pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Positi
         let replayed = recruited.as_ref().map_or(Lsn::ZERO, |r| r.replay);
         let lacks_a_slot = server.as_ref().is_some_and(|s| s.lacking_slot().is_some());
         let (impaired, has_volume_fault) =
-            (volumes::is_impaired(view, member), !volumes::faults_of(view, member).is_empty());
+            (volumes::is_outranked(view, member), !volumes::faults_of(view, member).is_empty());
         CandidateReadiness { replayed, lacks_a_slot, impaired, has_volume_fault }
     };
     readiest(view.state, view.state.ctl.leader.as_ref(), &fits, awaits_preferred(view), readiness)
@@ -132,7 +132,7 @@ struct CandidateReadiness {
     replayed: Lsn,
     /// Its promotion would lose a logical slot.
     lacks_a_slot: bool,
-    /// A failed volume would block writes.
+    /// A failed volume would block writes, and there is an alternative.
     impaired: bool,
     /// Any volume has a fault, even if it is only nearly full.
     has_volume_fault: bool,

@@ -105,7 +105,7 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
 /// Why `to` is not ready.
 fn obstacle(view: &View<'_>, to: &NodeId) -> String {
     let id = view.state.member_id(to).filter(|id| view.fresh(id, view.timing().suspicion_ms).is_some());
-    if id.as_ref().is_some_and(|id| volumes::is_impaired(view, id)) {
+    if id.as_ref().is_some_and(|id| volumes::is_disqualified(view, id)) {
         return alloc::format!("a volume of {to} had failed");
     }
     match id.map(|id| successors(view).lag_bytes(&id)) {
@@ -207,7 +207,7 @@ fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();
     stays
         && heard
-        && !volumes::is_impaired(view, &id)
+        && !volumes::is_disqualified(view, &id)
         && successors(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
 }
 

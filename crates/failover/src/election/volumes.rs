@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use cluster::report::{VolumeCondition, VolumeFault};
+use cluster::report::{ServerReport, ServerState, VolumeCondition, VolumeContents, VolumeFault};
 use cluster::{Durability, MemberId};
 
 use crate::state::View;
@@ -11,6 +11,8 @@ use crate::state::View;
 /// How long a volume of the primary may fail while the test commit does not. The volume may only be slow, or filled
 /// by a temporary file that is about to be removed.
 const TOLERATED: Duration = Duration::from_secs(7);
+/// A member that lacks more WAL is no alternative: in `async` mode, electing it could discard that WAL.
+const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The faults that a member, which may be this one, last reported.
 pub(crate) fn faults_of<'a>(view: &View<'a>, member: &MemberId) -> &'a [VolumeFault] {
@@ -20,8 +22,13 @@ pub(crate) fn faults_of<'a>(view: &View<'a>, member: &MemberId) -> &'a [VolumeFa
     view.peers.get(&member.node).map_or(&[], |heard| &heard.report.volumes)
 }
 
+/// Whether a switchover from this primary to `member` would make writes fail.
+pub(crate) fn is_disqualified(view: &View<'_>, member: &MemberId) -> bool {
+    faults_of(view, member).iter().any(|fault| fault.disqualifies(&view.me.volumes))
+}
+
 /// Whether writes would fail with `member` as the primary.
-pub(crate) fn is_impaired(view: &View<'_>, member: &MemberId) -> bool {
+fn is_impaired(view: &View<'_>, member: &MemberId) -> bool {
     faults_of(view, member).iter().any(VolumeFault::blocks_writes)
 }
 
@@ -49,7 +56,12 @@ fn others_suffice(view: &View<'_>) -> bool {
         |id: &MemberId| id.node != view.me.node && view.fresh(id, view.timing().suspicion_ms).is_some();
     let voters = || view.state.member_ids().filter(|(_, m)| m.votes());
     let has_majority = (voters().filter(|(id, _)| is_other(id)).count() + 1) * 2 > voters().count();
-    let copies: Vec<MemberId> = view.wal_voters().map(|(id, _)| id).filter(is_other).collect();
+    let is_running = |id: &MemberId| server_of(view, id).is_some_and(|s| s.state == ServerState::Standby);
+    let copies: Vec<MemberId> = view
+        .wal_voters()
+        .map(|(id, _)| id)
+        .filter(|id| is_other(id) && is_running(id) && stores_wal(view, id))
+        .collect();
     has_majority
         && view.state.rules.iter().all(|r| r.mode == Durability::Async || r.rule.is_blocked_by(&copies))
         && (view.state.settings.durability != Durability::Quorum || copies.len() > 1)
@@ -57,12 +69,26 @@ fn others_suffice(view: &View<'_>) -> bool {
 
 /// Whether any other member could ever be promoted, judging by its volumes.
 pub(crate) fn is_replaceable(view: &View<'_>) -> bool {
-    view.data_voters().any(|(id, _)| id.node != view.me.node && !is_impaired(view, &id))
+    view.data_voters().any(|(id, _)| id.node != view.me.node && stores_wal(view, &id))
+}
+
+fn stores_wal(view: &View<'_>, member: &MemberId) -> bool {
+    !faults_of(view, member)
+        .iter()
+        .any(|fault| fault.is_failure() && fault.contents == VolumeContents::Database)
+}
+
+/// The server of a member that is reachable.
+fn server_of<'a>(view: &View<'a>, member: &MemberId) -> Option<&'a ServerReport> {
+    if member.node == view.me.node {
+        return view.server();
+    }
+    view.fresh(member, view.timing().suspicion_ms)?.server.as_ref()
 }
 
 fn alternatives(view: &View<'_>, to: &MemberId) -> impl Iterator<Item = MemberId> {
-    let reachable =
-        |id: &MemberId| id.node == view.me.node || view.fresh(id, view.timing().suspicion_ms).is_some();
+    let end = server_of(view, to).map(|server| server.end).unwrap_or_default();
+    let is_close = move |server: &ServerReport| end.bytes_past(server.end) <= LAG_BYTES_MAX;
     let eligible = view.data_voters().filter(move |(id, m)| id != to && m.leads()).map(|(id, _)| id);
-    eligible.filter(move |id| reachable(id) && !is_impaired(view, id))
+    eligible.filter(move |id| server_of(view, id).is_some_and(is_close) && !is_impaired(view, id))
 }

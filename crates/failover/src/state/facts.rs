@@ -174,9 +174,14 @@ impl LocalState {
     }
 
     pub(crate) fn set_volumes(&mut self, now: Time, faults: Vec<VolumeFault>) {
-        let failed = faults.iter().any(VolumeFault::blocks_writes);
-        self.volume_failed_since = failed.then(|| self.volume_failed_since.unwrap_or(now));
         self.volumes = faults;
+        self.note_storage(now);
+    }
+
+    fn note_storage(&mut self, now: Time) {
+        let failed = self.volumes.iter().any(VolumeFault::blocks_writes)
+            || self.server.as_ref().is_some_and(|s| s.stuck_in_kernel);
+        self.volume_failed_since = failed.then(|| self.volume_failed_since.unwrap_or(now));
     }
 
     /// Why we killed our server in `term`, if we did.
@@ -211,6 +216,7 @@ impl LocalState {
         }
         self.server = Some(server);
         self.leading = leading;
+        self.note_storage(now);
     }
 
     fn note_recovery(&mut self, now: Time, server: &ServerReport) {

@@ -1,7 +1,9 @@
 //! Decisions about members whose volumes fail.
 
 use cluster::command::Change;
-use cluster::report::{RecruitReply, Report, VolumeCondition, VolumeContents, VolumeFault};
+use cluster::report::{
+    RecruitReply, Report, ServerReport, ServerState, VolumeCondition, VolumeContents, VolumeFault,
+};
 use cluster::state::Phase;
 use cluster::{Action, Lineage, Lsn, Position, Term};
 use failover::{decide, fencing};
@@ -11,6 +13,10 @@ use crate::detection::primary;
 
 fn tablespace(condition: VolumeCondition) -> Vec<VolumeFault> {
     vec![VolumeFault { path: "/srv/fast".into(), contents: VolumeContents::Tablespace, condition }]
+}
+
+fn standby() -> Option<ServerReport> {
+    Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() })
 }
 
 fn report<'a>(scene: &'a mut Fixture, name: &str) -> &'a mut Report {
@@ -24,6 +30,7 @@ fn a_primary_with_a_full_volume_resigns_only_if_a_failover_would_help() {
         (scene.me.volumes, scene.me.volume_failed_since) = (tablespace(VolumeCondition::Full), Some(at(0)));
         for name in ["n2", "n3"] {
             scene.receive_report(name, 20_000, &[("n1", 0)], None);
+            report(&mut scene, name).server = standby();
         }
         change(&mut scene);
         fencing::fence(&scene.view()) == Some(Action::Fence { term: Term(1) })
@@ -31,6 +38,10 @@ fn a_primary_with_a_full_volume_resigns_only_if_a_failover_would_help() {
     assert!(resigns(|_| ()));
     assert!(resigns(|s| report(s, "n2").volumes = tablespace(VolumeCondition::Hung)));
     assert!(!resigns(|s| s.me.volume_failed_since = Some(at(15_000))), "it may be a temporary file");
+    assert!(
+        !resigns(|s| s.me.server.get_or_insert_default().end = Lsn(1 << 30)),
+        "the standbys are far behind"
+    );
     assert!(!resigns(|s| s.state.ctl.paused = true));
     assert!(!resigns(|s| drop(s.peers.remove(&node("n3")))), "the election could not finish without n1");
     assert!(!resigns(|s| s
@@ -50,6 +61,7 @@ fn an_election_prefers_sound_volumes_and_never_lacks_a_candidate_because_of_them
         scene.timers.ends.began = Some(at(0));
         scene.receive_report("n3", 2_000, &[], None);
         let other = report(&mut scene, "n3");
+        other.server = standby();
         (other.vows.promise, other.recruited, other.volumes) = (term, Some(reply), of_n3);
         let decision = decide(&scene.view());
         let Some(Change::Elect(ballot)) = decision.command else { panic!("{decision:?}") };

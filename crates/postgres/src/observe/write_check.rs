@@ -26,8 +26,6 @@ const LOGGED_INTERVAL: Duration = Duration::from_secs(60);
 const SHORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The processes are examined once an attempt has taken this long.
 const EXAMINE_AFTER: Duration = Duration::from_millis(500);
-/// An attempt is replaced after this long, in case only its own backend is stuck.
-const ATTEMPT_LIMIT: Duration = Duration::from_secs(300);
 /// A refusal is reported after this many in a row.
 const REFUSALS_MIN: u32 = 2;
 
@@ -40,8 +38,6 @@ pub(super) struct WriteCheck {
     config_loaded: String,
     attempt: JoinSet<Outcome>,
     started: Option<Instant>,
-    /// When the oldest attempt since the last result began.
-    waiting_since: Option<Instant>,
     has_result: bool,
     processes: ProcessWatch,
     facts: SessionFacts,
@@ -67,13 +63,12 @@ impl WriteCheck {
         if let Some(Ok(outcome)) = self.attempt.try_join_next() {
             self.record(outcome);
         } else if self.is_due(pg, clients, seen) {
-            (self.attempt, self.started) = (JoinSet::new(), Some(Instant::now()));
+            self.started = Some(Instant::now());
             self.attempt
                 .spawn(attempt::run(pg.clone(), clients.needs_test_commit() || self.refusal.is_some()));
-            self.waiting_since = self.waiting_since.or(self.started);
             self.config_loaded.clone_from(&seen.config_loaded);
         }
-        let waited = self.waiting_since.map(|at| at.elapsed());
+        let waited = self.started.filter(|_| !self.attempt.is_empty()).map(|at| at.elapsed());
         // Clients that pile up behind a stall can use up the connections, so that the attempt is refused.
         let blocked = clients == ClientActivity::Contended && (waited.is_some() || self.refusal.is_some());
         let cause = if blocked || waited >= Some(EXAMINE_AFTER) {
@@ -88,6 +83,8 @@ impl WriteCheck {
             let what = format!("new clients cannot commit on the primary: {why}");
             Box::new(ReportedProblem { code: WRITE_FAILURE.into(), what, advice: advice.into() })
         });
+        server.stuck_in_kernel =
+            matches!(cause, Some(StallCause::KernelWait(_))) && clients != ClientActivity::Committing;
         server.warnings.extend(self.facts.wraparound_warning.clone());
         cause.is_some_and(|cause| cause.calls_for_failover(clients)) || refusal.is_some_and(|r| r.is_local)
     }
@@ -100,7 +97,7 @@ impl WriteCheck {
     fn is_due(&mut self, pg: &Instance, clients: ClientActivity, seen: &Observation) -> bool {
         let elapsed = self.started.get_or_insert_with(Instant::now).elapsed();
         if !self.attempt.is_empty() {
-            return elapsed >= ATTEMPT_LIMIT;
+            return false;
         }
         let is_urgent = !self.has_result
             || clients == ClientActivity::Contended
@@ -117,7 +114,7 @@ impl WriteCheck {
     }
 
     fn record(&mut self, outcome: Outcome) {
-        (self.waiting_since, self.has_result) = (None, true);
+        self.has_result = true;
         if let Some(facts) = outcome.facts {
             self.facts = facts;
         }
@@ -138,8 +135,12 @@ fn describe(cause: StallCause) -> (String, &'static str) {
             "end the transaction that holds the lock; pg_locks shows it in a session that is already open",
         ),
         StallCause::FrozenProcess(pid) => (
-            format!("PostgreSQL process {pid} is stopped or stuck in the kernel"),
-            "resume that process or check the host's disks; if the problem persists, run 'tanist failover'",
+            format!("PostgreSQL process {pid} is stopped"),
+            "resume that process, or detach the debugger from it",
+        ),
+        StallCause::KernelWait(pid) => (
+            format!("PostgreSQL process {pid} is stuck in the kernel"),
+            "check the primary's disks and its kernel log; if the problem persists, run 'tanist failover'",
         ),
         StallCause::Deadlock => (
             "processes are waiting for a lightweight lock that is not being released".into(),

@@ -66,8 +66,10 @@ fn unready(snapshot: ClusterSnapshot<'_>, successors: &Successors<'_>, member: &
         };
         return Some(alloc::format!("{node} would lose logical slot {slot} ({how})"));
     }
-    let volumes = snapshot.reports.get(node).map_or(&[][..], |(report, _)| &report.volumes);
-    if let Some(fault) = volumes.iter().find(|fault| fault.blocks_writes()) {
+    let volumes = |node: &NodeId| snapshot.reports.get(node).map_or(&[][..], |(report, _)| &report.volumes);
+    let of_primary =
+        snapshot.state.ctl.leader.as_ref().map(|leader| volumes(&leader.node)).unwrap_or_default();
+    if let Some(fault) = volumes(node).iter().find(|fault| fault.disqualifies(of_primary)) {
         return Some(alloc::format!("on {node}, {fault}"));
     }
     let Some(lag) = successors.lag_bytes(member) else {

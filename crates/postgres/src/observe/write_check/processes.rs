@@ -41,13 +41,10 @@ impl ProcessWatch {
             let unchanged = before.get(&pid).filter(|(count, _)| *count == switches).map(|(_, since)| *since);
             self.awake.insert(pid, (switches, unchanged.unwrap_or_else(Instant::now)));
             // A process that is traced or throttled by signals is often stopped, but advances in between.
-            let is_frozen = match state {
-                'T' | 't' => unchanged.is_some() || !before.contains_key(&pid),
-                'D' => unchanged.is_some_and(|since| since.elapsed() >= STALL_LIMIT),
-                _ => false,
-            };
-            if is_frozen {
+            if matches!(state, 'T' | 't') && (unchanged.is_some() || !before.contains_key(&pid)) {
                 evidence.frozen_pid = Some(pid);
+            } else if state == 'D' && unchanged.is_some_and(|since| since.elapsed() >= STALL_LIMIT) {
+                evidence.stuck_pid = Some(pid);
             } else {
                 evidence.server_is_working = true;
                 evidence.test_is_working |= is_test || pid == postmaster;
