@@ -272,8 +272,11 @@ fn ballot(view: &View<'_>, old: &Report) -> Option<Ballot> {
 fn rule_after(view: &View<'_>, leader: &MemberId, old: &MemberId) -> SyncRule {
     let settings = &view.state.settings;
     let current = view.state.newest_rule().map(|r| r.rule.standbys().clone()).unwrap_or_default();
-    let alive = |m: &MemberId| view.fresh(m, view.timing().suspicion_ms).is_some();
-    let mut standbys: BTreeSet<MemberId> = current.into_iter().filter(|m| m != leader && alive(m)).collect();
+    // A paused standby could follow the new timeline only if its operator's pause were ended.
+    let replays = |report: &Report| report.server.as_ref().is_none_or(|server| !server.replay_paused);
+    let follows = |m: &MemberId| view.fresh(m, view.timing().suspicion_ms).is_some_and(replays);
+    let mut standbys: BTreeSet<MemberId> =
+        current.into_iter().filter(|m| m != leader && follows(m)).collect();
     if settings.durability == Durability::Async {
         return SyncRule::leader_only();
     }

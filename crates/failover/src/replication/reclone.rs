@@ -50,7 +50,9 @@ pub(crate) fn next_step(view: &View<'_>) -> RecloneStep {
         None => RecloneStep::Check,
         // Another attempt would bind the standby to a term that is waiting to open.
         Some((at, true)) if has_failed_since(at) || view.phase() != Phase::Open => RecloneStep::Clone,
-        Some((at, false)) if has_failed_since(at) && view.now.since(at) >= CHECK_INTERVAL => {
+        Some((at, false))
+            if has_failed_since(at) && view.now >= repair.next_check.max(at + CHECK_INTERVAL) =>
+        {
             RecloneStep::Check
         }
         Some(_) => {

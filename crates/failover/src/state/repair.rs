@@ -8,6 +8,8 @@ use cluster::{Action, Time};
 const PROMPT_CLONES_MAX: u32 = 3;
 /// The longest wait between two clones.
 const CLONE_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The longest wait between two checks.
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// The progress of a repair.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +24,8 @@ pub struct Repair {
     pub action_began: Time,
     /// The earliest time for the next clone.
     pub next_clone: Time,
+    /// The earliest time to repeat a check, which reads the size of every file on the primary.
+    pub next_check: Time,
 }
 
 impl Repair {
@@ -29,6 +33,7 @@ impl Repair {
     pub(crate) fn on_action_ended(&mut self, now: Time, action: &Action, failures: u32) {
         if matches!(action, Action::CheckClone { .. }) {
             self.checked = Some((now, failures == 0));
+            self.next_check = now + (now.since(self.action_began) * 20).min(CHECK_PAUSE_MAX);
         } else if matches!(action, Action::Follow { .. }) && failures > 0 {
             self.failed_at = now;
         } else if matches!(action, Action::Clone { .. }) && failures > 0 {
