@@ -41,7 +41,8 @@ async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &No
     let state = &snapshot.state;
     let streams = snapshot.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
-    let has_slots = || local.pg.config().is_logical() || local.site().dir.shared_slots().next().is_some();
+    let has_slots =
+        || local.pg.is_logical().unwrap_or(true) || local.site().dir.shared_slots().next().is_some();
     let Some(leader) =
         state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
     else {

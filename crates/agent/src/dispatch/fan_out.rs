@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use cluster::backup::BackupSettings;
 use cluster::command::Kind;
-use cluster::policy::is_logical;
 use cluster::{ClusterState, NodeId, Settings};
 use failover::forecast::ALIVE_MS;
 use postgres::Validation;
@@ -99,20 +98,18 @@ pub(crate) async fn snapshot_with_missing_slots(
     shared: &SharedSnapshot,
 ) -> Snapshot {
     let state = shared.state();
-    let mut has: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
-    if is_logical(&state.settings.parameters) {
-        let (snapshot, mut asked) = (shared.aged(), JoinSet::new());
-        // One that is not heard takes nothing over, and would be waited for.
-        let heard = snapshot.reports.iter().filter(|(_, (r, age))| r.server.is_some() && *age < ALIVE_MS);
-        for (node, _) in heard {
-            let (dispatcher, state, node) = (dispatcher.clone(), state.clone(), node.clone());
-            asked.spawn(async move {
-                let names = timeout(ASK, dispatcher.call_member(&state, &node, &PeerCall::SlotNames)).await;
-                Some((node, names.ok()?.ok()?))
-            });
-        }
-        has.extend(asked.join_all().await.into_iter().flatten());
+    // The cluster's settings do not show a `wal_level` from ALTER SYSTEM, so the servers are always asked.
+    let (snapshot, mut asked) = (shared.aged(), JoinSet::new());
+    // One that is not heard takes nothing over, and would be waited for.
+    let heard = snapshot.reports.iter().filter(|(_, (r, age))| r.server.is_some() && *age < ALIVE_MS);
+    for (node, _) in heard {
+        let (dispatcher, state, node) = (dispatcher.clone(), state.clone(), node.clone());
+        asked.spawn(async move {
+            let names = timeout(ASK, dispatcher.call_member(&state, &node, &PeerCall::SlotNames)).await;
+            Some((node, names.ok()?.ok()?))
+        });
     }
+    let has: BTreeMap<NodeId, Vec<String>> = asked.join_all().await.into_iter().flatten().collect();
     let mut snapshot = Snapshot::clone(&shared.aged());
     // Without the leader's answer, what was reported holds.
     let Some(originals) = state.ctl.leader.as_ref().and_then(|l| has.get(&l.node)) else { return snapshot };

@@ -66,6 +66,19 @@ pub fn strip_overrides(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     Ok(durable::replace_if_other(&path, kept.as_bytes(), owner)?)
 }
 
+/// The value that ALTER SYSTEM has given to `name`, which must be a setting whose values are single words.
+///
+/// # Errors
+/// `Os`.
+pub fn altered_value(dir: &NodeDir, name: &str) -> Result<Option<String>> {
+    Ok(last_word_for(&durable::text_if_there(&dir.conf("postgresql.auto.conf"))?, name).map(String::from))
+}
+
+fn last_word_for<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let line = text.lines().rfind(|line| name_in(line).eq_ignore_ascii_case(name))?;
+    line.split([' ', '\t', '=', '\'', '#']).filter(|word| !word.is_empty()).nth(1)
+}
+
 fn without_owned(text: &str) -> String {
     text.lines()
         .filter(|line| !parameters::is_ever_forced(name_in(line)))
@@ -100,6 +113,15 @@ mod tests {
         let behind = ["", "work_mem = 64", "# port = 1", "Synchronous_Standby_Names=''", "include_dir 'd'"];
         assert_eq!(behind.map(|line| overrules(&format!("{ours}{line}"))), [false, false, false, true, true]);
         assert_eq!(["work_mem = 64", ""].map(overrules), [true, false]);
+    }
+
+    #[test]
+    fn the_last_line_for_a_setting_gives_its_value() {
+        for line in ["wal_level = 'logical'", " WAL_LEVEL\tlogical# for exports\r", "wal_level=logical"] {
+            let text = format!("wal_level = replica\n{line}\n# wal_level = minimal\n");
+            assert_eq!(last_word_for(&text, "wal_level"), Some("logical"), "{line}");
+        }
+        assert_eq!(last_word_for("wal_level_x = 1", "wal_level"), None);
     }
 
     #[test]

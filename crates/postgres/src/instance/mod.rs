@@ -112,6 +112,16 @@ impl Instance {
         self.config.lock().clone()
     }
 
+    /// Whether the server's next start has `wal_level = logical`, from the cluster's settings or ALTER SYSTEM.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub fn is_logical(&self) -> Result<bool> {
+        let altered = include::altered_value(&self.site.dir, "wal_level")?;
+        Ok(altered
+            .map_or_else(|| self.config.lock().is_logical(), |level| level.eq_ignore_ascii_case("logical")))
+    }
+
     pub(crate) fn me(&self) -> Result<MemberId> {
         let me = self.me.lock().clone();
         me.ok_or_else(|| Error::CalledOff("this host is not a cluster member yet".to_string()))

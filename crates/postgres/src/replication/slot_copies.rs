@@ -211,7 +211,7 @@ impl SlotCopies {
 
     /// Before a start: with a logical slot and a lower `wal_level` the server would refuse it.
     pub(crate) fn remove_slots_unless_logical(&self) -> Result<()> {
-        if self.pg.config().is_logical() {
+        if self.pg.is_logical()? {
             return Ok(());
         }
         self.pg.site.dir.shared_slots().try_for_each(|slot| {
