@@ -23,7 +23,7 @@ use wal::control_file::ControlFile;
 use wal::history;
 
 use crate::command::command;
-use crate::config::{Archiving, ServerConfig, StandbyMinimums, Transport};
+use crate::config::{Archiving, ServerConfig, StandbyMinimums, Transport, include};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, term_of_passfile};
 use crate::programs::Programs;
