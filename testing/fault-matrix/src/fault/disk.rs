@@ -107,6 +107,14 @@ impl Disk {
     /// Every process that used the disk must have been killed.
     pub(crate) fn remount(&self) -> Result<(), PlaygroundError> {
         self.unmount()?;
+        if self.mount().is_ok() && run("touch", &[&text(&self.at)]).is_ok() {
+            return Ok(());
+        }
+        // An unrelated mount namespace keeps the broken file system alive. A copy gets a new loop device.
+        let _ = run("umount", &[&text(&self.at)]);
+        let copy = self.image.with_extension("copy");
+        run("cp", &[&text(&self.image), &text(&copy)])?;
+        fs::rename(&copy, &self.image).map_err(dir_error(&copy))?;
         self.mount()
     }
 
