@@ -48,7 +48,27 @@ fn causes_that_would_follow_a_failover_are_reported_without_one() {
         let weak =
             cluster.wait_until("the weak setting", |s| s.writable && reports(s, "TAN0760", "loader")).await;
         assert!(!weak.outlook.words.contains("no data loss"), "{weak:?}");
-        admin.batch_execute("DROP ROLE loader").await.unwrap();
+        admin
+            .batch_execute("DROP ROLE loader; ALTER DATABASE postgres SET default_transaction_read_only = on")
+            .await
+            .unwrap();
+        cluster.wait_until("the read-only database", |s| reports(s, "TAN0683", "read_only")).await;
+        admin.batch_execute("ALTER DATABASE postgres RESET ALL").await.unwrap();
+
+        let on_standbys = |statement| {
+            for node in cluster.stage.plan.data_nodes().filter(|node| node.name != primary.name) {
+                sql_beside(&cluster, node, statement).unwrap();
+            }
+        };
+        // A standby that was paused with the catalog lock above would refuse the login that resumes it.
+        admin.batch_execute("SET synchronous_commit = remote_apply; CREATE TABLE replayed ()").await.unwrap();
+        on_standbys("SELECT pg_wal_replay_pause()");
+        let resume = async {
+            cluster.wait_until("the waiting commit", |s| !s.writable).await;
+            on_standbys("SELECT pg_wal_replay_resume()");
+        };
+        let commit = admin.batch_execute("CREATE TABLE applied ()");
+        tokio::join!(commit, resume).0.unwrap();
         wait_until_healthy(&cluster).await;
         assert_eq!(cluster.term().await, term);
     });

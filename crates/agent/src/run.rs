@@ -255,11 +255,18 @@ impl Agent {
                 self.probed = now;
                 channels.again.notify_one();
             }
-        } else if self.controller.leader_server_silent(now).is_some_and(|d| d > LOOK_AFTER_WAL)
+        } else if let Some(silent) = self.controller.leader_server_silent(now).filter(|d| *d > LOOK_AFTER_WAL)
             && now.since(self.looked) >= LOOK_AGAIN
         {
             self.looked = now;
-            channels.look.notify_one();
+            // A primary with TLS logs each look. A witness needs none, and a standby first asks its own receiver.
+            match self.controller.view(now, 0).server() {
+                None => {}
+                Some(own) if own.streaming.is_some() && silent < LOOK_AFTER_WAL + LOOK_AGAIN => {
+                    channels.again.notify_one()
+                }
+                Some(_) => channels.look.notify_one(),
+            }
         }
         // The virtual addresses are ours by what the store shows alone.
         let floats = self.context.vips.exist();

@@ -132,7 +132,8 @@ impl Member {
         round.tested.extend(self.own_device());
         let collector = self.has_database().then(|| volumes::collector_directory(&site.dir)).flatten();
         collector.iter().for_each(|dir| round.check(dir, site.run_as));
-        for dir in [store_dir(&self.config), wal_dir(&self.config), site.dir.logs()].map(auxiliary) {
+        let logs = Directory { path: site.dir.logs(), contents: VolumeContents::ServerLog };
+        for dir in [logs, auxiliary(store_dir(&self.config)), auxiliary(wal_dir(&self.config))] {
             round.announce(&dir, false);
             if dir.path.symlink_metadata().is_ok() {
                 round.check(&dir, RunAs::current());

@@ -11,6 +11,14 @@ use crate::requests::Problem;
 use crate::status::{MemberStatus, minority};
 
 const BRING_STANDBY_BACK: &str = "bring a standby back online; it becomes synchronous again automatically";
+const RELAX: &str = "bring the standby back online, or commit without it: run 'tanist settings set \
+    durability=quorum-relaxed', which requires a majority of the members";
+
+/// Whether the durability mode requires a standby, and only one member could be it.
+fn depends_on_one_standby(state: &ClusterState) -> bool {
+    let copies = state.members.values().filter(|m| m.kind.keeps_wal() && m.has_membership());
+    state.settings.durability == Durability::Quorum && copies.count() == 2
+}
 
 pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
     Problem { code: code.to_string(), what, advice: advice.to_string() }
@@ -95,9 +103,8 @@ pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
 /// Commits that nobody acknowledges: too few synchronous standbys reply, or their replies do not advance.
 pub(crate) fn stall(state: &ClusterState, leads: &LeaderReport, stalls: &Stalls) -> Option<Problem> {
     let silent = missing_acknowledgements(state, leads).map(|what| {
-        let has_one_standby = state.members.values().filter(|m| m.kind.keeps_wal() && m.has_membership()).count() == 2;
-        let advice = if has_one_standby && state.settings.durability == Durability::Quorum {
-            "bring the standby back online; to commit without it, run 'tanist settings set durability=quorum-relaxed', which requires a majority of the members"
+        let advice = if depends_on_one_standby(state) {
+            RELAX
         } else {
             "bring one of these standbys back online, or restore its connection to the primary's PostgreSQL port"
         };
@@ -151,6 +158,9 @@ fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatu
     if state.ctl.paused {
         advice +=
             "; automatic failover is paused: run 'tanist resume', or 'tanist failover' for a manual failover";
+    }
+    if state.ctl.phase == Phase::Elected && leader_heard && depends_on_one_standby(state) {
+        return format!("{advice}; if the problem persists, {RELAX}");
     }
     if names.is_empty() {
         return advice

@@ -48,7 +48,9 @@ pub enum VolumeContents {
     Database,
     /// A tablespace, which some writes need.
     Tablespace,
-    /// The agent's own files or logs, without which PostgreSQL may still serve its clients.
+    /// The server's log. PostgreSQL ignores errors there, but waits for a write that hangs.
+    ServerLog,
+    /// The agent's own files, without which PostgreSQL may still serve its clients.
     Auxiliary,
 }
 
@@ -80,7 +82,11 @@ impl VolumeFault {
     /// Whether some or all writes of clients fail while this member is the primary.
     #[must_use]
     pub fn blocks_writes(&self) -> bool {
-        self.is_failure() && self.contents != VolumeContents::Auxiliary
+        match self.contents {
+            VolumeContents::Database | VolumeContents::Tablespace => self.is_failure(),
+            VolumeContents::ServerLog => self.condition == VolumeCondition::Hung,
+            VolumeContents::Auxiliary => false,
+        }
     }
 
     /// Whether this makes a member worse than the primary, which has the faults `of_primary`.

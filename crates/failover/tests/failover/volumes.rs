@@ -72,5 +72,10 @@ fn an_election_prefers_sound_volumes_and_never_lacks_a_candidate_because_of_them
     assert_eq!(elected(vec![], vec![]), id("n2"));
     assert_eq!(elected(low(), vec![]), id("n3"));
     assert_eq!(elected(failed(), low()), id("n3"));
+    let log = |condition| {
+        vec![VolumeFault { contents: VolumeContents::ServerLog, ..tablespace(condition).remove(0) }]
+    };
+    assert_eq!(elected(log(VolumeCondition::Hung), low()), id("n3"));
+    assert_eq!(elected(log(VolumeCondition::Full), low()), id("n2"));
     assert_eq!(elected(failed(), failed()), id("n2"));
 }

@@ -68,12 +68,13 @@ const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
     CASE WHEN pg_is_in_recovery() THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END AS replay_age, \
     txid_snapshot_xmax(txid_current_snapshot()) AS completed_xid, pg_conf_load_time() AS config_loaded, \
-    s.waiters, s.has_writers, s.has_lock_waiters, \
+    s.waiters, s.waiting_xid, s.has_writers, s.has_lock_waiters, \
     w.status, w.received_tli, w.conninfo, \
     a.wait_event AS waits, \
     (w.last_msg_send_time <> w.last_msg_receipt_time OR w.last_msg_receipt_time > a.backend_start + interval '1 s') AS heard, \
     (extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000)::int8 AS silent \
     FROM (SELECT count(*) FILTER (WHERE wait_event = 'SyncRep') AS waiters, \
+        min(backend_xid::text::int8) FILTER (WHERE wait_event = 'SyncRep') AS waiting_xid, \
         bool_or(backend_xid IS NOT NULL AND state NOT LIKE 'idle%') AS has_writers, \
         bool_or(wait_event_type = 'LWLock') AS has_lock_waiters \
         FROM pg_stat_get_activity(CASE WHEN pg_is_in_recovery() THEN 0 END)) AS s \
@@ -358,8 +359,11 @@ impl Prober {
             has_writers: text(row, "has_writers") == Some("t"),
             has_lock_waiters: text(row, "has_lock_waiters") == Some("t"),
         });
-        let observation =
-            Observation { sample, config_loaded: read(row, "config_loaded").unwrap_or_default() };
+        let observation = Observation {
+            sample,
+            waiting_xid: read(row, "waiting_xid"),
+            config_loaded: read(row, "config_loaded").unwrap_or_default(),
+        };
         Ok(ProbeResult { server, leading: Some(leading), observation, ..ProbeResult::default() })
     }
 

@@ -43,7 +43,7 @@ pub fn database_directories(dir: &NodeDir) -> Vec<Directory> {
 pub fn collector_directory(dir: &NodeDir) -> Option<Directory> {
     let current = fs::read_to_string(dir.pgdata().join("current_logfiles")).ok()?;
     let file = dir.pgdata().join(current.lines().next()?.split_once(' ')?.1);
-    Some(Directory { path: file.parent()?.to_owned(), contents: VolumeContents::Auxiliary })
+    Some(Directory { path: file.parent()?.to_owned(), contents: VolumeContents::ServerLog })
 }
 
 impl Directory {
@@ -53,7 +53,7 @@ impl Directory {
     /// What is wrong with it.
     pub fn device(&self) -> Result<u64, VolumeCondition> {
         let inspect = || {
-            if self.contents != VolumeContents::Auxiliary {
+            if matches!(self.contents, VolumeContents::Database | VolumeContents::Tablespace) {
                 // A mount point without its volume is empty.
                 fs::read_dir(&self.path)?.next().ok_or(ErrorKind::NotFound)??;
             }

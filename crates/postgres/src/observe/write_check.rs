@@ -36,6 +36,8 @@ pub(super) struct WriteCheck {
     sample: Option<ActivitySample>,
     /// The value of `pg_conf_load_time()` at the last attempt.
     config_loaded: String,
+    /// The last `Observation::waiting_xid`, and when it was first seen.
+    waiting: Option<(u32, Instant)>,
     attempt: JoinSet<Outcome>,
     started: Option<Instant>,
     has_result: bool,
@@ -49,6 +51,8 @@ pub(super) struct WriteCheck {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Observation {
     pub sample: Option<ActivitySample>,
+    /// The oldest transaction that waits for a synchronous standby.
+    pub waiting_xid: Option<u32>,
     pub config_loaded: String,
 }
 
@@ -77,7 +81,13 @@ impl WriteCheck {
             self.processes = ProcessWatch::default();
             None
         };
-        let stall = cause.filter(|_| waited >= Some(STALL_LIMIT)).map(describe);
+        // A client with `remote_apply` can wait although the test commit does not.
+        self.waiting = seen
+            .waiting_xid
+            .map(|xid| self.waiting.filter(|(same, _)| *same == xid).unwrap_or((xid, Instant::now())));
+        let unacknowledged =
+            self.waiting.filter(|(_, since)| since.elapsed() >= STALL_LIMIT).map(|_| StallCause::Standbys);
+        let stall = cause.filter(|_| waited >= Some(STALL_LIMIT)).or(unacknowledged).map(describe);
         let refusal = self.refusal.as_ref().filter(|_| self.refusals >= REFUSALS_MIN);
         server.write_failure = stall.or(refusal.map(|r| (r.why.clone(), r.advice))).map(|(why, advice)| {
             let what = format!("new clients cannot commit on the primary: {why}");
@@ -85,7 +95,7 @@ impl WriteCheck {
         });
         server.stuck_in_kernel =
             matches!(cause, Some(StallCause::KernelWait(_))) && clients != ClientActivity::Committing;
-        server.warnings.extend(self.facts.wraparound_warning.clone());
+        server.warnings.extend_from_slice(&self.facts.warnings);
         cause.is_some_and(|cause| cause.calls_for_failover(clients)) || refusal.is_some_and(|r| r.is_local)
     }
 

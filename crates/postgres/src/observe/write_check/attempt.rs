@@ -26,6 +26,10 @@ const FACTS: &str = "WITH own AS (SELECT split_part(unnest(setconfig), '=', 1) A
         - (SELECT count(*) - 1 FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend') AS free_slots, \
     greatest(current_setting('autovacuum_freeze_max_age')::int, \
         current_setting('autovacuum_multixact_freeze_max_age')::int) AS freeze_age, \
+    (SELECT coalesce(bool_and(is_on) FILTER (WHERE datname <> current_database()), bool_and(is_on)) \
+        FROM (SELECT datname, EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS entry \
+            WHERE setdatabase = d.oid AND setrole = 0 AND entry ~* '^default_transaction_read_only=(on|t|y|1)') AS is_on \
+        FROM pg_database d WHERE datallowconn AND NOT datistemplate) AS listed) AS databases_read_only, \
     datname, greatest(age(datfrozenxid), mxid_age(datminmxid)) AS age \
     FROM pg_database WHERE datconnlimit <> -2 ORDER BY age DESC LIMIT 1";
 
@@ -49,7 +53,7 @@ pub(super) struct Outcome {
 pub(super) struct SessionFacts {
     pub logs_connections: bool,
     pub synchronous_commit: Option<String>,
-    pub wraparound_warning: Option<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The reason that the server turns a new client or its commit away.
@@ -75,7 +79,7 @@ async fn converse(pg: &Instance, commit: bool, facts: &mut Option<SessionFacts>)
         // PostgreSQL 18 shows the value as it was written.
         logs_connections: !matches!(text(row, "log_connections"), Some("" | "off" | "false" | "no" | "0")),
         synchronous_commit: text(row, "synchronous_commit").map(String::from),
-        wraparound_warning: wraparound_warning(row),
+        warnings: wraparound_warning(row).into_iter().chain(read_only_warning(row)).collect(),
     });
     if commit || read(row, "age") >= Some(STOP_AGE) {
         sql.run("commit", COMMIT).await?;
@@ -89,6 +93,13 @@ async fn converse(pg: &Instance, commit: bool, facts: &mut Option<SessionFacts>)
         return Ok(None);
     };
     Ok(Some(Refusal { why: why.into(), advice, is_local: false }))
+}
+
+/// One read-only database among others is probably intended.
+fn read_only_warning(row: &SimpleQueryRow) -> Option<String> {
+    const WARNING: &str = "TAN0683: every application database has default_transaction_read_only = on. \
+        Reset it with ALTER DATABASE, in a transaction that begins with BEGIN READ WRITE";
+    (text(row, "databases_read_only") == Some("t")).then(|| WARNING.into())
 }
 
 fn wraparound_warning(row: &SimpleQueryRow) -> Option<String> {
