@@ -8,8 +8,8 @@ use cluster::command::MemberState;
 use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
-use failover::ControllerEvent;
 use failover::replay::is_urgent;
+use failover::{ControllerEvent, suspicion};
 use guard::cgroup::priority::{self, CpuGroup};
 use guard::log::wait_until_written;
 use guard::tree;
@@ -109,8 +109,7 @@ pub async fn probe_leader(
         let snapshot = shared.snapshot();
         let since_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
         let may_be_starved = snapshot.reports.get(&leader.node).is_some_and(|(report, age_ms)| {
-            age_ms + since_ms > state.settings.timing.heartbeat_ms
-                && (report.cpu_limited || report.server.as_ref().is_some_and(|server| server.overloaded))
+            suspicion::may_be_starved(report, age_ms.saturating_add(since_ms), &state.settings.timing)
         });
         if answers(&address, may_be_starved).await {
             let _ = events.send(ControllerEvent::LeaderAlive(Duration::ZERO));

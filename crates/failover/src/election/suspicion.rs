@@ -13,7 +13,7 @@ use core::time::Duration;
 use cluster::command::{Change, Member, Trigger};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Report, Suspicion};
-use cluster::{MemberId, NodeId, Reason, Time};
+use cluster::{MemberId, NodeId, Reason, Time, Timing};
 
 use crate::election::fencing;
 use crate::state::View;
@@ -24,6 +24,16 @@ pub use crate::state::LATE_MAX;
 const DEAF_REPORTS: u32 = 2;
 /// Agents hold back so long per rank before they begin a term.
 pub(crate) const TURN_MS: u64 = 60;
+/// How long any member may stall before its heartbeats can announce a new CPU limit or a sudden overload.
+const UNANNOUNCED_STALL_MS: u64 = 1_200;
+
+/// Whether a primary that sent `last` and has been silent since may only be waiting for a CPU. A TCP handshake with
+/// its kernel then counts as a sign of life. A lost host or a dead postmaster completes none.
+#[must_use]
+pub fn may_be_starved(last: &Report, silent_ms: u64, timing: &Timing) -> bool {
+    let announced = last.cpu_limited || last.server.as_ref().is_some_and(|server| server.overloaded);
+    silent_ms > timing.heartbeat_ms && (announced || silent_ms < UNANNOUNCED_STALL_MS)
+}
 
 /// C-23: whether we miss the leader of the current term, and for how long.
 #[must_use]

@@ -143,3 +143,13 @@ fn an_overloaded_primary_gets_more_time_to_reach_its_standbys() {
         assert_eq!(fencing::fence(&scene.view()).is_some(), killed);
     }
 }
+
+#[test]
+fn a_handshake_excuses_a_brief_silence_and_a_longer_one_only_under_a_cpu_limit() {
+    for (cpu_limited, silent_ms, excused) in
+        [(false, 900, true), (false, 2_000, false), (true, 2_000, true), (true, 100, false)]
+    {
+        let last = cluster::Report { cpu_limited, ..cluster::Report::first(id("n1")) };
+        assert_eq!(suspicion::may_be_starved(&last, silent_ms, &Timing::default()), excused, "{silent_ms}");
+    }
+}
