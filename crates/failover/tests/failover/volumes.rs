@@ -2,11 +2,11 @@
 
 use cluster::command::Change;
 use cluster::report::{
-    RecruitReply, Report, ServerReport, ServerState, VolumeCondition, VolumeContents, VolumeFault,
+    RecruitReply, Report, ServerReport, ServerState, VolumeCondition, VolumeContents, VolumeFault, WalTrust,
 };
 use cluster::state::Phase;
 use cluster::{Action, Lineage, Lsn, Position, Term};
-use failover::{decide, fencing};
+use failover::{Controller, ControllerEvent, decide, fencing};
 
 use crate::clarifications::{Fixture, at, id, node};
 use crate::detection::primary;
@@ -58,6 +58,9 @@ fn an_election_prefers_sound_volumes_and_never_lacks_a_candidate_because_of_them
         let reply = RecruitReply { term, position, lineage: Lineage::initdb(), replay: Lsn(100) };
         (scene.state.ctl.term, scene.state.ctl.phase) = (term, Phase::Revoking);
         (scene.me.vows.promise, scene.me.recruited, scene.me.volumes) = (term, Some(reply.clone()), of_n2);
+        let mut controller = Controller::new(scene.me.clone());
+        controller.step(at(0), 0, ControllerEvent::WalChecked(Some(WalTrust::Verified)));
+        scene.me.wal = controller.view(at(0), 0).me.wal;
         scene.timers.ends.began = Some(at(0));
         scene.receive_report("n3", 2_000, &[], None);
         let other = report(&mut scene, "n3");
