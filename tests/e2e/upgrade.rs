@@ -157,7 +157,9 @@ async fn is_upgraded(cluster: &TestCluster, release: &Release, work_mem: &str) {
         let raised = async || tanist(cluster, &["history"]).contains(&format!("level {level}"));
         wait_until_async(raised, "the level to be raised").await;
     }
-    assert!(!tanist(cluster, &["settings", "show"]).contains("resolve_autocommit"), "the defaults changed");
+    // Only a release with proxy settings stored the recommended ones in a new cluster.
+    let has_recommended = tanist(cluster, &["settings", "show"]).contains("resolve_autocommit");
+    assert_eq!(has_recommended, release.level >= PROXY_LEVEL, "the defaults changed");
 }
 
 /// Each release with its binary, except those missing from the Git history. All are built before any cluster starts.
