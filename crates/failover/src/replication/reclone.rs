@@ -4,10 +4,11 @@
 //! standby its vote. So the standby keeps trying to follow, and is re-cloned only if a check has shown
 //! that a clone can begin, and it has failed once more since.
 
+use alloc::string::ToString;
 use core::time::Duration;
 
 use cluster::command::{Kind, Member, MemberState};
-use cluster::report::{Report, ServerState};
+use cluster::report::{Report, ServerState, VolumeCondition, VolumeFault};
 use cluster::state::Phase;
 use cluster::{Durability, MemberId};
 
@@ -77,6 +78,13 @@ pub(crate) fn keeps_failing(view: &View<'_>) -> bool {
 /// at a time, and the others return at once if the cause ends.
 pub(crate) fn held_back(view: &View<'_>) -> Option<WaitReason> {
     let me = view.my_id().filter(|_| !has_left(view))?;
+    // A clone cannot repair a device. It can restore missing files, and it may need less space.
+    let is_device_fault = |fault: &&VolumeFault| {
+        fault.blocks_writes() && !matches!(fault.condition, VolumeCondition::Missing | VolumeCondition::Full)
+    };
+    if let Some(fault) = view.me.volumes.iter().find(is_device_fault) {
+        return Some(WaitReason::Retry { what: "clone", why: fault.to_string() });
+    }
     let is_cloning = |r: &&Report| {
         r.vows.rebuilding.is_some()
             && (r.progress.is_some() || r.server.as_ref().is_some_and(|s| s.trouble.is_none()))

@@ -104,6 +104,21 @@ fn asynchronous_standbys_without_wal_are_not_all_recloned_at_once() {
 }
 
 #[test]
+fn a_standby_is_not_recloned_onto_a_failed_device() {
+    use cluster::report::VolumeCondition::{Hung, Missing, NearlyFull, ReadOnly};
+    use cluster::report::{VolumeContents, VolumeFault};
+
+    for (condition, begins) in [(ReadOnly, false), (Hung, false), (Missing, true), (NearlyFull, true)] {
+        let mut scene = without_wal_for(45_000);
+        scene.state.settings.durability = Durability::Async;
+        scene.me.volumes =
+            vec![VolumeFault { path: "/srv/wal".into(), contents: VolumeContents::Database, condition }];
+        scene.me.stranded_by = stranded_by(&scene.view()).cloned();
+        assert_eq!(matches!(rejoin(&scene.view()).action, Some(Action::CheckClone { .. })), begins);
+    }
+}
+
+#[test]
 fn a_quarantine_ends_when_the_foreign_directory_is_gone() {
     for (state, sysid, ends) in
         [(ServerState::Down, 99, false), (ServerState::Down, 7, true), (ServerState::Empty, 0, true)]
