@@ -32,8 +32,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use route::session::{ClientStep, CommitOutcome, ConnectionLoss, ServerStep};
-use route::{PoolingMode, Session};
-use wire::back::Diagnostic;
+use route::{PoolingMode, SendPlans, Session};
+use wire::back::{Diagnostic, Severity};
 use wire::frame::HEADER_BYTES;
 
 use self::context::ClientContext;
@@ -47,6 +47,8 @@ use crate::pool::waiter::{HeldBytes, Waiter};
 
 /// Longest that last words may take to be sent.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A switchover waits for a pin up to this age. An older one is unlikely to end within the grace period.
+const SHORT_PIN_AGE: Duration = Duration::from_secs(5);
 /// PostgreSQL's own words (`ProcessInterrupts` in tcop/postgres.c).
 const ADMIN_SHUTDOWN_MESSAGE: &str = "terminating connection due to administrator command";
 
@@ -72,6 +74,10 @@ pub struct Client {
     unsure: Option<Instant>,
     /// It ends in order: whatever it asked for before is to be done.
     goodbye: bool,
+    /// The proxy has sent it a fatal error.
+    dismissed: bool,
+    /// Its buffered input waits for an answer from the server, so its socket is not read.
+    stalled: bool,
     /// Its task is woken when it says something.
     listening: bool,
     /// When it last looked at its server: which of all clients' turns on this thread.
@@ -122,6 +128,8 @@ impl Client {
             busy: false,
             unsure: None,
             goodbye: false,
+            dismissed: false,
+            stalled: false,
             listening: false,
             turn: 0,
             lost: None,
@@ -131,8 +139,13 @@ impl Client {
 
     /// Gives the server back if nothing of this client's is in it; else it is closed. What runs there is stopped,
     /// unless the client has said good-bye behind it: then PostgreSQL would finish it as well.
-    fn leave(&mut self) {
-        let Some(server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
+    fn leave(&mut self, cx: &mut Context<'_>) {
+        let Some(mut server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
+        if !self.dismissed {
+            let mut out = SendPlans::default();
+            self.session.client_left(&mut out);
+            let _ = server.socket.send(cx, &out.to_server, &[]);
+        }
         if self.session.is_between() && self.session.pins().is_empty() && server.cancels.get() == 0 {
             let pool = Rc::clone(&server.slot.pool);
             if self.session.mode() == PoolingMode::Session {
@@ -200,16 +213,24 @@ impl Client {
         self.info.note(self.ctx.pooler.now.get(), &self.pool, &self.session, self.server.as_deref());
         self.info.waits.set(self.waiting.as_ref().map(|w| w.since).or(self.unsure));
         self.info.prepared.set(self.session.prepared());
-        let busy = self.server.as_ref().is_some_and(|s| s.led) && !self.session.is_between();
+        let busy = self.server.as_ref().is_some_and(|s| s.led) && !self.is_at_boundary();
         if busy != self.busy {
             self.busy = busy;
             self.ctx.account(if busy { 1 } else { -1 });
         }
     }
 
+    /// Whether a switchover may interrupt the client here: it has neither a transaction nor a pin that may end soon.
+    fn is_at_boundary(&self) -> bool {
+        let since = || self.server.as_ref()?.info.pinned_since.get();
+        let is_recent = || since().is_none_or(|since| self.ctx.pooler.now.get() < since + SHORT_PIN_AGE);
+        self.session.is_between() && !(self.session.pins().are_transient() && is_recent())
+    }
+
     /// Says something of ours, mostly the last.
     #[cold]
     fn send_diagnostic(&mut self, cx: &mut Context<'_>, words: &Diagnostic<'_>) {
+        self.dismissed |= words.severity == Severity::Fatal;
         let _ = self.socket.send_bytes(cx, &words.to_bytes());
     }
 
@@ -269,6 +290,9 @@ impl Client {
         out.clear();
         let came_in = server.conn.socket.input.filled();
         let (bytes, heard) = self.session.back(&mut server.conn.backend, came_in, &mut out);
+        if self.session.take_catalog_change() {
+            ctx.pooler.expire_functions(&self.pool);
+        }
         let to_client = self.socket.send(cx, &out.to_client, came_in);
         let last_words = match heard {
             ServerStep::Fatal(n) => Some(came_in[bytes + HEADER_BYTES..bytes + n].to_vec()),
@@ -329,8 +353,8 @@ impl Client {
     fn is_held(&self) -> bool {
         let routing = self.ctx.pooler.routing.borrow();
         self.server.is_some()
-            && self.session.is_between()
             && (routing.holds(self.pool.wants.get()) || self.pool.paused.get())
+            && if routing.primary.is_some() { self.is_at_boundary() } else { self.session.is_between() }
     }
 
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
@@ -361,6 +385,10 @@ impl Client {
         self.release();
         let mut moved = std::mem::take(&mut self.unread) && !self.socket.input.filled().is_empty();
         if !moved {
+            // Reading on would buffer without limit, and the end of the stream would drop the waiting requests.
+            if (self.stalled || self.session.owes_commit()) && self.server.is_some() {
+                return Ok(false);
+            }
             match self.socket.poll_news(cx, &mut self.listening) {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(Ok(0) | Err(_)) => return Err(SessionEnd),
@@ -390,7 +418,7 @@ impl Client {
                 }
                 return Ok(());
             }
-            self.socket.whole = 0;
+            (self.socket.whole, self.stalled) = (0, step == ClientStep::Wait);
             if step != ClientStep::Link {
                 self.unsure = None;
             }
@@ -463,6 +491,7 @@ impl Client {
         let mut statement_cache = ctx.statement_cache.borrow_mut();
         let came_in = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
+        self.session.refuse_pins(self.pool.refuses_pins.get());
         let taken = self.session.front(&mut statement_cache, backend, came_in, &mut out);
         if let Some(statement) = self.session.take_administration() {
             self.pool.expect_administration(statement);

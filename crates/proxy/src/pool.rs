@@ -20,6 +20,7 @@ mod login_check;
 pub(crate) mod open;
 mod outage;
 pub(crate) mod parameter_cache;
+mod pinned;
 pub(crate) mod pooled;
 mod reserve;
 pub(crate) mod server_info;
@@ -37,7 +38,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use route::Session;
+use route::{FunctionCache, Session};
 
 use self::backoff::Backoff;
 use self::context::PoolContext;
@@ -108,6 +109,11 @@ pub struct Pool {
     pub backoff: Backoff,
     /// How to log in to a server as this user.
     pub credential: RefCell<Option<ServerCredential>>,
+    pub functions: Rc<RefCell<FunctionCache>>,
+    /// Whether statements that would pin another client are refused.
+    pub refuses_pins: Cell<bool>,
+    /// When a reader last made the primary flush its WAL.
+    pub flushed_wal: Cell<Option<Instant>>,
 }
 
 impl Pool {
@@ -140,6 +146,9 @@ impl Pool {
             timeouts: Cell::new(config.timeouts(&key.database, &key.user)),
             backoff: Backoff::default(),
             credential: RefCell::default(),
+            functions: Rc::default(),
+            refuses_pins: Cell::new(false),
+            flushed_wal: Cell::new(None),
             key,
         })
     }
@@ -232,6 +241,7 @@ impl Pool {
         server.in_use = None;
         let old = self.age.get().is_old(server.opened, ctx.now.get());
         server.info.client.set(0);
+        server.info.pinned_since.set(None);
         let too_many = self.share.taken() > self.max_size();
         let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
         if !server.backend.clean || !admitted || old || unwanted {
@@ -424,7 +434,7 @@ impl Pool {
         if self.paused.get() {
             return None;
         }
-        if self.share.taken() >= self.share.size() && !self.close_oldest() {
+        if self.share.taken() >= self.share.capacity() && !self.close_oldest() {
             let key = self.key.clone();
             ctx.threads.post_others(ctx.index, move |ctx| {
                 let _ = ctx.existing_pool(&key).map(|pool| pool.close_oldest());
@@ -469,7 +479,10 @@ impl Pool {
             return self.clone();
         }
         let other = ctx.pool(&PoolKey { target, ..self.key.clone() });
-        other.credential.borrow_mut().clone_from(&self.credential.borrow());
+        // Its own clients may have logged in with a newer password.
+        if other.share.clients() == 0 || other.credential.borrow().is_none() {
+            other.credential.borrow_mut().clone_from(&self.credential.borrow());
+        }
         other
     }
 }

@@ -68,6 +68,10 @@ pub enum Requester {
     Probe,
     /// We: which reasons for a pin still hold.
     Pins,
+    /// The proxy verifies or reads the function catalog.
+    Functions,
+    /// A check that was sent early and is not needed.
+    Discarded,
     /// We: the startup values of settings that the client has reset.
     Restore,
     /// We: a statement whose answer is ignored, such as DISCARD SEQUENCES.

@@ -11,6 +11,7 @@
 //! | Client state machine | [`session`] |
 //! | State of a server connection | [`backend`] ([`Backend`]), `expect` (the answers that it owes) |
 //! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
+//! | What a database's functions leave in a session | [`FunctionCache`] |
 //! | Building blocks | [`sql`] (statement classification), [`Pin`] (why a client keeps its server), [`SendPlan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads), [`cut_off`] |
 #![no_std]
@@ -20,6 +21,7 @@ extern crate alloc;
 pub mod backend;
 pub mod cut_off;
 mod expect;
+mod functions;
 pub mod lease;
 pub mod merge;
 mod pin;
@@ -32,6 +34,7 @@ pub mod settings;
 pub mod sql;
 
 pub use backend::Backend;
+pub use functions::FunctionCache;
 pub use pin::{Pin, Pins};
 pub use plan::{SendPlan, SendPlans};
 pub use prepared::StatementCache;

@@ -36,6 +36,12 @@ pub enum Pin {
     /// It calls functions that change settings of the application's own, whose names are not known.
     #[display("has settings that can't be followed")]
     Settings,
+    /// It has created a temporary replication slot.
+    #[display("has a temporary replication slot")]
+    TemporarySlot,
+    /// It has called a function such as `setseed` or `dblink_connect`.
+    #[display("called a function that keeps state in its connection")]
+    FunctionState,
 }
 
 impl Pin {
@@ -67,8 +73,22 @@ impl Pins {
 
     /// Takes all away that DISCARD ALL undoes.
     pub fn discard(&mut self) {
-        let kept = Pin::Replication.bit() | Pin::Loaded.bit();
+        let kept =
+            Pin::Replication.bit() | Pin::Loaded.bit() | Pin::TemporarySlot.bit() | Pin::FunctionState.bit();
         self.0 &= kept;
+    }
+
+    /// The reasons of both.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Whether there are reasons, and all are of a kind that applications end after a piece of work.
+    #[must_use]
+    pub fn are_transient(self) -> bool {
+        let lasting = [Pin::Listen, Pin::Loaded, Pin::Replication, Pin::Settings, Pin::FunctionState];
+        !self.is_empty() && !lasting.into_iter().any(|pin| self.has(pin))
     }
 
     /// Whether there is none.

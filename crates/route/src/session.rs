@@ -20,6 +20,7 @@ mod aborted;
 mod client;
 mod complete;
 mod durability;
+mod early_checks;
 mod effects;
 mod error;
 mod extended;
@@ -28,6 +29,7 @@ mod loss_reply;
 mod message;
 mod prepare;
 mod ready;
+mod refusals;
 mod reset;
 mod rows;
 mod server;
@@ -50,8 +52,8 @@ use crate::settings::Settings;
 
 use reset::ResetState;
 use state::{
-    AbortedTransaction, CommitState, Effects, HeldAnswers, Inspection, Pipeline, Replay, ReportedParameters,
-    RequestProgress, RetryBuffer, Scanner, Statements, StreamPosition, TrackedSettings,
+    AbortedTransaction, CommitState, Effects, FunctionTracker, HeldAnswers, Inspection, Pipeline, Replay,
+    ReportedParameters, RequestProgress, RetryBuffer, Scanner, Statements, StreamPosition, TrackedSettings,
 };
 
 pub use loss::{CommitOutcome, ConnectionLoss, LossAction};
@@ -120,10 +122,14 @@ pub struct Session {
     reported: ReportedParameters,
     effects: Effects,
     inspection: Inspection,
+    functions: FunctionTracker,
+    /// The checks that were sent behind the current request, and are not in `owed` yet.
+    early_checks: Vec<Vec<u8>>,
     commit: CommitState,
     held: HeldAnswers,
     aborted: Option<AbortedTransaction>,
     pins: Pins,
+    refuses_pins: bool,
     reset: ResetState,
     /// `UntrackedState::mark` of the server on which the client last ran code.
     last_run: u64,
@@ -155,7 +161,9 @@ impl Session {
     /// Sends a simple query of ours, which destroys the server's unnamed statement.
     fn send_own(&mut self, requester: Requester, query: &[u8], backend: &mut Backend, out: &mut SendPlans) {
         backend.unnamed = 0;
-        out.to_server.make(|to| wire::front::query(to, query));
+        if !self.take_early_check(query) {
+            out.to_server.make(|to| wire::front::query(to, query));
+        }
         self.owed.push_back(ExpectedReply::Query(requester));
     }
 
@@ -200,7 +208,12 @@ impl Session {
         matches!(
             self.owed.front(),
             Some(ExpectedReply::Query(
-                Requester::ReadSettings | Requester::Probe | Requester::Pins | Requester::Restore
+                Requester::ReadSettings
+                    | Requester::Probe
+                    | Requester::Pins
+                    | Requester::Restore
+                    | Requester::Functions
+                    | Requester::Discarded
             ))
         )
     }

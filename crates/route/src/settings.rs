@@ -22,6 +22,9 @@ pub const SETTINGS_MAX: usize = 256;
 /// Begins each of the proxy's own queries, so that a client's default isolation level cannot make it wait or fail.
 pub(crate) const OWN_TRANSACTION: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; ";
 
+/// The setting that makes a client read-only on a primary.
+pub const READ_ONLY: &str = "default_transaction_read_only";
+
 /// The current role. It decides which other settings may be changed.
 pub(crate) const ROLE: &str = "role";
 /// The value of `ROLE` that selects the session user.
@@ -186,11 +189,16 @@ const READ_QUERY: &str = "WITH listed AS (SELECT name, setting, source FROM pg_c
 
 /// A value in the answer to [`read_query`]; `None` if it is not UTF-8.
 #[must_use]
-pub fn decode(mut escaped: &[u8]) -> Option<String> {
+pub fn decode(escaped: &[u8]) -> Option<String> {
+    String::from_utf8(unescape(escaped)?).ok()
+}
+
+/// Reverses PostgreSQL's `encode(bytes, 'escape')`.
+pub(crate) fn unescape(mut escaped: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(escaped.len());
     loop {
         let (byte, rest) = match escaped {
-            [] => return String::from_utf8(bytes).ok(),
+            [] => return Some(bytes),
             [b'\\', b'\\', rest @ ..] => (b'\\', rest),
             [b'\\', rest @ ..] => {
                 let (octal, rest) = rest.split_at_checked(3)?;

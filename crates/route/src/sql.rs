@@ -6,22 +6,28 @@
 //! table, a session lock). A lexer is enough for that, and it costs nanoseconds.
 
 mod assignment;
+mod calls;
 mod database;
 mod dependence;
+mod intent;
 mod on_commit;
 mod plain;
 mod proxy_settings;
 mod reads;
+mod source;
 mod tokens;
 
 pub use assignment::{
     Assignment, assignments, can_track, custom_settings, is_input_setting, may_change_input,
 };
+pub use calls::{PROCESS_ID_MAX, Parameters, signals_proxy_client};
 pub use database::{AdminStatement, administration};
 pub use dependence::{Dependence, dependence, depends_on_syntax};
+pub(crate) use intent::{has_command, has_word, requests_read_write};
 use on_commit::OnCommitParser;
 pub use proxy_settings::{LSN_QUERY, is_lsn_query, sets_read_after};
 pub use reads::only_reads;
+pub(crate) use source::{Reference, SideEffects, SourceSummary, name_hash};
 use tokens::{Token, Tokens};
 
 /// What kind of statement it is, by its first word.
@@ -79,8 +85,10 @@ pub struct StatementTraits {
     pub calls: bool,
     /// It has a DO block.
     pub block: bool,
-    /// It has a SET LOCAL.
+    /// It has a SET LOCAL, or calls `set_config`.
     pub sets_local: bool,
+    /// It calls `pg_cancel_backend` or `pg_terminate_backend`.
+    pub signals: bool,
     /// It releases an advisory lock.
     pub unlocks: bool,
     /// It calls `lastval` or `currval`.
@@ -144,6 +152,8 @@ fn read(text: &[u8]) -> StatementTraits {
             }
         }
     }
+    traits.sets |=
+        traits.sets_local && calls::config_calls(text, Parameters::default()).any(|call| !call.local);
     traits
 }
 
@@ -151,7 +161,8 @@ impl StatementTraits {
     /// Notes a name of a function or schema, which may have been in double quotes.
     fn name(&mut self, name: &[u8]) {
         match name {
-            b"set_config" => self.sets = true,
+            b"set_config" => self.sets_local = true,
+            b"pg_cancel_backend" | b"pg_terminate_backend" => self.signals = true,
             b"pg_temp" => self.temporary = true,
             b"pg_advisory_lock"
             | b"pg_advisory_lock_shared"
@@ -288,8 +299,10 @@ const MEANINGS: &[&[u8]] = &[
     b"pg_advisory_unlock",
     b"pg_advisory_unlock_all",
     b"pg_advisory_unlock_shared",
+    b"pg_cancel_backend",
     b"pg_settings",
     b"pg_temp",
+    b"pg_terminate_backend",
     b"pg_try_advisory_lock",
     b"pg_try_advisory_lock_shared",
     b"prepared",

@@ -7,9 +7,10 @@ pub fn sql(text: &[u8]) {
     let _ =
         (sql::classify(text), sql::administration(text), sql::dependence(text), sql::depends_on_syntax(text));
     let _ = (
-        sql::can_track(text),
+        sql::can_track(text, sql::Parameters::new(text)),
+        sql::signals_proxy_client(text, sql::Parameters::new(text)),
         sql::assignments(text),
-        sql::custom_settings(text),
+        sql::custom_settings(text, sql::Parameters::new(text)),
         sql::may_change_input(text),
     );
     let _ = (sql::is_lsn_query(text), sql::sets_read_after(text), sql::only_reads(text));

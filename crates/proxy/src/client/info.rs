@@ -49,7 +49,7 @@ pub struct ClientInfo {
     /// Since when it waits for the answer to a request.
     pub(super) busy_since: Cell<Option<Instant>>,
     /// Since when it has a transaction, or a statement, on a server.
-    pub(super) open_since: Cell<Option<Instant>>,
+    pub open_since: Cell<Option<Instant>>,
     /// When its last request was over, or it came in.
     pub(super) rests_since: Cell<Instant>,
 }
@@ -93,6 +93,8 @@ impl ClientInfo {
             server.info.requested.set(self.requested.get());
             server.info.prepared.set(server.backend.prepared());
             self.pins.set(session.pins());
+            let since = &server.info.pinned_since;
+            since.set((!session.pins().is_empty()).then(|| since.get().unwrap_or(now)));
         }
         let open = server.is_some() && !session.is_between();
         timed(&self.open_since, open, now, &pool.totals, PoolStat::TransactionUs);

@@ -98,6 +98,9 @@ impl Login<'_> {
         let (name, by_name) = self.ctx.config.resolve_database(&database);
         let target = asked.or(by_name).unwrap_or(self.target);
         let request = AuthRequest { origin, user: &user, database: name, target };
+        if target == Target::Replica {
+            settings.insert(route::settings::READ_ONLY.to_string(), "on".to_string());
+        }
         let settings = Arc::new(settings);
         let admission = async {
             let pool = self.authenticate(socket, request).await?;
@@ -116,6 +119,10 @@ impl Login<'_> {
         socket.write_all(&out).await?;
         let options = self.ctx.rules_of(&pool.key.database, &pool.key.user);
         let mut session = Session::new(options, settings, told);
+        session.track_functions(pool.functions.clone());
+        if target == Target::Replica {
+            session.force_read_only();
+        }
         if heartbeats {
             session.enable_heartbeats();
             handles.1.heartbeats.set(true);

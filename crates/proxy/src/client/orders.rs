@@ -3,7 +3,7 @@
 use std::task::Context;
 
 use route::session::ConnectionLoss;
-use wire::back::Diagnostic;
+use wire::back::{Diagnostic, TransactionStatus};
 
 use super::{ADMIN_SHUTDOWN_MESSAGE, Client, SessionEnd, cancel, timeouts};
 use crate::base::control::ClientSignal;
@@ -45,7 +45,7 @@ impl Client {
             self.lose(cx, ConnectionLoss::Silent, None)?;
         }
         if self.control.take(ClientSignal::Cancel) {
-            self.cancel();
+            self.cancel(cx);
         }
         if self.control.take(ClientSignal::Timeout) {
             self.end_if_late(cx)?;
@@ -69,7 +69,7 @@ impl Client {
         Err(SessionEnd)
     }
 
-    fn cancel(&mut self) {
+    fn cancel(&mut self, cx: &mut Context<'_>) {
         if let Some(waiter) = self.waiting.take() {
             waiter.gone.set(true);
             self.session.refuse(Diagnostic::error("57014", "canceling statement due to user request"));
@@ -85,6 +85,12 @@ impl Client {
         } else if let Some(server) = self.server.as_ref().filter(|_| self.session.may_cancel()) {
             cancel::forward(server, &self.control);
             self.session.cancelled();
+        } else if self.session.is_inspecting() && self.session.transaction() == TransactionStatus::Idle {
+            // The client is not read during a check, so the request that it means may still be in the socket.
+            let _ = self.socket.poll_fill(cx);
+            if !self.socket.input.filled().is_empty() {
+                self.refuse("57014", "canceling statement due to user request");
+            }
         }
     }
 }

@@ -28,7 +28,7 @@ impl Future for ClientTask {
         let this = self.get_mut();
         if this.ends.is_none() {
             ready!(this.client.poll(cx));
-            this.client.leave();
+            this.client.leave(cx);
         }
         // Whoever does not take its last words in time has them not.
         let ends = this.ends.get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));

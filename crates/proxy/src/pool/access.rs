@@ -35,6 +35,8 @@ pub(crate) struct CatalogSnapshot {
     pub fingerprint: SessionFingerprint,
     /// The error with which the server would refuse a login.
     pub denial: Option<ConnectError>,
+    /// Whether four fifths of the connections that the server, the role or the database allows are in use.
+    pub nearly_full: bool,
 }
 
 /// What a client login has to do before it is admitted.
@@ -63,6 +65,7 @@ struct AccessState {
     /// By server address, because a standby sees a change later than the primary.
     fingerprints: BTreeMap<String, SessionFingerprint>,
     denial: Option<ConnectError>,
+    nearly_full: bool,
     /// When the last check ended.
     checked: Option<Instant>,
     /// When the check in progress started.
@@ -131,7 +134,7 @@ impl AccessCache {
         if generation != self.generation() {
             return false;
         }
-        state.denial = snapshot.denial;
+        (state.denial, state.nearly_full) = (snapshot.denial, snapshot.nearly_full);
         let changed = state.fingerprints.get(address).is_some_and(|known| *known != snapshot.fingerprint);
         if changed {
             self.next_generation(&mut state);
@@ -154,6 +157,11 @@ impl AccessCache {
     /// The error for new clients, if they are to be refused.
     pub fn denial(&self) -> Option<ConnectError> {
         self.state.lock().denial.clone()
+    }
+
+    /// Whether the server had few connections left at the last reading.
+    pub fn is_server_nearly_full(&self) -> bool {
+        self.state.lock().nearly_full
     }
 
     /// Sets the error for new clients until the catalogs are read again.
@@ -181,7 +189,7 @@ mod tests {
     fn reading(session: &str) -> CatalogSnapshot {
         CatalogSnapshot {
             fingerprint: SessionFingerprint { database: Some(5), session: session.to_string() },
-            denial: None,
+            ..CatalogSnapshot::default()
         }
     }
 

@@ -13,7 +13,7 @@ use super::load::ServerLoads;
 use super::server_info::ServerInfo;
 use super::{Pool, PoolKey};
 use crate::base::mailbox::Mailboxes;
-use crate::base::stats::STATS_PERIOD;
+use crate::base::stats::{STATS_PERIOD, micros};
 use crate::config::Config;
 use crate::config::live::LiveConfig;
 use crate::net::stream::Stream;
@@ -91,7 +91,9 @@ impl PoolContext {
     /// Advances the clock and does the periodic work of all pools. With `tidy`, idle connections are checked too.
     pub fn tick(self: &Rc<Self>, tidy: bool) {
         self.now.set(Instant::now());
+        self.count_pinned();
         for pool in self.pools() {
+            pool.functions.borrow_mut().set_time(micros(self.now.get() - self.global.started) / 1_000);
             pool.sweep();
             if pool.has_waiters() {
                 pool.expire_waiters(self);
@@ -109,6 +111,18 @@ impl PoolContext {
             self.servers.borrow_mut().retain(|s| s.strong_count() > 0);
             self.end_period();
         }
+    }
+
+    /// A client has changed the functions of the database of `changed`.
+    pub fn expire_functions(&self, changed: &Pool) {
+        let dbname = changed.dbname.borrow().clone();
+        let expire = move |ctx: &Self| {
+            for pool in ctx.pools.borrow().values().filter(|pool| *pool.dbname.borrow() == dbname) {
+                pool.functions.borrow_mut().expire();
+            }
+        };
+        expire(self);
+        self.threads.post_others(self.index, move |ctx| expire(ctx));
     }
 
     /// Applies a new configuration to the existing pools.
@@ -169,6 +183,7 @@ impl PoolContext {
             opened: Instant::now(),
             requested: Cell::new(self.now.get()),
             client: Cell::new(0),
+            pinned_since: Cell::new(None),
             moved: Cell::new(false),
             close_needed: Cell::new(false),
             warm: Cell::new(false),

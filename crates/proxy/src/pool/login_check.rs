@@ -21,6 +21,9 @@ use crate::server::{ConnectError, QueryError};
 /// How long one of the pool's own queries may take before its connection is closed.
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
 
+/// How long a client waits for an existing connection while the server rejects the pool's password.
+const OLD_PASSWORD_WAIT_MS: u64 = 5_000;
+
 /// The end of PostgreSQL's message for a role with NOLOGIN.
 const NO_LOGIN: &str = "is not permitted to log in";
 
@@ -32,6 +35,13 @@ const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
     (SELECT pg_catalog.sum(pg_catalog.hashtext(s::pg_catalog.text)) FROM pg_catalog.pg_db_role_setting s \
     WHERE (s.setdatabase OPERATOR(pg_catalog.=) d.oid OR s.setdatabase OPERATOR(pg_catalog.=) '0') \
     AND (s.setrole OPERATOR(pg_catalog.=) r.oid OR s.setrole OPERATOR(pg_catalog.=) '0')), \
+    (SELECT pg_catalog.count(b.datid) OPERATOR(pg_catalog.>=) \
+    pg_catalog.numeric_mul(0.8, pg_catalog.current_setting('max_connections')::pg_catalog.int4) \
+    OR pg_catalog.count(*) FILTER (WHERE b.usesysid OPERATOR(pg_catalog.=) r.oid) OPERATOR(pg_catalog.>=) \
+    pg_catalog.numeric_mul(0.8, NULLIF(r.rolconnlimit, -1)) \
+    OR pg_catalog.count(*) FILTER (WHERE b.datid OPERATOR(pg_catalog.=) d.oid) OPERATOR(pg_catalog.>=) \
+    pg_catalog.numeric_mul(0.8, NULLIF(d.datconnlimit, -1)) \
+    FROM pg_catalog.pg_stat_get_activity(NULL) b), \
     pg_catalog.current_setting('role') \
     FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) a \
     JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) a.datid \
@@ -155,6 +165,11 @@ impl Pool {
         if error.is_connection_failure() && has_connections {
             return;
         }
+        // After a password change, the remaining connections serve the connected clients until one logs in with the new
+        // password. If that is too slow, disconnecting them makes them do so.
+        if error.code == "28P01" && has_connections && self.longest_wait_ms() < OLD_PASSWORD_WAIT_MS {
+            return;
+        }
         // Without a stored greeting, each new client waits for a server login and gets the server's own error.
         self.share.parameters.clear();
         access.set_denial(None);
@@ -206,6 +221,7 @@ impl Pool {
         CatalogSnapshot {
             fingerprint: SessionFingerprint { database: column(0).parse().ok(), session },
             denial: denial.map(|(code, message)| ConnectError::fatal(code, message)),
+            nearly_full: column(7) == "t",
         }
     }
 

@@ -13,25 +13,25 @@ impl Pool {
     /// Connections that it may have at most, with all of its reserve.
     #[must_use]
     pub fn max_size(&self) -> usize {
-        self.share.size() + self.reserve.get().size
+        self.share.capacity() + self.reserve.get().size
     }
 
     /// Connections that it may have now.
     #[must_use]
     pub fn slots(&self) -> usize {
-        if self.late() > 0 { self.max_size() } else { self.share.size() }
+        if self.late() > 0 { self.max_size() } else { self.share.capacity() }
     }
 
     /// For how many of those who wait one more connection may be opened.
     pub(crate) fn wanting(&self) -> usize {
-        let full = self.share.taken() >= self.share.size();
+        let full = self.share.taken() >= self.share.capacity();
         if full { self.late() } else { self.waiters.borrow().len() }
     }
 
     /// How many wait for so long that the reserve is for them.
     fn late(&self) -> usize {
         let ReservePool { size, after: Some(after) } = self.reserve.get() else { return 0 };
-        if size == 0 || self.share.taken() < self.share.size() {
+        if size == 0 || self.share.taken() < self.share.capacity() {
             return 0;
         }
         // They stand in the order of their coming.

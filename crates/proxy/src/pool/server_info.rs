@@ -31,6 +31,8 @@ pub struct ServerInfo {
     pub requested: Cell<Instant>,
     /// The `id` of the client that has it; 0: nobody.
     pub client: Cell<u32>,
+    /// Since when that client has been pinned to it.
+    pub pinned_since: Cell<Option<Instant>>,
     /// It goes on, on another thread.
     pub moved: Cell<bool>,
     /// To be closed as soon as it is given back.

@@ -31,6 +31,7 @@ pub struct SharedPool {
     pub distribution: ConnectionDistribution,
     size: AtomicUsize,
     taken: AtomicUsize,
+    pinned: AtomicUsize,
     clients: AtomicUsize,
     /// Threads on which somebody waits for a connection that is not theirs.
     asking: AtomicUsize,
@@ -45,6 +46,7 @@ struct ThreadState {
     since: AtomicU64,
     /// Connections that nobody uses.
     idle: AtomicUsize,
+    pinned: AtomicUsize,
 }
 
 /// A place for one connection; free again when it is dropped.
@@ -71,6 +73,7 @@ impl SharedPool {
             distribution: ConnectionDistribution::default(),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
+            pinned: AtomicUsize::new(0),
             clients: AtomicUsize::new(0),
             asking: AtomicUsize::new(0),
             threads: (0..threads).map(|_| ThreadState::default()).collect(),
@@ -81,6 +84,23 @@ impl SharedPool {
     #[must_use]
     pub fn size(&self) -> usize {
         self.size.load(Ordering::Relaxed)
+    }
+
+    /// The size, plus the connections that do not count toward it because they are pinned.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.size() + self.pinned()
+    }
+
+    /// The pinned connections of all threads.
+    #[must_use]
+    pub fn pinned(&self) -> usize {
+        self.pinned.load(Ordering::Relaxed)
+    }
+
+    pub fn set_pinned(&self, thread: usize, count: usize) {
+        let before = self.threads[thread].pinned.swap(count, Ordering::Relaxed);
+        self.pinned.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// So many from now on; those that are too many go as they become free.

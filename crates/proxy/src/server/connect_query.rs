@@ -26,7 +26,7 @@ async fn set_by(text: &str, server: &mut ServerConnection) -> io::Result<Setting
     server.query(text).await?;
     let temporary = server.query("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
     server.backend.has_own_temporary = !temporary.is_empty();
-    let own = route::sql::custom_settings(text.as_bytes());
+    let own = route::sql::custom_settings(text.as_bytes(), route::sql::Parameters::default());
     let question = route::settings::read_query(own.iter(), server.backend.default_role.is_some());
     let rows = server.query(&String::from_utf8_lossy(&question)).await?;
     let pairs = rows.into_iter().filter_map(|row| {

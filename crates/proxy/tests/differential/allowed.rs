@@ -11,7 +11,6 @@ pub struct AllowedDifference {
 
 /// The replies of a step from the first one that differs.
 struct Mismatch<'a> {
-    client: usize,
     history: &'a History,
     direct: &'a [Reply],
     proxied: &'a [Reply],
@@ -49,14 +48,6 @@ pub const ALLOWED: &[AllowedDifference] = &[
             }
             let unset = |a: Option<&str>, b: Option<&str>| a.xor(b) == Some("");
             at.row("custom", unset).or_else(|| at.row("hidden", unset))
-        },
-    },
-    AllowedDifference {
-        reason: "most settings made inside a function are not carried for their own client",
-        applies: |at| {
-            let own = format!("0.{}", at.client + 1);
-            let row = at.row("hidden", |_, proxied| proxied.is_none_or(|v| ["", "0", &own].contains(&v)));
-            row.filter(|_| at.history.called_hide)
         },
     },
     AllowedDifference {
@@ -150,15 +141,9 @@ pub const ALLOWED: &[AllowedDifference] = &[
 ];
 
 /// Counts each allowed difference in `used`, by its position in `ALLOWED`.
-pub fn compare(
-    client: usize,
-    history: &History,
-    direct: &[Reply],
-    proxied: &[Reply],
-    used: &mut [u64],
-) -> Verdict {
+pub fn compare(history: &History, direct: &[Reply], proxied: &[Reply], used: &mut [u64]) -> Verdict {
     let same_status = status(direct) == status(proxied);
-    let mut at = Mismatch { client, history, direct, proxied };
+    let mut at = Mismatch { history, direct, proxied };
     loop {
         let same = at.direct.iter().zip(at.proxied).take_while(|(a, b)| a == b).count();
         (at.direct, at.proxied) = (&at.direct[same..], &at.proxied[same..]);

@@ -12,14 +12,15 @@ const PINS: &[(&str, &[&str])] = &[
     ("LISTEN news", &["UNLISTEN news", "UNLISTEN *"]),
     ("WITH HOLD", &["CLOSE c", "CLOSE ALL"]),
     ("advisory_lock", &["SELECT pg_advisory_unlock_all()"]),
+    ("lib.claim", &["SELECT pg_advisory_unlock_all()", "SELECT lib.release()"]),
+    ("lib.subscribe", &["UNLISTEN news", "UNLISTEN *"]),
     ("PREPARE q", &["DEALLOCATE q", "DEALLOCATE ALL"]),
     ("TEMP", &["DROP TABLE scratch", "DISCARD TEMP"]),
     ("pg_temp", &["DROP TABLE scratch", "DISCARD TEMP"]),
     ("SET SESSION AUTHORIZATION", &["RESET SESSION AUTHORIZATION"]),
-    // More settings than the proxy tracks, a setting whose name is quoted or a parameter, and texts above 1 MB.
-    ("SET \"app\"", &[]),
+    // More settings than the proxy tracks, a setting whose name is computed, and texts above 1 MB.
     ("SET many.", &[]),
-    ("set_config($1", &[]),
+    ("lib.hide", &[]),
     ("<<1100000*", &[]),
     // In SJIS the proxy cannot tell where this string ends.
     ("E'表'", &[]),
@@ -46,7 +47,6 @@ pub struct History {
     pub described_in_block: bool,
     /// The latest step ran within a transaction that had already drawn a number from the sequence.
     pub drew_in_transaction: bool,
-    pub called_hide: bool,
     pub has_reset_in_block: bool,
     drew: bool,
     in_transaction: bool,
@@ -139,7 +139,6 @@ impl History {
 
     fn record_text(&mut self, text: &str) {
         self.record_pins(text);
-        self.called_hide |= text.contains("lib.hide");
         let changes = has_any(text, CHANGES_SETTINGS) && !text.starts_with("UPDATE");
         if changes || self.settings_pending && has_any(text, ENDS_TRANSACTION) {
             self.settings_pending = true;

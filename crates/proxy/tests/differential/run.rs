@@ -49,7 +49,7 @@ pub fn check(servers: &mut Servers, workload: &Workload, counts: &mut Counts) ->
     let (mut found, mut diverged) = (None, false);
     for ExpectedStep { step, replies, history, locks } in expected {
         let proxied = clients.perform(servers, &step);
-        let verdict = compare(step.client, &history, &replies, &proxied, &mut counts.allowed);
+        let verdict = compare(&history, &replies, &proxied, &mut counts.allowed);
         ran.steps.push(step);
         counts.steps += 1;
         match verdict {

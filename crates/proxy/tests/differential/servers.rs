@@ -1,5 +1,5 @@
 //! One PostgreSQL server and a proxy with a pool of two. A stand-in agent reports the server as a cluster's primary, so
-//! the proxy tracks commits as it does in production.
+//! the proxy tracks commits as it does in production. The limit includes pinned connections, so a needless pin shows.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -52,6 +52,7 @@ impl Servers {
             "listen = [\"127.0.0.1:{proxy_port}\"]\nthreads = 1\nauth.kind = \"trust\"\n\
              admin.users = [\"postgres\"]\n[hold]\nnotify_s = 0\n\
              [pool]\nsize = {POOL_SIZE}\nsettle_commits = true\nresolve_autocommit = true\n\
+             [[database]]\nname = \"{DATABASE}\"\nmax_connections = {POOL_SIZE}\n\
              [cluster]\nagents = [\"{address}\"]\nca = {:?}\ncert = {:?}\nkey = {:?}\n",
             dir.join("ca.crt"),
             dir.join("proxy.crt"),

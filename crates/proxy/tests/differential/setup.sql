@@ -25,3 +25,12 @@ CREATE FUNCTION lib.next_id() RETURNS bigint LANGUAGE plpgsql
     AS $$ BEGIN RETURN nextval('public.ids'); END $$;
 CREATE PROCEDURE lib.add_and_commit(id int) LANGUAGE plpgsql
     AS $$ BEGIN INSERT INTO public.prices VALUES (id, 1); COMMIT; END $$;
+CREATE FUNCTION lib.reveal(which int, value text) RETURNS text LANGUAGE sql AS $$ SELECT CASE which
+    WHEN 1 THEN set_config('geqo_seed', value, false) ELSE set_config('app.hidden', value, false) END $$;
+CREATE FUNCTION lib.enter(tenant text) RETURNS text LANGUAGE sql
+    AS $$ SELECT set_config('app.tenant', tenant, false) $$;
+CREATE FUNCTION lib.claim(key int) RETURNS bool LANGUAGE sql AS $$ SELECT pg_try_advisory_lock(key) $$;
+CREATE FUNCTION lib.release() RETURNS void LANGUAGE sql AS $$ SELECT pg_advisory_unlock_all() $$;
+CREATE VIEW lib.claimed AS SELECT lib.claim(1);
+GRANT SELECT ON lib.claimed TO PUBLIC;
+CREATE PROCEDURE lib.subscribe() LANGUAGE plpgsql AS $$ BEGIN LISTEN news; END $$;

@@ -120,6 +120,7 @@ pub const FEATURES: &[Feature] = &[
             "SET \"app\".\"email\" TO 'a{me}.b@example.com'",
             "SELECT set_config('app.tenant', 't{me}', {true|false})",
             "SELECT set_config($1, $2, false) @ app.tenant @ p{me}",
+            "{|INSERT INTO prices }SELECT length(lib.enter('f{me}{n}'))",
             "RESET {app.tenant|ALL}",
             "SHOW app.tenant",
         ],
@@ -156,7 +157,7 @@ pub const FEATURES: &[Feature] = &[
             "SELECT lib.look_in('{other, public|public}')",
             "CALL lib.move_to('{Asia/Tokyo|Europe/Rome}')",
             "DO $$ BEGIN {SET ROLE alice|SET search_path = other, public|RESET ROLE}; END $$",
-            "SELECT lib.hide({1|2}, '0.{me}')",
+            "SELECT lib.{hide|reveal|reveal}({1|2}, '0.{me}')",
             "CALL lib.add_and_commit({n})",
         ],
     },
@@ -220,6 +221,7 @@ pub const FEATURES: &[Feature] = &[
         templates: &[
             "SELECT pg_{|try_}advisory_lock{|_shared}({1|2}) -> SELECT pg_advisory_unlock_all()",
             "SELECT pg_try_advisory_lock(1) -> SELECT pg_advisory_unlock({1|1|2})",
+            "SELECT {lib.claim({1|2})|* FROM lib.claimed} -> SELECT lib.release()",
             "SELECT pg_try_advisory_xact_lock({1|2})",
         ],
     },
@@ -246,7 +248,7 @@ pub const FEATURES: &[Feature] = &[
         name: "listen",
         probes: &["SELECT pg_listening_channels() ORDER BY 1"],
         templates: &[
-            "LISTEN news -> SELECT 1 -> SELECT 2 -> UNLISTEN {news|*|sport}",
+            "{LISTEN news|LISTEN news|CALL lib.subscribe()} -> SELECT 1 -> SELECT 2 -> UNLISTEN {news|*|sport}",
             "NOTIFY news, '{me}{n}'",
             "SELECT pg_notify('news', '{me}{n}')",
         ],

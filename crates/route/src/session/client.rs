@@ -14,8 +14,7 @@ use crate::expect::{ExpectedReply, PENDING_REPLIES_MAX, Requester, TransactionEn
 use crate::pin::Pin;
 use crate::plan::SendPlans;
 use crate::prepared::{PARSE_BYTES_MAX, StatementCache};
-use crate::read_after;
-use crate::sql::{self, StatementKind, StatementTraits};
+use crate::sql::{self, Parameters, StatementKind, StatementTraits};
 
 /// `set_config()` (`pg_proc.dat`), for those who call it by its number.
 const SET_CONFIG_FUNCTION: i32 = 2078;
@@ -110,7 +109,11 @@ impl Session {
             return ClientDisposition::Stop(ClientStep::Wait);
         }
         if message.header.tag == front::TERMINATE {
-            return ClientDisposition::Stop(ClientStep::End);
+            return ClientDisposition::Stop(if self.owes_commit() {
+                ClientStep::Wait
+            } else {
+                ClientStep::End
+            });
         }
         if self.pipeline.is_skipping() && message.header.tag != front::SYNC {
             return dropped(message);
@@ -169,6 +172,7 @@ impl Session {
         // What a COPY needs is part of what is under way.
         let goes_on = matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
         let awaits = self.settings.is_applying()
+            || !self.early_checks.is_empty()
             || self.commit.is_proving()
             || self.commit.is_deferred()
             || self.statements.is_verifying();
@@ -272,8 +276,9 @@ impl Session {
             refuse_block(cx.out);
             return ClientDisposition::Stop(ClientStep::End);
         }
-        if let Some(error) =
-            self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
+        if let Some(error) = self
+            .refusal_of(text, &traits, Parameters::default())
+            .filter(|_| whole.is_some() && !self.pipeline.is_open())
         {
             return self.reject_query(message, error, cx);
         }
@@ -290,7 +295,7 @@ impl Session {
         self.drop_unnamed();
         self.end_request();
         cx.backend.unnamed = 0;
-        self.note_statement(text, &traits, cx);
+        self.note_statement(text, &traits, Parameters::default(), cx);
         if whole.is_none() {
             self.note_unread(text, cx);
             self.scanner.expect_more(true);
@@ -316,6 +321,8 @@ impl Session {
         let next = passed(message, &mut cx.out.to_server);
         if wraps {
             self.commit.end_wrap(&mut self.owed, cx.backend, cx.out);
+        } else if !in_batch && message.ends_buffer() {
+            self.send_checks_early(cx.backend, cx.out);
         }
         next
     }
@@ -337,12 +344,6 @@ impl Session {
             self.retry.record_rename(b"", Some(old));
         }
         self.statements.note_unnamed_change(&self.pipeline);
-    }
-
-    /// The error that a text must fail with instead of being run. In a block that has failed it fails anyway.
-    pub(super) fn wrong_setting(&self, text: &[u8], traits: &StatementTraits) -> Option<Vec<u8>> {
-        let failed = self.transaction == TransactionStatus::Failed;
-        if traits.sets && !failed { read_after::refusal(text) } else { None }
     }
 
     /// A query that only we know to be wrong: the server is made to fail as well, and its transaction with it.
@@ -396,6 +397,8 @@ impl Session {
         let next = passed(message, &mut cx.out.to_server);
         if self.commit.is_wrapping() {
             self.commit.end_wrap(&mut self.owed, cx.backend, cx.out);
+        } else if message.ends_buffer() {
+            self.send_checks_early(cx.backend, cx.out);
         }
         next
     }

@@ -83,6 +83,9 @@ impl Session {
                 self.inspection.discarded(&mut self.pins, &mut self.settings, &self.owed);
                 self.settings.note_statement(true);
             }
+            _ if tag.starts_with(b"CREATE ") || tag.starts_with(b"ALTER ") => {
+                self.functions.note_definition(tag)
+            }
             _ => {}
         }
     }

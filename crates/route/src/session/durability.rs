@@ -1,14 +1,34 @@
 //! Successes that are not shown as they come: a commit that may not have waited for the standbys.
 
+use alloc::vec::Vec;
+
 use wire::back::TransactionStatus;
 
 use super::Session;
 use crate::expect::{ExpectedReply, Requester, TransactionEnd};
+use crate::plan::SendPlans;
 
 impl Session {
     /// A cancel for what is under way was passed on: a success that comes now may be one that did not wait.
     pub fn cancelled(&mut self) {
         self.commit.note_cancel(self.options.rides);
+        // The signal may hit one of these instead, so none is relied on.
+        self.early_checks.iter_mut().for_each(Vec::clear);
+    }
+
+    /// Whether the proxy has yet to commit a wrapped write. The session should outlive its client until then, so that
+    /// a cancel request or a timeout can still stop the write.
+    #[must_use]
+    pub fn owes_commit(&self) -> bool {
+        self.commit.is_deferred()
+    }
+
+    /// The client has disconnected by itself. PostgreSQL commits a statement outside a transaction block unless it
+    /// fails to send the results, so the same is done for one that the proxy has wrapped.
+    pub fn client_left(&mut self, out: &mut SendPlans) {
+        if !self.pipeline.is_answered() {
+            self.commit.send_deferred(out);
+        }
     }
 
     /// Whether what is under way may be stopped when its client has gone: where that can't make a commit
@@ -23,7 +43,10 @@ impl Session {
             _ => false,
         };
         let in_block = self.transaction != TransactionStatus::Idle && !self.commit.is_wrapped();
-        !self.options.rides || in_block && !self.owed.iter().any(ends) || self.replay().only_reads()
+        !self.options.rides
+            || self.commit.is_deferred() && !self.commit.begin_failed()
+            || in_block && !self.owed.iter().any(ends)
+            || self.replay().only_reads()
     }
 
     /// A statement has succeeded. With `client_min_messages` above warning PostgreSQL does not say that a wait

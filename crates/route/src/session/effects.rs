@@ -1,9 +1,16 @@
-//! What a statement that is about to run may leave in its session, as far as its text tells.
+//! What a statement that is about to run may leave in its session, judging by its text and by the function catalog.
+
+use alloc::rc::Rc;
+use core::cell::RefCell;
+
+use wire::back::TransactionStatus;
 
 use super::message::Context;
+use super::state::FunctionTracker;
 use super::{PoolingMode, Session};
+use crate::functions::FunctionCache;
 use crate::pin::Pin;
-use crate::sql::{self, StatementKind, StatementTraits};
+use crate::sql::{self, Parameters, SideEffects, StatementKind, StatementTraits};
 
 impl Session {
     /// Returns the administrative statement that was sent since the last call, if there was one.
@@ -12,9 +19,26 @@ impl Session {
         self.administration.take()
     }
 
+    /// Tracks the state that functions create, with the help of this cache.
+    pub fn track_functions(&mut self, cache: Rc<RefCell<FunctionCache>>) {
+        self.functions = FunctionTracker::new(cache);
+    }
+
+    /// Whether a transaction that changed the function catalog has ended since the last call.
+    #[inline]
+    pub fn take_catalog_change(&mut self) -> bool {
+        self.transaction == TransactionStatus::Idle && self.functions.take_defined()
+    }
+
     /// Notes a statement that is about to run.
     #[inline]
-    pub(super) fn note_statement(&mut self, text: &[u8], traits: &StatementTraits, cx: &mut Context<'_>) {
+    pub(super) fn note_statement(
+        &mut self,
+        text: &[u8],
+        traits: &StatementTraits,
+        parameters: Parameters<'_>,
+        cx: &mut Context<'_>,
+    ) {
         // The first of many words says nothing of the others.
         let writes = matches!(
             traits.verb,
@@ -24,6 +48,14 @@ impl Session {
         self.pipeline.raise_barrier_if(
             matches!(traits.verb, StatementKind::Deallocate | StatementKind::Discard) || traits.many,
         );
+        if let Some(effects) = self.functions.effects_of(text, traits) {
+            self.note_functions(effects, traits.calls);
+            if effects.is_specific() {
+                self.runs_code(traits.reads_sequence, cx);
+            }
+        }
+        // A client that has turned read-only mode off must not begin a transaction before that is reverted.
+        self.pipeline.raise_barrier_if(self.settings.is_read_only() && self.effects.sets());
         if *traits == (StatementTraits { verb: StatementKind::Select, ..StatementTraits::default() }) {
             return;
         }
@@ -34,7 +66,7 @@ impl Session {
             self.note_unread(text, cx);
         }
         if traits.sets || traits.sets_local || traits.verb == StatementKind::Discard {
-            self.note_settings(text, traits);
+            self.note_settings(text, traits, parameters);
         }
         self.note_session_state(traits, cx);
     }
@@ -45,20 +77,45 @@ impl Session {
         self.effects.note_unread();
         self.commit.note_statement(true);
         self.pipeline.raise_barrier_if(true);
+        self.note_functions(SideEffects { unknown: true, ..self.functions.effects_of_unread() }, true);
         self.scanner.start(beginning, &mut self.pins);
         self.note_session_state(&StatementTraits::default().unread(), cx);
     }
 
+    /// Schedules the checks for these effects, and returns whether the settings must be read. Unknown code is probed
+    /// only if the statement `calls` it by name, since most writes would otherwise be.
+    fn note_functions(&mut self, effects: SideEffects, calls: bool) -> bool {
+        self.pins = self.pins.union(effects.pins);
+        let probes = effects.unknown && calls && self.options.mode != PoolingMode::Session;
+        self.inspection.request(effects.checks, probes);
+        // A tracked value that dynamic SQL has replaced would otherwise return on the next connection.
+        let sets = effects.sets || probes && effects.dynamic && self.settings.has_custom();
+        if sets {
+            self.effects.note_setting_function();
+            if !self.settings.track_names(self.functions.custom_settings(effects)) {
+                self.pins.add(Pin::Settings);
+            }
+        }
+        sets
+    }
+
+    /// A query of the function catalog is over. If that was stale, the last transaction is judged again.
+    pub(super) fn functions_verified(&mut self) {
+        if self.functions.end_query().is_some_and(|effects| self.note_functions(effects, true)) {
+            self.settings.invalidate();
+        }
+    }
+
     fn note_session_state(&mut self, traits: &StatementTraits, cx: &mut Context<'_>) {
         self.effects.note_traits(traits);
-        self.inspection.note_statement(traits, self.options.mode != PoolingMode::Session, &mut self.pins);
+        self.inspection.note_statement(traits, &mut self.pins);
         if traits.opaque {
             self.runs_code(traits.reads_sequence, cx);
         }
     }
 
     #[cold]
-    fn note_settings(&mut self, text: &[u8], traits: &StatementTraits) {
+    fn note_settings(&mut self, text: &[u8], traits: &StatementTraits, parameters: Parameters<'_>) {
         self.settings.note_assignments(text, traits, &mut self.effects);
         self.pipeline.raise_barrier_if(self.settings.has_restores());
         self.effects.note_assignment(text, traits);
@@ -67,7 +124,7 @@ impl Session {
         }
         // RESET goes back to the startup message's values, which are set again before anything else runs.
         self.pipeline.raise_barrier_if(self.settings.has_startup_values());
-        if !self.settings.track(text) {
+        if !self.settings.track(text, parameters) {
             self.pins.add(Pin::Settings);
         }
     }

@@ -102,7 +102,12 @@ impl Session {
             Requester::Xid | Requester::Begin | Requester::Restore | Requester::Unchecked => {
                 self.commit.fail(requester, error);
             }
-            Requester::Client(_) | Requester::Commit | Requester::Probe | Requester::Pins => {}
+            Requester::Functions => self.functions.fail_query(code.unwrap_or_default()),
+            Requester::Client(_)
+            | Requester::Commit
+            | Requester::Discarded
+            | Requester::Probe
+            | Requester::Pins => {}
         }
     }
 

@@ -252,9 +252,14 @@ impl Session {
         if self.statements.lacks_unnamed(names.statement, statement.is_some()) {
             return self.no_unnamed(message, cx.out);
         }
+        let parameters = sql::Parameters::new(&message.beginning()[names.bytes..]);
+        if let Some(error) = statement.as_ref().and_then(|s| self.refusal_of(s.text(), &s.traits, parameters))
+        {
+            return self.reject_message(message, error, cx.out);
+        }
         self.statements.rebind(names.portal);
         match &statement {
-            Some(statement) => self.note_statement(statement.text(), &statement.traits, cx),
+            Some(statement) => self.note_statement(statement.text(), &statement.traits, parameters, cx),
             None if self.pins.has(Pin::LongStatement) => self.note_unread(b"", cx),
             None => {}
         }

@@ -108,6 +108,7 @@ impl Session {
         self.from_client.stop_forwarding();
         self.scanner.expect_more(false);
         self.reset = ResetState::None;
+        self.early_checks.clear();
         if cut_short {
             return LossAction::End;
         }
@@ -274,6 +275,7 @@ impl Session {
         self.effects = Effects::default();
         self.settings.reset();
         self.inspection = Inspection::default();
+        self.functions.reset();
         self.reported.reset();
         self.statements.reset();
         self.pipeline.reset();
@@ -372,7 +374,8 @@ impl Session {
     /// What the client is owed, request by request; the last may still want its Sync.
     pub(super) fn requests(&self) -> Vec<PendingRequest> {
         use Requester::{
-            Apply, Begin, Client, Commit, Pins, Probe, Prove, ReadSettings, Restore, Unchecked, Xid,
+            Apply, Begin, Client, Commit, Discarded, Functions, Pins, Probe, Prove, ReadSettings, Restore,
+            Unchecked, Xid,
         };
         let mut requests = Vec::new();
         let mut now = PendingRequest::default();
@@ -397,7 +400,9 @@ impl Session {
                     false
                 }
                 ExpectedReply::Sync { shown: true } => !ours,
-                ExpectedReply::Query(Begin | ReadSettings | Probe | Pins | Apply | Restore | Unchecked)
+                ExpectedReply::Query(
+                    Begin | ReadSettings | Probe | Pins | Apply | Restore | Unchecked | Functions | Discarded,
+                )
                 | ExpectedReply::Sync { shown: false } => false,
                 ExpectedReply::Parse { .. }
                 | ExpectedReply::Bind { .. }

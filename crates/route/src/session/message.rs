@@ -86,6 +86,11 @@ impl<'a> Message<'a> {
         self.len().min(self.bytes.len())
     }
 
+    /// Whether it is complete and nothing follows it in the buffer.
+    pub fn ends_buffer(&self) -> bool {
+        self.len() == self.bytes.len()
+    }
+
     /// The step that waits for all of it.
     pub fn whole(&self) -> ClientDisposition {
         ClientDisposition::Stop(ClientStep::Whole(self.len()))

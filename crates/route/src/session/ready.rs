@@ -26,6 +26,8 @@ impl Session {
         while let Some(ExpectedReply::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
+        // The answers to these checks come next, and are discarded unless one is claimed below.
+        let next_checks = if self.owed.is_empty() { self.early_checks.len() } else { 0 };
         if requester.is_none_or(Requester::is_client) {
             self.pipeline.complete(1);
         }
@@ -64,13 +66,28 @@ impl Session {
         if self.options.settle_commits && self.transaction == TransactionStatus::Open && !self.is_busy() {
             self.commit.request_xid_early(&mut self.owed, out);
         }
-        self.refresh_settings(backend, out);
-        // A simple query would destroy an unnamed statement that cannot be sent again.
-        let may_query = self.is_idle() && !self.statements.has_long_unnamed();
-        if let Some((requester, text)) = self.inspection.next_query(may_query, backend) {
-            self.send_own(requester, text.as_bytes(), backend, out);
+        self.send_next_check(backend, out);
+        let none_claimed = next_checks == self.early_checks.len();
+        if next_checks > 0 && none_claimed {
+            self.discard_early_checks(next_checks);
         }
         Ok(shown)
+    }
+
+    /// Sends the first of the checks that are due once the transaction has ended.
+    fn send_next_check(&mut self, backend: &mut Backend, out: &mut SendPlans) {
+        // A simple query would destroy an unnamed statement that cannot be sent again.
+        let may_query = !self.statements.has_long_unnamed();
+        if may_query
+            && self.is_idle()
+            && let Some(query) = self.functions.next_query()
+        {
+            self.send_own(Requester::Functions, &query, backend, out);
+        }
+        self.refresh_settings(backend, out);
+        if let Some((requester, text)) = self.inspection.next_query(may_query && self.is_idle(), backend) {
+            self.send_own(requester, text.as_bytes(), backend, out);
+        }
     }
 
     /// A query of ours is over, of which the client sees nothing.
@@ -81,7 +98,11 @@ impl Session {
         out: &mut SendPlans,
     ) -> Result<(), ServerStep> {
         match requester {
-            Requester::Xid => self.commit.send_deferred(out),
+            Requester::Xid if self.commit.is_deferred() => {
+                self.commit.send_deferred(out);
+                self.send_checks_early(backend, out);
+            }
+            Requester::Functions => self.functions_verified(),
             Requester::Apply => self.applied(backend, out)?,
             Requester::ReadSettings => self.settings_refreshed(backend, out),
             Requester::Restore => self.reported.sync(backend, out),
@@ -93,7 +114,12 @@ impl Session {
                 Some(false) => self.unproven(out),
                 None => {}
             },
-            Requester::Begin | Requester::Unchecked | Requester::Client(_) | Requester::Commit => {}
+            Requester::Xid
+            | Requester::Discarded
+            | Requester::Begin
+            | Requester::Unchecked
+            | Requester::Client(_)
+            | Requester::Commit => {}
         }
         Ok(())
     }
@@ -141,6 +167,8 @@ impl Session {
     fn finish_commit(&mut self, out: &mut SendPlans) {
         self.commit.clear_cancel();
         self.commit.finish();
+        // For the client, a wrapped transaction ends only now.
+        self.update_transaction(self.transaction, false);
         self.progress = RequestProgress::default();
         self.held.release(out);
         self.request_over();

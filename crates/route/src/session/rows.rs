@@ -4,7 +4,7 @@ use wire::back::{self, TransactionStatus};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::message::{Message, ServerDisposition};
+use super::message::{Message, ServerDisposition, ServerStep};
 use super::reset::{ResetState, reset_row};
 use super::state::Effects;
 use crate::backend::Backend;
@@ -61,7 +61,9 @@ impl Session {
         let sets = self.effects != Effects::default()
             || self.settings.is_dirty()
             || self.settings.is_stale()
-            || self.inspection.is_due();
+            || self.inspection.is_due()
+            || self.functions.is_due()
+            || !self.early_checks.is_empty();
         let told = self.commit.is_cancelled()
             || self.commit.has_error()
             || self.options.rides && self.settings.hides_warnings();
@@ -77,6 +79,10 @@ impl Session {
                 self.inspection.probe_row(self.pins, &mut self.settings, body, backend)
             }
             Some(ExpectedReply::Query(Requester::Pins)) => self.inspection.pins_row(&mut self.pins, body),
+            Some(ExpectedReply::Query(Requester::Functions)) => match message.body() {
+                Some(body) => self.functions.add_row(body),
+                None => return ServerDisposition::Stop(ServerStep::Whole(message.len())),
+            },
             Some(ExpectedReply::Query(Requester::Apply)) => reset_row(body, backend),
             _ => {}
         }

@@ -71,7 +71,7 @@ impl Session {
         let takes = statement.traits.verb == StatementKind::Deallocate;
         self.ensure_for_sql(&other, takes, cx);
         if !takes && portal.is_some() {
-            self.note_statement(other.text(), &other.traits, cx);
+            self.note_statement(other.text(), &other.traits, sql::Parameters::default(), cx);
         }
         tail.extend_from_slice(&statement.tail[statement.text_bytes..]);
         cx.backend.unnamed = 0;
@@ -132,7 +132,7 @@ impl Session {
         if deallocates {
             let _ = self.deallocate(name, cx);
         } else {
-            self.note_statement(statement.text(), &statement.traits, cx);
+            self.note_statement(statement.text(), &statement.traits, sql::Parameters::default(), cx);
         }
         // Other statements of the same text may end it as well.
         let ends =

@@ -4,6 +4,7 @@
 mod aborted;
 mod commit;
 mod effects;
+mod functions;
 mod held;
 mod inspection;
 mod pipeline;
@@ -19,6 +20,7 @@ mod stream;
 pub use aborted::AbortedTransaction;
 pub use commit::{BARRIER, CommitState, XID_FUNCTION};
 pub use effects::Effects;
+pub use functions::FunctionTracker;
 pub use held::HeldAnswers;
 pub use inspection::Inspection;
 pub use pipeline::Pipeline;

@@ -4,13 +4,14 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::calls::{Parameters, config_calls};
 use super::tokens::{Token, Tokens};
-use super::{WORD_BYTES_MAX, lowercase};
 
 /// Whether the names of all settings that a text sets beyond its transaction stand in it plainly.
 #[must_use]
-pub fn can_track(text: &[u8]) -> bool {
-    names_are_plain(text) && block_bodies(text).all(names_are_plain)
+pub fn can_track(text: &[u8], parameters: Parameters<'_>) -> bool {
+    names_are_plain(text, parameters)
+        && block_bodies(text).all(|body| names_are_plain(body, Parameters::default()))
 }
 
 /// The strings of the DO statements in a text.
@@ -25,24 +26,11 @@ fn block_bodies(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn names_are_plain(text: &[u8]) -> bool {
-    let mut tokens = Tokens::of(text).peekable();
-    let mut starts = true;
-    while let Some(token) = tokens.next() {
-        let begins = core::mem::replace(&mut starts, matches!(token, Token::Symbol(b';')));
-        let (Token::Word(word) | Token::Quoted(word)) = token else { continue };
-        let mut lower = [0; WORD_BYTES_MAX];
-        let word = lowercase(word, &mut lower);
-        let followed = match word {
-            b"set" if begins => plain_name(text, &mut tokens),
-            b"set_config" | b"\"set_config\"" => plain_call(&mut tokens),
-            _ => true,
-        };
-        if !followed {
-            return false;
-        }
-    }
-    true
+fn names_are_plain(text: &[u8], parameters: Parameters<'_>) -> bool {
+    // The last part of such a name is the prefix of an identifier with Unicode escapes.
+    let is_escaped = |name: &str| name.rsplit('.').next() == Some("u") && text.contains(&b'&');
+    config_calls(text, parameters).all(|call| call.local || call.name.is_some())
+        && !assignments(text).iter().any(|assignment| is_escaped(&assignment.name))
 }
 
 /// A SET or RESET statement.
@@ -87,6 +75,13 @@ pub fn assignments(text: &[u8]) -> Vec<Assignment> {
     found
 }
 
+/// The SET or RESET statement with which a text begins.
+pub(super) fn first_assignment(text: &[u8]) -> Option<Assignment> {
+    let mut tokens = Tokens::of(text);
+    tokens.nth(ASSIGNMENT_TOKENS_MAX);
+    assignments(&text[..text.len() - tokens.rest().len()]).into_iter().next()
+}
+
 /// Tokens of a statement that are enough for the name of a setting and the word DEFAULT.
 const ASSIGNMENT_TOKENS_MAX: usize = 24;
 
@@ -117,9 +112,12 @@ fn name_and_value<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
 ///
 /// The body of a DO block is not parsed, so every dotted word in it counts.
 #[must_use]
-pub fn custom_settings(text: &[u8]) -> Vec<String> {
+pub fn custom_settings(text: &[u8], parameters: Parameters<'_>) -> Vec<String> {
     let mut names: Vec<String> = assignments(text).into_iter().filter(|a| !a.local).map(|a| a.name).collect();
-    for literal in block_bodies(text).chain(set_config_names(text).flatten()) {
+    let called = config_calls(text, parameters).filter(|call| !call.local).filter_map(|call| call.name);
+    names.extend(called.map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()));
+    for body in block_bodies(text) {
+        let literal: Vec<u8> = body.iter().copied().filter(|byte| *byte != b'"').collect();
         let words = literal.split(|b| !b.is_ascii_alphanumeric() && !b"_.$".contains(b) && b.is_ascii());
         names.extend(words.map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()));
     }
@@ -129,20 +127,6 @@ pub fn custom_settings(text: &[u8]) -> Vec<String> {
             && !name.starts_with(|c: char| c.is_ascii_digit() || c == '.')
     });
     names
-}
-
-/// For each call of `set_config`, the string that its first argument begins with; `None` if it is no constant.
-fn set_config_names(text: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
-    let mut tokens = Tokens::of(text);
-    core::iter::from_fn(move || {
-        tokens.find(|token| {
-            matches!(token, Token::Word(_) | Token::Quoted(_)) && spelling(*token) == "set_config"
-        })?;
-        Some(match tokens.nth(1) {
-            Some(Token::Literal(name @ [_, ..])) => Some(name),
-            _ => None,
-        })
-    })
 }
 
 /// Settings that decide what a constant or a comparison with NULL means, and RESET ALL and SET XML OPTION.
@@ -171,71 +155,9 @@ pub fn is_input_setting(name: &str) -> bool {
 /// Whether a text that sets something may change how constants are read.
 #[must_use]
 pub fn may_change_input(text: &[u8]) -> bool {
-    let named = |name: &[u8]| is_input_setting(String::from_utf8_lossy(name).trim_matches('\''));
+    let named = |name: &[u8]| is_input_setting(&String::from_utf8_lossy(name));
     assignments(text).iter().any(|assignment| is_input_setting(&assignment.name))
-        || set_config_names(text).any(|name| name.is_none_or(named))
-}
-
-type RemainingTokens<'a> = core::iter::Peekable<Tokens<'a>>;
-
-/// SET [SESSION | LOCAL] name: one word, or several with dots and nothing between.
-fn plain_name(text: &[u8], tokens: &mut RemainingTokens<'_>) -> bool {
-    while let Some(token) = tokens.peek() {
-        match token {
-            Token::Quoted(_) => return false,
-            Token::Word(word) if word.eq_ignore_ascii_case(b"to") => return true,
-            Token::Word(_) => {}
-            Token::Symbol(b'.') => {
-                tokens.next();
-                let Some(Token::Word(part)) = tokens.peek() else { return false };
-                let at = part.as_ptr() as usize - text.as_ptr() as usize;
-                let joined = at >= 2 && text[at - 1] == b'.' && !text[at - 2].is_ascii_whitespace();
-                if !joined {
-                    return false;
-                }
-            }
-            Token::Symbol(_) | Token::Literal(_) => return true,
-        }
-        tokens.next();
-    }
-    true
-}
-
-/// The arguments of `set_config`: a plain string first, or `true` third, which is for the transaction only.
-fn plain_call(tokens: &mut RemainingTokens<'_>) -> bool {
-    if !matches!(tokens.peek(), Some(Token::Symbol(b'('))) {
-        // A name and no call.
-        return true;
-    }
-    let (mut depth, mut argument, mut parts) = (0_u32, 0, 0);
-    let (mut plain, mut local) = (false, false);
-    for token in tokens.by_ref() {
-        match token {
-            Token::Symbol(b'(') => depth += 1,
-            Token::Symbol(b')') if depth == 1 => break,
-            Token::Symbol(b')') => depth -= 1,
-            Token::Symbol(b',') if depth == 1 => {
-                argument += 1;
-                parts = 0;
-                continue;
-            }
-            _ => {}
-        }
-        if depth == 1 && !matches!(token, Token::Symbol(b'(')) || depth > 1 {
-            parts += 1;
-        }
-        match (argument, &token) {
-            (0, Token::Literal(bytes)) => {
-                plain = parts == 1 && bytes.first() == Some(&b'\'') && !bytes.contains(&b'\\');
-            }
-            (0, Token::Symbol(b'(')) if depth == 1 => {}
-            (0, _) => plain = false,
-            (2, Token::Word(word)) => local = parts == 1 && word.eq_ignore_ascii_case(b"true"),
-            (2, _) => local = false,
-            _ => {}
-        }
-    }
-    plain || local
+        || config_calls(text, Parameters::default()).any(|call| call.name.is_none_or(named))
 }
 
 #[cfg(test)]
@@ -244,12 +166,20 @@ mod tests {
 
     #[test]
     fn names_of_custom_settings_are_found_and_values_are_not() {
-        let found = |text: &str| custom_settings(text.as_bytes());
+        let found = |text: &str| custom_settings(text.as_bytes(), Parameters::default());
         assert_eq!(
             found("SET App.email = 'jane.doe@example.com'; set local a.b = 1; set work_mem = 1.5"),
             ["app.email"]
         );
         assert_eq!(found("select pg_catalog.set_config('a.b.c', 'x.y', false) from s.t"), ["a.b.c"]);
+        for text in [
+            "set \"app\".\"x\" = 1",
+            "set \"app.x\" = 1",
+            "set /*c*/ app . x = 1",
+            "select set_config('app.x'::text, '', false)",
+        ] {
+            assert!(can_track(text.as_bytes(), Parameters::default()) && found(text) == ["app.x"], "{text}");
+        }
         assert_eq!(found("do $$ begin set a.b = 1; end $$; select 'c.d'"), ["a.b"]);
     }
 
@@ -288,20 +218,18 @@ mod tests {
             "select 1",
             "select set_config('search_path', concat('a', 'b'), false), set_config('app.x', '1', false)",
         ] {
-            assert!(can_track(text.as_bytes()), "{text}");
+            assert!(can_track(text.as_bytes(), Parameters::default()), "{text}");
         }
         for text in [
             "do $$ begin perform set_config('app.' || k, v, false); end $$",
-            "set \"app\".\"x\" = 1",
-            "set app.\"x\" = 1",
-            "set /*c*/ app . x = 1",
+            "set app.U&\"x\" = 1",
             "select set_config($1, $2, false)",
             "select set_config('app'||'.x', '1', false)",
             "select set_config(E'app\\x2ex', '1', false)",
             "select \"set_config\"(name, '1', false) from names",
             "select set_config('app'\n'.x', '1', false)",
         ] {
-            assert!(!can_track(text.as_bytes()), "{text}");
+            assert!(!can_track(text.as_bytes(), Parameters::default()), "{text}");
         }
     }
 }

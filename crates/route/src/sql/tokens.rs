@@ -11,7 +11,19 @@ pub(super) enum Token<'a> {
     Symbol(u8),
 }
 
-impl Token<'_> {
+impl<'a> Token<'a> {
+    /// The identifier that it is, without quotes.
+    pub(super) fn name(self) -> Option<&'a [u8]> {
+        match self {
+            Token::Word(name) | Token::Quoted([_, name @ .., _]) => Some(name),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_any(self, keywords: &[&str]) -> bool {
+        keywords.iter().any(|keyword| self.is(keyword.as_bytes()))
+    }
+
     /// Whether it is this keyword, in any case.
     pub(super) fn is(self, keyword: &[u8]) -> bool {
         matches!(self, Token::Word(word) if word.eq_ignore_ascii_case(keyword))
@@ -20,11 +32,23 @@ impl Token<'_> {
 
 pub(super) struct Tokens<'a> {
     rest: &'a [u8],
+    /// The text of the last parameter, such as `$1`. Its token is an empty literal.
+    parameter: &'a [u8],
 }
 
 impl<'a> Tokens<'a> {
     pub(super) fn of(text: &'a [u8]) -> Self {
-        Self { rest: text }
+        Self { rest: text, parameter: b"" }
+    }
+
+    /// The text that has not been read yet.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
+    /// The number of the last parameter.
+    pub(super) fn parameter(&self) -> Option<usize> {
+        core::str::from_utf8(self.parameter.get(1..)?).ok()?.parse().ok()
     }
 
     fn take(&mut self, n: usize) -> &'a [u8] {
@@ -51,7 +75,7 @@ impl<'a> Tokens<'a> {
         let name = self.rest[1..].iter().take_while(|b| is_word(**b)).count();
         let digits_first = self.rest.get(1).is_some_and(u8::is_ascii_digit);
         if digits_first || self.rest.get(name + 1) != Some(&b'$') {
-            self.take(1 + name);
+            self.parameter = self.take(1 + name);
             return Token::Literal(b"");
         }
         let tag = self.take(name + 2);

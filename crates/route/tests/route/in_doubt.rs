@@ -153,10 +153,16 @@ fn a_commit_that_did_not_wait_is_proven_before_it_is_shown() {
         cut_short(to);
         done(to, "SELECT 1", TransactionStatus::Idle);
     });
+    pair.answers(early_check);
     assert!(pair.client.is_empty(), "shown though no standby need have it");
     assert!(pair.asked_for("pg_logical_emit_message"));
     pair.answers(|to| done(to, "COMMIT", TransactionStatus::Idle));
     assert_eq!(readable(&pair.client), ["C SELECT 1", "Z I"]);
+}
+
+/// The answer to the check that is sent behind a call of an unknown function.
+fn early_check(to: &mut Vec<u8>) {
+    done(to, "SELECT 1", TransactionStatus::Idle);
 }
 
 fn row(to: &mut Vec<u8>) {
@@ -191,6 +197,7 @@ fn a_select_that_may_have_written_is_proven_when_nobody_says_whether_it_waited()
             row(to);
             done(to, "SELECT 1", TransactionStatus::Idle);
         });
+        pair.answers(early_check);
         let ends = readable(&pair.client).iter().any(|one| one.starts_with("C ") || one.starts_with("Z "));
         assert!(!ends, "shown though no standby need have it: {cancels}");
         assert!(pair.asked_for("pg_logical_emit_message"), "{cancels}");

@@ -2,6 +2,7 @@
 
 mod bytes;
 mod differential;
+mod early_checks;
 mod in_doubt;
 mod loss;
 mod messages;

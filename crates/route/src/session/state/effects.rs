@@ -1,6 +1,6 @@
 //! What the statements of the current transaction may leave in the session, judging by their text.
 
-use crate::sql::{self, StatementTraits};
+use crate::sql::{self, StatementKind, StatementTraits};
 
 /// Forgotten once no transaction is open and nothing is owed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct Effects {
     opaque: bool,
     /// A text was sent that was not read completely or reliably.
     unread: bool,
+    /// A statement was sent that may begin a transaction block or wait for COPY data.
+    may_stay_open: bool,
 }
 
 impl Effects {
@@ -40,6 +42,17 @@ impl Effects {
 
     pub fn note_traits(&mut self, traits: &StatementTraits) {
         self.changes_input |= traits.block;
+        self.may_stay_open |=
+            traits.many || traits.chains || matches!(traits.verb, StatementKind::Begin | StatementKind::Copy);
+    }
+
+    pub fn may_stay_open(&self) -> bool {
+        self.may_stay_open
+    }
+
+    /// Notes a statement that runs a function which changes settings.
+    pub fn note_setting_function(&mut self) {
+        self.sets = true;
     }
 
     /// Notes a statement that sets, resets or discards settings.
@@ -57,7 +70,7 @@ impl Effects {
     }
 
     pub fn note_unread(&mut self) {
-        self.unread = true;
+        (self.unread, self.may_stay_open) = (true, true);
     }
 
     /// An unread text may still be among the requests that are `pipelined` behind the one that has ended.

@@ -2,7 +2,7 @@
 //!
 //! Both queries run between two transactions, and the client's next request waits for their answer.
 //!
-//! - The *probe* follows a transaction that called a function or ran a utility statement. It is cheap, and shows
+//! - The *probe* follows a transaction that ran unknown code or a utility statement. It is cheap, and shows
 //!   whether the role or `search_path` has changed or a temporary schema exists.
 //! - The *pin check* follows whatever may have ended the reason for a pin, or made one unseen.
 
@@ -26,7 +26,7 @@ const DEFAULT_SEARCH_PATH: &str =
 
 /// For each pin that the server can confirm, the rows that are its reason. Every object in a schema depends on
 /// that schema; without a temporary schema its OID is 0, on which nothing depends.
-const REASONS: [(Pin, &str); 6] = [
+const REASONS: [(Pin, &str); 7] = [
     (Pin::Listen, "pg_catalog.pg_listening_channels()"),
     (
         Pin::Temporary,
@@ -42,6 +42,10 @@ const REASONS: [(Pin, &str); 6] = [
     (
         Pin::LongStatement,
         "pg_catalog.pg_prepared_statements WHERE NOT from_sql AND name !~ '^tanist_[0-9]+$'",
+    ),
+    (
+        Pin::TemporarySlot,
+        "pg_catalog.pg_get_replication_slots() WHERE active_pid = pg_catalog.pg_backend_pid()",
     ),
 ];
 
@@ -60,8 +64,8 @@ impl Inspection {
         self.probe || !self.to_check.is_empty()
     }
 
-    /// Adds the pins and checks that a statement needs. Only a server that is `shared` between clients is probed.
-    pub fn note_statement(&mut self, traits: &StatementTraits, shared: bool, pins: &mut Pins) {
+    /// Adds the pins and checks that a statement needs.
+    pub fn note_statement(&mut self, traits: &StatementTraits, pins: &mut Pins) {
         let reasons = [
             (traits.temporary, Pin::Temporary),
             (traits.holds, Pin::HeldCursor),
@@ -78,7 +82,18 @@ impl Inspection {
             // Anything may have been left in the session.
             REASONS.iter().for_each(|(pin, _)| self.to_check.add(*pin));
         }
-        self.probe |= traits.calls && shared;
+    }
+
+    /// Schedules a check of these pins, and the probe if `probe`.
+    pub fn request(&mut self, checks: Pins, probe: bool) {
+        self.to_check = self.to_check.union(checks);
+        self.probe |= probe;
+    }
+
+    /// The queries that `next_query` will return, unless more becomes due.
+    pub fn due_queries(mut self, backend: &Backend) -> impl Iterator<Item = Vec<u8>> {
+        let count = if self.probe { 2 } else { 1 };
+        core::iter::from_fn(move || Some(self.next_query(true, backend)?.1.into_bytes())).take(count)
     }
 
     /// The reason for a pin may have ended.

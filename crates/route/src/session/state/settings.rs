@@ -14,8 +14,8 @@ use crate::pin::{Pin, Pins};
 use crate::plan::SendPlans;
 use crate::prepared;
 use crate::read_after::{self, READ_AFTER};
-use crate::settings::{self, NO_ROLE, ROLE, SETTINGS_MAX, Settings};
-use crate::sql::{self, StatementTraits};
+use crate::settings::{self, NO_ROLE, READ_ONLY, ROLE, SETTINGS_MAX, Settings};
+use crate::sql::{self, Parameters, StatementTraits};
 
 /// Servers that are replaced one after the other because they can't be set up.
 const UNFIT_MAX: u8 = 50;
@@ -73,11 +73,25 @@ pub struct TrackedSettings {
     apply_error: Vec<u8>,
     /// How many servers in a row were replaced because it failed.
     unfit: u8,
+    /// A change of `READ_ONLY` is reverted after its transaction.
+    read_only: bool,
 }
 
 impl TrackedSettings {
     pub fn new(startup: Arc<Settings>) -> Self {
         Self { context: context_of(&startup), current: startup.clone(), startup, ..Self::default() }
+    }
+
+    pub fn force_read_only(&mut self) {
+        self.read_only = true;
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.read_only
+    }
+
+    pub fn has_custom(&self) -> bool {
+        !self.custom.is_empty()
     }
 
     pub fn is_dirty(&self) -> bool {
@@ -143,10 +157,16 @@ impl TrackedSettings {
     }
 
     /// Records the custom settings that a text sets, and returns whether all its changes can be tracked.
-    pub fn track(&mut self, text: &[u8]) -> bool {
-        let mut followed = sql::can_track(text);
-        for name in sql::custom_settings(text) {
-            let fits = name.is_ascii() && (self.custom.len() < SETTINGS_MAX || self.custom.contains(&name));
+    pub fn track(&mut self, text: &[u8], parameters: Parameters<'_>) -> bool {
+        self.track_names(sql::custom_settings(text, parameters)) && sql::can_track(text, parameters)
+    }
+
+    /// Records custom settings, and returns whether all of them can be tracked.
+    pub fn track_names(&mut self, names: Vec<String>) -> bool {
+        let mut followed = true;
+        for name in names {
+            let fits = name.bytes().all(|byte| byte.is_ascii_graphic())
+                && (self.custom.len() < SETTINGS_MAX || self.custom.contains(&name));
             followed &= fits;
             self.custom.extend(fits.then_some(name));
         }
@@ -256,7 +276,10 @@ impl TrackedSettings {
         backend.settings = answer.clone();
         // Not as it was before, whatever it is: set right below.
         Arc::make_mut(&mut backend.settings).extend(reset.iter().map(|name| (name.clone(), String::new())));
-        let (answer, wrong) = self.without_invalid(answer, refusal);
+        let (mut answer, wrong) = self.without_invalid(answer, refusal);
+        if self.read_only {
+            Arc::make_mut(&mut answer).remove(READ_ONLY);
+        }
         let lacks = wrong || !reset.is_empty() || self.startup.keys().any(|name| !answer.contains_key(name));
         self.current = match lacks {
             false => answer,

@@ -1,0 +1,134 @@
+//! What the functions of a database can leave in a session, so that only the statements that run them are checked.
+//!
+//! The catalog is read on the clients' own connections. A transaction that ran while it may have been out of date is
+//! followed by a query for its fingerprint. If that has changed, the definitions are read again and the transaction is
+//! judged by them before its connection is released.
+
+mod catalog;
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+pub(crate) use catalog::{CatalogBuilder, FunctionCatalog};
+
+use crate::sql::Reference;
+
+/// Protects the queries below from the client's settings and temporary tables.
+pub(crate) const PREAMBLE: &str =
+    "SET LOCAL statement_timeout = '10s'; SET LOCAL jit = off; SET LOCAL search_path = pg_catalog, pg_temp; ";
+/// Returns the number of relevant catalog rows, and a value that changes with them.
+pub(crate) const FINGERPRINT: &str = include_str!("functions/fingerprint.sql");
+/// Returns the kind, name and source of each object. A dependency is returned as a statement that uses its target.
+pub(crate) const DEFINITIONS: &str = include_str!("functions/definitions.sql");
+
+/// How long a small catalog is trusted.
+const VALID_MS: u64 = 1_000;
+/// Each of these many rows extends that by a millisecond, which bounds the share of time spent on fingerprints.
+const ROWS_PER_MS: u64 = 10;
+/// A query that names no function trusts the catalog this many times as long.
+const PLAIN_READ_FACTOR: u64 = 10;
+/// Each of these many bytes of definitions postpones the next reading by a second.
+const BYTES_PER_SECOND: u64 = 1 << 20;
+/// The wait after a failed reading.
+const RETRY_MS: u64 = 10_000;
+/// With this many names of called functions, further ones no longer count as new.
+const CALLED_MAX: usize = 4_096;
+
+/// The function catalog that the sessions of one pool share on one thread.
+#[derive(Debug, Default)]
+pub struct FunctionCache {
+    pub(crate) catalog: FunctionCatalog,
+    /// The result of `FINGERPRINT` for `catalog`; empty before the first reading and after a failed one.
+    pub(crate) fingerprint: Vec<u8>,
+    /// The last reading failed for a reason that will pass, such as a timeout.
+    pub(crate) was_interrupted: bool,
+    /// Counts the calls of `expire`.
+    pub(crate) expirations: u64,
+    /// The functions that clients have called. Any other may just have been created.
+    called: BTreeSet<Reference>,
+    now_ms: u64,
+    verified_at_ms: Option<u64>,
+    valid_ms: u64,
+    paused_until_ms: u64,
+    /// A session is verifying the catalog before it expires, so that the others need not do so all at once.
+    is_renewing: bool,
+}
+
+impl FunctionCache {
+    /// Advances the clock.
+    pub fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
+    /// A client has changed a definition.
+    pub fn expire(&mut self) {
+        self.verified_at_ms = None;
+        self.expirations += 1;
+    }
+
+    /// Whether a transaction must be followed by a verification because of the catalog's age.
+    pub(crate) fn claim_verification(
+        &mut self,
+        is_plain_read: bool,
+        is_relevant: impl FnOnce() -> bool,
+    ) -> bool {
+        let valid_ms = self.valid_ms * if is_plain_read { PLAIN_READ_FACTOR } else { 1 };
+        let age_ms = self.verified_at_ms.map_or(u64::MAX, |at| self.now_ms.saturating_sub(at));
+        age_ms >= valid_ms * 3 / 4
+            && self.now_ms >= self.paused_until_ms
+            && is_relevant()
+            && (age_ms >= valid_ms || !core::mem::replace(&mut self.is_renewing, true))
+    }
+
+    /// Whether these include a function that no client has called before.
+    pub(crate) fn has_new_call(&self, references: &[Reference]) -> bool {
+        references.iter().any(|r| matches!(r, Reference::Call(_)) && !self.called.contains(r))
+            && self.called.len() < CALLED_MAX
+            && self.now_ms >= self.paused_until_ms
+    }
+
+    pub(crate) fn replace(&mut self, fingerprint: Vec<u8>, builder: CatalogBuilder) {
+        let rows = wire::back::values(&fingerprint).flatten().next();
+        let rows: u64 = rows.and_then(|digits| core::str::from_utf8(digits).ok()?.parse().ok()).unwrap_or(0);
+        self.was_interrupted = false;
+        self.valid_ms = VALID_MS + rows / ROWS_PER_MS;
+        self.paused_until_ms = self.now_ms + builder.bytes as u64 / BYTES_PER_SECOND * 1_000;
+        (self.catalog, self.fingerprint) = (builder.finish(), fingerprint);
+    }
+
+    /// The catalog was current after a transaction that began at this count of `expirations`.
+    pub(crate) fn confirm(&mut self, expirations: u64, references: &BTreeSet<Reference>) {
+        if expirations == self.expirations {
+            (self.verified_at_ms, self.is_renewing) = (Some(self.now_ms), false);
+        }
+        let room = CALLED_MAX - self.called.len();
+        self.called.extend(references.iter().filter(|r| matches!(r, Reference::Call(_))).take(room));
+    }
+
+    pub(crate) fn record_failure(&mut self, is_transient: bool) {
+        self.was_interrupted = is_transient;
+        self.fingerprint.clear();
+        self.paused_until_ms = self.now_ms + RETRY_MS;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_session_renews_the_catalog_and_all_verify_an_expired_one() {
+        let mut cache = FunctionCache::default();
+        assert!(cache.claim_verification(true, || true));
+        cache.replace(Vec::new(), CatalogBuilder::default());
+        cache.confirm(0, &BTreeSet::new());
+        for (now_ms, expected) in [(700, false), (800, true), (900, false), (1_000, true), (1_000, true)] {
+            cache.set_time(now_ms);
+            assert_eq!(cache.claim_verification(false, || true), expected, "{now_ms}");
+            assert!(!cache.claim_verification(true, || true));
+        }
+        cache.expire();
+        cache.confirm(0, &BTreeSet::new());
+        assert!(cache.claim_verification(true, || true), "that verification may have preceded the change");
+    }
+}

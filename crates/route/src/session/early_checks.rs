@@ -1,0 +1,68 @@
+//! Sends the checks that follow a transaction together with its last request, which saves their round trips.
+//!
+//! Which checks are needed is certain only after the request has been answered, so this is a prediction. The queries
+//! stay out of the reply queue until then. One that is needed takes its place there without being sent again, and the
+//! answers to the others are discarded. The client's next request waits meanwhile.
+
+use wire::back::TransactionStatus;
+
+use super::Session;
+use crate::backend::Backend;
+use crate::expect::{ExpectedReply, Requester, TransactionEnd};
+use crate::plan::SendPlans;
+
+impl Session {
+    /// Call this directly after the last message of a request, unless the client has already sent more.
+    #[inline]
+    pub(super) fn send_checks_early(&mut self, backend: &mut Backend, out: &mut SendPlans) {
+        let sets = self.effects.sets() || self.settings.is_dirty();
+        if !(sets || self.inspection.is_due() || self.functions.is_due()) || !self.may_check_early() {
+            return;
+        }
+        let settings = sets.then(|| self.settings.begin_refresh(self.effects, self.pins, backend));
+        let queries = self.functions.next_query().into_iter().chain(settings);
+        self.early_checks = queries.chain(self.inspection.due_queries(backend)).collect();
+        for query in &self.early_checks {
+            backend.unnamed = 0;
+            out.to_server.make(|to| wire::front::query(to, query));
+        }
+    }
+
+    /// Whether the request leaves no block open, other than a failed one, and nothing else has to run before a check.
+    fn may_check_early(&self) -> bool {
+        let is_pipelined = self.pipeline.number().wrapping_sub(self.pipeline.completed()) > 1;
+        if is_pipelined
+            || self.commit.is_deferred()
+            || self.settings.has_restores()
+            || self.statements.has_long_unnamed()
+        {
+            return false;
+        }
+        let last_end = self.owed.iter().rev().find_map(|reply| match reply {
+            ExpectedReply::Query(Requester::Client(ends)) | ExpectedReply::Execute { ends, .. } => {
+                Some(*ends)
+            }
+            ExpectedReply::Query(Requester::Commit) => Some(TransactionEnd::Commit),
+            _ => None,
+        });
+        matches!(last_end, Some(TransactionEnd::Commit | TransactionEnd::Rollback))
+            && !self.effects.has_unread()
+            || self.transaction == TransactionStatus::Idle && !self.effects.may_stay_open()
+    }
+
+    /// Whether `query` was sent early. If so, the caller must now expect its answer.
+    pub(super) fn take_early_check(&mut self, query: &[u8]) -> bool {
+        let found = self.early_checks.iter().position(|sent| sent == query).filter(|_| self.owed.is_empty());
+        let Some(position) = found else { return false };
+        self.discard_early_checks(position);
+        self.early_checks.remove(0);
+        true
+    }
+
+    /// Discards the answers to the first `count` checks. They precede those to any query that was sent since.
+    pub(super) fn discard_early_checks(&mut self, count: usize) {
+        for _ in self.early_checks.drain(..count) {
+            self.owed.push_front(ExpectedReply::Query(Requester::Discarded));
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! One session's use of its pool's function catalog, and the verification of that catalog.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use core::mem::take;
+
+use crate::functions::{CatalogBuilder, DEFINITIONS, FINGERPRINT, FunctionCache, FunctionCatalog, PREAMBLE};
+use crate::pin::{Pin, Pins};
+use crate::settings::OWN_TRANSACTION;
+use crate::sql::{self, Reference, SideEffects, SourceSummary, StatementKind, StatementTraits};
+
+/// A transaction with more references is assumed to have run any function.
+const REFERENCES_MAX: usize = 2_048;
+/// Commands that name functions without calling them, unless they contain a query.
+const DEFINING: [&str; 6] = ["alter", "comment", "create", "drop", "grant", "revoke"];
+/// The ends of the command tags that change the catalog.
+const DEFINED: [&str; 7] = ["EXTENSION", "FUNCTION", "POLICY", "PROCEDURE", "RULE", "TRIGGER", "VIEW"];
+
+#[derive(Debug, Default)]
+pub struct FunctionTracker {
+    /// Without a cache, every function is unknown.
+    cache: Option<Rc<RefCell<FunctionCache>>>,
+    verification: Option<Box<Verification>>,
+    /// A statement has changed a definition, and the caller has not been told yet.
+    has_defined: bool,
+}
+
+/// The verification that follows the current transaction.
+#[derive(Debug, Default)]
+struct Verification {
+    references: BTreeSet<Reference>,
+    /// The fingerprint of the catalog by which the transaction was judged, and the cache's count at that time.
+    assumed: Vec<u8>,
+    expirations: u64,
+    /// The fingerprint that the server has returned.
+    actual: Vec<u8>,
+    /// Present once that has turned out to be new.
+    builder: Option<CatalogBuilder>,
+    /// Set if a query has failed: whether the reason will pass.
+    failure: Option<bool>,
+}
+
+impl FunctionTracker {
+    pub fn new(cache: Rc<RefCell<FunctionCache>>) -> Self {
+        Self { cache: Some(cache), ..Self::default() }
+    }
+
+    /// The effects of the functions that a statement may run. Schedules a verification if the catalog may be stale.
+    #[inline]
+    pub fn effects_of(&mut self, text: &[u8], traits: &StatementTraits) -> Option<SideEffects> {
+        let Some(cache) = &self.cache else {
+            return traits.calls.then(|| unknown_code(false));
+        };
+        if !traits.opaque && !traits.many && traits.verb != StatementKind::Select {
+            return None;
+        }
+        let mut cache = cache.borrow_mut();
+        let uses_objects = || traits.opaque || sql::has_word(text, &["from", "table"]);
+        let is_stale = self.verification.is_some() || cache.claim_verification(!traits.opaque, uses_objects);
+        let is_affected =
+            if traits.opaque { cache.catalog.all.is_specific() } else { cache.catalog.affects_reads };
+        if !is_stale && !is_affected && !traits.calls {
+            return None;
+        }
+        let is_utility = traits.many || matches!(traits.verb, StatementKind::Other | StatementKind::Copy);
+        let defines = is_utility && sql::has_command(text, &DEFINING);
+        if defines && !traits.many && !sql::has_word(text, &["select"]) {
+            return Some(unknown_code(false));
+        }
+        let SourceSummary { mut effects, references, .. } = SourceSummary::of_statement(text, traits.block);
+        if is_utility && sql::has_command(text, &["execute"]) {
+            effects = effects.union(any_function(&cache.catalog));
+        }
+        effects = effects.union(cache.catalog.effects_of(&references));
+        if traits.calls && (is_utility || cache.fingerprint.is_empty()) {
+            effects = effects.union(unknown_code(cache.was_interrupted));
+        }
+        if defines
+            && !traits.block
+            && sql::has_word(text, &["function", "policy", "procedure", "rule", "view"])
+        {
+            return Some(SideEffects { pins: Pins::default(), ..effects });
+        }
+        if !traits.calls {
+            // A trigger usually releases what it takes. Until a check shows otherwise, the client survives a failover.
+            effects.checks.iter().for_each(|pin| effects.pins.remove(pin));
+        }
+        if is_stale || traits.calls && cache.has_new_call(&references) {
+            let (assumed, expirations) = (cache.fingerprint.clone(), cache.expirations);
+            let new = || Box::new(Verification { assumed, expirations, ..Verification::default() });
+            let recorded = &mut self.verification.get_or_insert_with(new).references;
+            for reference in references {
+                recorded.extend((recorded.len() < REFERENCES_MAX).then_some(reference));
+            }
+        }
+        Some(effects)
+    }
+
+    /// The effects of a request whose text is not known.
+    pub fn effects_of_unread(&self) -> SideEffects {
+        self.cache.as_ref().map(|cache| any_function(&cache.borrow().catalog)).unwrap_or_default()
+    }
+
+    pub fn custom_settings(&self, effects: SideEffects) -> Vec<String> {
+        let names = |cache: &RefCell<FunctionCache>| {
+            cache.borrow().catalog.custom_settings(effects).cloned().collect()
+        };
+        self.cache.as_deref().map(names).unwrap_or_default()
+    }
+
+    /// Notes the command tag of a completed CREATE or ALTER.
+    pub fn note_definition(&mut self, tag: &[u8]) {
+        if let Some(cache) =
+            self.cache.as_ref().filter(|_| DEFINED.iter().any(|end| tag.ends_with(end.as_bytes())))
+        {
+            cache.borrow_mut().expire();
+            self.has_defined = true;
+        }
+    }
+
+    pub fn take_defined(&mut self) -> bool {
+        take(&mut self.has_defined)
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.verification.is_some()
+    }
+
+    /// The next query of the verification, if one is due.
+    pub fn next_query(&self) -> Option<Vec<u8>> {
+        let query = if self.verification.as_ref()?.builder.is_some() { DEFINITIONS } else { FINGERPRINT };
+        Some([OWN_TRANSACTION, PREAMBLE, query].concat().into_bytes())
+    }
+
+    pub fn add_row(&mut self, body: &[u8]) {
+        match self.verification.as_deref_mut() {
+            Some(Verification { builder: Some(builder), .. }) => builder.add_row(body),
+            Some(verification) => verification.actual = body.into(),
+            None => {}
+        }
+    }
+
+    pub fn fail_query(&mut self, sqlstate: &[u8]) {
+        // Missing privileges and unsupported features are permanent.
+        let is_transient = !sqlstate.starts_with(b"42") && !sqlstate.starts_with(b"0A");
+        self.verification.iter_mut().for_each(|verification| verification.failure = Some(is_transient));
+    }
+
+    /// A query of the verification is over. Returns the effects of the transaction if it was judged by a stale catalog.
+    pub fn end_query(&mut self) -> Option<SideEffects> {
+        let (mut verification, mut cache) = (self.verification.take()?, self.cache.as_ref()?.borrow_mut());
+        if let Some(is_transient) = verification.failure {
+            cache.record_failure(is_transient);
+            return Some(unknown_code(is_transient));
+        }
+        if let Some(builder) = verification.builder.take() {
+            cache.replace(verification.actual.clone(), builder);
+        } else if verification.actual != cache.fingerprint {
+            verification.builder = Some(CatalogBuilder::default());
+            self.verification = Some(verification);
+            return None;
+        }
+        let Verification { references, assumed, actual, expirations, .. } = *verification;
+        cache.confirm(expirations, &references);
+        let omitted = (references.len() == REFERENCES_MAX).then(|| any_function(&cache.catalog));
+        (assumed != actual).then(|| cache.catalog.effects_of(&references).union(omitted.unwrap_or_default()))
+    }
+
+    /// Forgets the transaction after its server was lost.
+    pub fn reset(&mut self) {
+        self.verification = None;
+    }
+}
+
+/// All effects that the server can confirm. The others would pin most clients for a function that they never called.
+fn any_function(catalog: &FunctionCatalog) -> SideEffects {
+    SideEffects { pins: Pins::default(), ..catalog.all }
+}
+
+/// The effects assumed of code that was not read. The `thorough` checks are too expensive to run permanently.
+fn unknown_code(thorough: bool) -> SideEffects {
+    let mut effects = SideEffects { unknown: true, dynamic: thorough, ..SideEffects::default() };
+    if thorough {
+        [Pin::AdvisoryLock, Pin::HeldCursor, Pin::Listen, Pin::SqlPrepared]
+            .into_iter()
+            .for_each(|pin| effects.checks.add(pin));
+    }
+    effects
+}

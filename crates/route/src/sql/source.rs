@@ -1,0 +1,296 @@
+//! Finds what the source of a function may leave in a session, and the objects that it refers to.
+//!
+//! The source is not parsed, so the result can include effects that the function does not have.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::assignment::first_assignment;
+use super::calls::{Parameters, config_calls};
+use super::tokens::{Token, Tokens};
+use crate::pin::{Pin, Pins};
+
+/// How deeply strings within strings are read.
+const NESTING_MAX: u8 = 3;
+
+/// Functions of PostgreSQL and of common extensions whose effect lasts until the connection ends and cannot be queried.
+const LASTING: [&[u8]; 8] = [
+    b"dblink_connect",
+    b"dblink_connect_u",
+    b"isn_weak",
+    b"pg_backup_start",
+    b"pg_replication_origin_session_setup",
+    b"pg_start_backup",
+    b"sepgsql_setcon",
+    b"setseed",
+];
+/// The same for the extension set_user. Applications use these names too, so they count only for compiled functions.
+const LASTING_IF_COMPILED: [&[u8]; 3] = [b"set_session_auth", b"set_user", b"set_user_u"];
+
+/// What running some code may leave in a session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SideEffects {
+    /// The pins that apply from the start of the statement.
+    pub pins: Pins,
+    /// The pins about which the server is asked after the transaction.
+    pub checks: Pins,
+    /// It changes a setting beyond the transaction.
+    pub sets: bool,
+    /// The custom settings that it sets, as bits that index the list of a function catalog.
+    pub custom: u128,
+    /// It runs compiled code or dynamic SQL, so there may be other effects.
+    pub unknown: bool,
+    /// It runs dynamic SQL.
+    pub dynamic: bool,
+}
+
+impl SideEffects {
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self {
+            pins: self.pins.union(other.pins),
+            checks: self.checks.union(other.checks),
+            sets: self.sets || other.sets,
+            custom: self.custom | other.custom,
+            unknown: self.unknown || other.unknown,
+            dynamic: self.dynamic || other.dynamic,
+        }
+    }
+
+    /// Whether any particular effect was found.
+    pub fn is_specific(self) -> bool {
+        self.sets || !self.pins.union(self.checks).is_empty()
+    }
+
+    fn pin_until_checked(&mut self, pin: Pin) {
+        self.pins.add(pin);
+        self.checks.add(pin);
+    }
+}
+
+/// A use of a database object, by the hash of its name. Schemas, argument types and case are ignored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reference {
+    Call(u64),
+    Read(u64),
+    Write(u64),
+}
+
+pub(crate) fn name_hash(name: &[u8]) -> u64 {
+    name.iter()
+        .fold(0, |hash, byte| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(0x100_0000_01b3))
+}
+
+/// What a text does itself, apart from the objects that it refers to.
+#[derive(Debug, Default)]
+pub(crate) struct SourceSummary {
+    pub effects: SideEffects,
+    /// The names of the custom settings that it sets.
+    pub custom: Vec<String>,
+    pub references: Vec<Reference>,
+}
+
+impl SourceSummary {
+    /// Summarizes a function. Unless `is_sql`, its SQL is in strings.
+    pub fn of_function(source: &[u8], is_sql: bool) -> Self {
+        let mut summary = Self::default();
+        let dynamic = !is_sql || Tokens::of(source).any(|token| token.is(b"execute"));
+        (summary.effects.dynamic, summary.effects.unknown) = (dynamic, dynamic);
+        summary.read_code(source, is_sql, if dynamic { NESTING_MAX } else { 0 });
+        summary
+    }
+
+    /// Summarizes a function of which only the name is known.
+    pub fn of_compiled(name: &[u8]) -> Self {
+        let mut summary = Self::default();
+        summary.effects.unknown = true;
+        if LASTING.contains(&name) || LASTING_IF_COMPILED.contains(&name) {
+            summary.effects.pins.add(Pin::FunctionState);
+        }
+        summary
+    }
+
+    /// Summarizes the calls in a client's statement, and in its strings if it has a DO `block`.
+    pub fn of_statement(text: &[u8], block: bool) -> Self {
+        let mut summary = Self::default();
+        summary.read_references(text);
+        if block {
+            Tokens::of(text).filter_map(contents).for_each(|body| summary.read_references(&body));
+        }
+        summary
+    }
+
+    /// `at_start` says whether `text` begins with a statement, and not with the continuation of one.
+    fn read_code(&mut self, text: &[u8], mut at_start: bool, nesting: u8) {
+        self.read_references(text);
+        for call in config_calls(text, Parameters::default()).filter(|call| !call.local) {
+            self.note_setting(&String::from_utf8_lossy(call.name.unwrap_or_default()).to_ascii_lowercase());
+        }
+        let (mut tokens, mut previous) = (Tokens::of(text), Token::Symbol(b';'));
+        let mut executes = false;
+        while let (rest, Some(token)) = (tokens.rest(), tokens.next()) {
+            if at_start {
+                self.read_command(token, rest);
+            }
+            let creates = previous.is_any(&["create", "global", "local", "replace"]);
+            if creates && token.is_any(&["temp", "temporary"]) || token.is(b"pg_temp") {
+                self.effects.checks.add(Pin::Temporary);
+            }
+            if previous.is(b"with") && token.is(b"hold") {
+                self.effects.checks.add(Pin::HeldCursor);
+            }
+            if nesting > 0
+                && let Some(mut string) = contents(token)
+            {
+                fill_first_placeholder(&mut string, tokens.rest());
+                self.read_code(&string, executes || is_session_assignment(&string), nesting - 1);
+            }
+            at_start =
+                matches!(token, Token::Symbol(b';')) || token.is_any(&["begin", "else", "loop", "then"]);
+            executes = token.is(b"execute")
+                || executes && (token.is(b"format") || matches!(token, Token::Symbol(b'(')));
+            previous = token;
+        }
+    }
+
+    /// Notes the statement at the start of `text`, whose first token is `verb`.
+    fn read_command(&mut self, verb: Token<'_>, text: &[u8]) {
+        if verb.is(b"listen") {
+            self.effects.pin_until_checked(Pin::Listen);
+        } else if verb.is(b"unlisten") {
+            self.effects.checks.add(Pin::Listen);
+        } else if verb.is_any(&["deallocate", "prepare"]) {
+            self.effects.checks.add(Pin::SqlPrepared);
+        } else if verb.is(b"load") && matches!(Tokens::of(text).nth(1), Some(Token::Literal(_))) {
+            self.effects.pins.add(Pin::Loaded);
+        } else if verb.is_any(&["reset", "set"])
+            && let Some(assignment) = first_assignment(text).filter(|assignment| !assignment.local)
+            && !["constraints", "transaction"].contains(&assignment.name.as_str())
+        {
+            self.note_setting(&assignment.name);
+        }
+    }
+
+    fn note_setting(&mut self, name: &str) {
+        self.effects.sets = true;
+        // The name is completed at run time, by concatenation or by `format`.
+        if name.is_empty() || name.ends_with('.') || name.contains(['%', '\'']) {
+            self.effects.pins.add(Pin::Settings);
+        } else if name.contains('.') {
+            self.custom.push(name.into());
+        }
+    }
+
+    fn read_references(&mut self, text: &[u8]) {
+        let (mut previous, mut writes) = (None, false);
+        for token in Tokens::of(text) {
+            if let (Token::Symbol(b'('), Some(name)) = (token, previous) {
+                self.note_call(name);
+            }
+            previous = token.name().filter(|name| !name.first().is_some_and(u8::is_ascii_digit));
+            if let Some(hash) = previous.map(name_hash) {
+                self.references.push(Reference::Read(hash));
+                self.references.extend(writes.then_some(Reference::Write(hash)));
+            }
+            writes |= token.is_any(&["copy", "delete", "insert", "merge", "truncate", "update"]);
+            writes &= !matches!(token, Token::Symbol(b';'));
+        }
+    }
+
+    fn note_call(&mut self, name: &[u8]) {
+        self.references.push(Reference::Call(name_hash(name)));
+        let name = name.to_ascii_lowercase();
+        let starts = |prefix: &str| name.starts_with(prefix.as_bytes());
+        if starts("pg_advisory_lock") || starts("pg_try_advisory_lock") {
+            self.effects.pin_until_checked(Pin::AdvisoryLock);
+        } else if starts("pg_advisory_unlock") {
+            self.effects.checks.add(Pin::AdvisoryLock);
+        } else if starts("pg_") && name.ends_with(b"_replication_slot") {
+            self.effects.checks.add(Pin::TemporarySlot);
+        } else if LASTING.contains(&name.as_slice()) {
+            self.effects.pins.add(Pin::FunctionState);
+        }
+        // This function of pg_trgm changes a setting.
+        self.effects.sets |= name == b"set_limit";
+    }
+}
+
+/// Whether a string that is not executed directly is still recognizable as a SET, as opposed to part of an UPDATE.
+fn is_session_assignment(string: &[u8]) -> bool {
+    Tokens::of(string).next().is_some_and(|verb| verb.is(b"set"))
+        && first_assignment(string)
+            .is_some_and(|a| a.name.contains('.') || ["role", "search_path"].contains(&&*a.name))
+}
+
+/// Replaces the first placeholder of a `format` string, if the text `after` it supplies a constant.
+fn fill_first_placeholder(string: &mut Vec<u8>, after: &[u8]) {
+    let next: Vec<Token<'_>> = Tokens::of(after).take(3).collect();
+    if let [Token::Symbol(b','), Token::Literal(quoted @ [b'\'', bare @ .., _]), Token::Symbol(b',' | b')')] =
+        next[..]
+        && let Some(at) = string.windows(2).position(|pair| pair[0] == b'%')
+    {
+        let value = if string[at + 1] == b'L' { quoted } else { bare };
+        string.splice(at..at + 2, value.iter().copied());
+    }
+}
+
+/// The text between the quotes of a token.
+fn contents(token: Token<'_>) -> Option<Vec<u8>> {
+    match token {
+        Token::Literal([quote @ b'\'', inside @ .., _]) | Token::Quoted([quote, inside @ .., _]) => {
+            let mut is_second = true;
+            let is_kept = |byte: &&u8| {
+                is_second ^= *byte == quote;
+                *byte != quote || !is_second
+            };
+            Some(inside.iter().filter(is_kept).copied().collect())
+        }
+        Token::Literal(dollar_quoted) => Some(dollar_quoted.into()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summary(source: &str) -> SourceSummary {
+        SourceSummary::of_function(source.as_bytes(), true)
+    }
+
+    #[test]
+    fn ordinary_functions_have_no_effects() {
+        for source in [
+            "begin update t set n = 1; set local a.b = 1; set constraints all deferred; end",
+            "select set_config('app.' || $1, $2, true), pg_advisory_xact_lock(1) -- pg_advisory_lock(1)",
+            "declare temp int; load int; begin execute 'update ' || t || ' set ' || c || ' = 1'; end",
+            "begin if op in ('set', 'reset', 'listen') then raise 'Set % first', op; end if; execute q; end",
+            "begin q := q || format(' SET %I = $1', c); execute q; perform set_user(1); end",
+        ] {
+            assert!(!summary(source).effects.is_specific(), "{source}");
+        }
+    }
+
+    #[test]
+    fn custom_settings_are_named_or_pin_the_client() {
+        for source in [
+            "select set_config('App.Tenant'::text, $1, false)",
+            "begin if true then set \"app\".tenant to 1; end if; end",
+            "begin execute format('select set_config(%L, %L, %L)', 'app.tenant', t, 'false'); end",
+            "begin q := 'set app.tenant = ' || t; execute q; end",
+            "begin execute format('set session app.tenant = %L', t); end",
+            "begin execute 'select set_config(''app.tenant'', $1, false)' using t; end",
+        ] {
+            let found = summary(source);
+            assert!(found.effects.sets && found.effects.pins.is_empty(), "{source}");
+            assert_eq!(found.custom, ["app.tenant"], "{source}");
+        }
+        for source in [
+            "select set_config('app.' || $1, $2, false)",
+            "begin execute format('set app.%I = 1', k); end",
+            "begin execute 'set ' || k || ' = 1'; end",
+        ] {
+            assert!(summary(source).effects.pins.has(Pin::Settings), "{source}");
+        }
+    }
+}
