@@ -29,7 +29,7 @@ const FORWARD_LIMIT: Duration = Duration::from_secs(5);
 /// Whether a client of that number would be one of ours.
 #[must_use]
 pub fn is_own(ctx: &ClientContext, pid: u32) -> bool {
-    Owner::of(pid).peer == ctx.config.peer_id
+    Owner::of(pid).peer == Owner::at(ctx.config.peer_id, 0).peer
 }
 
 /// Passes a cancel on to whose it is, if that is known.

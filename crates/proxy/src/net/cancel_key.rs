@@ -37,6 +37,7 @@ pub const TRIES_MAX: usize = 1_000;
 
 const REACTOR_BITS: u32 = 6;
 const RANDOM_BITS: u32 = 17;
+const _: () = assert!(1 << (REACTOR_BITS + RANDOM_BITS) > route::sql::PROCESS_ID_MAX);
 const SHORT_BYTES: usize = 4;
 const LONG_BYTES: usize = 32;
 
@@ -57,6 +58,8 @@ impl Owner {
     #[must_use]
     pub fn at(peer: u8, reactor: usize) -> Self {
         let reactor = u8::try_from(reactor).ok().filter(|reactor| *reactor < REACTORS_MAX);
+        // With the peer 0, a number could be the ID of a server process. Such a proxy has no peers to collide with.
+        let peer = if peer == 0 { PEER_MAX } else { peer };
         Self { peer, reactor: reactor.expect("there are no more threads than that") }
     }
 
