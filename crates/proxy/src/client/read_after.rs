@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::base::control::ClientControl;
 use crate::config::target::Target;
 use crate::config::types::LateReplicaPolicy;
+use crate::pool::Pool;
 use crate::pool::context::PoolContext;
 use crate::pool::pooled::PooledServer;
 use crate::pool::waiter::Waiter;
@@ -29,6 +30,11 @@ use crate::server::ConnectError;
 const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 /// Longest that one answer may take.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Replay counts as stalled if it has not advanced when the interval between two questions reaches this.
+const STALLED_AFTER: Duration = Duration::from_millis(8);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+const FLUSH: &str =
+    "SET LOCAL synchronous_commit = local; SELECT pg_catalog.pg_logical_emit_message(true, 'tanist', '')";
 
 /// The position that a reader has set to `text`, if `server` is not known to have replayed so far.
 #[must_use]
@@ -66,10 +72,14 @@ async fn wait(
 ) -> Result<Box<PooledServer>, ConnectError> {
     let limit = ctx.config.pool.read_after_timeout;
     let (end, mut pause) = (Instant::now() + limit, POLL_INTERVAL_RANGE.0);
-    let pool = server.slot.pool.clone();
+    let (pool, mut has_flushed) = (server.slot.pool.clone(), false);
     while Instant::now() < end && !waiter.gone.get() {
         match timeout(ANSWER_LIMIT, replayed(&mut server)).await {
-            Ok(Ok(now)) => server.replayed = now,
+            Ok(Ok(now)) => {
+                let is_stalled =
+                    std::mem::replace(&mut server.replayed, now) == now && pause >= STALLED_AFTER;
+                has_flushed = has_flushed || is_stalled && flush_primary(ctx, &pool);
+            }
             // It is gone, or leads now and can't tell: any other will do as well.
             Ok(Err(_)) | Err(_) => {
                 drop(server);
@@ -104,6 +114,26 @@ async fn wait(
             Err(ConnectError::for_now("57014", message))
         }
     }
+}
+
+/// Commits an empty message on the primary, unless that was just done, and returns whether it did.
+///
+/// While a transaction is writing, the primary's WAL can end within a record. No standby reaches that position before
+/// the next commit flushes the rest.
+fn flush_primary(ctx: &Rc<PoolContext>, pool: &Rc<Pool>) -> bool {
+    if pool.flushed_wal.get().is_some_and(|at| at.elapsed() < FLUSH_INTERVAL) {
+        return false;
+    }
+    pool.flushed_wal.set(Some(Instant::now().into_std()));
+    let primary = pool.sibling(ctx, Target::Primary);
+    tokio::task::spawn_local(timeout(ANSWER_LIMIT, async move {
+        if let Ok(mut server) = primary.get().await
+            && server.query(FLUSH).await.is_ok()
+        {
+            primary.give_back(server);
+        }
+    }));
+    true
 }
 
 fn shown(lsn: u64) -> String {
