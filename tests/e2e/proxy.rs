@@ -4,7 +4,7 @@ use fault_matrix::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, all_went_well, run_test, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, all_went_well, run_test, tanist, wait_until};
 
 /// A client of the proxy. Its connection is the only one that it ever has.
 pub async fn client(url: &str) -> Client {
@@ -25,6 +25,15 @@ fn a_switchover_behind_the_proxy_is_a_pause_and_no_error() {
         idle.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         let prepared = idle.prepare("INSERT INTO kept VALUES ($1)").await.unwrap();
         idle.execute("SELECT set_config('app.name', 'kept', false)", &[]).await.unwrap();
+        idle.batch_execute("LISTEN jobs").await.unwrap();
+        for command in [&["status"][..], &["switchover", "--dry-run"]] {
+            wait_until(
+                || tanist(&cluster, command).contains("listens for notifications"),
+                "the pin is listed",
+            )
+            .await;
+        }
+        idle.batch_execute("UNLISTEN jobs").await.unwrap();
         for n in 0..2 {
             cluster.hand_over().await;
             idle.execute(&prepared, &[&n]).await.unwrap();

@@ -30,6 +30,13 @@ pub struct ProxyStatus {
     pub wait_ms: u64,
     /// Number of server connections.
     pub servers: u64,
+    /// Number of clients that keep a server connection between transactions because of their session state.
+    pub pinned: u64,
+    /// The largest groups of those clients, at most six.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<PinnedClients>,
+    /// Number of other clients whose transaction on the primary has been open for more than a second.
+    pub long_transactions: u64,
     /// Why the proxy cannot connect to the primary; absent while it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
@@ -42,6 +49,32 @@ pub struct ProxyStatus {
     /// Why a member's proxy has not applied all of the cluster's proxy settings; absent if it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings_pending: Option<String>,
+}
+
+/// Clients of one application that are pinned for the same reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PinnedClients {
+    /// Number of clients.
+    pub clients: u64,
+    /// Their user name.
+    pub user: String,
+    /// Their database name.
+    pub database: String,
+    /// The `application_name` with which they logged in.
+    pub application: String,
+    /// The reason, as in the proxy's `SHOW PINS`.
+    pub reason: String,
+    /// Whether their server is the primary.
+    pub on_primary: bool,
+}
+
+impl std::fmt::Display for PinnedClients {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { clients, user, database, application, reason, .. } = self;
+        let space = if application.is_empty() { "" } else { " " };
+        write!(f, "{clients} × {user}@{database}{space}{application}: {reason}")
+    }
 }
 
 /// The listen addresses of a member's own proxy.
@@ -84,7 +117,22 @@ impl ProxyStatus {
         add(self.active, "active".to_string());
         add(self.held, format!("held {lasts}"));
         add(self.waiting, if self.held > 0 { "waiting".to_string() } else { format!("waiting {lasts}") });
+        let groups: Vec<String> = self.pins.iter().map(ToString::to_string).collect();
+        add(self.pinned, format!("pinned ({})", groups.join("; ")));
         words
+    }
+
+    /// The clients that would get an error in a switchover, if there are any.
+    #[must_use]
+    pub fn interrupted_by_switchover(&self) -> Option<String> {
+        let listed = self.pins.iter().filter(|group| group.on_primary).map(ToString::to_string);
+        let unlisted = self.pins.iter().fold(self.pinned, |rest, group| rest.saturating_sub(group.clients));
+        let others =
+            [(unlisted, "pinned for other reasons"), (self.long_transactions, "in a long transaction")];
+        let others =
+            others.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
+        let all: Vec<String> = listed.chain(others).collect();
+        (!all.is_empty()).then(|| format!("on proxy {} ({})", self.name, all.join("; ")))
     }
 }
 

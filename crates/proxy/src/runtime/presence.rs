@@ -3,10 +3,11 @@
 //! Once a second, and more often while clients are held: a failover is over within one.
 //! Nothing is counted for it, as the console's tables are made from the same.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use api::proxies::ProxyStatus;
+use api::proxies::{PinnedClients, ProxyStatus};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::tally;
@@ -19,6 +20,10 @@ use crate::topology::routing::RouteRequest;
 const LOOK: Duration = Duration::from_millis(200);
 /// Every so many looks it is told in any case.
 const LOOKS_A_SECOND: u32 = 5;
+/// Keeps the message well below the 4 kB that agents accept.
+const GROUPS_MAX: usize = 6;
+/// The time that a switchover gives a transaction to finish.
+const LONG_TRANSACTION: Duration = Duration::from_secs(1);
 
 /// Tells it until the proxy ends, if there is a cluster to tell. The proxy also begins to follow the
 /// cluster's access rules here, and a member's proxy the cluster's settings.
@@ -57,7 +62,47 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
         let held = holds(reactor, key.target, config.pool.lag_ms_max);
         *(if held { &mut all.held } else { &mut all.waiting }) += number(counts.waiting);
     }
+    let mut groups = BTreeMap::<PinnedClients, u64>::new();
+    for (pinned, long_transactions) in reactor.threads.call_all(|reactor| immovable_clients(reactor)).await {
+        all.pinned += number(pinned.len());
+        all.long_transactions += long_transactions;
+        pinned.into_iter().for_each(|group| *groups.entry(group).or_default() += 1);
+    }
+    all.pins = groups.into_iter().map(|(group, clients)| PinnedClients { clients, ..group }).collect();
+    all.pins.sort_by_key(|group| std::cmp::Reverse(group.clients));
+    all.pins.truncate(GROUPS_MAX);
     all
+}
+
+/// The pinned clients of one thread, and the number of its other clients with a long transaction on the primary.
+fn immovable_clients(reactor: &Reactor) -> (Vec<PinnedClients>, u64) {
+    let (mut pinned, mut long_transactions) = (Vec::new(), 0);
+    let (clients, routing) = (reactor.frontend.clients.borrow(), reactor.pooler.routing.borrow());
+    for server in reactor.pooler.servers() {
+        let Some(client) = clients.get(&server.client.get()) else { continue };
+        let on_primary = routing.primary.as_ref() == Some(&server.address);
+        if let Some(pin) = client.info.pins.get().iter().next() {
+            pinned.push(PinnedClients {
+                clients: 1,
+                user: printable(&client.pool.key.user),
+                database: printable(&client.pool.key.database),
+                application: printable(&client.info.application_name),
+                reason: pin.to_string(),
+                on_primary,
+            });
+        } else if on_primary
+            && client.info.open_since.get().is_some_and(|since| since.elapsed() >= LONG_TRANSACTION)
+        {
+            long_transactions += 1;
+        }
+    }
+    (pinned, long_transactions)
+}
+
+/// A name that a client chose, made safe for a terminal and limited to about 64 bytes of JSON.
+fn printable(name: &str) -> String {
+    let kept = name.char_indices().take_while(|(at, _)| *at < 63);
+    kept.map(|(_, c)| if c.is_control() || c == '"' || c == '\\' { '?' } else { c }).collect()
 }
 
 fn holds(reactor: &Reactor, target: Target, lag_ms_max: u64) -> bool {

@@ -1,5 +1,6 @@
 //! Changes of the leader on request: switchover and manual failover.
 
+use api::proxies::ProxyStatus;
 use api::requests::{CommandOutcome, FailoverBody, SwitchoverBody};
 use cluster::Term;
 use cluster::command::{Change, Command};
@@ -20,13 +21,22 @@ use crate::http::reply::{
 pub(crate) async fn switchover(api: ApiState, request: Request<SwitchoverBody>) -> CommandResult {
     require_membership(&api)?;
     let asked = request.body()?;
-    let is_writable = api.shared.status(&api.shared.aged()).has_open_primary();
+    let status = api.shared.status(&api.shared.aged());
+    let is_writable = status.has_open_primary();
     let goal = Goal::Switchover { to: asked.to.as_ref(), at_ms: asked.at_ms, is_writable };
     let apply = async {
         let whom = forecast_switchover(&api, &asked).await?;
         if asked.dry_run {
             let except = unlogged_rows(&api).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
-            let said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
+            let mut said = format!("A switchover to {whom} would lose no acknowledged commits{except}");
+            let interrupted: Vec<String> =
+                status.proxies.iter().filter_map(ProxyStatus::interrupted_by_switchover).collect();
+            if !interrupted.is_empty() {
+                said += &format!(
+                    ". These clients would get an error unless they finish first: {}",
+                    interrupted.join(", ")
+                );
+            }
             return Ok(done(&api.shared.snapshot().state, said, true));
         }
         let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
