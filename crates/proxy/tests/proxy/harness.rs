@@ -230,16 +230,7 @@ impl Harness {
 
     /// A client as bare bytes, behind its greeting.
     pub async fn raw(&self, user: &str, database: &str) -> TcpStream {
-        let mut socket = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
-        let names = [b"\0\x03\0\0user\0", user.as_bytes(), b"\0database\0", database.as_bytes()];
-        let body = [names.concat().as_slice(), b"\0\0"].concat();
-        let length = u32::try_from(body.len() + 4).unwrap().to_be_bytes();
-        socket.write_all(&[length.as_slice(), &body].concat()).await.unwrap();
-        let mut seen = Vec::new();
-        while !seen.ends_with(b"Z\0\0\0\x05I") {
-            seen.push(socket.read_u8().await.unwrap());
-        }
-        socket
+        raw(self.port, user, database).await
     }
 
     /// All that a client is told after its login if it asks for this and then nothing more.
@@ -271,6 +262,20 @@ impl Harness {
     pub fn file(&self, name: &str) -> PathBuf {
         self.postgres.dir.path().join(name)
     }
+}
+
+/// A socket that has logged in without a password.
+pub async fn raw(port: u16, user: &str, database: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let names = [b"\0\x03\0\0user\0", user.as_bytes(), b"\0database\0", database.as_bytes()];
+    let body = [names.concat().as_slice(), b"\0\0"].concat();
+    let length = u32::try_from(body.len() + 4).unwrap().to_be_bytes();
+    socket.write_all(&[length.as_slice(), &body].concat()).await.unwrap();
+    let mut seen = Vec::new();
+    while !seen.ends_with(b"Z\0\0\0\x05I") {
+        seen.push(socket.read_u8().await.unwrap());
+    }
+    socket
 }
 
 /// A connection without a password, or with `tanist` as one.

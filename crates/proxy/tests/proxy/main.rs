@@ -3,11 +3,13 @@
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
 mod administration;
+mod applications;
 mod cluster;
 mod connect_query;
 mod console;
 mod follow;
 mod forced;
+mod functions;
 mod harness;
 mod heartbeats;
 mod leader;

@@ -9,19 +9,19 @@ use crate::harness::{
 };
 
 /// All clients share one server connection.
-const ONE_SERVER: &str = "pool.size = 1\nadmin.users = [\"boss\"]\n";
+pub const ONE_SERVER: &str = "pool.size = 1\nadmin.users = [\"boss\"]\n";
 
-async fn value(client: &Client, text: &str) -> String {
+pub async fn value(client: &Client, text: &str) -> String {
     table(client, text).await.rows[0][0].clone().unwrap_or_default()
 }
 
-async fn run(client: &Client, texts: &[&str]) {
+pub async fn run(client: &Client, texts: &[&str]) {
     for text in texts {
         client.batch_execute(text).await.unwrap_or_else(|e| panic!("{text:.200}: {e:?}"));
     }
 }
 
-async fn two_clients(stage: &Harness) -> (Client, Client) {
+pub async fn two_clients(stage: &Harness) -> (Client, Client) {
     (stage.client("postgres", "postgres").await, stage.client("postgres", "postgres").await)
 }
 

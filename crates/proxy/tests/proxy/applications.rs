@@ -1,0 +1,131 @@
+//! What applications do around their queries: idle listeners, read-only connections, cancels and early disconnects.
+
+use tokio::io::AsyncWriteExt as _;
+
+use crate::cluster::{TestCluster, member};
+use crate::harness::{
+    Harness, WAIT_TIMEOUT, code_and_message, raw, refused, run_test, table, wait_until, wait_until_some,
+};
+use crate::semantics::{ONE_SERVER, run, two_clients, value};
+
+#[test]
+fn listeners_leave_the_pool_free_and_are_refused_before_the_server_is_full() {
+    run_test(async {
+        let stage = Harness::open("pool.size = 2", |_| {}).await;
+        run(&stage.postgres.wait_until_client().await, &["CREATE ROLE app LOGIN CONNECTION LIMIT 10"]).await;
+        let mut listeners = Vec::new();
+        let (last, error) = loop {
+            let client = stage.client("app", "postgres").await;
+            match client.batch_execute("LISTEN jobs").await {
+                Ok(()) => listeners.push(client),
+                Err(error) => break (client, code_and_message(&error)),
+            }
+        };
+        assert!(error.0 == "53300" && error.1.contains("TAN0848"), "{error:?}");
+        assert!((6..10).contains(&listeners.len()), "{}", listeners.len());
+        assert_eq!(value(&last, "SELECT 1").await, "1");
+        listeners.truncate(2);
+        wait_until_some("pins are still refused", async || last.batch_execute("LISTEN jobs").await.ok())
+            .await;
+    });
+}
+
+#[test]
+fn a_reader_cannot_write_on_the_primary() {
+    run_test(async {
+        let cluster = TestCluster::open("", |routes| {
+            for name in ["n2", "n3"] {
+                member(routes, name).maintenance = true;
+            }
+        })
+        .await;
+        run(&cluster.client(cluster.write).await, &["CREATE TABLE t ()"]).await;
+        let reader = cluster.client(cluster.read).await;
+        assert_eq!(cluster.at(&reader).await, 0);
+        for text in [
+            "",
+            "RESET ALL",
+            "DISCARD ALL",
+            "SET SESSION CHARACTERISTICS AS TRANSACTION READ WRITE",
+            "SELECT set_config('default_transaction_read_only', 'off', false)",
+        ] {
+            let (changed, deleted) =
+                tokio::join!(reader.batch_execute(text), refused(&reader, "DELETE FROM t"));
+            assert!(changed.is_ok() && deleted.0 == "25006", "{text}");
+        }
+        for text in ["BEGIN READ WRITE", "SET transaction_read_only = off; DELETE FROM t"] {
+            assert_eq!(refused(&reader, text).await.0, "0A000");
+        }
+    });
+}
+
+#[test]
+fn an_open_writer_does_not_hold_back_a_reader_with_a_position() {
+    run_test(async {
+        // The background writer would complete the record after 15 s.
+        let cluster = TestCluster::open("pool.read_after_timeout_s = 8", |_| {}).await;
+        let (writer, reader) = (cluster.client(cluster.write).await, cluster.client(cluster.read).await);
+        let bulk = cluster.servers[0].wait_until_client().await;
+        run(&bulk, &["CREATE TABLE t (filler text)", "BEGIN"]).await;
+        let position = wait_until_some("the WAL is never flushed up to a page boundary", async || {
+            run(&bulk, &["INSERT INTO t VALUES (repeat('x', 1900))"]).await;
+            Some(value(&writer, "SHOW tanist.lsn").await).filter(|lsn| lsn.ends_with("000"))
+        })
+        .await;
+        run(&reader, &[&format!("SET tanist.read_after = '{position}'")]).await;
+        assert_ne!(cluster.at(&reader).await, 0);
+    });
+}
+
+#[test]
+fn signaling_the_process_id_of_a_login_fails() {
+    run_test(async {
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
+        let (client, _other) = two_clients(&stage).await;
+        let clients = table(&stage.console("boss").await, "SHOW CLIENTS").await;
+        let pid = i32::try_from(clients.number("user", "postgres", "id")).unwrap();
+        assert!(refused(&client, &format!("SELECT pg_cancel_backend({pid})")).await.1.contains("TAN0847"));
+        let bound = client.query("SELECT pg_terminate_backend($1)", &[&pid]).await;
+        assert_eq!(code_and_message(&bound.unwrap_err()).0, "0A000");
+        assert_eq!(value(&client, "SELECT pg_cancel_backend(1)").await, "f");
+    });
+}
+
+#[test]
+fn writes_commit_after_their_client_has_left() {
+    run_test(async {
+        let cluster = TestCluster::open("pool.resolve_autocommit = true", |_| {}).await;
+        let admin = cluster.servers[0].wait_until_client().await;
+        run(&admin, &["CREATE TABLE t ()"]).await;
+        for (writes, goodbye) in [(1, b"".as_slice()), (1, b"X\0\0\0\x04"), (2, b"X\0\0\0\x04")] {
+            run(&admin, &["DELETE FROM t", "BEGIN", "LOCK t"]).await;
+            let mut insert = Vec::new();
+            wire::front::query(&mut insert, b"INSERT INTO t DEFAULT VALUES");
+            let mut socket = raw(cluster.write, "postgres", "postgres").await;
+            socket.write_all(&[&insert.repeat(writes), goodbye].concat()).await.unwrap();
+            drop(socket);
+            wait_until(&admin, "SELECT 1 FROM pg_locks WHERE NOT granted", |waits| !waits.rows.is_empty())
+                .await;
+            run(&admin, &["COMMIT"]).await;
+            wait_until(&admin, "SELECT 1 FROM t", |found| found.rows.len() == writes).await;
+        }
+    });
+}
+
+#[test]
+fn a_recent_lock_can_be_released_while_a_switchover_holds_other_clients() {
+    run_test(async {
+        let mut cluster = TestCluster::open("threads = 1", |_| {}).await;
+        let (holder, other) = (cluster.client(cluster.write).await, cluster.client(cluster.write).await);
+        let console = cluster.console().await;
+        run(&holder, &["SELECT pg_advisory_lock(1)"]).await;
+        run(&other, &["SELECT 1"]).await;
+        cluster.announce_leader(4, 0, |routes| routes.handing_over = true);
+        tokio::spawn(async move { while other.batch_execute("SELECT 1").await.is_ok() {} });
+        wait_until(&console, "SHOW CLIENTS", |clients| clients.find("state", "waiting", "id").is_some())
+            .await;
+        let released =
+            tokio::time::timeout(WAIT_TIMEOUT, value(&holder, "SELECT pg_advisory_unlock(1)")).await;
+        assert_eq!(released.unwrap(), "t");
+    });
+}

@@ -1,0 +1,117 @@
+//! State that a function creates stays with its client.
+
+use crate::cluster::TestCluster;
+use crate::harness::{Harness, run_test, table, wait_until};
+use crate::semantics::{ONE_SERVER, run, two_clients, value};
+
+const SCHEMA: &str = "
+    CREATE FUNCTION take() RETURNS bool LANGUAGE sql AS 'SELECT pg_try_advisory_lock(1)';
+    CREATE FUNCTION give() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_unlock_all()';
+    CREATE FUNCTION \"Nested\"() RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN take(); END';
+    CREATE FUNCTION standard() RETURNS bool RETURN pg_try_advisory_lock(1);
+    CREATE PROCEDURE dynamic() LANGUAGE plpgsql AS $$BEGIN EXECUTE 'SELECT take()'; END$$;
+    CREATE VIEW direct AS SELECT pg_try_advisory_lock(1);
+    CREATE VIEW inner_view AS SELECT take();
+    CREATE VIEW outer_view AS TABLE inner_view;
+    CREATE TABLE with_default (taken bool DEFAULT take());
+    CREATE TABLE parent (id int PRIMARY KEY);
+    CREATE TABLE child (id int REFERENCES parent ON DELETE CASCADE);
+    INSERT INTO parent VALUES (1);
+    INSERT INTO child VALUES (1);
+    CREATE FUNCTION on_delete() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM take(); RETURN NULL; END';
+    CREATE TRIGGER t AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION on_delete();";
+
+#[test]
+fn a_lock_has_one_holder_however_it_was_taken() {
+    run_test(async {
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
+        run(&stage.postgres.wait_until_client().await, &[SCHEMA]).await;
+        let ((holder, other), console) = (two_clients(&stage).await, stage.console("boss").await);
+        for text in [
+            "SELECT * FROM outer_view",
+            "SELECT * FROM direct",
+            "SELECT public.take()",
+            "SELECT \"Nested\"()",
+            "SELECT standard()",
+            "CALL dynamic()",
+            "INSERT INTO with_default DEFAULT VALUES",
+            "DELETE FROM parent",
+            "BEGIN; SELECT take(); ROLLBACK",
+        ] {
+            run(&holder, &[text]).await;
+            assert_eq!(value(&other, "SELECT take()").await, "f", "{text}");
+            run(&holder, &["SELECT give()"]).await;
+            wait_until(&console, "SHOW PINS", |pins| pins.rows.is_empty()).await;
+        }
+    });
+}
+
+#[test]
+fn settings_of_functions_and_triggers_follow_their_client() {
+    run_test(async {
+        let cluster =
+            TestCluster::open("threads = 1\npool.size = 1\npool.resolve_autocommit = true", |_| {}).await;
+        let (client, other) = (cluster.client(cluster.write).await, cluster.client(cluster.write).await);
+        let (admin, console) = (cluster.servers[0].wait_until_client().await, cluster.console().await);
+        let tenant = "SELECT current_setting('app.tenant', true)";
+        run(&client, &["CREATE TABLE visits (who text)", "INSERT INTO visits VALUES ('')"]).await;
+        // The proxy has just read the catalog, and does not see this statement.
+        run(
+            &admin,
+            &["CREATE FUNCTION enter(t text) RETURNS text RETURN set_config('app.tenant', t, false)"],
+        )
+        .await;
+        let trigger = "CREATE FUNCTION visit() RETURNS trigger LANGUAGE plpgsql \
+            AS 'BEGIN PERFORM enter(NEW.who); RETURN NEW; END'; \
+            CREATE TRIGGER t BEFORE INSERT ON visits FOR EACH ROW EXECUTE FUNCTION visit()";
+        for (texts, expected) in [
+            (&["SELECT enter('a')"][..], "a"),
+            (&["BEGIN", "SELECT enter('b')", "COMMIT"], "b"),
+            (&["BEGIN", "SELECT enter('c')", "ROLLBACK"], "b"),
+            (&["UPDATE visits SET who = set_config('app.tenant', 'd', false)"], "d"),
+            (&[trigger, "INSERT INTO visits VALUES ('e')"], "e"),
+        ] {
+            run(&client, texts).await;
+            assert_eq!(value(&other, tenant).await, "", "{texts:?}");
+            assert_eq!(value(&client, tenant).await, expected);
+            assert!(table(&console, "SHOW PINS").await.rows.is_empty());
+        }
+    });
+}
+
+#[test]
+fn lasting_state_of_supplied_functions_pins_its_client() {
+    run_test(async {
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
+        run(&stage.postgres.wait_until_client().await, &["CREATE EXTENSION dblink"]).await;
+        let link =
+            format!("SELECT dblink_connect('host=127.0.0.1 port={} user=postgres')", stage.postgres.port);
+        for text in
+            [&link, "SELECT setseed(0.5)", "SELECT pg_create_physical_replication_slot('s', false, true)"]
+        {
+            let (client, other) = two_clients(&stage).await;
+            let own = value(&client, &format!("SELECT pg_backend_pid() FROM ({text}) AS called")).await;
+            assert_ne!(value(&other, "SELECT pg_backend_pid()").await, own, "{text}");
+            assert_eq!(value(&client, "SELECT pg_backend_pid()").await, own, "{text}");
+        }
+    });
+}
+
+#[test]
+fn harmless_functions_and_local_settings_are_not_checked() {
+    run_test(async {
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
+        let twice = "CREATE FUNCTION twice(n int) RETURNS int LANGUAGE sql AS 'SELECT 2 * n'";
+        run(&stage.postgres.wait_until_client().await, &[SCHEMA, twice]).await;
+        let client = stage.client("postgres", "postgres").await;
+        run(&client, &["SELECT * FROM child", "SELECT twice(1)"]).await;
+        run(&client, &["BEGIN", "SELECT set_config('app.tenant', '1', true)", "COMMIT", "SELECT 1"]).await;
+        let log = stage.postgres.log();
+        assert!(
+            !["pg_my_temp_schema", "pg_settings", "'advisory'", "ERROR"]
+                .iter()
+                .any(|word| log.contains(word)),
+            "{log}"
+        );
+    });
+}
