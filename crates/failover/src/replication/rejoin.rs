@@ -156,7 +156,9 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Decision
 fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
     let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
     let interrupted = INTERRUPTED_LIMIT + view.added_failure_timeout();
-    let limit = if view.me.streamed == view.term() { interrupted } else { STUCK_LIMIT };
+    // Before the term opens, it may only have streamed the end of the old timeline, and all commits may wait for it.
+    let has_followed = view.me.streamed == view.term() && view.phase() == Phase::Open;
+    let limit = if has_followed { interrupted } else { STUCK_LIMIT };
     let limit = limit + view.lossy_link_timeout();
     !on(Mutant::TornForever) && told && starves(view, server, limit) && view.me.restarted < view.term()
 }

@@ -38,6 +38,18 @@ fn a_standby_whose_stream_has_ended_gets_a_second_to_reconnect() {
 }
 
 #[test]
+fn a_standby_that_stops_streaming_is_restarted_sooner_before_the_term_opens() {
+    use cluster::state::Phase::{Elected, Open};
+
+    for (phase, ms, restart) in [(Elected, 2_999, false), (Elected, 3_000, true), (Open, 3_000, false)] {
+        let mut scene = without_wal_for(ms);
+        (scene.me.streamed, scene.state.ctl.phase) = (Term(1), phase);
+        let follow = Action::Follow { term: Term(1), leader: id("n1"), restart };
+        assert_eq!(rejoin(&scene.view()).action, Some(follow), "{phase:?}, {ms} ms");
+    }
+}
+
+#[test]
 fn a_member_without_wal_is_recloned_after_a_rewind_and_much_later_after_a_clone() {
     let clones = |method, ms| {
         let mut scene = without_wal_for(ms);
