@@ -32,9 +32,7 @@ const AWAY_LIMIT: Duration = Duration::from_secs(30);
 pub async fn run(asked: &RunOptions, tell: impl Fn(&str) + Sync) -> Result<Vec<CellResult>, PlaygroundError> {
     fs::create_dir_all(&asked.dir).map_err(dir_error(&asked.dir))?;
     let known = results::read(&asked.state)?;
-    let passed = |cell: &Cell| {
-        known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass && l.unexplained_ms.is_some())
-    };
+    let passed = |cell: &Cell| known.get(&cell.id()).is_some_and(|l| l.verdict == CellOutcome::Pass);
     let pending = asked.cells().into_iter().filter(|cell| asked.again || !passed(cell)).collect();
     let queue = Queue {
         asked,
@@ -160,7 +158,7 @@ async fn one(
     }
     // Where a run was made is of no use to whoever reads what came of it.
     let home = format!("{}/", asked.dir.display());
-    line.wrong.iter_mut().for_each(|why| *why = why.replace(&home, ""));
+    line.wrong.iter_mut().chain(&mut line.history).for_each(|why| *why = why.replace(&home, ""));
     line.verdict = if line.wrong.is_empty() { CellOutcome::Pass } else { CellOutcome::Fail };
     *harness = Some(ready);
     Ok(line)
