@@ -3,5 +3,6 @@
 pub(crate) mod checkup;
 pub(crate) mod disk_watch;
 pub(crate) mod overrides;
+pub(crate) mod primary_probe;
 pub(crate) mod probes;
 pub(crate) mod stamp;

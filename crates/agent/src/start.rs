@@ -37,7 +37,7 @@ use crate::membership::follow::follow_members;
 use crate::membership::startup::{leave_cluster, open_or_join};
 use crate::membership::{admit, bootstrap, first_commit, removal};
 use crate::monitor::disk_watch::DiskWatch;
-use crate::monitor::{checkup, overrides, probes, stamp};
+use crate::monitor::{checkup, overrides, primary_probe, probes, stamp};
 use crate::run::{Agent, Channels};
 use crate::security::certificates::{CertificateManager, ROTATION_LIMIT};
 use crate::security::secrets::{SecretManager, SecretStore};
@@ -105,7 +105,7 @@ pub async fn run(
     let handler = ShutdownHandler::new(&config.name, &guard, &store, &peers, &shared);
     tokio::spawn(handler.listen(news, again.clone()));
     tokio::spawn(probes::read_store(store.clone(), read.clone(), events_tx.clone()));
-    tokio::spawn(probes::probe_leader(view.clone(), shared.clone(), look.clone(), events_tx.clone()));
+    tokio::spawn(primary_probe::run(view.clone(), shared.clone(), look.clone(), events_tx.clone()));
     let disk = watch_server(&config, &local, (&view, &shared), (&events_tx, &again), &runtime);
     if let Some(wal) = &wal {
         let (wal, view, shared) = (wal.clone(), view.clone(), shared.clone());

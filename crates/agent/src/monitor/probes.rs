@@ -8,19 +8,16 @@ use cluster::command::MemberState;
 use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
+use failover::ControllerEvent;
 use failover::replay::is_urgent;
-use failover::{ControllerEvent, suspicion};
 use guard::cgroup::priority::{self, CpuGroup};
 use guard::log::wait_until_written;
 use guard::tree;
-use postgres::sql::SSL_REQUEST;
 use postgres::{LocalServer, ProbeResult};
 use store::Store;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::base::clock;
 use crate::base::cluster_view::ClusterView;
@@ -33,14 +30,10 @@ pub const PROBE: (Duration, Duration) = (ROUND, Duration::from_millis(100));
 pub const KEEP: Duration = Duration::from_secs(2);
 /// The guard hears of an agent that is starting at least this often.
 pub const SIGN_OF_LIFE: Duration = Duration::from_millis(300);
-/// Between two looks at a leader whose heartbeat is late.
-pub const LOOK: Duration = Duration::from_millis(50);
 /// Between two reads of the store by a leader that needs them.
 pub const READ: Duration = Duration::from_millis(400);
 /// The guard's deadline, which is seconds ahead, is moved on this often.
 pub const ARM: Duration = Duration::from_millis(250);
-/// How long the leader's PostgreSQL may take to answer such a look.
-pub const LOOK_LIMIT: Duration = Duration::from_millis(400);
 
 type EventSender = mpsc::UnboundedSender<ControllerEvent>;
 
@@ -94,30 +87,6 @@ pub(crate) async fn until_next_probe(shared: &SharedSnapshot, moving: bool, agai
     }
 }
 
-/// Looks at the leader's PostgreSQL while its agent is silent (C-23), or it itself.
-pub async fn probe_leader(
-    view: ClusterView,
-    shared: Arc<SharedSnapshot>,
-    asked: Arc<Notify>,
-    events: EventSender,
-) {
-    loop {
-        asked.notified().await;
-        let state = view.state();
-        let Some(leader) = state.ctl.leader.clone().filter(|l| l.node != view.me()) else { continue };
-        let address = state.member(&leader).map(|m| m.addresses.postgres.clone()).unwrap_or_default();
-        let snapshot = shared.snapshot();
-        let since_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
-        let may_be_starved = snapshot.reports.get(&leader.node).is_some_and(|(report, age_ms)| {
-            suspicion::may_be_starved(report, age_ms.saturating_add(since_ms), &state.settings.timing)
-        });
-        if answers(&address, may_be_starved).await {
-            let _ = events.send(ControllerEvent::LeaderAlive(Duration::ZERO));
-        }
-        sleep(LOOK).await;
-    }
-}
-
 /// Keeps track of whether this member has a CPU limit, which can be set while it runs.
 pub(crate) async fn watch_cpu_limit(shared: Arc<SharedSnapshot>) {
     let mut group = CpuGroup::default();
@@ -131,22 +100,6 @@ pub(crate) async fn watch_cpu_limit(shared: Arc<SharedSnapshot>) {
             () = shared.ran_late.notified() => {}
         }
     }
-}
-
-/// Whether a PostgreSQL answers there. If it `may_be_starved`, the kernel's handshake is enough: it shows
-/// that the host is up and the postmaster exists. Otherwise it is not, or a frozen primary would be replaced later.
-async fn answers(address: &str, may_be_starved: bool) -> bool {
-    let asking = async {
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        if may_be_starved {
-            return Some(());
-        }
-        stream.write_all(&SSL_REQUEST).await.ok()?;
-        let mut byte = [0u8; 1];
-        stream.read_exact(&mut byte).await.ok()?;
-        Some(())
-    };
-    timeout(LOOK_LIMIT, asking).await.ok().flatten().is_some()
 }
 
 /// Passes the deadline to the guard each time the loop turned, which is also the

@@ -28,11 +28,12 @@ pub(crate) const TURN_MS: u64 = 60;
 const UNANNOUNCED_STALL_MS: u64 = 1_200;
 
 /// Whether a primary that sent `last` and has been silent since may only be waiting for a CPU. A TCP handshake with
-/// its kernel then counts as a sign of life. A lost host or a dead postmaster completes none.
+/// its agent's port then counts as a sign of life. A lost host or a dead agent completes none.
 #[must_use]
 pub fn may_be_starved(last: &Report, silent_ms: u64, timing: &Timing) -> bool {
     let announced = last.cpu_limited || last.server.as_ref().is_some_and(|server| server.overloaded);
-    silent_ms > timing.heartbeat_ms && (announced || silent_ms < UNANNOUNCED_STALL_MS)
+    // Mere jitter must not count, or the handshakes would hide a PostgreSQL that is unreachable.
+    silent_ms > timing.heartbeat_ms * 3 / 2 && (announced || silent_ms < UNANNOUNCED_STALL_MS)
 }
 
 /// C-23: whether we miss the leader of the current term, and for how long.
