@@ -1,4 +1,4 @@
-//! Tasks that probe the local server, the leader, the store and the guard for the main loop.
+//! Tasks that probe the local server, the store and the guard for the main loop.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
