@@ -18,10 +18,14 @@ impl<'a> Parameters<'a> {
         Self(tail)
     }
 
+    /// `None` if the value is not known. One that is NULL or missing is empty: it names nothing.
     fn get(self, number: usize) -> Option<&'a [u8]> {
         let (formats, rest) = self.0.split_first_chunk()?;
         let values = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?;
-        wire::back::values(values).nth(number.checked_sub(1)?)?
+        if number > usize::from(u16::from_be_bytes(*values.first_chunk()?)) {
+            return Some(b"");
+        }
+        wire::back::values(values).nth(number.checked_sub(1)?).map(Option::unwrap_or_default)
     }
 }
 
@@ -123,6 +127,19 @@ fn constant(token: Token<'_>) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_name_that_is_cut_off_counts_as_computed() {
+        for (bind, expected) in [
+            (b"\0\0\0\x01\0\0\0\x03a.b".as_slice(), Some(b"a.b".as_slice())),
+            (b"\0\0\0\0", Some(b"")),
+            (b"\0\0\0\x01\0\0\0\x03a", None),
+        ] {
+            let call =
+                config_calls(b"select set_config($1, '', false)", Parameters::new(bind)).next().unwrap();
+            assert_eq!(call.name, expected);
+        }
+    }
 
     #[test]
     fn process_ids_of_the_proxy_are_found_in_constants_and_parameters() {
