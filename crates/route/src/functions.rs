@@ -24,7 +24,7 @@ pub(crate) const DEFINITIONS: &str = include_str!("functions/definitions.sql");
 /// How long a small catalog is trusted.
 const VALID_MS: u64 = 1_000;
 /// Each of these many rows extends that by a millisecond, which bounds the share of time spent on fingerprints.
-const ROWS_PER_MS: u64 = 10;
+const ROWS_PER_MS: u64 = 2;
 /// A query that names no function trusts the catalog this many times as long.
 const PLAIN_READ_FACTOR: u64 = 10;
 /// Each of these many bytes of definitions postpones the next reading by a second.
