@@ -93,9 +93,8 @@ mod tests {
         let (events, mut received) = mpsc::unbounded_channel();
         for _ in 0..12 {
             probe.start(&address, Some(Duration::from_secs(600)), &events);
-            sleep(INTERVAL).await;
+            assert!(timeout(INTERVAL, received.recv()).await.is_err(), "a handshake is not a reply");
         }
-        assert!(received.is_empty(), "a handshake is not a reply");
         let (mut accepted, _) = listener.accept().await.unwrap();
         assert!(listener.into_std().unwrap().accept().is_err(), "more connections are queued");
         accepted.write_all(b"N").await.unwrap();
