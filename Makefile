@@ -57,8 +57,9 @@ bench: ## measure failovers against Patroni and plain PostgreSQL (hours; BENCH="
 
 bench-proxy: ## measure the proxy against PgBouncer and HAProxy (half an hour; BENCH="--help" lists options)
 	@tools/install proxy
-	@$(MAKE) --no-print-directory release
-	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy --binary $(BINARY) $(BENCH)
+	@$(MAKE) --no-print-directory $(if $(PGO),release,dist)
+	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy \
+		--binary $(if $(PGO),$(BINARY),target/$(shell rustc --print host-tuple)/release/tanist) $(BENCH)
 
 faults: ## run or resume the fault matrix on real clusters (root, 90 minutes; ARGS="--jobs 2 --only link")
 	@tools/install test

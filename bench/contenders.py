@@ -29,7 +29,6 @@ class Contender:
     name = ""
     what = ""
     tls = ""  # how a client begins TLS, in the words of `wire.connect`
-    writes_only = False  # whether it differs from another contender only in how it treats writes
     pools = False  # whether it needs fewer server connections than it has clients
     ends_by = signal.SIGKILL  # at once: it has nothing to save, and some would wait for their clients
 
@@ -206,14 +205,13 @@ address = "127.0.0.1:{server_port}"
 [pool]
 mode = "transaction"
 size = {size}
-{more}"""
+"""
 
 
 class Tanist(Contender):
     name, what, needs, pools = "tanist", "Tanist", "build the release", True
     ends_by = signal.SIGTERM  # or tools/profile would get no record of its run
     tls = "asked"
-    more = ""  # lines for the table [pool]
 
     def __init__(self, place):
         super().__init__(place)
@@ -232,19 +230,8 @@ class Tanist(Contender):
     def command(self, program):
         cert, key = self.certificate()
         text = TANIST.format(port=self.port, server_port=self.place.server_port, cert=cert, key=key,
-                             size=SERVER_CONNECTIONS, more=self.more)
+                             size=SERVER_CONNECTIONS)
         return [program, "proxy", "--config", self.write("proxy.toml", text)]
 
 
-class TanistResolving(Tanist):
-    name, what, writes_only = "tanist-resolve", "Tanist, `resolve_autocommit = true`", True
-    more = "resolve_autocommit = true\n"
-
-
-class TanistNotResolving(Tanist):
-    name, what, writes_only = "tanist-no-resolve", "Tanist, `resolve_autocommit = false`", True
-    more = "resolve_autocommit = false\n"
-
-
-ALL = {kind.name: kind for kind in
-       (Direct, Floor, HaProxy, PgBouncer, Tanist, TanistResolving, TanistNotResolving)}
+ALL = {kind.name: kind for kind in (Direct, Floor, HaProxy, PgBouncer, Tanist)}

@@ -43,14 +43,12 @@ class Measure:
     `alternates` takes all contenders at once, and gives a list of their figures.
     """
 
-    def __init__(self, name, title, figures, take, tls=(), fresh=False, writes=False, alternates=False):
+    def __init__(self, name, title, figures, take, tls=(), fresh=False, alternates=False):
         self.name, self.title, self.figures, self.take = name, title, figures, take
-        self.tls, self.fresh, self.writes, self.alternates = tls, fresh, writes, alternates
+        self.tls, self.fresh, self.alternates = tls, fresh, alternates
 
     def leaves_out(self, contender):
         """Why this contender has no such figure; empty if it has."""
-        if contender.writes_only and not self.writes:
-            return "differs only in writes"
         if self.fresh and contender.name == "direct":
             return "is no proxy"
         return "has no such TLS" if self.tls and contender.tls not in self.tls else ""
@@ -218,7 +216,7 @@ ALL = {m.name: m for m in (
     Measure("crowd", "`pgbench -S`, many clients",
             {"p50_ms": ("median latency, ms", 0), "p99_ms": ("p99, ms", 0), "tps": ("TPS", 0),
              "cpu_us": CPU["cpu_us"]}, crowd),
-    Measure("tpcb", f"`pgbench -b tpcb-like -M simple`, {CLIENTS} clients", CPU, tpcb, writes=True),
+    Measure("tpcb", f"`pgbench -b tpcb-like -M simple`, {CLIENTS} clients", CPU, tpcb),
     Measure("autocommit", f"`UPDATE` in autocommit mode, {CLIENTS} clients", CPU, autocommit,
-            writes=True, alternates=True),
+            alternates=True),
 )}

@@ -39,7 +39,7 @@ FILES_SPARE = 1_000
 def options():
     parser = argparse.ArgumentParser(prog="bench/proxy", description=__doc__,
                                      formatter_class=argparse.RawTextHelpFormatter)
-    known = {"contenders": list(contenders.ALL), "measures": list(measures.ALL)}
+    known = {"contenders": list(contenders.ALL), "measures": [*measures.ALL, *["round-trips"] * (os.geteuid() == 0)]}
     for what, names in known.items():
         parser.add_argument(f"--{what}", default=",".join(names), help="comma-separated subset of " + ",".join(names))
     parser.add_argument("--base", default="pgbouncer", help="baseline for the ratios")
@@ -112,7 +112,7 @@ class Bench:
 
     def run(self):
         self.server.start()
-        for name in self.chosen.measures:
+        for name in filter(measures.ALL.get, self.chosen.measures):
             self.play(measures.ALL[name])
 
     def play(self, measure):
@@ -206,6 +206,9 @@ def main():
     bench.save()
     with open(chosen.out, "w") as file:
         file.write(proxy_report.markdown(bench.results))
+        if "round-trips" in chosen.measures and chosen.pgbouncer and "tanist" in bench.results["contenders"]:
+            script = [os.path.join(ROOT, "bench", "round-trips"), "--binary", chosen.binary, "--pgbouncer", chosen.pgbouncer]
+            file.write("\n" + subprocess.check_output(script, text=True))
     say(f"written: {os.path.relpath(chosen.out, ROOT)}")
 
 
