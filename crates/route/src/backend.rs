@@ -61,6 +61,9 @@ pub struct Backend {
     pub clean: bool,
     /// Its `connect_query` has made temporary objects, which belong to no client.
     pub has_own_temporary: bool,
+    /// A reset may remove its cursors, channels and advisory locks: none belongs to a `connect_query`, and its user may
+    /// call `pg_advisory_unlock_all`.
+    pub may_release_all: bool,
     pub(crate) untracked: UntrackedState,
     /// The role that `ALTER ROLE` or `ALTER DATABASE` selects at login, if any.
     pub default_role: Option<String>,
@@ -88,6 +91,7 @@ impl Backend {
             base: None,
             clean: true,
             has_own_temporary: false,
+            may_release_all: false,
             untracked: UntrackedState::default(),
             default_role: None,
             default_search_path: None,

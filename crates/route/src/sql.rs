@@ -93,6 +93,8 @@ pub struct StatementTraits {
     pub unlocks: bool,
     /// It calls `lastval` or `currval`.
     pub reads_sequence: bool,
+    /// It calls `statement_timestamp`.
+    pub reads_start_time: bool,
     /// It has a string with a backslash, whose end depends on the session's settings.
     pub backslash: bool,
 }
@@ -163,6 +165,7 @@ impl StatementTraits {
         match name {
             b"set_config" => self.sets_local = true,
             b"pg_cancel_backend" | b"pg_terminate_backend" => self.signals = true,
+            b"statement_timestamp" => self.reads_start_time = true,
             b"pg_temp" => self.temporary = true,
             b"pg_advisory_lock"
             | b"pg_advisory_lock_shared"
@@ -307,6 +310,7 @@ const MEANINGS: &[&[u8]] = &[
     b"pg_try_advisory_lock_shared",
     b"prepared",
     b"set_config",
+    b"statement_timestamp",
     b"temp",
     b"temporary",
     b"to",

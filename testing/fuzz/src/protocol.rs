@@ -52,6 +52,7 @@ fn session(rules: u8, messages: &[u8]) {
     let [rides, settle_commits, settle_autocommit] = [1, 2, 4].map(|bit| rules & bit != 0);
     let rules = SessionOptions { rides, settle_commits, settle_autocommit, ..SessionOptions::default() };
     let mut session = Session::new(rules, Arc::default(), Arc::default());
+    session.track_functions(std::rc::Rc::default());
     let (mut backend, mut statement_cache) = (Backend::new(1, BTreeMap::new(), 2), StatementCache::new(0, 1));
     let (mut from_client, mut from_server) = (Vec::new(), Vec::new());
     for message in messages.split(|byte| *byte == SEPARATOR) {

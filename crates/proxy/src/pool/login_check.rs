@@ -27,8 +27,8 @@ const OLD_PASSWORD_WAIT_MS: u64 = 5_000;
 /// The end of PostgreSQL's message for a role with NOLOGIN.
 const NO_LOGIN: &str = "is not permitted to log in";
 
-/// The session may still have the role, `search_path` and encoding of its last client, so only the last column, which
-/// is used on new connections alone, depends on them. The query returns no row if the role was dropped.
+/// The session may still have the role, `search_path` and encoding of its last client, so only the last two columns,
+/// which are used on new connections alone, depend on them. The query returns no row if the role was dropped.
 const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), \
     r.oid, pg_catalog.hashname(r.rolname), \
@@ -42,6 +42,7 @@ const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
     OR pg_catalog.count(*) FILTER (WHERE b.datid OPERATOR(pg_catalog.=) d.oid) OPERATOR(pg_catalog.>=) \
     pg_catalog.numeric_mul(0.8, NULLIF(d.datconnlimit, -1)) \
     FROM pg_catalog.pg_stat_get_activity(NULL) b), \
+    pg_catalog.has_function_privilege('pg_catalog.pg_advisory_unlock_all()', 'EXECUTE'), \
     pg_catalog.current_setting('role') \
     FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) a \
     JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) a.datid \
@@ -145,6 +146,7 @@ impl Pool {
         let rows = rows.map_err(|why| unreachable_at(&server.address, &why))?;
         if let Some(rows) = rows {
             let role = rows.first().and_then(|row| row.last()?.clone());
+            server.backend.may_release_all = rows.first().and_then(|row| row.get(8)?.as_deref()) == Some("t");
             server.backend.default_role = role.filter(|role| role != route::settings::NO_ROLE);
             self.record(generation, &server.address, &rows);
         }

@@ -11,6 +11,9 @@ use route::Settings;
 use super::{ConnectError, QueryError, ServerConnection};
 use crate::config::Config;
 
+const HAS_OWN_STATE: &str = "SELECT FROM pg_catalog.pg_listening_channels() UNION ALL SELECT FROM pg_catalog.pg_cursors \
+    UNION ALL SELECT FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()";
+
 /// Runs it, if there is one.
 ///
 /// # Errors
@@ -24,6 +27,7 @@ pub async fn run(config: &Config, database: &str, server: &mut ServerConnection)
 
 async fn set_by(text: &str, server: &mut ServerConnection) -> io::Result<Settings> {
     server.query(text).await?;
+    server.backend.may_release_all &= server.query(HAS_OWN_STATE).await.is_ok_and(|rows| rows.is_empty());
     let temporary = server.query("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
     server.backend.has_own_temporary = !temporary.is_empty();
     let own = route::sql::custom_settings(text.as_bytes(), route::sql::Parameters::default());

@@ -34,3 +34,4 @@ CREATE FUNCTION lib.release() RETURNS void LANGUAGE sql AS $$ SELECT pg_advisory
 CREATE VIEW lib.claimed AS SELECT lib.claim(1);
 GRANT SELECT ON lib.claimed TO PUBLIC;
 CREATE PROCEDURE lib.subscribe() LANGUAGE plpgsql AS $$ BEGIN LISTEN news; END $$;
+CREATE FUNCTION lib.run(command text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; END $$;

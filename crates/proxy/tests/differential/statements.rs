@@ -221,7 +221,7 @@ pub const FEATURES: &[Feature] = &[
         templates: &[
             "SELECT pg_{|try_}advisory_lock{|_shared}({1|2}) -> SELECT pg_advisory_unlock_all()",
             "SELECT pg_try_advisory_lock(1) -> SELECT pg_advisory_unlock({1|1|2})",
-            "SELECT {lib.claim({1|2})|* FROM lib.claimed} -> SELECT lib.release()",
+            "SELECT {lib.claim({1|2})|* FROM lib.claimed|lib.run('SELECT lib.claim(2)')} -> SELECT lib.release()",
             "SELECT pg_try_advisory_xact_lock({1|2})",
         ],
     },

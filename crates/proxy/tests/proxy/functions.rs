@@ -10,6 +10,7 @@ const SCHEMA: &str = "
     CREATE FUNCTION \"Nested\"() RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN take(); END';
     CREATE FUNCTION standard() RETURNS bool RETURN pg_try_advisory_lock(1);
     CREATE PROCEDURE dynamic() LANGUAGE plpgsql AS $$BEGIN EXECUTE 'SELECT take()'; END$$;
+    CREATE FUNCTION run(command text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE command; END';
     CREATE VIEW direct AS SELECT pg_try_advisory_lock(1);
     CREATE VIEW inner_view AS SELECT take();
     CREATE VIEW outer_view AS TABLE inner_view;
@@ -37,12 +38,26 @@ fn a_lock_has_one_holder_however_it_was_taken() {
             "INSERT INTO with_default DEFAULT VALUES",
             "DELETE FROM parent",
             "BEGIN; SELECT take(); ROLLBACK",
+            "SELECT run('SELECT pg_advisory' || '_lock(1)')",
+            "CREATE FUNCTION new(n int) RETURNS bool LANGUAGE sql AS 'SELECT pg_try_advisory_lock(n)'; SELECT new(1)",
+            "CREATE OPERATOR ### (FUNCTION = new, RIGHTARG = int); SELECT ### 1",
+            "SELECT ### 1",
         ] {
             run(&holder, &[text]).await;
             assert_eq!(value(&other, "SELECT take()").await, "f", "{text}");
             run(&holder, &["SELECT give()"]).await;
             wait_until(&console, "SHOW PINS", |pins| pins.rows.is_empty()).await;
         }
+    });
+}
+
+#[test]
+fn a_lock_that_the_proxy_cannot_see_is_not_passed_to_the_next_client() {
+    run_test(async {
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
+        let (first, next) = two_clients(&stage).await;
+        run(&first, &["SELECT query_to_xml('SELECT pg_try_advisory' || '_lock(1)', true, true, '')"]).await;
+        assert_eq!(value(&next, "SELECT pg_advisory_unlock(1)").await, "f");
     });
 }
 

@@ -245,6 +245,9 @@ fn cached_sequence_values_are_not_wasted() {
         }
         assert_eq!(value(&a, "SELECT lastval()").await, "4");
         assert_eq!(refused(&b, "SELECT lastval()").await.0, "55000");
+        let function = "CREATE FUNCTION last_id() RETURNS bigint LANGUAGE sql AS 'SELECT lastval()'";
+        run(&a, &[function, "INSERT INTO t DEFAULT VALUES"]).await;
+        assert_eq!(refused(&b, "SELECT last_id()").await.0, "55000");
     });
 }
 

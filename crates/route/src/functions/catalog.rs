@@ -29,6 +29,14 @@ impl FunctionCatalog {
         found.copied().fold(SideEffects::default(), SideEffects::union)
     }
 
+    /// The checks for functions that run without being named: those of operators, casts and domains and, if a statement
+    /// `defines` an object, of event triggers.
+    pub fn implicit_effects(&self, defines: bool) -> SideEffects {
+        let objects = [Reference::Read(name_hash(b"*")), Reference::Write(name_hash(b"*"))];
+        let SideEffects { checks, sets, custom, .. } = self.effects_of(&objects[..=usize::from(defines)]);
+        SideEffects { checks, sets, custom, ..SideEffects::default() }
+    }
+
     pub fn custom_settings(&self, effects: SideEffects) -> impl Iterator<Item = &String> {
         self.custom
             .iter()

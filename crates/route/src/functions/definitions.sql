@@ -11,6 +11,10 @@ WITH routine AS (
 ), dependent (classid, objid, kind, name) AS (
     SELECT classid, objid, kind, (SELECT relname FROM pg_class c WHERE c.oid = relid) FROM attached
     UNION ALL SELECT 'pg_proc'::regclass::oid, oid, 'sql', proname FROM routine
+    UNION ALL SELECT tableoid, oid, 'read', '*' FROM pg_operator WHERE oid >= 16384
+    UNION ALL SELECT tableoid, oid, 'read', '*' FROM pg_cast WHERE oid >= 16384
+    UNION ALL SELECT tableoid, oid, 'read', '*' FROM pg_constraint WHERE contypid >= 16384
+    UNION ALL SELECT tableoid, oid, 'write', '*' FROM pg_event_trigger
 ), cascade (source, target) AS (
     SELECT inhparent, inhrelid FROM pg_inherits
     UNION ALL SELECT confrelid, conrelid FROM pg_constraint

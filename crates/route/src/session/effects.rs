@@ -50,8 +50,8 @@ impl Session {
         );
         if let Some(effects) = self.functions.effects_of(text, traits) {
             self.note_functions(effects, traits.calls);
-            if effects.is_specific() {
-                self.runs_code(traits.reads_sequence, cx);
+            if effects.is_specific() || effects.reads_sequence && traits.calls {
+                self.runs_code(traits.reads_sequence || effects.reads_sequence && traits.calls, cx);
             }
         }
         // A client that has turned read-only mode off must not begin a transaction before that is reverted.

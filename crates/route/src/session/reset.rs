@@ -14,8 +14,10 @@ use super::message::{Context, Message, ServerDisposition, ServerStep};
 use crate::backend::Backend;
 use crate::expect::Requester;
 use crate::plan::SendPlans;
-use crate::settings;
+use crate::settings::{self, OWN_TRANSACTION};
 
+/// Removes what code may have left that the function catalog does not show.
+const RELEASE_ALL: &[u8] = b"RESET ROLE; CLOSE ALL; UNLISTEN *; SELECT pg_catalog.pg_advisory_unlock_all(); ";
 const DISCARD_SEQUENCES: &[u8] = b"DISCARD SEQUENCES";
 /// Returns a row without columns, which no other part of a reset does.
 const FIND_CACHED_SEQUENCES: &[u8] = b"SELECT FROM pg_catalog.pg_sequence WHERE seqcache > 1 LIMIT 1";
@@ -78,6 +80,10 @@ impl Session {
             settings::replace(self.settings.current(), backend.base.as_deref(), self.settings.role_first());
         if !self.is_foreign(backend) {
             return query;
+        }
+        if backend.may_release_all {
+            // This precedes the client's settings, whose role may lack the privilege.
+            query.splice(OWN_TRANSACTION.len()..OWN_TRANSACTION.len(), RELEASE_ALL.iter().copied());
         }
         if !backend.has_own_temporary {
             query.extend(b"; DISCARD TEMP");

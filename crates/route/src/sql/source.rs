@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::assignment::first_assignment;
 use super::calls::{Parameters, config_calls};
+use super::intent::has_word;
 use super::tokens::{Token, Tokens};
 use crate::pin::{Pin, Pins};
 
@@ -27,6 +28,9 @@ const LASTING: [&[u8]; 8] = [
 /// The same for the extension set_user. Applications use these names too, so they count only for compiled functions.
 const LASTING_IF_COMPILED: [&[u8]; 3] = [b"set_session_auth", b"set_user", b"set_user_u"];
 
+/// The commands that dynamic SQL usually runs.
+const COMMANDS: [&str; 7] = ["alter", "create", "delete", "drop", "insert", "select", "update"];
+
 /// What running some code may leave in a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SideEffects {
@@ -42,9 +46,20 @@ pub(crate) struct SideEffects {
     pub unknown: bool,
     /// It runs dynamic SQL.
     pub dynamic: bool,
+    /// It calls `lastval` or `currval`.
+    pub reads_sequence: bool,
 }
 
 impl SideEffects {
+    /// The effects of SQL that could not be read. These checks are too expensive for all unknown code.
+    pub fn of_any_command() -> Self {
+        let mut effects = Self { unknown: true, dynamic: true, ..Self::default() };
+        for pin in [Pin::AdvisoryLock, Pin::HeldCursor, Pin::Listen, Pin::SqlPrepared] {
+            effects.checks.add(pin);
+        }
+        effects
+    }
+
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self {
@@ -54,6 +69,7 @@ impl SideEffects {
             custom: self.custom | other.custom,
             unknown: self.unknown || other.unknown,
             dynamic: self.dynamic || other.dynamic,
+            reads_sequence: self.reads_sequence || other.reads_sequence,
         }
     }
 
@@ -94,9 +110,18 @@ impl SourceSummary {
     /// Summarizes a function. Unless `is_sql`, its SQL is in strings.
     pub fn of_function(source: &[u8], is_sql: bool) -> Self {
         let mut summary = Self::default();
-        let dynamic = !is_sql || Tokens::of(source).any(|token| token.is(b"execute"));
+        let dynamic = !is_sql || has_word(source, &["execute"]);
         (summary.effects.dynamic, summary.effects.unknown) = (dynamic, dynamic);
         summary.read_code(source, is_sql, if dynamic { NESTING_MAX } else { 0 });
+        // Such a function reads its own value, and discarding the sequences before each call would waste cached ones.
+        summary.effects.reads_sequence &= !has_word(source, &["insert", "nextval"]);
+        // Without a command in any of its strings, it receives whole commands as data.
+        if is_sql
+            && dynamic
+            && !Tokens::of(source).filter_map(contents).any(|string| has_word(&string, &COMMANDS))
+        {
+            summary.effects = summary.effects.union(SideEffects::of_any_command());
+        }
         summary
     }
 
@@ -210,6 +235,7 @@ impl SourceSummary {
         } else if LASTING.contains(&name.as_slice()) {
             self.effects.pins.add(Pin::FunctionState);
         }
+        self.effects.reads_sequence |= name == b"currval" || name == b"lastval";
         // This function of pg_trgm changes a setting.
         self.effects.sets |= name == b"set_limit";
     }

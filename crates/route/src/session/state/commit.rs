@@ -248,8 +248,9 @@ impl CommitState {
         self.wrote &= pipelined;
     }
 
+    /// In a simple query outside a block, `statement_timestamp()` must equal `now()`.
     pub fn may_wrap_query(&self, traits: &StatementTraits) -> bool {
-        is_write(traits) && !self.wrapped
+        is_write(traits) && !self.wrapped && !traits.reads_start_time
     }
 
     /// Whether a whole batch is here, up to its Sync, that runs one writing statement and nothing else.

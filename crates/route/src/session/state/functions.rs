@@ -9,7 +9,7 @@ use core::cell::RefCell;
 use core::mem::take;
 
 use crate::functions::{CatalogBuilder, DEFINITIONS, FINGERPRINT, FunctionCache, FunctionCatalog, PREAMBLE};
-use crate::pin::{Pin, Pins};
+use crate::pin::Pins;
 use crate::settings::OWN_TRANSACTION;
 use crate::sql::{self, Reference, SideEffects, SourceSummary, StatementKind, StatementTraits};
 
@@ -17,8 +17,10 @@ use crate::sql::{self, Reference, SideEffects, SourceSummary, StatementKind, Sta
 const REFERENCES_MAX: usize = 2_048;
 /// Commands that name functions without calling them, unless they contain a query.
 const DEFINING: [&str; 6] = ["alter", "comment", "create", "drop", "grant", "revoke"];
+const RUNNING: [&str; 6] = ["call", "delete", "insert", "select", "update", "with"];
 /// The ends of the command tags that change the catalog.
-const DEFINED: [&str; 7] = ["EXTENSION", "FUNCTION", "POLICY", "PROCEDURE", "RULE", "TRIGGER", "VIEW"];
+const DEFINED: [&str; 10] =
+    ["CAST", "DOMAIN", "EXTENSION", "FUNCTION", "OPERATOR", "POLICY", "PROCEDURE", "RULE", "TRIGGER", "VIEW"];
 
 #[derive(Debug, Default)]
 pub struct FunctionTracker {
@@ -60,7 +62,8 @@ impl FunctionTracker {
         }
         let mut cache = cache.borrow_mut();
         let uses_objects = || traits.opaque || sql::has_word(text, &["from", "table"]);
-        let is_stale = self.verification.is_some() || cache.claim_verification(!traits.opaque, uses_objects);
+        let mut is_stale =
+            self.verification.is_some() || cache.claim_verification(!traits.opaque, uses_objects);
         let is_affected =
             if traits.opaque { cache.catalog.all.is_specific() } else { cache.catalog.affects_reads };
         if !is_stale && !is_affected && !traits.calls {
@@ -69,13 +72,15 @@ impl FunctionTracker {
         let is_utility = traits.many || matches!(traits.verb, StatementKind::Other | StatementKind::Copy);
         let defines = is_utility && sql::has_command(text, &DEFINING);
         if defines && !traits.many && !sql::has_word(text, &["select"]) {
-            return Some(unknown_code(false));
+            return Some(unknown_code(false).union(cache.catalog.implicit_effects(true)));
         }
         let SourceSummary { mut effects, references, .. } = SourceSummary::of_statement(text, traits.block);
         if is_utility && sql::has_command(text, &["execute"]) {
             effects = effects.union(any_function(&cache.catalog));
         }
-        effects = effects.union(cache.catalog.effects_of(&references));
+        effects = effects
+            .union(cache.catalog.effects_of(&references))
+            .union(cache.catalog.implicit_effects(defines));
         if traits.calls && (is_utility || cache.fingerprint.is_empty()) {
             effects = effects.union(unknown_code(cache.was_interrupted));
         }
@@ -83,7 +88,12 @@ impl FunctionTracker {
             && !traits.block
             && sql::has_word(text, &["function", "policy", "procedure", "rule", "view"])
         {
-            return Some(SideEffects { pins: Pins::default(), ..effects });
+            effects.pins = Pins::default();
+            // A later statement of the same text may call the new function.
+            if !sql::has_command(text, &RUNNING) {
+                return Some(effects);
+            }
+            is_stale = true;
         }
         if !traits.calls {
             // A trigger usually releases what it takes. Until a check shows otherwise, the client survives a failover.
@@ -167,7 +177,12 @@ impl FunctionTracker {
         let Verification { references, assumed, actual, expirations, .. } = *verification;
         cache.confirm(expirations, &references);
         let omitted = (references.len() == REFERENCES_MAX).then(|| any_function(&cache.catalog));
-        (assumed != actual).then(|| cache.catalog.effects_of(&references).union(omitted.unwrap_or_default()))
+        (assumed != actual).then(|| {
+            cache
+                .catalog
+                .effects_of(&references)
+                .union(omitted.unwrap_or_else(|| cache.catalog.implicit_effects(false)))
+        })
     }
 
     /// Forgets the transaction after its server was lost.
@@ -181,13 +196,11 @@ fn any_function(catalog: &FunctionCatalog) -> SideEffects {
     SideEffects { pins: Pins::default(), ..catalog.all }
 }
 
-/// The effects assumed of code that was not read. The `thorough` checks are too expensive to run permanently.
+/// The effects assumed of code that was not read.
 fn unknown_code(thorough: bool) -> SideEffects {
-    let mut effects = SideEffects { unknown: true, dynamic: thorough, ..SideEffects::default() };
     if thorough {
-        [Pin::AdvisoryLock, Pin::HeldCursor, Pin::Listen, Pin::SqlPrepared]
-            .into_iter()
-            .for_each(|pin| effects.checks.add(pin));
+        SideEffects::of_any_command()
+    } else {
+        SideEffects { unknown: true, ..SideEffects::default() }
     }
-    effects
 }
